@@ -39,7 +39,7 @@ from kvnode.ports import Hello
 from kvnode.raft import RaftConfig, RawNode
 from kvnode.raft.messages import InstallSnapshot, Message
 from kvnode.raft.types import ZERO, HardState, Index, Membership, NodeId, Term
-from kvnode.replica.membership.lag import LOOK_S
+from kvnode.replica.membership.lag import CHECK_INTERVAL_S
 from kvnode.transport import TcpTransport
 from kvnode.transport.handshake import PROTOCOL
 
@@ -90,13 +90,13 @@ class Agent:
             request = [hello.node_id, hello.name, hello.address, True]
             self._transport.request_address(address, "join", request, 10.0, done)
             self._transport.hello = hello._replace(cluster_id=await answer)
-        loop.call_later(LOOK_S * random.random(), self._poll_leader)
+        loop.call_later(CHECK_INTERVAL_S * random.random(), self._poll_leader)
 
     def _poll_leader(self) -> None:
         leader = self._raft.leader_id
         if leader is not None:
             self._transport.request(leader, "read_index", None, 2.0, lambda _value, _error: None)
-        asyncio.get_running_loop().call_later(LOOK_S, self._poll_leader)
+        asyncio.get_running_loop().call_later(CHECK_INTERVAL_S, self._poll_leader)
 
     # --- transport callbacks ----- ----------------------------------------------------------------
 

@@ -28,7 +28,7 @@ if __name__ == "__main__":  # make the package importable when run as a script
 
 from benchmarks.workload import key_name, make_tag, value_for
 from kvnode.disk.files import OsFileSystem
-from kvnode.disk.raft_log import RaftLog
+from kvnode.disk.raft_log import SegmentedLog
 from kvnode.disk.rocks import RocksEngineFactory
 from kvnode.ports import LogBase
 from kvnode.raft.messages import AppendEntries
@@ -74,8 +74,8 @@ def timed(operations: int, action: Callable[[], object]) -> float:
 def measure_log(directory: Path) -> Iterator[Line]:
     """Measure appending to the Raft log and syncing it, for each batch size."""
     base = LogBase(LogId(Index(0), Term(0)), Membership())
-    RaftLog.create(OsFileSystem(), str(directory), base)
-    log, _ = RaftLog.open(OsFileSystem(), str(directory))
+    SegmentedLog.create(OsFileSystem(), str(directory), base)
+    log, _ = SegmentedLog.open(OsFileSystem(), str(directory))
     with closing(log):
         for size in BATCHES:
             took = []

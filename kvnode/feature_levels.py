@@ -86,7 +86,7 @@ def since(level: int = 0, /, **fields: int | Mapping[int, int]) -> Callable[[T],
     return declare
 
 
-def is_touched(kind: Any) -> bool:
+def may_need_level(kind: Any) -> bool:
     """Whether instances of a class may require a level above 0, directly or through a nested type.
 
     Other classes need neither ``level_of`` nor ``as_written``, which saves time on the hot path.
@@ -96,7 +96,7 @@ def is_touched(kind: Any) -> bool:
     inside = list(get_args(kind))
     if isinstance(kind, type) and hasattr(kind, "_fields"):
         inside += get_type_hints(kind).values()
-    return any(map(is_touched, inside))
+    return any(map(may_need_level, inside))
 
 
 def level_of(value: object) -> int:
@@ -146,7 +146,7 @@ def version_of(version: str) -> str:
     return version or RELEASES[0]
 
 
-def too_old(name: str, version: str, level: int) -> str:
+def version_too_old_message(name: str, version: str, level: int) -> str:
     """Return the error message for a node that does not support its cluster's level.
 
     An empty ``version`` means 0.1.0.

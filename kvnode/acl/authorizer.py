@@ -50,7 +50,7 @@ class _ResourceRules:
         return None
 
 
-Note = Callable[[str, Access, bytes], None]
+DefaultAccessCallback = Callable[[str, Access, bytes], None]
 """Called with the resource, access and name of each access that only the default policy allows."""
 
 
@@ -86,7 +86,7 @@ class Authorizer:
         rules: Iterable[Rule],
         *,
         default_allow: bool,
-        note: Note | None = None,
+        note: DefaultAccessCallback | None = None,
         requires_list: bool = False,
     ) -> None:
         """Merge the rules. Of two rules for the same name, deny wins, then the more permissive one.
@@ -155,7 +155,7 @@ class Authorizer:
                 yield begin, end
 
     @property
-    def takes_notes(self) -> bool:
+    def audits_defaults(self) -> bool:
         """Whether accesses allowed by default are audited. Callers must then check each key
         individually.
         """
@@ -169,7 +169,7 @@ class Authorizer:
 
     def are_readable(self, keys: Sequence[bytes]) -> bytes:
         """Return one byte per key: 1 if the key may be read, and 0 otherwise."""
-        if len(keys) <= _FEW_KEYS or self.takes_notes:
+        if len(keys) <= _FEW_KEYS or self.audits_defaults:
             return bytes([self.allows("key", Access.READ, key) for key in keys])
         bounds = [bound for each in self.readable_keys() for bound in each if bound is not None]
         return bytes([bisect_right(bounds, key) & 1 for key in keys])

@@ -6,7 +6,7 @@ not listed here appears empty.
 
 A filtered view cannot distinguish a hidden row from a missing one. Use it only to select the data to
 return. Code that computes a status or skips a write must authorize the request and then read
-``unfiltered_registry``.
+``unfiltered_catalog``.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from functools import partial
 from typing import Final, cast
 
 from kvnode.acl.authorizer import Authorizer
-from kvnode.acl.permissions import Need, judge_operations, visible, with_hidden_ranges
+from kvnode.acl.permissions import Permission, authorize_operations, visible, with_hidden_ranges
 from kvnode.acl.rules import Access
 from kvnode.errors import PermissionDenied
 from kvnode.scheduling.steps import Steps
-from kvnode.store.catalog_reads import EachRow, Registry
-from kvnode.store.commands.cluster import Event, decode_event
+from kvnode.store.catalog_reads import CatalogReader, EachRow
+from kvnode.store.commands.cluster import UserEvent, decode_event
 from kvnode.store.commands.history import Changes, Position, Revisions, changes
 from kvnode.store.commands.txn import Txn
 from kvnode.store.encoding import records
@@ -43,7 +43,7 @@ from kvnode.store.encoding.records import (
     decode_session,
     key_range,
 )
-from kvnode.store.engine import EngineSnapshot, ReadableEngine, Row, Rows, Source
+from kvnode.store.engine import EngineSnapshot, ReadableEngine, Row, Rows, RowSource
 from kvnode.store.readable import ReadableStore
 from kvnode.store.results import TxnOutcome
 from kvnode.store.store import Store
@@ -165,7 +165,7 @@ def _visible(
         last = stop if end is None else min(stop, table + end)
         if first < last:
             with closing(scan(first, last, reverse=reverse)) as rows:
-                if authorizer.takes_notes:
+                if authorizer.audits_defaults:
                     yield from (row for row in rows if _key(authorizer, *row))
                 else:
                     yield from rows
@@ -194,12 +194,12 @@ class _Snapshot:
         self.whole.close()
 
 
-class _FilteredCatalog(Registry):
+class _FilteredCatalog(CatalogReader):
     """The visible part of the catalog."""
 
     __slots__ = ("_whole",)
 
-    def __init__(self, source: Source, each_row: EachRow | None, whole: Registry) -> None:
+    def __init__(self, source: RowSource, each_row: EachRow | None, whole: CatalogReader) -> None:
         super().__init__(source, each_row)
         self._whole = whole
 
@@ -231,12 +231,12 @@ class _FilteredView(View):
         """Return the same view without the filter. It is closed together with this view."""
         return View(cast("_Snapshot", self._snapshot).whole, self.meta)
 
-    def registry(self) -> Registry:
+    def registry(self) -> CatalogReader:
         """Return the visible nodes, services and checks."""
         return _FilteredCatalog(self._snapshot, self.each_row, self.unfiltered().registry())
 
     def evaluating(self, command: Txn) -> Steps[TxnOutcome]:
-        """Evaluate a transaction that ``judge_transaction`` has authorized."""
+        """Evaluate a transaction that ``authorize_transaction`` has authorized."""
         command = with_hidden_ranges(self.authorizer, command)
         return visible(self.authorizer, (yield from self.unfiltered().evaluating(command)))
 
@@ -258,7 +258,7 @@ class _FilteredEngine:
         return _Snapshot(self._store.engine.snapshot(), self._authorizer)
 
 
-class SeenStore(ReadableStore):
+class AclFilteredStore(ReadableStore):
     """The store as one token may read it."""
 
     __slots__ = ("_authorizer", "_whole", "engine")
@@ -284,7 +284,7 @@ class SeenStore(ReadableStore):
 
     def _require_read(self, key: bytes) -> None:
         if not self._authorizer.allows("key", Access.READ, key):
-            raise PermissionDenied(lacks=str(Need("key", Access.READ, key)))
+            raise PermissionDenied(lacks=str(Permission("key", Access.READ, key)))
 
     def get(self, key: bytes) -> KVPair | None:
         """Return a key, or None.
@@ -299,7 +299,7 @@ class SeenStore(ReadableStore):
         """Return the index that a read of this key reports."""
         return self._whole.key_index(pair)
 
-    def events(self) -> tuple[Event, ...]:
+    def events(self) -> tuple[UserEvent, ...]:
         """Return the visible user events, oldest first."""
         allows = self._authorizer.allows
         return tuple(
@@ -310,12 +310,12 @@ class SeenStore(ReadableStore):
             ]
         )
 
-    def registry(self) -> Registry:
+    def registry(self) -> CatalogReader:
         """Return the visible nodes, services and checks."""
         return _FilteredCatalog(self.engine, None, self._whole.registry())
 
     def evaluate(self, command: Txn) -> TxnOutcome:
-        """Evaluate a transaction that ``judge_transaction`` has authorized."""
+        """Evaluate a transaction that ``authorize_transaction`` has authorized."""
         command = with_hidden_ranges(self._authorizer, command)
         return visible(self._authorizer, self._whole.evaluate(command))
 
@@ -346,7 +346,7 @@ class SeenStore(ReadableStore):
         whole = self._whole
         return changes(whole.engine, whole.meta, since, prefix, rows_max, bytes_max, is_visible)
 
-    def sees_below(self, prefix: bytes) -> bool:
+    def reads_all_below(self, prefix: bytes) -> bool:
         """Whether every key under a prefix is visible."""
         return self._authorizer.allows_below(prefix, Access.READ)
 
@@ -357,12 +357,12 @@ class SeenStore(ReadableStore):
 
 
 def _authorizer_of(source: ReadableStore | View) -> Authorizer | None:
-    if isinstance(source, SeenStore):
+    if isinstance(source, AclFilteredStore):
         return source._authorizer
     return source.authorizer if isinstance(source, _FilteredView) else None
 
 
-def may_see(source: ReadableStore | View, need: Need) -> bool:
+def has_permission(source: ReadableStore | View, need: Permission) -> bool:
     """Whether the token behind a store or view has a permission. Always true without ACLs."""
     authorizer = _authorizer_of(source)
     return authorizer is None or need.is_met(authorizer)
@@ -376,35 +376,35 @@ def reads_any_below(source: ReadableStore | View, prefix: bytes) -> bool:
 
 def unreadable_prefix(prefix: bytes) -> PermissionDenied:
     """Return the error for a token that may read no key under a prefix."""
-    return PermissionDenied(lacks=str(Need("key", Access.READ, prefix, below=True)))
+    return PermissionDenied(lacks=str(Permission("key", Access.READ, prefix, below=True)))
 
 
-def unfiltered_registry(source: ReadableStore | View) -> Registry:
+def unfiltered_catalog(source: ReadableStore | View) -> CatalogReader:
     """Return the whole catalog behind a store or view. The caller must authorize what it reveals."""
-    if isinstance(source, SeenStore):
+    if isinstance(source, AclFilteredStore):
         return source._whole.registry()
     return (source.unfiltered() if isinstance(source, _FilteredView) else source).registry()
 
 
-def judge(store: ReadableStore, needs: Iterable[Need]) -> None:
+def require_permissions(store: ReadableStore, needs: Iterable[Permission]) -> None:
     """Require permissions of the token behind a store. An unfiltered store has all permissions.
 
     Raises:
         PermissionDenied: The token lacks one of the permissions.
     """
-    if isinstance(store, SeenStore):
+    if isinstance(store, AclFilteredStore):
         for need in needs:
-            need.judge(store._authorizer)
+            need.require(store._authorizer)
 
 
-def judge_transaction(store: ReadableStore, command: Txn) -> None:
+def authorize_transaction(store: ReadableStore, command: Txn) -> None:
     """Authorize a read-only transaction for the token behind a store.
 
     Raises:
         OperationsDenied: Some operations are not allowed.
     """
-    if isinstance(store, SeenStore):
-        judge_operations(store._authorizer, command, store._whole)
+    if isinstance(store, AclFilteredStore):
+        authorize_operations(store._authorizer, command, store._whole)
 
 
 _UNKNOWN_COUNT: Final = -1

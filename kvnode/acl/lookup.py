@@ -22,12 +22,20 @@ from kvnode.acl.models import (
     Token,
     from_row,
 )
-from kvnode.acl.rules import INTENTION, NAMED, WHOLE, Access, ParsedRules, Rule, parse_stored_rules
+from kvnode.acl.rules import (
+    INTENTION,
+    NAMED,
+    UNNAMED,
+    Access,
+    ParsedRules,
+    Rule,
+    parse_stored_rules,
+)
 from kvnode.acl.templates import rules_for
 from kvnode.errors import PermissionDenied
 from kvnode.gocompat.go_text import quote
 from kvnode.store.commands.acl import AclRow, read_acl_row, read_acl_rows
-from kvnode.store.engine import Source
+from kvnode.store.engine import RowSource
 
 D = TypeVar("D", Token, Policy, Role, AuthMethod, BindingRule)
 N = TypeVar("N", Policy, Role)
@@ -43,7 +51,7 @@ MANAGEMENT: Final = Policy(
             + "}\n"
             for resource in NAMED
         ]
-        + [f'{resource} = "write"\n' for resource in WHOLE]
+        + [f'{resource} = "write"\n' for resource in UNNAMED]
     ),
 )
 """The built-in management policy, which is not stored."""
@@ -102,7 +110,7 @@ def read_rules(text: str) -> ParsedRules:
     return parsed
 
 
-def rules_of(source: Source, token: Token, datacenter: str) -> Iterator[Rule]:
+def rules_of(source: RowSource, token: Token, datacenter: str) -> Iterator[Rule]:
     """Yield all rules that a token has in a datacenter, directly and through its roles.
 
     Raises:
@@ -121,13 +129,13 @@ def rules_of(source: Source, token: Token, datacenter: str) -> Iterator[Rule]:
         yield from _identity_rules(grants, datacenter)
 
 
-def roles_of(source: Source, token: Token) -> list[Role]:
+def roles_of(source: RowSource, token: Token) -> list[Role]:
     """Return the roles of a token that still exist."""
     found = [find(source, Role, role_id) for role_id in token.roles]
     return [role for role in found if role is not None]
 
 
-def policies_of(source: Source, all_grants: Iterable[Grants]) -> list[Policy]:
+def policies_of(source: RowSource, all_grants: Iterable[Grants]) -> list[Policy]:
     """Return the linked policies that still exist, each of them once."""
     ids = dict.fromkeys([policy_id for grants in all_grants for policy_id in grants.policies])
     found = [find_policy(source, policy_id) for policy_id in ids]
@@ -152,24 +160,24 @@ def _identity_rules(grants: Grants, datacenter: str) -> Iterator[Rule]:
             yield from rules_for(template, name)
 
 
-def find(source: Source, kind: type[D], row_id: str) -> D | None:
+def find(source: RowSource, kind: type[D], row_id: str) -> D | None:
     """Return the object of a kind with this ID, or None. A token's ID is its accessor."""
     row = read_acl_row(source.get, KINDS[kind], row_id)
     return None if row is None else from_row(kind, row)
 
 
-def find_policy(source: Source, policy_id: str) -> Policy | None:
+def find_policy(source: RowSource, policy_id: str) -> Policy | None:
     """Return a policy by ID, including the built-in one."""
     return MANAGEMENT if policy_id == MANAGEMENT_ID else find(source, Policy, policy_id)
 
 
-def find_all(source: Source, kind: type[D], since: str = "") -> Iterator[D]:
+def find_all(source: RowSource, kind: type[D], since: str = "") -> Iterator[D]:
     """Yield the objects of a kind in ID order, starting at the ID ``since``."""
     for row in read_acl_rows(source, KINDS[kind], since):
         yield from_row(kind, row)
 
 
-def find_named(source: Source, kind: type[N], name: str) -> N | None:
+def find_named(source: RowSource, kind: type[N], name: str) -> N | None:
     """Return the policy or role with a name, including the built-in policy. This scans all of them."""
     if name == MANAGEMENT.name and isinstance(MANAGEMENT, kind):
         return MANAGEMENT
@@ -183,7 +191,7 @@ def find_named(source: Source, kind: type[N], name: str) -> N | None:
 class NameIndex:
     """Resolves many names of policies or roles with at most one scan. It is valid until a row changes."""
 
-    def __init__(self, source: Source, kind: type[Policy | Role]) -> None:
+    def __init__(self, source: RowSource, kind: type[Policy | Role]) -> None:
         self._source = source
         self._kind = kind
 
@@ -208,13 +216,13 @@ class NameIndex:
         return {name.lower(): row_id for name, row_id in self._ids.items()}
 
 
-def binding_rule_rows(source: Source, method: str) -> list[AclRow]:
+def binding_rule_rows(source: RowSource, method: str) -> list[AclRow]:
     """Return the rows of an auth method's binding rules, without decoding any rule."""
     needle = b'"method":' + json.dumps(method).encode()
     return [row for row in read_acl_rows(source, KINDS[BindingRule]) if needle in row.document]
 
 
-def find_by_secret(source: Source, secret: str) -> Token | None:
+def find_by_secret(source: RowSource, secret: str) -> Token | None:
     """Return the token with this ``hashed`` secret. Looking up the hash prevents timing attacks."""
     row = read_acl_row(source.get, SECRET, secret)
     token = None if row is None else find(source, Token, row.document.decode())
@@ -222,7 +230,7 @@ def find_by_secret(source: Source, secret: str) -> Token | None:
     return token if token is not None and token.secret == secret else None
 
 
-def each_logged_in(source: Source, method: str) -> Iterator[tuple[str, str] | None]:
+def each_login_token(source: RowSource, method: str) -> Iterator[tuple[str, str] | None]:
     """Yield the accessor and hashed secret of each token from an auth method, and None for other
     tokens.
 
@@ -238,7 +246,7 @@ def each_logged_in(source: Source, method: str) -> Iterator[tuple[str, str] | No
             yield None
 
 
-def has_rules(source: Source) -> bool:
+def has_rules(source: RowSource) -> bool:
     """Whether any ACL objects other than management tokens exist."""
     kinds: tuple[type[Policy | Role | AuthMethod | BindingRule], ...]
     kinds = (Policy, Role, AuthMethod, BindingRule)

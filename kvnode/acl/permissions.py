@@ -10,11 +10,11 @@ from typing import Any, Final, NamedTuple
 from kvnode.acl.authorizer import Authorizer
 from kvnode.acl.rules import Access
 from kvnode.errors import PermissionDenied
-from kvnode.store.catalog_reads import Registry
+from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.commands.acl import AclWrite
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
-from kvnode.store.commands.catalog_txn import deregistering, find_record, registering
+from kvnode.store.commands.catalog_txn import as_deregister, as_register, find_record
 from kvnode.store.commands.cluster import AutopilotSet, EventFire
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.commands.kv_extra import KvAdd, KvCopy
@@ -25,7 +25,7 @@ from kvnode.store.readable import ReadableStore
 from kvnode.store.results import TxnOutcome
 
 
-class Need(NamedTuple):
+class Permission(NamedTuple):
     """A required permission: an access level on a resource and, if the resource has names, on one name."""
 
     resource: str
@@ -42,7 +42,7 @@ class Need(NamedTuple):
             return authorizer.allows_below(self.name, self.access)
         return authorizer.allows(self.resource, self.access, self.name)
 
-    def judge(self, authorizer: Authorizer) -> None:
+    def require(self, authorizer: Authorizer) -> None:
         """Require this permission.
 
         Raises:
@@ -58,52 +58,52 @@ class Need(NamedTuple):
         return f"{self.resource}:{self.access.name.lower()}{where}"
 
 
-Needs = Callable[[Any, ReadableStore], Iterator[Need]]
+PermissionsOf = Callable[[Any, ReadableStore], Iterator[Permission]]
 _Owners = Callable[[], list[Node]]
 """Returns the nodes with the IDs that a command uses. It scans all nodes, so it is called lazily."""
 
 
-def _key(command: Any, _: ReadableStore) -> Iterator[Need]:
-    yield Need("key", Access.WRITE, command.key)
+def _key(command: Any, _: ReadableStore) -> Iterator[Permission]:
+    yield Permission("key", Access.WRITE, command.key)
 
 
-def _tree(command: KvDeleteTree, _: ReadableStore) -> Iterator[Need]:
-    yield Need("key", Access.WRITE, command.prefix, below=True)
+def _tree(command: KvDeleteTree, _: ReadableStore) -> Iterator[Permission]:
+    yield Permission("key", Access.WRITE, command.prefix, below=True)
 
 
-def _copy(command: KvCopy, _: ReadableStore) -> Iterator[Need]:
+def _copy(command: KvCopy, _: ReadableStore) -> Iterator[Permission]:
     """Require read on the source, or write for a move, and write on the target."""
     if command.tree:  # the copy reveals the names of the keys
-        yield Need("key", Access.LIST, command.source)
+        yield Permission("key", Access.LIST, command.source)
     source = Access.WRITE if command.move else Access.READ
-    yield Need("key", source, command.source, below=command.tree)
-    yield Need("key", Access.WRITE, command.target, below=command.tree)
+    yield Permission("key", source, command.source, below=command.tree)
+    yield Permission("key", Access.WRITE, command.target, below=command.tree)
 
 
-def _session(command: SessionDestroy, store: ReadableStore) -> Iterator[Need]:
+def _session(command: SessionDestroy, store: ReadableStore) -> Iterator[Permission]:
     session = store.session(command.session_id)
     if session is not None:
-        yield Need("session", Access.WRITE, session.node.encode())
+        yield Permission("session", Access.WRITE, session.node.encode())
 
 
 def _register(
     command: Register, store: ReadableStore, owners: _Owners | None = None
-) -> Iterator[Need]:
+) -> Iterator[Permission]:
     """Require write access to the registered records and to those that they replace."""
-    registry = Registry(store.engine)
+    registry = CatalogReader(store.engine)
     yield from _set_node(command, registry, owners)
     service = command.service
     if service is not None:
-        yield Need("service", Access.WRITE, service.name.encode())
+        yield Permission("service", Access.WRITE, service.name.encode())
         former = registry.service(command.node, service.service_id)
         if former is not None:  # the service may be renamed
-            yield Need("service", Access.WRITE, former.name.encode())
+            yield Permission("service", Access.WRITE, former.name.encode())
     for check in command.checks:
         is_covered = service is not None and check.service_id == service.service_id
         yield from _set_check(check, registry, is_covered=is_covered)
 
 
-def _set_check(check: Check, registry: Registry, *, is_covered: bool) -> Iterator[Need]:
+def _set_check(check: Check, registry: CatalogReader, *, is_covered: bool) -> Iterator[Permission]:
     """Require write on the check's service or node. ``is_covered`` means that the service is covered."""
     replaced = registry.check(check.node, check.check_id)
     if replaced is not None:  # it may belong to another service
@@ -112,7 +112,9 @@ def _set_check(check: Check, registry: Registry, *, is_covered: bool) -> Iterato
         yield _of_check(registry, check)
 
 
-def _set_node(command: Register, registry: Registry, owners: _Owners | None) -> Iterator[Need]:
+def _set_node(
+    command: Register, registry: CatalogReader, owners: _Owners | None
+) -> Iterator[Permission]:
     """Require write on the node, unless it exists and remains unchanged."""
     record, known = command.record, registry.node(command.node)
     if record is None:
@@ -129,23 +131,23 @@ def _set_node(command: Register, registry: Registry, owners: _Owners | None) -> 
                 yield _of_node(other.name)
 
 
-def _of_node(name: str) -> Need:
-    return Need("node", Access.WRITE, name.encode())
+def _of_node(name: str) -> Permission:
+    return Permission("node", Access.WRITE, name.encode())
 
 
-def _of_check(registry: Registry, check: Check) -> Need:
+def _of_check(registry: CatalogReader, check: Check) -> Permission:
     service = registry.service(check.node, check.service_id) if check.service_id else None
     if service is not None:
-        return Need("service", Access.WRITE, service.name.encode())
+        return Permission("service", Access.WRITE, service.name.encode())
     return _of_node(check.node)
 
 
-def _deregister(command: Deregister, store: ReadableStore) -> Iterator[Need]:
-    registry = Registry(store.engine)
+def _deregister(command: Deregister, store: ReadableStore) -> Iterator[Permission]:
+    registry = CatalogReader(store.engine)
     if command.service_id:
         service = registry.service(command.node, command.service_id)
         if service is not None:
-            yield Need("service", Access.WRITE, service.name.encode())
+            yield Permission("service", Access.WRITE, service.name.encode())
             return
     elif command.check_id:
         check = registry.check(command.node, command.check_id)
@@ -156,31 +158,33 @@ def _deregister(command: Deregister, store: ReadableStore) -> Iterator[Need]:
     yield _of_node(command.node if node is None else node.name)
 
 
-def _update_check(command: UpdateCheck, store: ReadableStore) -> Iterator[Need]:
-    registry = Registry(store.engine)
+def _update_check(command: UpdateCheck, store: ReadableStore) -> Iterator[Permission]:
+    registry = CatalogReader(store.engine)
     check = registry.check(command.node, command.check_id)
     yield _of_node(command.node) if check is None else _of_check(registry, check)
 
 
-NEEDS: Final[dict[type[Command], Needs]] = {
+PERMISSIONS: Final[dict[type[Command], PermissionsOf]] = {
     **dict.fromkeys((KvSet, KvPut, KvAdd, KvLock, KvUnlock, KvDelete), _key),
     KvDeleteTree: _tree,
     KvCopy: _copy,
-    SessionCreate: lambda command, _: iter([Need("session", Access.WRITE, command.node.encode())]),
+    SessionCreate: lambda command, _: iter(
+        [Permission("session", Access.WRITE, command.node.encode())]
+    ),
     SessionDestroy: _session,
     Register: _register,
     Deregister: _deregister,
     UpdateCheck: _update_check,
-    EventFire: lambda command, _: iter([Need("event", Access.WRITE, command.name.encode())]),
-    AutopilotSet: lambda *_: iter([Need("operator", Access.WRITE)]),
-    AclWrite: lambda *_: iter([Need("acl", Access.WRITE)]),
+    EventFire: lambda command, _: iter([Permission("event", Access.WRITE, command.name.encode())]),
+    AutopilotSet: lambda *_: iter([Permission("operator", Access.WRITE)]),
+    AclWrite: lambda *_: iter([Permission("acl", Access.WRITE)]),
 }
 """The permissions by command class. Clients may not send other commands. For ``Txn`` see
-``judge_operations``.
+``authorize_operations``.
 """
 
 
-def rests_on_records(command: Command, store: ReadableStore) -> bool:
+def depends_on_records(command: Command, store: ReadableStore) -> bool:
     """Whether the required permissions depend on stored records, which may be stale on this node."""
     if isinstance(command, Txn):
         return any(op.record is not None and op.verb in WRITING_VERBS for op in command.ops)
@@ -198,7 +202,7 @@ def result_if_absent(authorizer: Authorizer, command: Command, store: ReadableSt
     """
     if not isinstance(command, (Deregister, UpdateCheck)):
         return None
-    registry = Registry(store.engine)
+    registry = CatalogReader(store.engine)
     if isinstance(command, Deregister) and command.service_id:
         is_absent = registry.service(command.node, command.service_id) is None
     else:
@@ -211,7 +215,7 @@ def result_if_absent(authorizer: Authorizer, command: Command, store: ReadableSt
 class OperationsDenied(PermissionDenied):
     """Some operations of a transaction are denied. ``positions`` holds their indexes."""
 
-    def __init__(self, missing: Mapping[int, Need]) -> None:
+    def __init__(self, missing: Mapping[int, Permission]) -> None:
         """Take the missing permission of each denied operation, by the operation's index."""
         super().__init__(
             lacks=", ".join(f"{need} (operation {at})" for at, need in missing.items())
@@ -219,7 +223,9 @@ class OperationsDenied(PermissionDenied):
         self.positions = tuple(missing)
 
 
-def judge_operations(authorizer: Authorizer, command: Txn, store: ReadableStore) -> list[Need]:
+def authorize_operations(
+    authorizer: Authorizer, command: Txn, store: ReadableStore
+) -> list[Permission]:
     """Authorize a transaction, and return the permissions that it uses.
 
     ``get-tree`` needs no read permission, because it skips hidden keys (``with_hidden_ranges``).
@@ -230,9 +236,9 @@ def judge_operations(authorizer: Authorizer, command: Txn, store: ReadableStore)
     set_before: set[bytes] = set()
     nodes = [op.record.node for op in command.ops if op.record is not None]
     ids = [node.node_id for node in nodes if node is not None and node.node_id]
-    owners = cache(partial(Registry(store.engine).nodes_with, ids)) if ids else list
-    used: list[Need] = []
-    missing: dict[int, Need] = {}
+    owners = cache(partial(CatalogReader(store.engine).nodes_with, ids)) if ids else list
+    used: list[Permission] = []
+    missing: dict[int, Permission] = {}
     for position, op in enumerate(command.ops):
         if op.verb == Verb.UNKNOWN:
             continue
@@ -269,7 +275,7 @@ def visible(authorizer: Authorizer, outcome: TxnOutcome) -> TxnOutcome:
     records = [
         found._replace(position=is_visible.count(1, 0, found.position))
         for found in outcome.records
-        if to_read(found.record.one).is_met(authorizer)
+        if read_permission(found.record.one).is_met(authorizer)
     ]
     return outcome._replace(
         pairs=tuple(compress(outcome.pairs, is_visible)), records=tuple(records)
@@ -278,7 +284,7 @@ def visible(authorizer: Authorizer, outcome: TxnOutcome) -> TxnOutcome:
 
 def _of_operation(
     op: TxnOp, store: ReadableStore, set_before: set[bytes], owners: _Owners
-) -> Iterator[Need]:
+) -> Iterator[Permission]:
     """Yield an operation's permissions. ``set_before`` collects the services that earlier ones write."""
     if op.record is None:
         yield _of_key(op)
@@ -289,38 +295,38 @@ def _of_operation(
         if node is not None and node.node_id:
             found = next((one for one in owners() if fold(one.node_id) == fold(node.node_id)), None)
         else:
-            found = find_record(Registry(store.engine), op.record)
-        yield to_read(found or op.record.one)
+            found = find_record(CatalogReader(store.engine), op.record)
+        yield read_permission(found or op.record.one)
     elif op.verb not in (Verb.SET, Verb.CAS):
-        yield from _deregister(deregistering(op.record), store)
+        yield from _deregister(as_deregister(op.record), store)
     else:
         check, service = op.record.check, op.record.service
         if check is not None:
             is_covered = service_key(check.node, check.service_id) in set_before
-            yield from _set_check(check, Registry(store.engine), is_covered=is_covered)
+            yield from _set_check(check, CatalogReader(store.engine), is_covered=is_covered)
             return
-        yield from _register(registering(op.record), store, owners)
+        yield from _register(as_register(op.record), store, owners)
         if service is not None:
             set_before.add(service_key(service.node, service.service_id))
 
 
-def to_read(record: Record) -> Need:
+def read_permission(record: Record) -> Permission:
     """Return the permission that is required to read a node, service or check."""
     match record:
         case Node():
-            return Need("node", Access.READ, record.name.encode())
+            return Permission("node", Access.READ, record.name.encode())
         case Service():
-            return Need("service", Access.READ, record.name.encode())
+            return Permission("service", Access.READ, record.name.encode())
         case Check(service_name=""):
-            return Need("node", Access.READ, record.node.encode())
+            return Permission("node", Access.READ, record.node.encode())
         case Check():
-            return Need("service", Access.READ, record.service_name.encode())
+            return Permission("service", Access.READ, record.service_name.encode())
 
 
-def _of_key(op: TxnOp) -> Need:
+def _of_key(op: TxnOp) -> Permission:
     if op.verb == Verb.GET_TREE:
-        return Need("key", Access.LIST, op.key)
+        return Permission("key", Access.LIST, op.key)
     # As in Consul, ``check-not-exists`` requires write access.
     writes = op.verb in WRITING_VERBS or op.verb == Verb.CHECK_NOT_EXISTS
     access = Access.WRITE if writes else Access.READ
-    return Need("key", access, op.key, below=op.verb == Verb.DELETE_TREE)
+    return Permission("key", access, op.key, below=op.verb == Verb.DELETE_TREE)

@@ -35,7 +35,7 @@ class Rule(NamedTuple):
     """One rule of a policy."""
 
     resource: str
-    """One of ``NAMED`` or ``WHOLE``."""
+    """One of ``NAMED`` or ``UNNAMED``."""
     name: str
     """The name or prefix that the rule applies to. Empty for a resource without names."""
     is_prefix: bool
@@ -45,7 +45,7 @@ class Rule(NamedTuple):
 
 NAMED: Final = ("agent", "event", "key", "node", "query", "service", "session")
 """Resources whose rules apply to one name or to a prefix of names."""
-WHOLE: Final = ("acl", "keyring", "mesh", "operator", "peering")
+UNNAMED: Final = ("acl", "keyring", "mesh", "operator", "peering")
 """Resources without names."""
 INTENTION: Final = "intention"
 """A pseudo-resource that is derived from the ``intentions`` attribute of service rules."""
@@ -115,7 +115,7 @@ class _RuleReader:
 
     def rules(self, document: _Object) -> Iterator[Rule]:
         for word, values in _grouped(document).items():
-            if word in WHOLE:
+            if word in UNNAMED:
                 access = self._level(word, "", values)
                 if access is not None:
                     yield Rule(word, "", False, access)

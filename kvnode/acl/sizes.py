@@ -15,7 +15,7 @@ from kvnode.acl.lookup import find
 from kvnode.acl.models import KINDS, Policy, Role, Token, from_row, to_document
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.acl import read_acl_row, read_acl_rows
-from kvnode.store.engine import Source
+from kvnode.store.engine import RowSource
 
 _IDENTITY_BYTES: Final = 200
 """An identity or templated policy counts as a policy of this size, since it expands to several rules."""
@@ -23,7 +23,7 @@ _LINKS: Final = re.compile(rb'"(?:policies|roles)":\[[^\]]*\]')
 """Finds the links in a stored token without decoding it."""
 
 
-def check_token(source: Source, token: Token, update: Policy | Role | None = None) -> None:
+def check_token(source: RowSource, token: Token, update: Policy | Role | None = None) -> None:
     """Check one token. ``update`` takes the place of the stored policy or role with its ID.
 
     Raises:
@@ -45,7 +45,7 @@ def check_token(source: Source, token: Token, update: Policy | Role | None = Non
         limits.TOKEN_RULES.check(total)
 
 
-def check_update(source: Source, former: Policy | Role, update: Policy | Role) -> Steps[None]:
+def check_update(source: RowSource, former: Policy | Role, update: Policy | Role) -> Steps[None]:
     """Check every token against an update of a policy or role, one step per row.
 
     Raises:

@@ -17,7 +17,7 @@ from prometheus_client.registry import Collector
 from kvnode.config import Config
 from kvnode.feature_levels import RELEASES
 from kvnode.replica.facade import MemberStatus
-from kvnode.transport.secret import Secrets
+from kvnode.transport.secret import PeerSecrets
 
 _LOG = structlog.get_logger("kvnode.agent")
 
@@ -60,7 +60,7 @@ class AclGaps(Collector):
     def __init__(
         self,
         config: Config,
-        secrets: Callable[[], Secrets],
+        secrets: Callable[[], PeerSecrets],
         members: Callable[[], Sequence[MemberStatus]],
     ) -> None:
         self._config = config

@@ -33,21 +33,21 @@ from kvnode.agent.leader_label import LeaderLabel
 from kvnode.agent.loop_monitor import LoopMonitor
 from kvnode.agent.metrics import DiskCollector, MemoryCollector, TransportCollector
 from kvnode.agent.process import Process
-from kvnode.agent.quarantine_cleanup import OldData
+from kvnode.agent.quarantine_cleanup import QuarantineCleaner
 from kvnode.agent.security import Security
 from kvnode.agent.settings import (
     discovery,
     fit_to_volume,
     http_address,
-    kubernetes_doubts,
+    kubernetes_warning,
     peer_address,
     resolver,
     volume_bytes,
 )
 from kvnode.agent.startup_probe import ReportingSnapshotStore, StartupProbeServer
 from kvnode.agent.takeover import watch_epoch
-from kvnode.agent.wait_for_space import wait_for_room
-from kvnode.config import Config, Definition, Loaded, SettingError
+from kvnode.agent.wait_for_space import wait_for_free_space
+from kvnode.config import Config, Definition, LoadedConfig, SettingError
 from kvnode.disk.data_dir import DataDir
 from kvnode.disk.files import OsFileSystem
 from kvnode.disk.journal import ThreadJournal
@@ -82,7 +82,7 @@ class Agent:
         config: Config,
         process: Process,
         logs: Logs,
-        read_again: Callable[[], Loaded],
+        read_again: Callable[[], LoadedConfig],
         definitions: Sequence[Definition] = (),
     ) -> None:
         """Store the configuration. Nothing is opened until ``run``.
@@ -123,7 +123,7 @@ class Agent:
             )
             parts.callback(probes.close)
             probes.open()
-            await wait_for_room(config.data_dir, probes.report, self._process.stop)
+            await wait_for_free_space(config.data_dir, probes.report, self._process.stop)
             if self._process.stop.is_set():
                 return 0
             probes.report(f"opening {config.data_dir}")
@@ -181,7 +181,7 @@ class Agent:
 
             parts.push_async_callback(self._discovery.close)
             api = ApiServer(config) if config.kubernetes_statefulset else None
-            if doubts := kubernetes_doubts(config):
+            if doubts := kubernetes_warning(config):
                 _LOG.warning("kubernetes_settings_doubted", detail=doubts)
             if api is not None:
                 parts.push_async_callback(api.close)
@@ -201,7 +201,7 @@ class Agent:
                 rng=random.Random(),
                 discover=self._discovery.discover,
                 tried=self._discovery.tried,
-                scale=api.ask_scale if api is not None else None,
+                scale=api.request_scale if api is not None else None,
                 on_fatal=self._process.fail,
                 trace=_trace,
             )
@@ -287,7 +287,7 @@ class Agent:
                 replica, config.node_name, data_dir.path, self._definitions
             )
             await parts.enter_async_context(background(services.run(), "configured services"))
-            old_data = OldData(
+            old_data = QuarantineCleaner(
                 data_dir.path, config.old_data_keep_s, lambda: _is_caught_up(replica)
             )
             await parts.enter_async_context(background(old_data.run(), "old data"))
@@ -308,7 +308,7 @@ class Agent:
     def _decide_bootstrap(self, data_dir: DataDir) -> tuple[int, str]:
         """Call ``decide_bootstrap``, and log its decision and the data directory's warnings."""
         expect, ruled_out = decide_bootstrap(
-            self._config, os.environ, socket.gethostname(), set_aside=not data_dir.may_found
+            self._config, os.environ, socket.gethostname(), set_aside=not data_dir.may_bootstrap
         )
         if ruled_out:
             _LOG.warning("founding_ruled_out", reason=ruled_out, path=data_dir.path)
@@ -379,7 +379,7 @@ class Agent:
         _LOG.info("node_stopping", role=replica.status().role.value)
         config, stopped = self._config, asyncio.Event()
         patient = self._process.is_patient
-        http.turn_away()
+        http.start_draining()
         closed: list[asyncio.Task[None]] = []
 
         def drain(then: Callable[[], None]) -> None:
@@ -420,7 +420,7 @@ class Agent:
         problem = self._logs.reopen()
         self._logs.set_level(loaded.config.log_level)
         if self._security is not None:
-            await self._security.look(again=True)
+            await self._security.poll(again=True)
         if self._services is not None:
             self._services.change(loaded.definitions)
         _LOG.info("settings_reloaded", log_level=loaded.config.log_level, problem=problem)
@@ -436,7 +436,7 @@ class Agent:
         The next startup might not detect the corruption, so it is recorded first (RC-71).
         """
         assert self._data_dir is not None, "opened before the engine"
-        self._data_dir.mark_damaged(error)
+        self._data_dir.mark_corrupt(error)
         with suppress(RuntimeError):  # the loop is closed: the node has stopped already
             self._loop.call_soon_threadsafe(self._fail_corrupt, error)
 

@@ -21,7 +21,7 @@ from kvnode.store.encoding.catalog import NODE_INDEX
 
 _LOG = structlog.get_logger("kvnode.agent")
 
-LOOK_S = 0.5
+POLL_S = 0.5
 """The interval at which the record is checked in the local store."""
 RETRY_S = 5.0
 
@@ -47,7 +47,7 @@ class CatalogEntry:
             except KvnodeError as error:
                 _LOG.info("node_meta_not_written", error=str(error))
                 await asyncio.sleep(RETRY_S)
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
     async def _reconcile(self) -> None:
         registry = self._replica.store.registry()

@@ -33,7 +33,7 @@ _ERROR_S: Final = 10.0
 """An uncertainty of up to this many seconds is always accepted."""
 
 
-class Mark(NamedTuple):
+class IndexSample(NamedTuple):
     """A sample of the cluster's commit index."""
 
     applied: int
@@ -44,7 +44,7 @@ class Mark(NamedTuple):
     """A Unix time at which the next entry had not been committed yet."""
 
 
-def thinned(marks: Sequence[Mark], now: float) -> list[Mark]:
+def thinned(marks: Sequence[IndexSample], now: float) -> list[IndexSample]:
     """Drop the samples whose neighbours give nearly the same estimate."""
     kept = [marks[0]]
     for mark, following in pairwise(marks[1:]):
@@ -60,17 +60,17 @@ class ChangeTimes:
         """Start without samples."""
         self._replica = replica
         self._clock = clock
-        self._marks: list[Mark] = []
+        self._marks: list[IndexSample] = []
 
     async def run(self) -> None:
         """Take a sample every ``INTERVAL_S`` until cancelled."""
         while True:
             # without a leader, entries of this period get no exact time
             with suppress(KvnodeError):
-                await self.look()
+                await self.poll()
             await asyncio.sleep(INTERVAL_S)
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Record the cluster's current commit index.
 
         Raises:
@@ -82,7 +82,7 @@ class ChangeTimes:
         if marks and marks[-1].applied == index:
             marks[-1] = marks[-1]._replace(left_at=started_at)
             return
-        marks.append(Mark(index, self._clock(), started_at))
+        marks.append(IndexSample(index, self._clock(), started_at))
         if len(marks) > MARKS_MAX:
             self._marks = thinned(marks, self._clock())
 

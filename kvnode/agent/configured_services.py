@@ -21,7 +21,7 @@ from kvnode.config import Definition
 from kvnode.disk.atomic_file import write_atomically
 from kvnode.disk.files import OsFileSystem
 from kvnode.errors import BadRequest, KvnodeError, LevelTooLow
-from kvnode.net.api_error import Refusal
+from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.replica.futures import wait_for
 from kvnode.store.commands.base import check_command
@@ -33,7 +33,7 @@ _LOG = structlog.get_logger("kvnode.agent")
 
 FILE: Final = "configured-services.json"
 """The file in the data directory that lists the kind and ID of each configured registration."""
-LOOK_S: Final = 0.25
+POLL_S: Final = 0.25
 RETRY_S: Final = 5.0
 
 Named = tuple[str, str]
@@ -97,7 +97,7 @@ class ConfiguredServices:
             return
         # The leader registers this member first.
         while self._replica.store.registry().node(self._node) is None:  # noqa: ASYNC110
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
         # Record the IDs first, so that after a crash the next startup knows what it may have to remove.
         await asyncio.to_thread(self._write_configured_ids, named | before)
         level_error: LevelTooLow | None = None
@@ -156,7 +156,7 @@ class ConfiguredServices:
                 else:
                     command = bodies.check_registration(definition.body, self._node)
                 check_command(command)
-            except (Refusal, BadRequest, TypeError, ValueError) as error:
+            except (ApiError, BadRequest, TypeError, ValueError) as error:
                 no_scripts = "script checks are not implemented"
                 _warn(definition, no_scripts if str(error) == NO_SCRIPTS else str(error))
                 self._invalid.add((definition.kind, _folded(str(_name_of(definition)))))

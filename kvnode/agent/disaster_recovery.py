@@ -23,10 +23,10 @@ from typing import Final, NamedTuple
 from kvnode.agent.settings import fit_to_volume
 from kvnode.config import Config
 from kvnode.disk.files import FileSystem, OsFileSystem
-from kvnode.disk.identity import IDENTITY_NAME, Identity, read_identity, write_identity
+from kvnode.disk.identity import IDENTITY_NAME, StoredIdentity, read_identity, write_identity
 from kvnode.disk.journal import Compact, JournalCore, Reset, Save, open_journal
 from kvnode.disk.lock import DirectoryLock
-from kvnode.disk.quarantine import check_mark
+from kvnode.disk.quarantine import check_corruption_marker
 from kvnode.disk.rocks import RocksEngineFactory
 from kvnode.disk.snapshots import FileSnapshotStore
 from kvnode.errors import BadRequest, KvnodeError
@@ -47,7 +47,7 @@ from kvnode.transport.handshake import TEXT_LEN_MAX
 _SESSIONS_AT_ONCE: Final = 100
 
 
-class Findings(NamedTuple):
+class SurvivorReport(NamedTuple):
     """What a survivor's data directory contains."""
 
     name: str
@@ -67,7 +67,7 @@ class Findings(NamedTuple):
     """An earlier recovery of this directory did not finish."""
 
 
-class Recovered(NamedTuple):
+class RecoveredCluster(NamedTuple):
     """The new cluster."""
 
     cluster_id: str
@@ -89,7 +89,7 @@ def open_survivor(path: str, fs: FileSystem | None = None) -> Iterator[Survivor]
     with ExitStack() as stack:
         lock = DirectoryLock.take(path)
         stack.callback(lock.release)
-        check_mark(files, path)
+        check_corruption_marker(files, path)
         identity = read_identity(files, path)
         if identity is None or not identity.record.cluster_id:
             raise BadRequest(
@@ -125,7 +125,7 @@ class Survivor:
         self,
         fs: FileSystem,
         path: str,
-        identity: Identity,
+        identity: StoredIdentity,
         journal: JournalCore,
         engines: EngineFactory,
         store: Store,
@@ -146,12 +146,12 @@ class Survivor:
         changes = [entry for entry in entries if entry.kind == EntryKind.MEMBERSHIP]
         self._membership = Membership.decode(changes[-1].data) if changes else base.membership
 
-    def findings(self) -> Findings:
+    def findings(self) -> SurvivorReport:
         """Describe the directory, so that an operator can choose a survivor and knows what is lost."""
         record, membership, meta = self._identity.record, self._membership, self._store.meta
         others = [member for member in membership.members if member.name != record.name]
         agents = {member.name for member in others if member.node_id in membership.read_replicas}
-        return Findings(
+        return SurvivorReport(
             name=record.name,
             cluster_id=record.cluster_id,
             is_read_replica=record.node_id in membership.read_replicas,
@@ -165,7 +165,7 @@ class Survivor:
             is_interrupted=bool(self._identity.recovery_index),
         )
 
-    def recover(self, bump_index: int) -> Recovered:
+    def recover(self, bump_index: int) -> RecoveredCluster:
         """Run the steps that the module describes, or finish an interrupted run. Call it once.
 
         Args:
@@ -192,8 +192,8 @@ class Survivor:
         self._journal.run([Save(HardState(term, None), ()), Reset(base)])
         record = self._identity.record
         record = record._replace(level=max(record.level, store.level()))
-        write_identity(self._fs, self._path, Identity(record, log_made=True, set_aside=False))
-        return Recovered(record.cluster_id, store.data_index, store.count())
+        write_identity(self._fs, self._path, StoredIdentity(record, log_made=True, set_aside=False))
+        return RecoveredCluster(record.cluster_id, store.data_index, store.count())
 
     def _begin(self, target: int) -> None:
         cluster_id = new_successor_id(self._identity.record.cluster_id)
@@ -203,7 +203,9 @@ class Survivor:
                 "restore a backup into a new cluster instead"
             )
         record = self._identity.record._replace(cluster_id=cluster_id, peers=())
-        self._identity = Identity(record, log_made=True, set_aside=False, recovery_index=target)
+        self._identity = StoredIdentity(
+            record, log_made=True, set_aside=False, recovery_index=target
+        )
         write_identity(self._fs, self._path, self._identity)
 
     def _apply(self, entry: Entry) -> None:
@@ -216,8 +218,8 @@ class Survivor:
             command = RestoreDrop(command.restore_id)
         elif command is not None:
             bytes_max = ReplicaSettings().unprepared_bytes_max
-            if tree := finish(store.unprepared_tree(entry.index, command, bytes_max)):
-                store.prepare(tree, entry.index)  # a large deletion would not fit into memory
+            if tree := finish(store.oversized_tree_delete(entry.index, command, bytes_max)):
+                store.precompute(tree, entry.index)  # a large deletion would not fit into memory
         store.apply_batch([(entry.index, command)])
 
     def _finish_restore(self, index: int, command: RestoreFinish) -> bool:

@@ -106,7 +106,7 @@ class DiskSpaceMonitor:
         self._rows_then = 0
         """Number of keys at the last attempt to reclaim space."""
         self._tried_at = 0.0
-        self.refusing = False
+        self.is_rejecting = False
         self.full = False
 
     def start(self) -> None:
@@ -133,19 +133,19 @@ class DiskSpaceMonitor:
             log, event = (_LOG.error, "volume_full") if full else (_LOG.info, "volume_not_full")
             log(event, free_bytes=free)
             self._pause(full)
-        refusing = _is_below(free, self._reserve, self.refusing and not self._overlaps_restore)
+        refusing = _is_below(free, self._reserve, self.is_rejecting and not self._overlaps_restore)
         self._overlaps_restore = refusing and (self._overlaps_restore or self._is_restoring())
-        if refusing and not self.refusing:
-            self.refusing = True
+        if refusing and not self.is_rejecting:
+            self.is_rejecting = True
             text = f"the volume is nearly full, {self._reserve >> 10} KiB of it must stay free"
             _LOG.error("volume_nearly_full", free_bytes=free, reserve_bytes=self._reserve)
             self._rows_then = self._rows()
             self._refuse(text)
-        elif self.refusing and not refusing:
-            self.refusing = False
+        elif self.is_rejecting and not refusing:
+            self.is_rejecting = False
             _LOG.info("volume_has_space_again", free_bytes=free)
             self._refuse("")
-        elif self.refusing:
+        elif self.is_rejecting:
             self._reclaim_deleted(free)
 
     def _reclaim_deleted(self, free: int) -> None:

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import structlog
 
-from kvnode.http.admission import REFUSED_MAX
+from kvnode.http.admission import REJECTED_CONNECTIONS_MAX
 
 _LOG = structlog.get_logger("kvnode.agent")
 
@@ -31,8 +31,8 @@ class FileBounds(NamedTuple):
     """How many file descriptors each kind of connection may use."""
 
     clients: int
-    """The number of client connections that are served. Up to ``REFUSED_MAX`` more are accepted and
-    rejected.
+    """The number of client connections that are served. Up to ``REJECTED_CONNECTIONS_MAX`` more are
+    accepted and rejected.
     """
     peers: int
     """Connections accepted on the peer port."""
@@ -49,7 +49,7 @@ def file_bounds(limit: int) -> FileBounds:
     peers = max(16, min(_PEERS_MAX, few), min(_MANY_PEERS_MAX, many))
     handshakes = max(8, min(_HANDSHAKES_MAX, limit // _HANDSHAKES_SHARE))
     rest = limit - own - peers - 2 * handshakes
-    return FileBounds(max(1, rest // 2, rest - REFUSED_MAX), peers, handshakes)
+    return FileBounds(max(1, rest // 2, rest - REJECTED_CONNECTIONS_MAX), peers, handshakes)
 
 
 def raise_file_limit() -> int:

@@ -7,7 +7,7 @@ looks for a leader that a quorum confirms in a round that began after this node 
 A claim of leadership is not enough, because a leader steps down only some time after losing its quorum.
 Without a confirmed leader, nothing is changed.
 
-A node with quarantined data never bootstraps a cluster (``DataDir.may_found``). If all nodes have
+A node with quarantined data never bootstraps a cluster (``DataDir.may_bootstrap``). If all nodes have
 quarantined their data, they wait instead of starting an empty cluster.
 """
 
@@ -25,7 +25,7 @@ from kvnode.agent.settings import discovery, peer_address, resolver
 from kvnode.config import Config
 from kvnode.disk.data_dir import DataDir
 from kvnode.disk.files import OsFileSystem
-from kvnode.disk.quarantine import check_room, known_cluster
+from kvnode.disk.quarantine import check_quarantine_is_free, known_cluster
 from kvnode.errors import CorruptLog, DiskFailed, KvnodeError
 from kvnode.ports import Hello
 from kvnode.raft.types import NodeId
@@ -41,7 +41,7 @@ ASK_TIMEOUT_S = 2.0
 ADDRESSES_MAX = 64
 
 
-class Leadership(NamedTuple):
+class ConfirmedLeader(NamedTuple):
     """A leader that a quorum has confirmed."""
 
     cluster_id: str
@@ -54,12 +54,12 @@ async def heal(config: Config, error: CorruptLog) -> bool:
     """Quarantine the corrupt data if that is safe. Otherwise log the reason and return False."""
     files = OsFileSystem()
     try:
-        check_room(files, config.data_dir)
+        check_quarantine_is_free(files, config.data_dir)
         found = await _confirmed_leader(config, known_cluster(files, config.data_dir))
         if isinstance(found, str):
             _LOG.error("healing_refused", reason=found)
             return False
-        path = DataDir.set_damaged_aside(config.data_dir, error)
+        path = DataDir.quarantine_corrupt_data(config.data_dir, error)
     except DiskFailed as problem:
         _LOG.error("healing_refused", reason=str(problem))
         return False
@@ -67,18 +67,18 @@ async def heal(config: Config, error: CorruptLog) -> bool:
     return True
 
 
-async def _confirmed_leader(config: Config, cluster_id: str) -> Leadership | str:
+async def _confirmed_leader(config: Config, cluster_id: str) -> ConfirmedLeader | str:
     """Find a leader that has a quorum without this node, or return the reason why none was found."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + LEADER_WAIT_S
     while True:
         found = await _find_leader(config, cluster_id)
-        if isinstance(found, Leadership) or loop.time() > deadline:
+        if isinstance(found, ConfirmedLeader) or loop.time() > deadline:
             return found
         await asyncio.sleep(config.discovery_interval_s)
 
 
-async def _find_leader(config: Config, cluster_id: str) -> Leadership | str:
+async def _find_leader(config: Config, cluster_id: str) -> ConfirmedLeader | str:
     """Query every discovered address for its leadership."""
     seeds = discovery(config)
     hello = Hello(
@@ -119,7 +119,7 @@ async def _find_leader(config: Config, cluster_id: str) -> Leadership | str:
     return max(ours, key=lambda leader: leader.term)
 
 
-async def _query_leadership(transport: TcpTransport, address: str) -> Leadership | None:
+async def _query_leadership(transport: TcpTransport, address: str) -> ConfirmedLeader | None:
     """Query one node. Return None if it is not a confirmed leader or does not respond."""
     lead = partial(transport.request_address, address, "lead", None, ASK_TIMEOUT_S)
     try:
@@ -128,5 +128,5 @@ async def _query_leadership(transport: TcpTransport, address: str) -> Leadership
     except (KvnodeError, TimeoutError):
         return None
     if type(term) is int and hello.cluster_id:
-        return Leadership(hello.cluster_id, hello.node_id, hello.name, term)
+        return ConfirmedLeader(hello.cluster_id, hello.node_id, hello.name, term)
     return None

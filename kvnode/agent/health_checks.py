@@ -42,7 +42,7 @@ PROBES_MAX: Final = 64
 """Concurrent probes; further ones are delayed. Also the most that start in one event-loop iteration."""
 SERVICE_PROBES_MAX: Final = PROBES_MAX // 4
 """Concurrent probes of one service name, so that its hanging endpoints do not delay other services."""
-LOOK_S: Final = 0.25
+POLL_S: Final = 0.25
 PAGE_SIZE: Final = 200
 """The number of checks that are read in one event-loop iteration."""
 REST_S: Final = 0.025
@@ -52,14 +52,14 @@ cluster triggers a reread, which would otherwise take much of this node's time.
 _KINDS: Final = frozenset({"http", "tcp"})
 
 
-class Finding(NamedTuple):
+class ProbeResult(NamedTuple):
     """Result of a probe."""
 
     status: str
     output: str
 
 
-class Tally:
+class ResultCounter:
     """Counts the consecutive results of one check, and compares them with its thresholds.
 
     In Consul, the first probe after an agent restart sets the status. Here the stored status survives a
@@ -73,7 +73,7 @@ class Tally:
         is_bad = check.status == CRITICAL
         self._failures = check.definition.failures_before_critical if is_bad else 0
 
-    def judge(self, found: Finding) -> Finding | None:
+    def judge(self, found: ProbeResult) -> ProbeResult | None:
         """Count a result. Return the check's new status and output, or None if no threshold is reached."""
         definition = self._definition
         if found.status != CRITICAL:
@@ -92,7 +92,7 @@ class _Scheduled:
     """A check and its scheduling state."""
 
     check: Check
-    tally: Tally
+    tally: ResultCounter
     due: float
     """The time of the next probe."""
     written: float
@@ -144,7 +144,7 @@ class CheckRunner:
             except KvnodeError as error:
                 # The store cannot be read now; the replica handles that.
                 _LOG.warning("checks_not_read", error=str(error))
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
     async def _refresh(self, now: float) -> None:
         """Reread the checks if any has changed. The next call picks up changes made during the read."""
@@ -174,7 +174,7 @@ class CheckRunner:
             # Start at a random time within the first interval, so that checks do not all run together.
             due = now + random.uniform(0, _interval_s(check))
             written = known.written if known is not None else -inf
-            known = _Scheduled(check, Tally(check), due, written)
+            known = _Scheduled(check, ResultCounter(check), due, written)
         known.check = check
         return known
 
@@ -227,19 +227,19 @@ class CheckRunner:
 
     # -- probes -------------------------------------------------------------------------------------
 
-    async def probe(self, check: Check) -> Finding:
+    async def probe(self, check: Check) -> ProbeResult:
         """Run a check once, within its timeout. A failure is returned as a critical result."""
         timeout_s = check.definition.timeout_ns / 1e9 or TIMEOUT_S
         try:
             async with asyncio.timeout(timeout_s):
                 found = await (self._http(check) if check.type == "http" else self._tcp(check))
         except TimeoutError:
-            found = Finding(CRITICAL, f"{_target(check)}: no answer within {timeout_s:g} s")
+            found = ProbeResult(CRITICAL, f"{_target(check)}: no answer within {timeout_s:g} s")
         except (OSError, ValueError, aiohttp.ClientError) as error:
-            found = Finding(CRITICAL, f"{_target(check)}: {str(error) or type(error).__name__}")
-        return Finding(found.status, found.output[:OUTPUT_BYTES_MAX])
+            found = ProbeResult(CRITICAL, f"{_target(check)}: {str(error) or type(error).__name__}")
+        return ProbeResult(found.status, found.output[:OUTPUT_BYTES_MAX])
 
-    async def _http(self, check: Check) -> Finding:
+    async def _http(self, check: Check) -> ProbeResult:
         definition = check.definition
         trust = await self._context(verify=True)
         if self._session is None:
@@ -267,9 +267,9 @@ class CheckRunner:
             status = PASSING if 200 <= response.status < 300 else CRITICAL
             if response.status == 429:
                 status = WARNING
-            return Finding(status, f"HTTP {method} {definition.http}: {reason} Output: {body}")
+            return ProbeResult(status, f"HTTP {method} {definition.http}: {reason} Output: {body}")
 
-    async def _tcp(self, check: Check) -> Finding:
+    async def _tcp(self, check: Check) -> ProbeResult:
         definition = check.definition
         address = parse_address(definition.tcp)
         options: dict[str, Any] = {}
@@ -278,7 +278,7 @@ class CheckRunner:
             options["server_hostname"] = definition.tls_server_name or address.host
         _, writer = await asyncio.open_connection(address.host, address.port, **options)
         writer.close()
-        return Finding(PASSING, f"{_target(check)}: Success")
+        return ProbeResult(PASSING, f"{_target(check)}: Success")
 
     async def _context(self, *, verify: bool) -> ssl.SSLContext:
         if verify not in self._tls_contexts:

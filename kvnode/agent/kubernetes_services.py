@@ -25,7 +25,7 @@ from kvnode.store.encoding.catalog import Node, Service
 _LOG = structlog.get_logger("kvnode.agent")
 
 INTERVAL_S = 5.0
-COMPARED_AT_ONCE = 200
+PAGE_SIZE = 200
 """The number of catalog services that are compared in one event-loop iteration."""
 _NODE = Node("", NODE, "127.0.0.1", meta=(SOURCE,))
 
@@ -68,7 +68,7 @@ class KubernetesServices:
                         gone.append(found.service_id)
                     elif wanted[found.service_id] == found._replace(create_index=0, modify_index=0):
                         del wanted[found.service_id]
-                if number % COMPARED_AT_ONCE == 0:
+                if number % PAGE_SIZE == 0:
                     await asyncio.sleep(0)
         rejection: BadRequest | None = None
         for service in wanted.values():

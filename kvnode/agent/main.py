@@ -23,7 +23,7 @@ import structlog
 from kvnode.agent.advice import advice
 from kvnode.agent.agent import Agent
 from kvnode.agent.process import Process
-from kvnode.config import Config, Loaded, SettingError
+from kvnode.config import Config, LoadedConfig, SettingError
 from kvnode.errors import BadRequest, CorruptLog, MustStop
 from kvnode.process.logs import Logs
 
@@ -35,7 +35,7 @@ _M_MMAP_THRESHOLD = -3
 _MAPPED_BYTES_MIN = 512 * 1024
 
 
-def run_agent(loaded: Loaded, read_again: Callable[[], Loaded]) -> int:
+def run_agent(loaded: LoadedConfig, read_again: Callable[[], LoadedConfig]) -> int:
     """Run one node until it is told to stop.
 
     Args:

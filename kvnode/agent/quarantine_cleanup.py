@@ -26,7 +26,7 @@ _LOG = structlog.get_logger("kvnode.agent")
 INTERVAL_S = 600.0
 
 
-class OldData:
+class QuarantineCleaner:
     """Periodically deletes old quarantine directories."""
 
     def __init__(self, path: str, keep_s: float, is_complete: Callable[[], bool]) -> None:

@@ -21,15 +21,15 @@ from kvnode.config import Config
 from kvnode.errors import SettingError
 from kvnode.text.decoding import BYTE_ORDER_MARK, decode_text
 from kvnode.tls.contexts import Contexts, TlsFiles, build
-from kvnode.tls.listener import Refusal
-from kvnode.tls.reloader import Watched
+from kvnode.tls.listener import HandshakeRejection
+from kvnode.tls.reloader import Reloader
 from kvnode.transport.metrics import LogLimiter
 from kvnode.transport.peer_tls import PeerTls
-from kvnode.transport.secret import MARKED_REMARK, Secrets, parse_secrets
+from kvnode.transport.secret import BOM_COMMENT, PeerSecrets, parse_secrets
 
 _LOG = structlog.get_logger("kvnode.tls")
 
-LOOK_S = 10.0
+POLL_S = 10.0
 """How often the files are checked for changes."""
 _WARN_SHARE = 1 / 6
 """Warn when less than this fraction of a certificate's lifetime is left. Renewal usually happens at a
@@ -56,18 +56,18 @@ class Security(Collector):
         self._log_limiter = LogLimiter(60.0, total_per_interval=5)
         self.http_refused = 0
         """The number of failed handshakes on the HTTP port."""
-        self.on_secrets: Callable[[Secrets], None] = lambda _: None
+        self.on_secrets: Callable[[PeerSecrets], None] = lambda _: None
         """Called with the new secrets after a reload."""
-        self._certificate: Watched[Contexts] | None = None
+        self._certificate: Reloader[Contexts] | None = None
         if config.tls_cert_file:
             files = tls_files(config)
-            self._certificate = Watched("certificate", files.paths, lambda: build(files))
+            self._certificate = Reloader("certificate", files.paths, lambda: build(files))
             self._log_certificate("certificate_loaded")
         secret_files = (config.peer_secret_file,) if config.peer_secret_file else ()
-        self._secrets = Watched("peer secret", secret_files, lambda: read_secrets(config))
+        self._secrets = Reloader("peer secret", secret_files, lambda: read_secrets(config))
 
     @property
-    def secrets(self) -> Secrets:
+    def secrets(self) -> PeerSecrets:
         """The current secrets."""
         return self._secrets.value
 
@@ -91,7 +91,7 @@ class Security(Collector):
             return None
         return lambda: certificate.value.http
 
-    async def look(self, *, again: bool = False) -> None:
+    async def poll(self, *, again: bool = False) -> None:
         """Reload the files that have changed, or all of them if ``again`` is set."""
         async with self._busy:
             if self._certificate is not None and await asyncio.to_thread(
@@ -108,8 +108,8 @@ class Security(Collector):
         """Poll the files for changes until cancelled."""
         while True:
             self._warn()
-            await asyncio.sleep(LOOK_S)
-            await self.look()
+            await asyncio.sleep(POLL_S)
+            await self.poll()
 
     def _log_certificate(self, event: str) -> None:
         assert self._certificate is not None, "called only with a certificate"
@@ -143,7 +143,7 @@ class Security(Collector):
             return
         self._warn_after = now + _WARN_EVERY_S
 
-    def http_handshake_failed(self, refusal: Refusal) -> None:
+    def http_handshake_failed(self, refusal: HandshakeRejection) -> None:
         """Count a failed TLS handshake on the HTTP port, and log it subject to a rate limit."""
         self.http_refused += 1
         if self._log_limiter.allows(refusal.host, time.monotonic()):
@@ -172,7 +172,7 @@ class Security(Collector):
                 "HTTP connections that failed the TLS handshake or did not use TLS.",
                 value=self.http_refused,
             )
-        watched: list[tuple[str, Watched[Contexts] | Watched[Secrets]]] = []
+        watched: list[tuple[str, Reloader[Contexts] | Reloader[PeerSecrets]]] = []
         if certificate is not None:
             watched.append(("certificate", certificate))
         if self._config.peer_secret_file:
@@ -211,7 +211,7 @@ def tls_files(config: Config) -> TlsFiles:
     )
 
 
-def read_secrets(config: Config) -> Secrets:
+def read_secrets(config: Config) -> PeerSecrets:
     """Return the peer secrets from the file, or else from the setting. Without either, there are none.
 
     Raises:
@@ -220,7 +220,7 @@ def read_secrets(config: Config) -> Secrets:
     path = config.peer_secret_file
     if not path:
         if not config.peer_secret:
-            return Secrets()
+            return PeerSecrets()
         return parse_secrets(config.peer_secret, "--peer-secret")
     try:
         with Path(path).open("rb") as file:
@@ -232,7 +232,7 @@ def read_secrets(config: Config) -> Secrets:
         raise SettingError(f"--peer-secret-file: {path}: {error}") from error
     if content.startswith(BOM_UTF8):
         text = BYTE_ORDER_MARK + text  # version 0.1.0 treats the mark as part of the first secret
-        if text.startswith(MARKED_REMARK):
+        if text.startswith(BOM_COMMENT):
             advice = (
                 "save it without its byte-order mark: version 0.1.0 takes the comment for a secret"
             )

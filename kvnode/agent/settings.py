@@ -51,7 +51,7 @@ def fit_to_volume(config: Config) -> Config:
     )
 
 
-def kubernetes_doubts(config: Config) -> str:
+def kubernetes_warning(config: Config) -> str:
     """Return a warning about Kubernetes settings that cannot work, or an empty string."""
     name = config.kubernetes_statefulset
     for flag, given in (

@@ -40,7 +40,9 @@ def begin_waiting(error: MustStop, data_dir: str) -> bool:
     return True
 
 
-async def wait_for_room(data_dir: str, report: Callable[[str], None], stop: asyncio.Event) -> None:
+async def wait_for_free_space(
+    data_dir: str, report: Callable[[str], None], stop: asyncio.Event
+) -> None:
     """Wait for free space or for ``stop``. Return immediately unless the previous process ran out of
     space.
 

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 import structlog
 
-from kvnode.acl.permissions import Need
+from kvnode.acl.permissions import Permission
 from kvnode.acl.rules import Access
 
 _LOG = structlog.get_logger("kvnode.audit")
@@ -44,7 +44,7 @@ class AuditLog:
         self.logs_all_writes: Final = level == "writes"
         self._warned: set[tuple[str, str, Access]] = set()
 
-    def granted(self, caller: Caller, accessor: str, needs: Iterable[Need]) -> None:
+    def granted(self, caller: Caller, accessor: str, needs: Iterable[Permission]) -> None:
         """Log one event for each distinct write permission that a request has used."""
         for need in dict.fromkeys(needs):
             is_wanted = self.logs_all_writes or need.resource in _ADMINISTRATIVE
@@ -81,7 +81,7 @@ class AuditLog:
             if len(self._warned) >= _WARNINGS_MAX:
                 self._warned.clear()
             self._warned.add(kind)
-            lacks = str(Need(resource, access, name))[:_FIELD_CHARACTERS_MAX]
+            lacks = str(Permission(resource, access, name))[:_FIELD_CHARACTERS_MAX]
             _LOG.warning("access_would_be_refused", accessor=accessor, lacks=lacks)
 
 

@@ -13,7 +13,7 @@ from kvnode.auth.identity import LoginError
 from kvnode.auth.method_config import JwtConfig, MethodConfig
 from kvnode.auth.token_review import ACCOUNT_FIELDS
 from kvnode.gocompat.go_text import quote
-from kvnode.store.engine import Source
+from kvnode.store.engine import RowSource
 
 _VARIABLE: Final = re.compile(r"\$\{([^{}]*)\}")
 _is_link_name: Final = re.compile(r"[A-Za-z0-9\-_]{1,256}").fullmatch
@@ -58,7 +58,7 @@ def bind(rules: Iterable[BindingRule], variables: Mapping[str, str]) -> list[Bin
 
 
 def resolve(
-    source: Source, bindings: list[Binding], datacenter: str
+    source: RowSource, bindings: list[Binding], datacenter: str
 ) -> tuple[Grants, tuple[str, ...]]:
     """Return the grants and role IDs of a new token. Unknown roles and policies are left out."""
 

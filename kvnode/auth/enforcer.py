@@ -16,14 +16,14 @@ from functools import partial
 from typing import Final, NamedTuple, Protocol
 
 from kvnode.acl.authorizer import Authorizer
-from kvnode.acl.filtered_store import SeenStore
+from kvnode.acl.filtered_store import AclFilteredStore
 from kvnode.acl.lookup import find, find_by_secret, rules_of
 from kvnode.acl.models import ANONYMOUS, ANONYMOUS_ID, MANAGEMENT_ID, Grants, Role, Token, hashed
 from kvnode.acl.permissions import (
-    NEEDS,
-    Need,
-    judge_operations,
-    rests_on_records,
+    PERMISSIONS,
+    Permission,
+    authorize_operations,
+    depends_on_records,
     result_if_absent,
     with_hidden_ranges,
 )
@@ -75,7 +75,7 @@ class _Resolved(NamedTuple):
 
     token: Token
     authorizer: Authorizer
-    store: SeenStore
+    store: AclFilteredStore
     scope: bytes
     """The namespace of its idempotency keys."""
 
@@ -150,7 +150,7 @@ class AccessControl:
             requires_list=self._requires_list,
         )
         # The ACL index is part of the cache key, so an ACL change invalidates cached responses.
-        seen = SeenStore(store, authorizer, f"{token.row_id}@{self._as_of}")
+        seen = AclFilteredStore(store, authorizer, f"{token.row_id}@{self._as_of}")
         return _Resolved(token, authorizer, seen, idempotency_scope(token))
 
     def is_current(self, secret: str) -> bool:
@@ -171,11 +171,11 @@ class AccessControl:
 
     # -- authorization --------------------------------------------------------------------------------
 
-    def store(self, secret: str) -> SeenStore:
+    def store(self, secret: str) -> AclFilteredStore:
         """Return the store, filtered by the ACLs of the token with this secret."""
         return self._find(secret).store
 
-    def check(self, caller: Caller, needs: Iterable[Need]) -> None:
+    def check(self, caller: Caller, needs: Iterable[Permission]) -> None:
         """Authorize the permissions that a route declares, and write them to the audit log.
 
         Raises:
@@ -183,12 +183,12 @@ class AccessControl:
         """
         required = []
         for need in needs:  # one at a time: a route may parse the body to find the next one
-            need.judge(self._find(caller.secret).authorizer)
+            need.require(self._find(caller.secret).authorizer)
             required.append(need)
         if required:
             self.audit.granted(caller, self._find(caller.secret).token.row_id, required)
 
-    def allows(self, secret: str, need: Need) -> bool:
+    def allows(self, secret: str, need: Permission) -> bool:
         """Whether a token has a permission. Raises ``PermissionDenied`` if the token is unknown."""
         return need.is_met(self._find(secret).authorizer)
 
@@ -212,17 +212,17 @@ class AccessControl:
         is_scoped = idempotent is not None and store.level() >= SCOPE_LEVEL
         # A node that has not yet applied the new level would not find a first attempt that has a scope.
         if not is_sure and (
-            rests_on_records(inner, store) or (idempotent is not None and not is_scoped)
+            depends_on_records(inner, store) or (idempotent is not None and not is_scoped)
         ):
             raise PermissionDenied
         if isinstance(inner, Txn):
-            used = judge_operations(found.authorizer, inner, store)
+            used = authorize_operations(found.authorizer, inner, store)
             if store.level() >= HIDDEN_LEVEL:
                 inner = _with_hidden_ranges(found.authorizer, inner)
         else:
-            used = list(NEEDS[type(inner)](inner, store))
+            used = list(PERMISSIONS[type(inner)](inner, store))
             for need in used:
-                need.judge(found.authorizer)
+                need.require(found.authorizer)
         if self.audit.logs_all_writes:
             self.audit.granted(caller, found.token.row_id, used)
         if idempotent is not None:

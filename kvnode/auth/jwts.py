@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 
 from kvnode import limits
 from kvnode.auth.identity import Identity, LoginError
-from kvnode.auth.key_sets import KeySet, Source
+from kvnode.auth.key_sets import KeySet, KeySource
 from kvnode.auth.method_config import JwtConfig
 from kvnode.gocompat.go_text import quote
 
@@ -75,7 +75,7 @@ def _parse(bearer: str) -> _Signed:
 def _candidate_keys(config: JwtConfig, key_set: KeySet, wanted: object) -> list[Any]:
     """Return the keys that the token's ``kid`` does not rule out."""
     keys = [key for key_id, key in key_set.keys if None in (wanted, key_id) or key_id == wanted]
-    if isinstance(config.keys, Source):  # static keys were counted when they were written
+    if isinstance(config.keys, KeySource):  # static keys were counted when they were written
         try:
             limits.JWT_KEYS.check(len(keys))
         except limits.LimitError as error:
@@ -97,7 +97,7 @@ def _has_signed(key: Any, signed: _Signed) -> bool:
 def _validated_claims(config: JwtConfig, key: Any, bearer: str) -> dict[str, Any]:
     import jwt
 
-    uses_discovery = isinstance(config.keys, Source) and config.keys.is_issuer
+    uses_discovery = isinstance(config.keys, KeySource) and config.keys.is_issuer
     return jwt.decode(
         bearer,
         key,

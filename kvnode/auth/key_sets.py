@@ -28,7 +28,7 @@ _PUBLIC_PARAMETERS: Final = ("kty", "kid", "alg", "crv", "x", "y", "n", "e")
 """Private and symmetric key material in a JWK is never loaded."""
 
 
-class Source(NamedTuple):
+class KeySource(NamedTuple):
     """The location of an issuer's keys."""
 
     url: str
@@ -47,7 +47,7 @@ class KeySet(NamedTuple):
     """The ``iss`` that tokens must have, according to the discovery document."""
 
 
-async def fetch_keys(source: Source) -> KeySet:
+async def fetch_keys(source: KeySource) -> KeySet:
     """Download an issuer's keys.
 
     Raises:
@@ -64,7 +64,7 @@ async def fetch_keys(source: Source) -> KeySet:
     return KeySet(await asyncio.to_thread(_signing_keys, entries), issuer)
 
 
-async def _discover(source: Source) -> tuple[str, str]:
+async def _discover(source: KeySource) -> tuple[str, str]:
     """Return the JWKS URL and the issuer name from the OIDC discovery document."""
     location = f"{source.url.rstrip('/')}/.well-known/openid-configuration"
     document = await fetch_json(location, source.ca_pem)
@@ -107,15 +107,15 @@ class KeySets:
 
     def __init__(
         self,
-        fetch: Callable[[Source], Coroutine[Any, Any, KeySet]] = fetch_keys,
+        fetch: Callable[[KeySource], Coroutine[Any, Any, KeySet]] = fetch_keys,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         """``fetch`` must finish within a limited time, and raise ``FetchError`` on failure."""
         self._fetch = fetch
         self._clock = clock
-        self._entries: dict[Source, _Entry] = {}
+        self._entries: dict[KeySource, _Entry] = {}
 
-    async def find(self, source: Source, *, refresh: bool = False) -> KeySet:
+    async def find(self, source: KeySource, *, refresh: bool = False) -> KeySet:
         """Return an issuer's keys. With ``refresh``, look for newer ones even if they are fresh.
 
         Raises:
@@ -137,13 +137,13 @@ class KeySets:
     def _is_usable(self, entry: _Entry) -> bool:
         return self._clock() - entry.fetched_at < STALE_S
 
-    def _entry(self, source: Source) -> _Entry:
+    def _entry(self, source: KeySource) -> _Entry:
         entry = self._entries[source] = self._entries.pop(source, _Entry())
         if len(self._entries) > _SOURCES_MAX:
             del self._entries[next(iter(self._entries))]
         return entry
 
-    async def _update(self, source: Source, entry: _Entry) -> None:
+    async def _update(self, source: KeySource, entry: _Entry) -> None:
         try:
             entry.keys = await self._fetch(source)
             entry.fetched_at, entry.error = self._clock(), ""

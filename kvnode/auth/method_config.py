@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from kvnode import limits
 from kvnode.acl.models import HIDDEN
 from kvnode.auth.fetch import redacted, scheme_of, tls_context
-from kvnode.auth.key_sets import KeySet, Source
+from kvnode.auth.key_sets import KeySet, KeySource
 from kvnode.gocompat.go_text import INT64_MAX, parse_duration_ns, quote
 
 ALGORITHMS: Final = (
@@ -39,7 +39,7 @@ METHOD_TYPES: Final = tuple(_FIELDS)
 class JwtConfig(NamedTuple):
     """The configuration of a method of type ``jwt``."""
 
-    keys: KeySet | Source
+    keys: KeySet | KeySource
     """The static keys, or the place to fetch them from."""
     algorithms: tuple[str, ...]
     audiences: tuple[str, ...]
@@ -182,7 +182,7 @@ def _jwt_config(fields: Mapping[str, Any]) -> JwtConfig:
     )
 
 
-def _keys(fields: Mapping[str, Any]) -> KeySet | Source:
+def _keys(fields: Mapping[str, Any]) -> KeySet | KeySource:
     given = [name for name in ("JWTValidationPubKeys", *_CA_OF_URL) if name in fields]
     if len(given) != 1:
         names = "'JWTValidationPubKeys', 'JWKSURL', or 'OIDCDiscoveryURL'"
@@ -190,7 +190,7 @@ def _keys(fields: Mapping[str, Any]) -> KeySet | Source:
     (name,) = given
     if name in _CA_OF_URL:
         url, ca_pem = _string(fields, name).strip(), _ca(fields, _CA_OF_URL[name])
-        return Source(url, ca_pem, is_issuer=name == "OIDCDiscoveryURL")
+        return KeySource(url, ca_pem, is_issuer=name == "OIDCDiscoveryURL")
     return KeySet(tuple([(None, _public_key(pem)) for pem in _strings(fields, name)]))
 
 

@@ -7,12 +7,12 @@ from functools import lru_cache
 from typing import Final
 
 from kvnode.auth.token_review import ACCOUNT_FIELDS
-from kvnode.catalog.filter_fields import TEXT, TEXTS, an_object, map_of
+from kvnode.catalog.filter_fields import TEXT, TEXTS, map_of, object_of
 from kvnode.catalog.filters import Filter, parse_filter
 
 _FIELDS: Final = {
-    "jwt": an_object(value=map_of(TEXT), list=map_of(TEXTS)),
-    "kubernetes": an_object(serviceaccount=an_object(" ".join(ACCOUNT_FIELDS))),
+    "jwt": object_of(value=map_of(TEXT), list=map_of(TEXTS)),
+    "kubernetes": object_of(serviceaccount=object_of(" ".join(ACCOUNT_FIELDS))),
 }
 _STRING: Final = r'"(?:[^"\\]|\\.)*"|`[^`]*`'
 _STRING_OR_NOT_EQUAL_EMPTY: Final = re.compile(rf'(!=\s*(?:""|``))|{_STRING}')

@@ -9,7 +9,7 @@ registered again under new IDs, and nothing would deregister the old ones.
 
 from __future__ import annotations
 
-from kvnode.backup.archive import Loaded
+from kvnode.backup.archive import LoadedArchive
 from kvnode.backup.archive.catalog import ArchivedNode, omit_record
 from kvnode.backup.archive.omissions import Omissions
 from kvnode.store.commands.restore_catalog import checks_of, is_member
@@ -69,7 +69,7 @@ def _missing_part(view: View, archived: ArchivedNode) -> ArchivedNode:
 
 
 def report_ended_sessions(
-    loaded: Loaded,
+    loaded: LoadedArchive,
     selected: list[ArchivedNode],
     omissions: Omissions,
     view: View,

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final, TypeVar
 
 from kvnode.acl.lookup import has_rules
-from kvnode.backup.archive import Loaded
+from kvnode.backup.archive import LoadedArchive
 from kvnode.backup.archive.catalog import ArchivedNode, omit_record
 from kvnode.backup.archive.omissions import Omissions
 from kvnode.backup.catalog import report_ended_sessions, select_catalog
@@ -25,7 +25,7 @@ from kvnode.backup.report import (
     RestoreReport,
 )
 from kvnode.backup.staging import Staging
-from kvnode.catalog.prepared_queries import Query, find_named, find_query, rows_with
+from kvnode.catalog.prepared_queries import PreparedQuery, find_named, find_query, rows_to_write
 from kvnode.errors import BadRequest, KvnodeError, LevelTooLow, NotNow, Timeout
 from kvnode.store.commands.acl import AclPut, AclWrite, read_acl_row
 from kvnode.store.commands.catalog_txn import find_record
@@ -59,7 +59,7 @@ Registration = tuple[Record, ...]
 
 
 async def restore_in_steps(
-    staging: Staging, loaded: Loaded, options: RestoreOptions
+    staging: Staging, loaded: LoadedArchive, options: RestoreOptions
 ) -> RestoreReport:
     """Restore an archive with the commands of feature levels 0 and 1. Raises as ``restore.restore``."""
     # Higher indexes of the archive become the index of this empty piece, which no key has had. Nodes can then
@@ -111,7 +111,7 @@ class _Additions:
         self.has_written = False
         """Whether a write may have taken effect."""
 
-    async def add_acls(self, loaded: Loaded) -> AclOutcome:
+    async def add_acls(self, loaded: LoadedArchive) -> AclOutcome:
         """Write the archive's ACLs unless the cluster has its own, before the keys that they protect."""
         rows = [one.row for one in loaded.acls.records]
         if not rows and not loaded.acls.omissions:
@@ -152,11 +152,11 @@ class _Additions:
             self.has_written = had_written
             raise
 
-    async def add_queries(self, queries: tuple[Query, ...]) -> None:
+    async def add_queries(self, queries: tuple[PreparedQuery, ...]) -> None:
         """Write the prepared queries whose ID and name are free."""
         new = await self._staging.read(partial(_new_queries, queries, self.omissions))
         try:
-            for batch in await asyncio.to_thread(lambda: list(_batches(new, rows_with))):
+            for batch in await asyncio.to_thread(lambda: list(_batches(new, rows_to_write))):
                 is_written = False
                 while not is_written:
                     command = await self._staging.read(partial(_writing_queries, batch))
@@ -165,7 +165,7 @@ class _Additions:
             for query in new:
                 self.omissions.add("prepared query", _LEVEL_0, query.name or query.query_id)
 
-    async def add_catalog(self, loaded: Loaded) -> None:
+    async def add_catalog(self, loaded: LoadedArchive) -> None:
         """Register the nodes, services and checks that are missing."""
         missing = await self._staging.read(partial(_missing_catalog, loaded, self.omissions))
         # Concurrent proposals may be reordered, and a service is rejected if its node does not exist
@@ -224,12 +224,16 @@ def _missing_rows(rows: list[AclPut], view: View) -> tuple[bool, AclWrite]:
     return has_rules(view), AclWrite(view.meta.data_index, tuple(missing))
 
 
-def _writing_queries(queries: list[Query], view: View) -> AclWrite:
-    rows = [row for query in _new_queries(queries, Omissions(), view) for row in rows_with(query)]
+def _writing_queries(queries: list[PreparedQuery], view: View) -> AclWrite:
+    rows = [
+        row for query in _new_queries(queries, Omissions(), view) for row in rows_to_write(query)
+    ]
     return AclWrite(view.meta.data_index, tuple(rows))
 
 
-def _new_queries(queries: Sequence[Query], omissions: Omissions, view: View) -> list[Query]:
+def _new_queries(
+    queries: Sequence[PreparedQuery], omissions: Omissions, view: View
+) -> list[PreparedQuery]:
     new = []
     for query in queries:
         if find_query(view.get, query.query_id) is not None:
@@ -241,7 +245,7 @@ def _new_queries(queries: Sequence[Query], omissions: Omissions, view: View) -> 
     return new
 
 
-def _missing_catalog(loaded: Loaded, omissions: Omissions, view: View) -> list[Registration]:
+def _missing_catalog(loaded: LoadedArchive, omissions: Omissions, view: View) -> list[Registration]:
     registry = view.registry()
     names = {node.node_id: fold(node.name) for node in registry.nodes() if node.node_id}
     missing: list[Registration] = []

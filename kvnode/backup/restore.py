@@ -11,7 +11,7 @@ import structlog
 
 from kvnode.acl.lookup import has_rules
 from kvnode.acl.models import BOOTSTRAP, KINDS, Token
-from kvnode.backup.archive import Loaded
+from kvnode.backup.archive import LoadedArchive
 from kvnode.backup.archive.acls import AclRecord
 from kvnode.backup.archive.catalog import ArchivedNode
 from kvnode.backup.archive.omissions import Omissions
@@ -19,7 +19,7 @@ from kvnode.backup.catalog import report_ended_sessions, select_catalog
 from kvnode.backup.legacy import restore_in_steps
 from kvnode.backup.report import AclOutcome, ClusterHasKeys, RestoreOptions, RestoreReport
 from kvnode.backup.staging import Staging
-from kvnode.catalog.prepared_queries import rows_with
+from kvnode.catalog.prepared_queries import rows_to_write
 from kvnode.errors import BadRequest, LevelTooLow, Overloaded
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.commands.acl import (
@@ -49,7 +49,9 @@ _ACL_OUTCOMES: Final[dict[AclMode, AclOutcome]] = {
 }
 
 
-async def restore(replica: ReplicaFacade, loaded: Loaded, options: RestoreOptions) -> RestoreReport:
+async def restore(
+    replica: ReplicaFacade, loaded: LoadedArchive, options: RestoreOptions
+) -> RestoreReport:
     """Restore an archive into the cluster of ``replica``.
 
     At feature level 2 an error means that nothing has changed, unless its ``took_effect`` is ``"unknown"``:
@@ -90,7 +92,7 @@ class _Plan(NamedTuple):
 
 
 async def _restore_atomically(
-    staging: Staging, loaded: Loaded, options: RestoreOptions
+    staging: Staging, loaded: LoadedArchive, options: RestoreOptions
 ) -> RestoreReport:
     omissions = Omissions(loaded.omissions)
     plan = await staging.read(partial(_plan, loaded, options, omissions))
@@ -106,7 +108,9 @@ async def _restore_atomically(
     return RestoreReport(index, True, acls, omissions.all(), ())
 
 
-def _plan(loaded: Loaded, options: RestoreOptions, omissions: Omissions, view: View) -> _Plan:
+def _plan(
+    loaded: LoadedArchive, options: RestoreOptions, omissions: Omissions, view: View
+) -> _Plan:
     if options.once is not None and view.meta.count:
         raise ClusterHasKeys(view.meta.count)
     catalog = select_catalog(view, loaded.catalog, omissions)
@@ -124,13 +128,13 @@ def _plan(loaded: Loaded, options: RestoreOptions, omissions: Omissions, view: V
     return _Plan(AclMode.REPLACE, records, catalog)
 
 
-def _rows(highest: int, plan: _Plan, loaded: Loaded) -> Iterator[Row]:
+def _rows(highest: int, plan: _Plan, loaded: LoadedArchive) -> Iterator[Row]:
     """Yield the header, the ACL table and the catalog in the order in which they are staged."""
     yield header_row(highest)
     queries = [
         AclRecord(row, query.create_index, query.modify_index)
         for query in loaded.queries
-        for row in rows_with(query)
+        for row in rows_to_write(query)
     ]
     yield from sorted(encode_acl_row(*one) for one in (*plan.acls, *queries))
     nodes = {node_key(one.node.name): one.node for one in plan.catalog if not one.is_member}
@@ -166,7 +170,7 @@ async def _finish(staging: Staging, mode: AclMode, *, if_no_keys: bool) -> tuple
     raise Overloaded("the ACLs keep changing; nothing was restored")
 
 
-def _log(report: RestoreReport, loaded: Loaded) -> None:
+def _log(report: RestoreReport, loaded: LoadedArchive) -> None:
     _LOG.info(
         "snapshot_restored",
         index=report.index,

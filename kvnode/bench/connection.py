@@ -8,7 +8,7 @@ from typing import Final, NamedTuple, cast
 import httptools
 from yarl import URL
 
-from kvnode.bench.plan import Plan
+from kvnode.bench.plan import BenchPlan
 from kvnode.bench.results import Results
 
 _RETRY_S: Final = 0.1
@@ -17,7 +17,7 @@ _RETRY_MAX_S: Final = 1.0
 _BODY_KEPT: Final = 512
 
 
-class Answer(NamedTuple):
+class BenchResponse(NamedTuple):
     """An HTTP response."""
 
     status: int
@@ -28,23 +28,23 @@ class Answer(NamedTuple):
     """Whether the response has a Retry-After header."""
 
 
-_NO_RESPONSE: Final = Answer(0, b"", retry_later=False)
+_NO_RESPONSE: Final = BenchResponse(0, b"", retry_later=False)
 
 
-class Connection(asyncio.Protocol):
+class BenchConnection(asyncio.Protocol):
     """A connection to one of the plan's addresses, which fails over to the next address when it breaks.
 
     Await ``is_open`` before each ``ask``, and call ``close`` at the end.
     """
 
-    def __init__(self, plan: Plan, results: Results, number: int) -> None:
+    def __init__(self, plan: BenchPlan, results: Results, number: int) -> None:
         """Prepare without connecting. ``number`` selects the first address."""
         self._plan = plan
         self._results = results
         self._target = number
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
-        self._response: asyncio.Future[Answer] | None = None
+        self._response: asyncio.Future[BenchResponse] | None = None
         self._failures = 0
         """The number of consecutive failures."""
         self._closed = False
@@ -70,7 +70,7 @@ class Connection(asyncio.Protocol):
             self._failed(error.strerror or "cannot connect")
         return self._transport is not None
 
-    async def ask(self, method: str, path: str, body: bytes | None = None) -> Answer:
+    async def ask(self, method: str, path: str, body: bytes | None = None) -> BenchResponse:
         """Send a request and wait for its response, for at most the plan's ``timeout_s``."""
         assert self._transport is not None, "is_open comes first"
         self._response = self._loop.create_future()
@@ -149,7 +149,7 @@ class Connection(asyncio.Protocol):
 
     def on_message_complete(self) -> None:
         """Complete the pending request."""
-        response = Answer(self._parser.get_status_code(), self._body, self._retry_later)
+        response = BenchResponse(self._parser.get_status_code(), self._body, self._retry_later)
         self._reset_response()
         self._finish(response)
 
@@ -157,6 +157,6 @@ class Connection(asyncio.Protocol):
         self._body = b""
         self._retry_later = False
 
-    def _finish(self, response: Answer) -> None:
+    def _finish(self, response: BenchResponse) -> None:
         if self._response is not None and not self._response.done():
             self._response.set_result(response)

@@ -5,10 +5,10 @@ from __future__ import annotations
 import random
 from typing import NamedTuple
 
-from kvnode.bench.plan import Operation, Outcome, Plan
+from kvnode.bench.plan import BenchPlan, Operation, RequestOutcome
 
 
-class Lost(NamedTuple):
+class LostWrite(NamedTuple):
     """A key whose value contradicts the acknowledged writes."""
 
     key: str
@@ -32,10 +32,10 @@ class _Key:
         """
 
 
-class Keys:
+class KeyTracker:
     """The keys of a benchmark. Every put has a unique number, which is part of its value."""
 
-    def __init__(self, plan: Plan) -> None:
+    def __init__(self, plan: BenchPlan) -> None:
         """Generate the names of the keys."""
         self.names = [f"{plan.prefix}{number:08d}" for number in range(plan.keys)]
         self.run_id = f"{random.Random(plan.seed or None).getrandbits(32):08x}"
@@ -49,7 +49,7 @@ class Keys:
         value = f"{self.run_id}-{self.puts}-".encode()
         return self.puts, value.ljust(self._value_bytes, b"v")
 
-    def note(self, key: int, operation: Operation, put: int, outcome: Outcome) -> None:
+    def note(self, key: int, operation: Operation, put: int, outcome: RequestOutcome) -> None:
         """Record the outcome of a write.
 
         Args:
@@ -58,13 +58,13 @@ class Keys:
             put: The number of the put, or 0 for a delete.
             outcome: The outcome of the request.
         """
-        if outcome is Outcome.ANSWERED:
+        if outcome is RequestOutcome.ANSWERED:
             self._keys[key].acknowledged = put
-        elif outcome is Outcome.UNKNOWN:
+        elif outcome is RequestOutcome.UNKNOWN:
             self._keys[key].maybe.add(put)
 
-    def check(self, key: int, value: bytes | None) -> Lost | None:
-        """Return ``Lost`` if a key's stored value (None if it is missing) is not a permitted one."""
+    def check(self, key: int, value: bytes | None) -> LostWrite | None:
+        """Return ``LostWrite`` if a key's stored value (None if it is missing) is not a permitted one."""
         state = self._keys[key]
         run_id, _, rest = (value or b"").partition(b"-")
         digits = rest.partition(b"-")[0]
@@ -76,4 +76,4 @@ class Keys:
             put, found = -1, "a value that this run did not write"
         if put == state.acknowledged or put in state.maybe:
             return None
-        return Lost(self.names[key], state.acknowledged, found)
+        return LostWrite(self.names[key], state.acknowledged, found)

@@ -11,9 +11,9 @@ from time import monotonic
 from typing import Final
 from urllib.parse import quote
 
-from kvnode.bench.connection import Answer, Connection
-from kvnode.bench.keys import Keys, Lost
-from kvnode.bench.plan import WRITES, Operation, Outcome, Plan
+from kvnode.bench.connection import BenchConnection, BenchResponse
+from kvnode.bench.keys import KeyTracker, LostWrite
+from kvnode.bench.plan import WRITES, BenchPlan, Operation, RequestOutcome
 from kvnode.bench.results import Results
 from kvnode.client.failures import is_certainly_not
 from kvnode.errors import PeerUnreachable
@@ -40,11 +40,11 @@ class Load:
         fill_s: The time limit of ``fill`` and of ``verify``.
     """
 
-    def __init__(self, plan: Plan) -> None:
+    def __init__(self, plan: BenchPlan) -> None:
         """Prepare the run without connecting."""
         self.plan = plan
         self.results = Results(plan)
-        self.keys = Keys(plan)
+        self.keys = KeyTracker(plan)
         self.fill_s = max(30.0, plan.timeout_s * 3)
 
     async def fill(self) -> None:
@@ -68,7 +68,7 @@ class Load:
         await self._on_each_connection(partial(self._mix, began, end))
         self.results.end(min(monotonic(), end))
 
-    async def verify(self) -> list[Lost]:
+    async def verify(self) -> list[LostWrite]:
         """Read every key, and return those whose value is not permitted.
 
         Raises:
@@ -89,7 +89,7 @@ class Load:
     async def clean(self) -> None:
         """Delete the benchmark's keys in one request. Each address is tried, and the first one twice."""
         path = f"{_path(self.plan.prefix)}?recurse"
-        with closing(Connection(self.plan, self.results, 0)) as connection:
+        with closing(BenchConnection(self.plan, self.results, 0)) as connection:
             for _ in range(len(self.plan.addresses) + 1):
                 if (
                     await connection.is_open()
@@ -99,9 +99,11 @@ class Load:
 
     # -- what each connection does --------------------------------------------------------------------
 
-    async def _on_each_connection(self, work: Callable[[Connection, int], Awaitable[None]]) -> None:
+    async def _on_each_connection(
+        self, work: Callable[[BenchConnection, int], Awaitable[None]]
+    ) -> None:
         async def run(number: int) -> None:
-            with closing(Connection(self.plan, self.results, number)) as connection:
+            with closing(BenchConnection(self.plan, self.results, number)) as connection:
                 await work(connection, number)
 
         await asyncio.gather(*map(run, range(self.plan.connections)))
@@ -110,17 +112,17 @@ class Load:
         """Return the keys that only this connection writes."""
         return range(number, self.plan.keys, self.plan.connections)
 
-    async def _send_for_each_key(self, operation: Operation) -> dict[int, Answer]:
+    async def _send_for_each_key(self, operation: Operation) -> dict[int, BenchResponse]:
         """Run an operation on every key, retrying for up to ``fill_s``. Return the successful responses."""
-        responses: dict[int, Answer] = {}
+        responses: dict[int, BenchResponse] = {}
         end = monotonic() + self.fill_s
 
-        async def work(connection: Connection, number: int) -> None:
+        async def work(connection: BenchConnection, number: int) -> None:
             left = list(self._own_keys(number))
             while left and monotonic() < end:
                 if await connection.is_open():
                     response, outcome = await self._send(connection, operation, left[-1])
-                    if outcome is Outcome.ANSWERED:
+                    if outcome is RequestOutcome.ANSWERED:
                         responses[left.pop()] = response
                     elif response.status == 403:  # a retry would be denied too
                         return
@@ -128,7 +130,9 @@ class Load:
         await self._on_each_connection(work)
         return responses
 
-    async def _mix(self, began: float, end: float, connection: Connection, number: int) -> None:
+    async def _mix(
+        self, began: float, end: float, connection: BenchConnection, number: int
+    ) -> None:
         """Send the plan's mix of requests, at its rate if it has one."""
         plan = self.plan
         choices = random.Random(f"{plan.seed}/{number}" if plan.seed else None)
@@ -150,8 +154,8 @@ class Load:
             await self._send(connection, operation, choices.choice(own), due)
 
     async def _send(
-        self, connection: Connection, operation: Operation, key: int, due: float | None = None
-    ) -> tuple[Answer, Outcome]:
+        self, connection: BenchConnection, operation: Operation, key: int, due: float | None = None
+    ) -> tuple[BenchResponse, RequestOutcome]:
         """Send one request. It is measured only if ``due``, its scheduled time, is given."""
         name, put, value = self.keys.names[key], 0, None
         if operation is Operation.PUT:
@@ -165,7 +169,7 @@ class Load:
             self.results.note(operation, outcome, due, monotonic())
         if operation in WRITES:
             self.keys.note(key, operation, put, outcome)
-        if outcome is not Outcome.ANSWERED and response.status:
+        if outcome is not RequestOutcome.ANSWERED and response.status:
             text = response.body[:100].decode(errors="replace").strip()
             self.results.note_reason(f"{response.status} {text}")
             if response.retry_later:
@@ -177,10 +181,10 @@ def _path(key: str) -> str:
     return "/v1/kv/" + quote(key, safe="/")
 
 
-def _classify(operation: Operation, response: Answer) -> Outcome:
+def _classify(operation: Operation, response: BenchResponse) -> RequestOutcome:
     status = response.status
     if status == 200 or (status == 404 and operation not in WRITES):
-        return Outcome.ANSWERED
+        return RequestOutcome.ANSWERED
     if status in (413, 429) or is_certainly_not(response.body.decode(errors="replace")):
-        return Outcome.REFUSED
-    return Outcome.FAILED if 400 <= status < 500 else Outcome.UNKNOWN
+        return RequestOutcome.REFUSED
+    return RequestOutcome.FAILED if 400 <= status < 500 else RequestOutcome.UNKNOWN

@@ -32,7 +32,7 @@ class Operation(Enum):
 WRITES: Final = frozenset({Operation.PUT, Operation.DELETE})
 
 
-class Outcome(Enum):
+class RequestOutcome(Enum):
     """The outcome of a request."""
 
     ANSWERED = "answered"
@@ -45,7 +45,7 @@ class Outcome(Enum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Plan:
+class BenchPlan:
     """The parameters of a benchmark run."""
 
     addresses: Sequence[URL]

@@ -8,18 +8,18 @@ from time import monotonic
 from typing import Any
 
 from kvnode.bench.histogram import Histogram
-from kvnode.bench.plan import WRITES, Operation, Outcome, Plan
+from kvnode.bench.plan import WRITES, BenchPlan, Operation, RequestOutcome
 
 _REASONS_MAX = 20
 
 
 @dataclass(slots=True)
-class Tally:
+class OperationStats:
     """The measurements of one kind of operation."""
 
     times: Histogram = field(default_factory=Histogram)
     """The latencies in seconds, from a request's scheduled time to its response."""
-    unanswered: Counter[Outcome] = field(default_factory=Counter)
+    unanswered: Counter[RequestOutcome] = field(default_factory=Counter)
 
     @property
     def answered(self) -> int:
@@ -37,9 +37,9 @@ class Results:
         reasons: The number of failures, by message.
     """
 
-    def __init__(self, plan: Plan) -> None:
+    def __init__(self, plan: BenchPlan) -> None:
         """Create empty results."""
-        self.tallies = {op: Tally() for op, weight in plan.mix.items() if weight}
+        self.tallies = {op: OperationStats() for op, weight in plan.mix.items() if weight}
         self.nodes: Counter[str] = Counter()
         self.reasons: Counter[str] = Counter()
         self.connections_lost = 0
@@ -58,10 +58,10 @@ class Results:
         self._ended = now
         self._note_gap(now)
 
-    def note(self, operation: Operation, outcome: Outcome, due: float, now: float) -> None:
+    def note(self, operation: Operation, outcome: RequestOutcome, due: float, now: float) -> None:
         """Record a request that was scheduled at ``due`` and completed at ``now``."""
         tally = self.tallies[operation]
-        if outcome is not Outcome.ANSWERED:
+        if outcome is not RequestOutcome.ANSWERED:
             tally.unanswered[outcome] += 1
             return
         tally.times.add(now - due)
@@ -115,8 +115,8 @@ class Results:
                     "per_second": round(tally.answered / seconds, 1) if seconds else 0.0,
                     **{
                         outcome.value: tally.unanswered[outcome]
-                        for outcome in Outcome
-                        if outcome is not Outcome.ANSWERED
+                        for outcome in RequestOutcome
+                        if outcome is not RequestOutcome.ANSWERED
                     },
                     "latency_ms": tally.times.document(),
                 }

@@ -1,7 +1,7 @@
 """Parses and validates the bodies of registration requests, as Consul does.
 
 ``field_rules`` lists the accepted fields. An unsupported feature is rejected with an error that names
-it, never silently ignored. The public functions raise ``Refusal`` for an invalid request.
+it, never silently ignored. The public functions raise ``ApiError`` for an invalid request.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from kvnode import limits
 from kvnode.catalog import field_rules as known
 from kvnode.catalog.field_rules import FieldChecker
 from kvnode.catalog.validation import validate
-from kvnode.gocompat.go_json import Members, load
+from kvnode.gocompat.go_json import JsonFields, load
 from kvnode.gocompat.go_text import parse_duration_ns
-from kvnode.net.api_error import Refusal
+from kvnode.net.api_error import ApiError
 from kvnode.store.commands.catalog import Deregister, Register
 from kvnode.store.encoding.catalog import (
     CRITICAL,
@@ -43,8 +43,8 @@ _INTERVAL: Final = "Invalid check: Interval must be > 0 for Script, HTTP, or TCP
 
 
 def _object_fields(
-    fields: FieldChecker, value: Any, rules: known.Rules, where: str = ""
-) -> Members:
+    fields: FieldChecker, value: Any, rules: known.FieldRules, where: str = ""
+) -> JsonFields:
     """Check the fields of an object, and remove the underscores from their names.
 
     Raises:
@@ -54,7 +54,7 @@ def _object_fields(
     fields.check(value, rules)
     if isinstance(value, dict):
         value = {name.replace("_", ""): member for name, member in value.items()}
-    return Members(value, where, "struct")
+    return JsonFields(value, where, "struct")
 
 
 @contextmanager
@@ -63,7 +63,7 @@ def _decoding() -> Iterator[None]:
     try:
         yield
     except ValueError as error:
-        raise Refusal(400, f"Request decode failed: {error}") from error
+        raise ApiError(400, f"Request decode failed: {error}") from error
 
 
 # -- agent API ------------------------------------------------------------------------------------
@@ -93,12 +93,12 @@ def service_registration(document: Any, node: str, *, replace_checks: bool) -> R
         wanted = [_object_fields(fields, item, known.CHECK, ".Checks") for item in raw]
         definitions = [_definition(item) for item in wanted]
     if not name:
-        raise Refusal(400, "Missing service name")
+        raise ApiError(400, "Missing service name")
     if _is_wildcard(service.address):
-        raise Refusal(400, "Invalid service address")
+        raise ApiError(400, "Invalid service address")
     _check_weights(service)
     if fold(service.service_id) == fold(MEMBER_SERVICE):
-        raise Refusal(
+        raise ApiError(
             400, f'Invalid service: the ID "{MEMBER_SERVICE}" is reserved for the cluster'
         )
     check_limits(service)  # before its name and ID are copied into the checks
@@ -135,9 +135,9 @@ def check_registration(document: Any, node: str) -> Register:
         name, status = members.text("Name"), members.text("Status")
         service_id = members.text("ServiceID")
     if not name:
-        raise Refusal(400, "Missing check name")
+        raise ApiError(400, "Missing check name")
     if status and status not in STATUSES:
-        raise Refusal(400, "Bad check status")
+        raise ApiError(400, "Bad check status")
     check = _agent_check(_check(members, definition, node, name), service_id)
     return Register(node, checks=(check,), keep_status=definition.ttl_ns > 0)
 
@@ -145,7 +145,7 @@ def check_registration(document: Any, node: str) -> Register:
 def _agent_check(check: Check, service_id: str) -> Check:
     """Attach a check of this agent to its service, if it has one, and validate it."""
     if fold(check.check_id) == fold(MEMBER_CHECK):
-        raise Refusal(400, f'Invalid check: the ID "{MEMBER_CHECK}" is reserved for the cluster')
+        raise ApiError(400, f'Invalid check: the ID "{MEMBER_CHECK}" is reserved for the cluster')
     check = check._replace(service_id=service_id)
     check_limits(check)
     return check
@@ -158,11 +158,11 @@ def status_update(body: bytes) -> tuple[str, str]:
         members = _object_fields(fields, load(body), known.STATUS)
         status, output = members.text("Status"), members.text("Output")
     if status not in STATUSES:
-        raise Refusal(400, f"Invalid check status: '{status}'")
-    return status, shortened(output)
+        raise ApiError(400, f"Invalid check status: '{status}'")
+    return status, truncate_output(output)
 
 
-def shortened(output: str) -> str:
+def truncate_output(output: str) -> str:
     """Truncate the output of a check to ``OUTPUT_MAX`` bytes, and append a note if it was longer."""
     encoded = output.encode("utf-8", "replace")
     if len(encoded) <= OUTPUT_MAX:
@@ -171,7 +171,7 @@ def shortened(output: str) -> str:
     return f"{kept} ... (captured {OUTPUT_MAX} of {len(encoded)} bytes)"
 
 
-def _check(members: Members, definition: CheckDefinition, node: str, default_id: str) -> Check:
+def _check(members: JsonFields, definition: CheckDefinition, node: str, default_id: str) -> Check:
     with _decoding():
         check_id = members.text("CheckID") or members.text("ID") or default_id
         name, notes = members.text("Name"), members.text("Notes")
@@ -180,13 +180,13 @@ def _check(members: Members, definition: CheckDefinition, node: str, default_id:
         output_max = members.integer("OutputMaxSize")
     kind = _kind(definition)
     if output_max < 0:
-        raise Refusal(400, "Invalid check: MaxOutputMaxSize must be positive")
+        raise ApiError(400, "Invalid check: MaxOutputMaxSize must be positive")
     if warning > critical:
-        raise Refusal(
+        raise ApiError(
             400, "Invalid check: FailuresBeforeWarning can't be higher than FailuresBeforeCritical"
         )
     if status not in STATUSES:
-        raise Refusal(400, "Status for checks must 'passing', 'warning', 'critical'")
+        raise ApiError(400, "Status for checks must 'passing', 'warning', 'critical'")
     if kind == "ttl":  # the client reports the status, so probe settings do not apply
         definition = CheckDefinition(
             deregister_ns=definition.deregister_ns, ttl_ns=definition.ttl_ns
@@ -206,17 +206,17 @@ def _check(members: Members, definition: CheckDefinition, node: str, default_id:
 def _kind(definition: CheckDefinition) -> str:
     has_target = bool(definition.http or definition.tcp)
     if definition.interval_ns and definition.ttl_ns:
-        raise Refusal(400, "Invalid check: Interval and TTL cannot both be specified")
+        raise ApiError(400, "Invalid check: Interval and TTL cannot both be specified")
     if has_target and not definition.interval_ns:
-        raise Refusal(400, _INTERVAL)
+        raise ApiError(400, _INTERVAL)
     if not has_target and not definition.ttl_ns:
-        raise Refusal(400, "Invalid check: TTL must be > 0 for TTL checks")
+        raise ApiError(400, "Invalid check: TTL must be > 0 for TTL checks")
     if definition.http:
         return "http"
     return "tcp" if definition.tcp else "ttl"
 
 
-def _definition(members: Members) -> CheckDefinition:
+def _definition(members: JsonFields) -> CheckDefinition:
     headers = members.typed("Header", dict, "map[string][]string") or {}
     limits.CHECK_HEADERS.check(len(headers))
     return CheckDefinition(
@@ -224,7 +224,7 @@ def _definition(members: Members) -> CheckDefinition:
         members.text("Method"),
         tuple(
             [
-                (name, Members({"v": values}, ".Header", "").texts("v", "string"))
+                (name, JsonFields({"v": values}, ".Header", "").texts("v", "string"))
                 for name, values in sorted(headers.items())
             ]
         ),
@@ -244,11 +244,11 @@ def _definition(members: Members) -> CheckDefinition:
 def _check_weights(service: Service) -> None:
     passing, warning = service.weights
     if passing < 1:
-        raise Refusal(400, "Invalid Weights: Passing must be greater than 0")
+        raise ApiError(400, "Invalid Weights: Passing must be greater than 0")
     if warning < 0:
-        raise Refusal(400, "Invalid Weights: Warning must be greater or equal than 0")
+        raise ApiError(400, "Invalid Weights: Warning must be greater or equal than 0")
     if max(passing, warning) > 65535:
-        raise Refusal(400, "Invalid Weights: DNS Weight must be between 0 and 65535")
+        raise ApiError(400, "Invalid Weights: DNS Weight must be between 0 and 65535")
 
 
 # -- catalog API ----------------------------------------------------------------------------------
@@ -273,11 +273,11 @@ def catalog_registration(body: bytes, datacenter: str) -> Register:
             for item in raw
         ]
     if foreign:
-        raise Refusal(500, "No path to datacenter")
+        raise ApiError(500, "No path to datacenter")
     if not node.name:
-        raise Refusal(500, "Must provide node")
+        raise ApiError(500, "Must provide node")
     if not node.address and not skip:
-        raise Refusal(500, "Must provide address if SkipNodeUpdate is not set")
+        raise ApiError(500, "Must provide address if SkipNodeUpdate is not set")
     _check_node_id(node)
     check_limits(node)
     if service is not None:
@@ -285,14 +285,14 @@ def catalog_registration(body: bytes, datacenter: str) -> Register:
         check_limits(service)
     for check in checks:
         if check.node != node.name:
-            raise Refusal(500, f'check node "{check.node}" does not match node "{node.name}"')
+            raise ApiError(500, f'check node "{check.node}" does not match node "{node.name}"')
         if not check.check_id:
-            raise Refusal(500, "failed inserting check: Must provide a check name or id")
+            raise ApiError(500, "failed inserting check: Must provide a check name or id")
         check_limits(check)
     return Register(node.name, node, service, tuple(checks), skip_node_update=skip)
 
 
-def _node(members: Members, meta: str = "NodeMeta") -> Node:
+def _node(members: JsonFields, meta: str = "NodeMeta") -> Node:
     return Node(
         members.text("ID"),
         members.text("Node"),
@@ -304,12 +304,12 @@ def _node(members: Members, meta: str = "NodeMeta") -> Node:
 
 def _check_node_id(node: Node) -> None:
     if node.node_id and len(node.node_id) != 36:
-        raise Refusal(500, "Bad node ID: uuid string is wrong length")
+        raise ApiError(500, "Bad node ID: uuid string is wrong length")
     if node.node_id and not _UUID(node.node_id):
-        raise Refusal(500, "Bad node ID: uuid is improperly formatted")
+        raise ApiError(500, "Bad node ID: uuid is improperly formatted")
 
 
-def _catalog_service(fields: FieldChecker, members: Members, node: str) -> Service | None:
+def _catalog_service(fields: FieldChecker, members: JsonFields, node: str) -> Service | None:
     wanted = members.get("Service")
     if wanted is None:
         return None
@@ -320,14 +320,14 @@ def _catalog_service(fields: FieldChecker, members: Members, node: str) -> Servi
 
 def _check_catalog_service(service: Service) -> None:
     if service.service_id and not service.name:
-        raise Refusal(500, "Must provide service name with ID")
+        raise ApiError(500, "Must provide service name with ID")
     if _is_wildcard(service.address):
-        raise Refusal(500, "Invalid service address")
+        raise ApiError(500, "Invalid service address")
     if not service.name:
-        raise Refusal(500, "Must provide service name")
+        raise ApiError(500, "Must provide service name")
 
 
-def _catalog_check(fields: FieldChecker, members: Members, node: Node) -> Check:
+def _catalog_check(fields: FieldChecker, members: JsonFields, node: Node) -> Check:
     name = members.text("Name")
     definition = _definition(
         _object_fields(fields, members.get("Definition"), known.CATALOG_DEFINITION, ".Definition")
@@ -357,16 +357,16 @@ def catalog_deregistration(body: bytes, datacenter: str) -> Deregister:
         foreign = members.text("Datacenter") not in ("", datacenter)
         members.text("Address")
     if foreign:
-        raise Refusal(500, "No path to datacenter")
+        raise ApiError(500, "No path to datacenter")
     if not wanted.node:
-        raise Refusal(500, "Must provide node")
+        raise ApiError(500, "Must provide node")
     return wanted
 
 
 # -- transactions ---------------------------------------------------------------------------------
 
 
-def txn_record(fields: FieldChecker, kind: str, operation: Members) -> tuple[Record, int]:
+def txn_record(fields: FieldChecker, kind: str, operation: JsonFields) -> tuple[Record, int]:
     """Parse the node, service or check of an operation. Return it with its ModifyIndex.
 
     Raises:
@@ -398,7 +398,7 @@ def check_txn_record(record: Record) -> Record:
     match record:
         case Node():
             if not record.name:
-                raise Refusal(409, "Must provide node")
+                raise ApiError(409, "Must provide node")
             _check_node_id(record)
         case Service():
             record = record._replace(service_id=record.service_id or record.name)
@@ -412,15 +412,15 @@ def check_txn_record(record: Record) -> Record:
 
 
 def check_limits(record: Record) -> None:
-    """Raise a ``Refusal`` if a record exceeds a limit or misuses a reserved ID."""
+    """Raise a ``ApiError`` if a record exceeds a limit or misuses a reserved ID."""
     try:
         validate(record)
     except ValueError as error:
-        raise Refusal(400, f"Invalid {type(record).__name__.lower()}: {error}") from error
+        raise ApiError(400, f"Invalid {type(record).__name__.lower()}: {error}") from error
 
 
 def _service(
-    fields: FieldChecker, members: Members, node: str, service_id: str, name: str
+    fields: FieldChecker, members: JsonFields, node: str, service_id: str, name: str
 ) -> Service:
     weights = members.get("Weights")
     weighed = _object_fields(fields, weights, known.WEIGHTS, ".Weights")
@@ -444,14 +444,14 @@ def _service(
     )
 
 
-def _pairs(members: Members, name: str, limit: limits.Limit) -> Pairs:
+def _pairs(members: JsonFields, name: str, limit: limits.Limit) -> Pairs:
     given = members.typed(name, dict, "map[string]string") or {}
     limit.check(len(given))
-    inner = {key: Members({key: text}, f".{name}", "").text(key) for key, text in given.items()}
+    inner = {key: JsonFields({key: text}, f".{name}", "").text(key) for key, text in given.items()}
     return tuple(sorted(inner.items()))
 
 
-def _duration_ns(members: Members, name: str) -> int:
+def _duration_ns(members: JsonFields, name: str) -> int:
     """Parse a Go duration string or a number of nanoseconds. A negative duration becomes 0."""
     value = members.get(name)
     if value is None or value == "":
@@ -481,7 +481,7 @@ def _is_wildcard(address: str) -> bool:
         return False
 
 
-def is_members_own(command: Deregister) -> bool:
+def targets_member_record(command: Deregister) -> bool:
     """Whether a deregistration targets the built-in service or check of a cluster member.
 
     The agent API ignores such a request, as in Consul, whose agents do not manage these records.

@@ -16,15 +16,15 @@ from typing import Any, Final, NamedTuple
 
 from kvnode.gocompat.go_text import quote
 from kvnode.limits import UNKNOWN_FIELDS
-from kvnode.net.api_error import Refusal
+from kvnode.net.api_error import ApiError
 
-ALIKE: Final = 0.75
+TYPO_SIMILARITY: Final = 0.75
 """The ``difflib`` ratio from which a name counts as a typo: ``Val`` for ``Value``, ``Tag`` for ``Tags``."""
 _TYPO_LENGTH_MAX: Final = 64
 """A longer name is not similar enough to any implemented field."""
 
 
-class Rules(NamedTuple):
+class FieldRules(NamedTuple):
     """The fields of one type of object."""
 
     done: frozenset[str]
@@ -46,7 +46,7 @@ class FieldChecker:
     def __init__(self) -> None:
         self._unknown: set[tuple[frozenset[str], str]] = set()
 
-    def check(self, given: Any, rules: Rules) -> None:
+    def check(self, given: Any, rules: FieldRules) -> None:
         """Check the fields of an object. Values of other types are left to the caller.
 
         Raises:
@@ -56,11 +56,11 @@ class FieldChecker:
         for name, value in given.items() if isinstance(given, dict) else ():
             if name in rules.usual:
                 continue
-            key = plain(name)
-            if key in rules.done or key in rules.ignored or not says_something(value):
+            key = normalize_name(name)
+            if key in rules.done or key in rules.ignored or not is_non_zero(value):
                 continue
             if key in rules.refused:
-                raise Refusal(500 if key in _SCRIPTS else 400, rules.refused[key])
+                raise ApiError(500 if key in _SCRIPTS else 400, rules.refused[key])
             if key in _ENTERPRISE and value != "default":
                 raise ValueError(f"json: unknown field {quote(name)} - {_ENTERPRISE[key]}")
             if rules.done and self._is_typo(key, rules.done):
@@ -71,30 +71,32 @@ class FieldChecker:
             return False
         self._unknown.add((known, key))
         UNKNOWN_FIELDS.check(len(self._unknown))
-        return len(key) <= _TYPO_LENGTH_MAX and bool(get_close_matches(key, known, 1, ALIKE))
+        return len(key) <= _TYPO_LENGTH_MAX and bool(
+            get_close_matches(key, known, 1, TYPO_SIMILARITY)
+        )
 
 
-def plain(name: str) -> str:
+def normalize_name(name: str) -> str:
     """Normalize a field name by lowercasing it and removing underscores."""
     return name.replace("_", "").lower()
 
 
-def says_something(value: Any) -> bool:
+def is_non_zero(value: Any) -> bool:
     """Whether a value is non-zero. Go treats null, 0 and "" like an absent field."""
     if isinstance(value, dict):
         # An empty sidecar object requests a sidecar with default settings.
         return any(
-            says_something(inner) or (plain(name) == "sidecarservice" and inner is not None)
+            is_non_zero(inner) or (normalize_name(name) == "sidecarservice" and inner is not None)
             for name, inner in value.items()
         )
     return bool(value)
 
 
-def _rules(done: str, ignored: dict[str, str], refused: dict[str, str]) -> Rules:
-    return Rules(
-        frozenset(map(plain, done.split())),
-        {plain(name): why for name, why in ignored.items()},
-        {plain(name): text for name, text in refused.items()},
+def _rules(done: str, ignored: dict[str, str], refused: dict[str, str]) -> FieldRules:
+    return FieldRules(
+        frozenset(map(normalize_name, done.split())),
+        {normalize_name(name): why for name, why in ignored.items()},
+        {normalize_name(name): text for name, text in refused.items()},
         frozenset(done.split()),
     )
 

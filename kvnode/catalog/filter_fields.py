@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from kvnode.gocompat.go_text import FALSE, INT64_MAX, TRUE, quote
 
 
-class Kind(Enum):
+class FieldType(Enum):
     """The type of a field."""
 
     TEXT = "text"
@@ -34,20 +34,25 @@ class Kind(Enum):
 class Field(NamedTuple):
     """The schema of a field, or of a whole response item."""
 
-    kind: Kind
+    kind: FieldType
     members: Mapping[str, Field] = {}
     inner: Field | None = None
 
 
-TEXT: Final = Field(Kind.TEXT)
-NUMBER: Final = Field(Kind.NUMBER)
-TRUTH: Final = Field(Kind.TRUTH)
-TEXTS: Final = Field(Kind.TEXTS)
+TEXT: Final = Field(FieldType.TEXT)
+NUMBER: Final = Field(FieldType.NUMBER)
+BOOLEAN: Final = Field(FieldType.TRUTH)
+TEXTS: Final = Field(FieldType.TEXTS)
 
-ZERO: Final[dict[Kind, Any]] = {
-    Kind.TEXT: "", Kind.NUMBER: 0, Kind.TRUTH: False, Kind.TEXTS: (), Kind.MAP: {}, Kind.OBJECT: {},
-    Kind.OBJECTS: (),
-}  # fmt: skip
+ZERO: Final[dict[FieldType, Any]] = {
+    FieldType.TEXT: "",
+    FieldType.NUMBER: 0,
+    FieldType.TRUTH: False,
+    FieldType.TEXTS: (),
+    FieldType.MAP: {},
+    FieldType.OBJECT: {},
+    FieldType.OBJECTS: (),
+}
 """The value of an omitted field, by type."""
 
 _OCTAL: Final = re.compile(r"^([+-]?)0(?=_?[0-9])")
@@ -55,13 +60,13 @@ _OCTAL: Final = re.compile(r"^([+-]?)0(?=_?[0-9])")
 
 def map_of(inner: Field) -> Field:
     """Return the schema of a map whose values have the type ``inner``."""
-    return Field(Kind.MAP, inner=inner)
+    return Field(FieldType.MAP, inner=inner)
 
 
-def an_object(texts: str = "", numbers: str = "", **members: Field) -> Field:
+def object_of(texts: str = "", numbers: str = "", **members: Field) -> Field:
     """Return the schema of an object. ``texts`` and ``numbers`` are space-separated field names."""
     found = dict.fromkeys(texts.split(), TEXT) | dict.fromkeys(numbers.split(), NUMBER)
-    return Field(Kind.OBJECT, found | members)
+    return Field(FieldType.OBJECT, found | members)
 
 
 def parse_value(field: Field, value: str) -> Any:
@@ -70,11 +75,11 @@ def parse_value(field: Field, value: str) -> Any:
     Raises:
         ValueError: The literal is not valid for that type. The message is Go's.
     """
-    if field.kind is Kind.TRUTH:
+    if field.kind is FieldType.TRUTH:
         if value not in TRUE | FALSE:
             raise ValueError(f"strconv.ParseBool: parsing {quote(value)}: invalid syntax")
         return value in TRUE
-    return _parse_int(value) if field.kind is Kind.NUMBER else value
+    return _parse_int(value) if field.kind is FieldType.NUMBER else value
 
 
 def _parse_int(value: str) -> int:
@@ -95,17 +100,17 @@ def _parse_int(value: str) -> int:
 
 _INDEXES: Final = "CreateIndex ModifyIndex"
 _TEXTS_BY_NAME: Final = map_of(TEXT)
-_ADDRESSES: Final = map_of(an_object("Address", "Port"))
-_WEIGHTS: Final = an_object("", "Passing Warning")
-_MODE: Final = an_object("Mode")
-_PROXY: Final = an_object(
+_ADDRESSES: Final = map_of(object_of("Address", "Port"))
+_WEIGHTS: Final = object_of("", "Passing Warning")
+_MODE: Final = object_of("Mode")
+_PROXY: Final = object_of(
     "DestinationServiceID DestinationServiceName LocalServiceAddress Mode",
     "LocalServicePort",
     MeshGateway=_MODE,
-    TransparentProxy=an_object("", "OutboundListenerPort"),
+    TransparentProxy=object_of("", "OutboundListenerPort"),
     Upstreams=Field(
-        Kind.OBJECTS,
-        an_object(
+        FieldType.OBJECTS,
+        object_of(
             "Datacenter DestinationName DestinationNamespace DestinationType LocalBindAddress",
             "LocalBindPort",
             MeshGateway=_MODE,
@@ -113,23 +118,23 @@ _PROXY: Final = an_object(
     ),
 )
 """These fields are always empty, because there is no service mesh."""
-_CONNECT: Final = an_object(Native=TRUTH)
+_CONNECT: Final = object_of(Native=BOOLEAN)
 
-NODE: Final = an_object(
+NODE: Final = object_of(
     "ID Node Address Datacenter", _INDEXES, TaggedAddresses=_TEXTS_BY_NAME, Meta=_TEXTS_BY_NAME
 )
-SERVICE: Final = an_object(
+SERVICE: Final = object_of(
     "ID Service Address Kind Datacenter",
     f"Port {_INDEXES}",
     Tags=TEXTS,
     TaggedAddresses=_ADDRESSES,
     Meta=_TEXTS_BY_NAME,
     Weights=_WEIGHTS,
-    EnableTagOverride=TRUTH,
+    EnableTagOverride=BOOLEAN,
     Proxy=_PROXY,
     Connect=_CONNECT,
 )
-INSTANCE: Final = an_object(
+INSTANCE: Final = object_of(
     "ID Node Address Datacenter ServiceKind ServiceID ServiceName ServiceAddress",
     f"ServicePort {_INDEXES}",
     TaggedAddresses=_TEXTS_BY_NAME,
@@ -138,23 +143,25 @@ INSTANCE: Final = an_object(
     ServiceTaggedAddresses=_ADDRESSES,
     ServiceWeights=_WEIGHTS,
     ServiceMeta=_TEXTS_BY_NAME,
-    ServiceEnableTagOverride=TRUTH,
+    ServiceEnableTagOverride=BOOLEAN,
     ServiceProxy=_PROXY,
     ServiceConnect=_CONNECT,
 )
-CHECK: Final = an_object(
+CHECK: Final = object_of(
     "Node CheckID Name Status Notes Output ServiceID ServiceName Type",
     _INDEXES,
     ServiceTags=TEXTS,
-    Definition=an_object(
+    Definition=object_of(
         "Interval Timeout DeregisterCriticalServiceAfter HTTP Method Body TCP",
         "TTL",
-        TLSSkipVerify=TRUTH,
+        TLSSkipVerify=BOOLEAN,
         Header=map_of(TEXTS),
     ),
 )
-HEALTH: Final = an_object(Node=NODE, Service=SERVICE, Checks=Field(Kind.OBJECTS, CHECK.members))
-MEMBER: Final = an_object(
+HEALTH: Final = object_of(
+    Node=NODE, Service=SERVICE, Checks=Field(FieldType.OBJECTS, CHECK.members)
+)
+MEMBER: Final = object_of(
     "Name Addr",
     "Port Status ProtocolMin ProtocolMax ProtocolCur DelegateMin DelegateMax DelegateCur",
     Tags=_TEXTS_BY_NAME,

@@ -21,7 +21,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from kvnode import limits
-from kvnode.catalog.filter_fields import ZERO, Field, Kind, parse_value
+from kvnode.catalog.filter_fields import ZERO, Field, FieldType, parse_value
 from kvnode.errors import BadRequest
 from kvnode.gocompat.go_text import quote
 from kvnode.gocompat.regexp import PatternBudget
@@ -39,13 +39,13 @@ _TOKEN: Final = re.compile(
 _KEYWORDS: Final = frozenset({"and", "or", "not", "in", "is", "contains", "matches", "empty"})
 
 _OPERATORS: Final = {
-    Kind.TEXT: ("Equal", "In", "Matches", "Is Empty"),
-    Kind.NUMBER: ("Equal", "Is Empty"),
-    Kind.TRUTH: ("Equal", "Is Empty"),
-    Kind.TEXTS: ("In", "Is Empty"),
-    Kind.MAP: ("In", "Is Empty"),
-    Kind.OBJECT: (),
-    Kind.OBJECTS: ("Is Empty",),
+    FieldType.TEXT: ("Equal", "In", "Matches", "Is Empty"),
+    FieldType.NUMBER: ("Equal", "Is Empty"),
+    FieldType.TRUTH: ("Equal", "Is Empty"),
+    FieldType.TEXTS: ("In", "Is Empty"),
+    FieldType.MAP: ("In", "Is Empty"),
+    FieldType.OBJECT: (),
+    FieldType.OBJECTS: ("Is Empty",),
 }
 """The operators that each field type supports. Consul allows ``is empty`` only for lists and maps."""
 
@@ -284,7 +284,7 @@ def _matcher(source: str, budget: _Budget) -> Filter:
 def _look_up(field: Field, path: tuple[str, ...]) -> Field:
     """Return the schema of the field that a selector names."""
     for number, name in enumerate(path, 1):
-        found = field.inner if field.kind is Kind.MAP else field.members.get(name)
+        found = field.inner if field.kind is FieldType.MAP else field.members.get(name)
         if found is None:
             raise _invalid_filter(f"Selector {quote('.'.join(path[:number]))} is not valid")
         field = found
@@ -297,11 +297,11 @@ def _at_path(field: Field, path: tuple[str, ...], test: Filter, *, absent: bool)
         zero = ZERO[field.kind]
         return lambda item: test(zero if item is None else item)
     name = path[0]
-    if field.kind is Kind.MAP:
+    if field.kind is FieldType.MAP:
         assert field.inner is not None, "the path was validated"
         inner = _at_path(field.inner, path[1:], test, absent=absent)
         return lambda item: inner(item[name]) if item and name in item else absent
     inner = _at_path(field.members[name], path[1:], test, absent=absent)
-    if field.kind is Kind.OBJECTS:
+    if field.kind is FieldType.OBJECTS:
         return lambda items: any(inner(item.get(name)) for item in items or ())
     return lambda item: inner(item.get(name) if item else None)

@@ -19,11 +19,11 @@ from kvnode import limits
 from kvnode.catalog.validation import encoded_size
 from kvnode.errors import BadRequest
 from kvnode.gocompat.go_text import quote
-from kvnode.store.catalog_reads import Registry
+from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.commands.acl import without_permit
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.catalog import Register
-from kvnode.store.commands.catalog_txn import registering
+from kvnode.store.commands.catalog_txn import as_register
 from kvnode.store.commands.idempotency import Idempotent
 from kvnode.store.commands.txn import ADDING_VERBS, Txn
 from kvnode.store.encoding.catalog import Service, fold
@@ -131,7 +131,7 @@ def _registrations(command: Command) -> Iterator[Register]:
     elif isinstance(command, Txn):
         for op in command.ops:
             if op.record is not None and op.verb in ADDING_VERBS:
-                yield registering(op.record)
+                yield as_register(op.record)
 
 
 class _Write:
@@ -141,7 +141,7 @@ class _Write:
         self, store: Store, cache: dict[bytes, _Usage], in_flight: dict[bytes, deque[_Usage]]
     ) -> None:
         self._engine = store.engine
-        self._registry = Registry(store.engine)
+        self._registry = CatalogReader(store.engine)
         self._cache = cache
         self._in_flight = in_flight
         self._written_bytes = 0

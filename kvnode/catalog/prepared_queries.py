@@ -30,7 +30,7 @@ from kvnode.store.commands.acl import (
 )
 from kvnode.store.encoding.catalog import CRITICAL, PASSING
 from kvnode.store.encoding.records import SESSIONS, Session, decode_session, find
-from kvnode.store.engine import Source
+from kvnode.store.engine import RowSource
 
 Json = dict[str, Any]
 Get = Callable[[bytes], bytes | None]
@@ -77,7 +77,7 @@ class Selection(NamedTuple):
         )
 
 
-class Query(NamedTuple):
+class PreparedQuery(NamedTuple):
     """A prepared query."""
 
     query_id: str
@@ -150,7 +150,7 @@ class Query(NamedTuple):
             raise ValueError(f"Bad Regexp: {error}") from error
         self.rendered(self.name)
 
-    def rendered(self, text: str) -> Query:
+    def rendered(self, text: str) -> PreparedQuery:
         """Return the query that a template produces for a name.
 
         Raises:
@@ -214,35 +214,35 @@ def _map_strings(value: Any, change: Callable[[str], str]) -> Any:
 # -- reading --------------------------------------------------------------------------------------
 
 
-def find_query(get: Get, query_id: str) -> Query | None:
+def find_query(get: Get, query_id: str) -> PreparedQuery | None:
     """Return the query with this ID, or None if it is missing or its session was invalidated."""
     row = read_acl_row(get, _QUERY, query_id)
     query = None if row is None else _decode(row)
     return query if query is not None and is_alive(get, query) else None
 
 
-def find_named(get: Get, name: str) -> Query | None:
+def find_named(get: Get, name: str) -> PreparedQuery | None:
     """Return the query with exactly this name, ignoring case, or None."""
     row = read_acl_row(get, _NAME, name.lower())
     return None if row is None else find_query(get, row.document.decode())
 
 
-def find_all(source: Source, since: str = "") -> Iterator[Query]:
+def find_all(source: RowSource, since: str = "") -> Iterator[PreparedQuery]:
     """Yield the queries in ID order, starting at the ID ``since``. Expired queries are included."""
     return map(_decode, read_acl_rows(source, _QUERY, since))
 
 
-def session_of(get: Get, query: Query) -> Session | None:
+def session_of(get: Get, query: PreparedQuery) -> Session | None:
     """Return the session that a query is bound to, or None if it has none or it was invalidated."""
     return find(get, SESSIONS + query.definition["Session"].encode(), decode_session)
 
 
-def is_alive(get: Get, query: Query) -> bool:
+def is_alive(get: Get, query: PreparedQuery) -> bool:
     """Whether the query has no session, or its session still exists."""
     return not query.definition["Session"] or session_of(get, query) is not None
 
 
-def resolve(get: Get, text: str) -> Query | None:
+def resolve(get: Get, text: str) -> PreparedQuery | None:
     """Return the query for an ID or name, or None. A matching template is rendered for the name.
 
     If several templates match, the one with the longest name is used.
@@ -265,18 +265,18 @@ def resolve(get: Get, text: str) -> Query | None:
         raise BadRequest(f"failed to render the prepared query template: {error}") from error
 
 
-def _decode(row: AclRow) -> Query:
+def _decode(row: AclRow) -> PreparedQuery:
     try:
         definition = json.loads(row.document)
     except ValueError as error:
         raise CorruptLog(f"the prepared query {row.row_id} is corrupt") from error
-    return Query(row.row_id, definition, row.create_index, row.modify_index)
+    return PreparedQuery(row.row_id, definition, row.create_index, row.modify_index)
 
 
 # -- writing --------------------------------------------------------------------------------------
 
 
-def rows_with(query: Query) -> list[AclPut]:
+def rows_to_write(query: PreparedQuery) -> list[AclPut]:
     """Return the writes that store a query and its name."""
     rows = [AclPut(_QUERY, query.query_id, query.document())]
     if query.has_name:
@@ -284,8 +284,8 @@ def rows_with(query: Query) -> list[AclPut]:
     return rows
 
 
-def rows_without(
-    get: Get, queries: Iterable[Query], written: Iterable[AclPut] = ()
+def rows_to_remove(
+    get: Get, queries: Iterable[PreparedQuery], written: Iterable[AclPut] = ()
 ) -> list[tuple[str, str]]:
     """Return the rows to remove when deleting queries, except those that ``written`` replaces."""
     gone: dict[tuple[str, str], None] = {}
@@ -298,7 +298,7 @@ def rows_without(
     return [row for row in gone if row not in kept]
 
 
-def find_ended(source: Source, near: str) -> list[Query]:
+def find_expired(source: RowSource, near: str) -> list[PreparedQuery]:
     """Return some queries whose session was invalidated.
 
     Only a sample is checked, starting at the ID ``near``. IDs are random, so every query is checked

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from kvnode import limits
 from kvnode.catalog.field_rules import QUERY, FieldChecker
-from kvnode.catalog.prepared_queries import NAME_CHARACTERS_MAX, TEMPLATE, Query
-from kvnode.gocompat.go_json import Members, load
+from kvnode.catalog.prepared_queries import NAME_CHARACTERS_MAX, TEMPLATE, PreparedQuery
+from kvnode.gocompat.go_json import JsonFields, load
 from kvnode.gocompat.go_text import parse_duration_ns
-from kvnode.net.api_error import Refusal
+from kvnode.net.api_error import ApiError
 
 
-def read_query(body: bytes) -> Query:
+def read_query(body: bytes) -> PreparedQuery:
     """Parse the body of a request that defines a query. The ID is empty if the body has none.
 
     Raises:
@@ -19,7 +19,7 @@ def read_query(body: bytes) -> Query:
     try:
         document = load(body)
         FieldChecker().check(document, QUERY)
-        members = Members(document, "", "structs.PreparedQuery")
+        members = JsonFields(document, "", "structs.PreparedQuery")
         template = _inner(members, "Template", "QueryTemplateOptions")
         service = _inner(members, "Service", "ServiceQuery")
         failover = _inner(service, "Failover", "QueryDatacenterOptions")
@@ -48,19 +48,19 @@ def read_query(body: bytes) -> Query:
             },
             "DNS": {"TTL": _inner(members, "DNS", "QueryDNSOptions").text("TTL")},
         }
-        query = Query(members.text("ID"), definition)
+        query = PreparedQuery(members.text("ID"), definition)
         limits.QUERY_SIZE.check(len(query.document()))
     except ValueError as error:
-        raise Refusal(400, f"Request decode failed: {error}") from error
+        raise ApiError(400, f"Request decode failed: {error}") from error
     return query
 
 
-def _inner(members: Members, name: str, kind: str) -> Members:
+def _inner(members: JsonFields, name: str, kind: str) -> JsonFields:
     FieldChecker().check(members.get(name), QUERY)
-    return Members(members.get(name), f".{name}", f"structs.{kind}")
+    return JsonFields(members.get(name), f".{name}", f"structs.{kind}")
 
 
-def _texts(members: Members, name: str) -> list[str] | None:
+def _texts(members: JsonFields, name: str) -> list[str] | None:
     given = members.typed(name, list, "[]string")
     if given is None:
         return None
@@ -68,17 +68,18 @@ def _texts(members: Members, name: str) -> list[str] | None:
     return list(members.texts(name, "string"))
 
 
-def _pairs(members: Members, name: str) -> dict[str, str] | None:
+def _pairs(members: JsonFields, name: str) -> dict[str, str] | None:
     given = members.typed(name, dict, "map[string]string")
     if given is None:
         return None
     limits.QUERY_LIST.check(len(given))
     return {
-        key: Members({key: text}, f".{name}", "").text(key) for key, text in sorted(given.items())
+        key: JsonFields({key: text}, f".{name}", "").text(key)
+        for key, text in sorted(given.items())
     }
 
 
-def check_query(query: Query) -> None:
+def check_query(query: PreparedQuery) -> None:
     """Validate a query on its own, without comparing it with stored queries.
 
     Raises:
@@ -86,21 +87,21 @@ def check_query(query: Query) -> None:
     """
     problem = _problem(query)
     if problem:
-        raise Refusal(500, f"Invalid prepared query: {problem}")
+        raise ApiError(500, f"Invalid prepared query: {problem}")
 
 
-def check_template(query: Query) -> None:
-    """Validate a query's template, if it has one, and raise ``Refusal`` if it is invalid."""
+def check_template(query: PreparedQuery) -> None:
+    """Validate a query's template, if it has one, and raise ``ApiError`` if it is invalid."""
     template = query.definition["Template"]["Type"]
     if template not in ("", TEMPLATE):
-        raise Refusal(500, f"failed compiling template: Bad Template.Type '{template}'")
+        raise ApiError(500, f"failed compiling template: Bad Template.Type '{template}'")
     try:
         query.check_template()
     except ValueError as error:
-        raise Refusal(500, f"failed compiling template: {error}") from error
+        raise ApiError(500, f"failed compiling template: {error}") from error
 
 
-def _problem(query: Query) -> str:
+def _problem(query: PreparedQuery) -> str:
     service, ttl = query.definition["Service"], query.definition["DNS"]["TTL"]
     if not query.has_name and not query.definition["Session"]:
         return "Must be bound to a session"

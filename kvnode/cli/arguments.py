@@ -22,7 +22,7 @@ from typer.core import TyperCommand, TyperGroup
 
 from kvnode.cli.output import fail
 from kvnode.cli.streams import report
-from kvnode.cli.suggestions import command_like, option_like
+from kvnode.cli.suggestions import suggest_command, suggest_option
 from kvnode.errors import KvnodeError
 
 _NAME = re.compile(r"--?[A-Za-z][A-Za-z0-9_-]{0,40}")
@@ -40,11 +40,11 @@ class Option(NamedTuple):
     """The name of the option that negates this one, or empty."""
 
 
-class WrongArguments(Exception):  # reported as a usage error
+class InvalidArguments(Exception):  # reported as a usage error
     """The command line is invalid. The message gives the reason."""
 
 
-class Sorted(NamedTuple):
+class SortedWords(NamedTuple):
     """The words of one command, separated into options and arguments."""
 
     options: list[str]
@@ -57,7 +57,7 @@ class Sorted(NamedTuple):
 
 def sort(
     words: Sequence[str], options: Mapping[str, Option], *, mixed: bool, any_text: bool = False
-) -> Sorted:
+) -> SortedWords:
     """Separate the words of one command into options and arguments.
 
     Args:
@@ -76,11 +76,11 @@ def sort(
     while rest:
         word = rest.pop(0)
         if word == "--":
-            return Sorted(found, arguments + rest, "")
+            return SortedWords(found, arguments + rest, "")
         if word == "-" or not word.startswith("-"):
             arguments.append(word)
             if not mixed:
-                return Sorted(found, arguments + rest, "")
+                return SortedWords(found, arguments + rest, "")
             continue
         name, value = _split(word, options)
         option = options.get(name)
@@ -88,18 +88,18 @@ def sort(
             if any_text and arguments:
                 arguments.append(word)
                 continue
-            raise WrongArguments(_unknown(name, options))
+            raise InvalidArguments(_unknown(name, options))
         if words[-2:] == [*arguments, word]:
             doubtful = name
         if option.takes_value:
             if value is None and not rest:
-                raise WrongArguments(f"{name} requires a value; {_HINT}")
+                raise InvalidArguments(f"{name} requires a value; {_HINT}")
             found += [name, rest.pop(0) if value is None else value]
         elif value is None or _parse_boolean(name, value):
             found.append(name)
         elif option.opposite:
             found.append(option.opposite)
-    return Sorted(found, arguments, doubtful if len(arguments) == 1 else "")
+    return SortedWords(found, arguments, doubtful if len(arguments) == 1 else "")
 
 
 def _split(word: str, options: Mapping[str, Option]) -> tuple[str, str | None]:
@@ -119,7 +119,7 @@ def _split(word: str, options: Mapping[str, Option]) -> tuple[str, str | None]:
 def _parse_boolean(name: str, value: str) -> bool:
     truth = _BOOLEANS.get(value.strip().lower())
     if truth is None:
-        raise WrongArguments(f"{name} is a boolean flag: its value must be true or false")
+        raise InvalidArguments(f"{name} is a boolean flag: its value must be true or false")
     return truth
 
 
@@ -127,7 +127,7 @@ def _unknown(name: str, options: Mapping[str, Option]) -> str:
     if not _NAME.fullmatch(name):
         return f"no such option; {_HINT}"
     full = "--" + name.lstrip("-")
-    near = option_like(full)
+    near = suggest_option(full)
     if not near or (near[0] == "-" and near.split()[0] not in options):
         near = next(iter(get_close_matches(full, options, n=1)), "")
     return f"no such option: {name}{f', perhaps {near}' if near else ''}; {_HINT}"
@@ -186,11 +186,11 @@ class Command(TyperCommand):
         except KvnodeError as error:
             raise typer.Exit(report(error)) from error
 
-    def _sorted(self, ctx: Any, args: list[str]) -> Sorted:
+    def _sorted(self, ctx: Any, args: list[str]) -> SortedWords:
         options = _options(self, ctx)
         try:
             return sort(args, options, mixed=ctx.allow_interspersed_args, any_text=self.any_text)
-        except WrongArguments as error:
+        except InvalidArguments as error:
             _usage_error(ctx, str(error))
 
 
@@ -202,14 +202,14 @@ class Group(TyperGroup):
         options = _options(self, ctx)
         try:
             given = sort(args, options, mixed=False)
-        except WrongArguments as error:
+        except InvalidArguments as error:
             _usage_error(ctx, str(error) if options.keys() - {"--help"} else _COMMAND_FIRST)
         return super().parse_args(ctx, [*given.options, *given.arguments])
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         """Find the command. For a command name from another tool, suggest kvnode's equivalent."""
         words = " ".join((*ctx.command_path.split()[1:], args[0]))
-        if args[0] not in self.commands and (meant := command_like(words)):
+        if args[0] not in self.commands and (meant := suggest_command(words)):
             _usage_error(ctx, f"unknown command: kvnode {words}; use {meant}")
         return super().resolve_command(ctx, args)
 

@@ -14,7 +14,7 @@ from kvnode.client.client import Consistency
 from kvnode.errors import BadRequest, KvnodeError, TransactionFailed, ValueTooLarge
 from kvnode.formats import Item
 
-AT_A_TIME: Final = 16
+CONCURRENT_WRITES: Final = 16
 """The number of concurrent writes."""
 PAGE: Final = 500
 TXN_OPS_MAX: Final = 128
@@ -23,7 +23,7 @@ TXN_BYTES_MAX: Final = 524_288
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Plan:
+class ImportPlan:
     """The changes that an import makes."""
 
     added: Sequence[Item]
@@ -38,7 +38,9 @@ class Plan:
         return (*self.added, *self.changed)
 
 
-def plan(items: Sequence[Item], present: Sequence[KVPair], *, prune: str | None = None) -> Plan:
+def plan(
+    items: Sequence[Item], present: Sequence[KVPair], *, prune: str | None = None
+) -> ImportPlan:
     """Compare the desired keys with the existing ones.
 
     Args:
@@ -56,7 +58,7 @@ def plan(items: Sequence[Item], present: Sequence[KVPair], *, prune: str | None 
         and (existing[item.key].value, existing[item.key].flags) != (item.value, item.flags)
     ]
     added = [item for item in items if item.key not in existing]
-    return Plan(
+    return ImportPlan(
         added=added,
         changed=changed,
         removed=[
@@ -162,7 +164,7 @@ async def _store(kv: KvnodeClient, items: Sequence[Item]) -> None:
     with progress("importing", len(items)) as advance:
         try:
             async with asyncio.TaskGroup() as group:
-                for _ in range(min(AT_A_TIME, len(items))):
+                for _ in range(min(CONCURRENT_WRITES, len(items))):
                     group.create_task(work())
         except ExceptionGroup as failed:
             # Not ``except*``: before Python 3.11.4, an error raised there is wrapped in a new group.

@@ -23,7 +23,7 @@ from kvnode.text.decoding import decode_text, trim
 
 T = TypeVar("T")
 
-WholeTimeout = Annotated[
+CommandTimeout = Annotated[
     float,
     duration_option(
         "--timeout", least=0.1, help="Timeout for the whole command, such as 90 or 10m."
@@ -72,7 +72,7 @@ class Cluster:
         return asyncio.run(run())
 
 
-async def ask_object(kv: KvnodeClient, path: str, method: str = "GET") -> dict[str, Any]:
+async def request_object(kv: KvnodeClient, path: str, method: str = "GET") -> dict[str, Any]:
     """Send an idempotent request and return the JSON object in its response."""
     return parse_object((await kv.requester.ask(method, path, safe=True)).body)
 
@@ -186,7 +186,7 @@ CONNECTION_OPTIONS: dict[str, tuple[Any, object]] = {
 """The type and default of each connection option."""
 
 
-def token_of_environment() -> str:
+def token_from_environment() -> str:
     """Return the ACL token from the environment, for commands without the connection options."""
     names = ("KVNODE_HTTP_TOKEN", "CONSUL_HTTP_TOKEN", "KVNODE_ACL_INITIAL_MANAGEMENT")
     return next((trim(os.environ[name]) for name in names if os.environ.get(name)), "")

@@ -65,7 +65,7 @@ def deleted(key: str, *, recurse: bool) -> str:
     )
 
 
-def members_shown(found: Sequence[Member], leader: str, *, in_json: bool) -> bytes:
+def format_members(found: Sequence[Member], leader: str, *, in_json: bool) -> bytes:
     """Format the member list. Print a warning if ACLs hide all members.
 
     Args:

@@ -16,7 +16,7 @@ import typer
 from kvnode.cli.output import fail
 
 
-def given_bytes(given: str) -> bytes:
+def argument_bytes(given: str) -> bytes:
     """Return the bytes of an argument: stdin for ``-``, a file for ``@FILE``, and otherwise the
     argument.
 
@@ -56,7 +56,7 @@ def standard_input() -> IO[bytes]:
 
 
 @contextmanager
-def opened(name: str) -> Iterator[IO[bytes]]:
+def open_seekable(name: str) -> Iterator[IO[bytes]]:
     """Open a seekable file; ``-`` is stdin. The content of a pipe is copied to a temporary file."""
     with ExitStack() as stack:
         try:

@@ -23,12 +23,12 @@ SETTLE_MAX_S: Final = 5.0
 """The longest time for which a burst of changes can delay the notification."""
 
 
-def end_by_signal() -> None:
+def exit_on_sigterm() -> None:
     """Exit with 0 on SIGTERM. Without a handler, PID 1 of a container ignores the signal."""
     signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit(0))
 
 
-class Place(NamedTuple):
+class WatchTarget(NamedTuple):
     """A key, or a key prefix."""
 
     name: str
@@ -44,7 +44,7 @@ class _State(NamedTuple):
         return {pair.key: pair.value for pair in self.pairs}
 
 
-class Follower:
+class KeyWatcher:
     """Watches keys and caches their last state, which stays available while the cluster is unreachable.
 
     Args:
@@ -55,7 +55,7 @@ class Follower:
     def __init__(self, kv: KvnodeClient, *, lasting: bool) -> None:
         self._kv = kv
         self._lasting = lasting
-        self._known: dict[Place, _State] = {}
+        self._known: dict[WatchTarget, _State] = {}
         self._backoff = Backoff(0.2, 5.0)
         self._is_available = True
         self._is_watching = False
@@ -66,12 +66,12 @@ class Follower:
         """Whether any key or prefix has been read, and is therefore watched."""
         return bool(self._known)
 
-    def known(self, place: Place) -> Sequence[KVPair] | None:
+    def known(self, place: WatchTarget) -> Sequence[KVPair] | None:
         """Return the cached pairs, or None if the place has not been read yet."""
         state = self._known.get(place)
         return None if state is None else state.pairs
 
-    async def pairs(self, place: Place) -> Sequence[KVPair]:
+    async def pairs(self, place: WatchTarget) -> Sequence[KVPair]:
         """Return the cached pairs, reading them first if necessary.
 
         Raises:
@@ -123,7 +123,9 @@ class Follower:
             await asyncio.gather(*tasks, return_exceptions=True)
         return is_different
 
-    async def _read(self, place: Place, index: int | None = None, wait_s: float = 0) -> _State:
+    async def _read(
+        self, place: WatchTarget, index: int | None = None, wait_s: float = 0
+    ) -> _State:
         query = [("recurse", "")] if place.is_prefix else []
         if index is not None:
             query += [("index", str(index)), ("wait", f"{round(wait_s * 1000)}ms")]

@@ -64,7 +64,7 @@ def emit_table(headers: Sequence[str], rows: Iterable[Iterable[object]]) -> None
     emit(table(headers, rows))
 
 
-def brief(value: bytes) -> str:
+def preview_value(value: bytes) -> str:
     """Return a one-line preview of a value."""
     try:
         text = value.decode()

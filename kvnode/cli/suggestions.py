@@ -69,13 +69,13 @@ _OPTIONS: Final = {
 }
 
 
-def command_like(words: str) -> str:
+def suggest_command(words: str) -> str:
     """Return the equivalent of an unknown command, or an empty string."""
     if words in _CONSUL_ONLY:
         return f"consul {words}: the Consul CLI works with kvnode"
     return f"kvnode {_COMMANDS[words]}" if words in _COMMANDS else ""
 
 
-def option_like(name: str) -> str:
+def suggest_option(name: str) -> str:
     """Return the equivalent of an unknown option, or an empty string."""
     return _OPTIONS.get(name, "")

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator, Sequence
 from itertools import groupby
 
-from kvnode.cli.output import brief
+from kvnode.cli.output import preview_value
 from kvnode.client import KVPair
 
 _PARTS = re.compile(r"[^/]*/|[^/]+$")
@@ -17,7 +17,9 @@ def draw(prefix: str, pairs: Sequence[KVPair]) -> Iterator[str]:
     folder = prefix[: prefix.rfind("/") + 1]
     if folder:
         yield folder
-    entries = [(_PARTS.findall(pair.key, len(folder)) or [""], brief(pair.value)) for pair in pairs]
+    entries = [
+        (_PARTS.findall(pair.key, len(folder)) or [""], preview_value(pair.value)) for pair in pairs
+    ]
     yield from _branches(entries, "")
 
 

@@ -16,7 +16,7 @@ from yarl import URL
 from kvnode.client.failures import not_connected
 from kvnode.client.routes import Outgoing, Reply
 from kvnode.errors import BadRequest, KvnodeError, PeerUnreachable, RemoteProtocolError, Timeout
-from kvnode.net.keepalive import notice_lost_host
+from kvnode.net.keepalive import enable_keepalive
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +112,7 @@ def open_pool(
 def _socket(address: tuple[Any, ...]) -> socket.socket:
     family, kind, protocol, *_ = address
     sock = socket.socket(family, kind, protocol)
-    notice_lost_host(sock)
+    enable_keepalive(sock)
     return sock
 
 

@@ -20,7 +20,7 @@ from kvnode import __version__
 from kvnode.client.failures import not_connected
 from kvnode.client.routes import Outgoing, Reply
 from kvnode.errors import PeerUnreachable, RemoteProtocolError, Timeout
-from kvnode.net.keepalive import notice_lost_host
+from kvnode.net.keepalive import enable_keepalive
 
 _HEAD_BYTES_MAX: Final = 1 << 20
 
@@ -77,7 +77,7 @@ class PlainSender:
             sock = socket.socket(family, kind, protocol)
             try:
                 sock.setblocking(False)
-                notice_lost_host(sock)
+                enable_keepalive(sock)
                 async with asyncio.timeout(self._connect_timeout_s):
                     await loop.sock_connect(sock, address)
                 return await self._opened(sock, url)

@@ -59,11 +59,11 @@ def _no_password() -> str:
 
 
 def _why(error: OSError, *files: str) -> str:
-    from kvnode.tls.pem import mistaken_form
-    from kvnode.tls.ssl_context import reason_of
+    from kvnode.tls.pem import detect_non_pem_format
+    from kvnode.tls.ssl_context import describe_error
 
     if isinstance(error, ssl.SSLError):
         for file in files:
-            if form := mistaken_form(file):
+            if form := detect_non_pem_format(file):
                 return f"{file} is {form}, which OpenSSL does not read as PEM"
-    return reason_of(error)
+    return describe_error(error)

@@ -36,7 +36,7 @@ This package does not use the network and creates no directories; ``kvnode.agent
 
 from kvnode.config.declaration import Setting
 from kvnode.config.definitions import Definition
-from kvnode.config.loading import Loaded, load
+from kvnode.config.loading import LoadedConfig, load
 from kvnode.config.notices import Notice
 from kvnode.config.settings import SETTINGS, Config
 from kvnode.errors import SettingError
@@ -45,7 +45,7 @@ __all__ = [
     "SETTINGS",
     "Config",
     "Definition",
-    "Loaded",
+    "LoadedConfig",
     "Notice",
     "Setting",
     "SettingError",

@@ -6,7 +6,7 @@ import dataclasses
 from typing import Any, Literal, NamedTuple
 
 Kind = Literal["str", "int", "float", "bool", "list"]
-Form = Literal[
+StringFormat = Literal[
     "text", "path", "host", "hosts", "address", "pair", "ttl", "uuid", "url", "whole", "cidr", "origin",
     "endpoint", "header",
 ]  # fmt: skip
@@ -40,7 +40,7 @@ class Setting(NamedTuple):
     """The dotted paths of the equivalent keys in a Consul configuration file."""
     secret: bool
     """Whether the value is kept out of errors, logs and ``repr``."""
-    form: Form
+    form: StringFormat
     """The format of a string, or of each string in a list.
 
     ``host``: a host without a port; ``hosts``: several hosts; ``address``: a host with an optional
@@ -70,7 +70,7 @@ def setting(
     consul_flags: tuple[str, ...] = (),
     consul_json: tuple[str, ...] = (),
     secret: bool = False,
-    form: Form = "text",
+    form: StringFormat = "text",
 ) -> Any:
     """Declare one setting; see ``Setting`` for the meaning of each argument."""
     meta = {

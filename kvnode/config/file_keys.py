@@ -8,7 +8,12 @@ from typing import Any
 from kvnode.config import consul
 from kvnode.config.declaration import Setting, Value
 from kvnode.config.notices import Notice
-from kvnode.config.protections import Given, has_requirement, is_loopback, looks_protective
+from kvnode.config.protections import (
+    FileValue,
+    has_requirement,
+    is_loopback,
+    looks_like_security_setting,
+)
 from kvnode.config.settings import SETTINGS
 from kvnode.config.values import convert, is_off
 from kvnode.errors import SettingError
@@ -24,8 +29,8 @@ _BY_KEY: dict[str, tuple[Setting, int]] = {
 _LEVELS_MAX = 4
 
 
-def read_members(
-    document: dict[str, Any], where: str, notices: list[Notice], keys: dict[str, Given]
+def read_file_keys(
+    document: dict[str, Any], where: str, notices: list[Notice], keys: dict[str, FileValue]
 ) -> dict[str, Value]:
     """Return the settings of one file, and record each of its keys in ``keys``.
 
@@ -37,7 +42,7 @@ def read_members(
     https: Value = 0
     for key, raw in _flattened(document, "", where):
         place = f"{key} in {where}"
-        keys[key] = Given(raw, place)
+        keys[key] = FileValue(raw, place)
         if key == "acl_datacenter":
             raw = True  # naming an ACL datacenter enables ACLs, regardless of acl.enabled
         elif key == "ports.https":
@@ -49,14 +54,16 @@ def read_members(
         elif key in ("verify_incoming", "verify_incoming_https") and raw is False:
             continue  # Consul verifies clients if either key is true
         elif setting.kind == "list":
-            found[setting.name] = joined(found.get(setting.name, ()), convert(setting, raw, place))
+            found[setting.name] = concatenate_unique(
+                found.get(setting.name, ()), convert(setting, raw, place)
+            )
         elif rank >= ranks.get(setting.name, 0):
             found[setting.name], ranks[setting.name] = convert(setting, raw, place), rank
     _settle_https(found, https, where, notices)
     return found
 
 
-def settle_listeners(found: dict[str, Value], keys: dict[str, Given]) -> None:
+def apply_listener_addresses(found: dict[str, Value], keys: dict[str, FileValue]) -> None:
     """Apply Consul's rules for ``addresses`` to the merged settings of all files."""
     https, http = keys.get("ports.https"), keys.get("addresses.http")
     if https is None or found.get("http_port") != convert(SETTINGS["http_port"], *https):
@@ -69,11 +76,11 @@ def settle_listeners(found: dict[str, Value], keys: dict[str, Given]) -> None:
     # The address of one listener overrides client_addr, also that of a later file.
     found["client"] = client = convert(SETTINGS["client"], *http)
     if not is_loopback(str(client)):  # Consul's DNS port stays on client_addr
-        general = keys.get("client_addr", Given(SETTINGS["client"].default, "client_addr"))
+        general = keys.get("client_addr", FileValue(SETTINGS["client"].default, "client_addr"))
         found.setdefault("dns_client", convert(SETTINGS["dns_client"], *general))
 
 
-def joined(before: Value, more: Value) -> Value:
+def concatenate_unique(before: Value, more: Value) -> Value:
     """Concatenate two lists and drop duplicates, as Consul does with a list that is given repeatedly."""
     assert isinstance(before, tuple)
     assert isinstance(more, tuple)
@@ -86,7 +93,7 @@ def merge_files(found: dict[str, Value], more: Mapping[str, Value]) -> None:
     """
     for name, value in more.items():
         adds = SETTINGS[name].kind == "list" and SETTINGS[name].consul_json
-        found[name] = joined(found.get(name, ()), value) if adds else value
+        found[name] = concatenate_unique(found.get(name, ()), value) if adds else value
 
 
 def _settle_https(found: dict[str, Value], https: Value, where: str, notices: list[Notice]) -> None:
@@ -111,7 +118,7 @@ def _report_unknown(key: str, raw: Any, place: str, notices: list[Notice]) -> No
     """
     if consul.is_silent(key, raw) or has_requirement(key):
         return
-    if looks_protective(key) and not consul.is_harmless(key) and not is_off(raw):
+    if looks_like_security_setting(key) and not consul.is_harmless(key) and not is_off(raw):
         raise SettingError(
             f"{place}: unknown security setting, which would not take effect; correct or remove it"
         )

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from kvnode.config import consul
 from kvnode.config.declaration import Setting, Value
 from kvnode.config.notices import Notice
-from kvnode.config.protections import Given, has_requirement
+from kvnode.config.protections import FileValue, has_requirement
 from kvnode.config.settings import SETTINGS
 from kvnode.config.values import convert
 from kvnode.errors import SettingError
@@ -21,7 +21,7 @@ _BY_FLAG: dict[str, Setting] = {
 
 
 def read_flags(
-    argv: Sequence[str], notices: list[Notice], keys: dict[str, Given]
+    argv: Sequence[str], notices: list[Notice], keys: dict[str, FileValue]
 ) -> dict[str, Value]:
     """Return the settings that were given as flags.
 
@@ -80,7 +80,11 @@ def _negate(setting: Setting, argument: str, has_value: bool, found: dict[str, V
 
 
 def _skip_consul_flag(
-    name: str, value: str | None, rest: Iterator[str], notices: list[Notice], keys: dict[str, Given]
+    name: str,
+    value: str | None,
+    rest: Iterator[str],
+    notices: list[Notice],
+    keys: dict[str, FileValue],
 ) -> None:
     if name in consul.SILENT_SWITCHES:
         return
@@ -88,7 +92,7 @@ def _skip_consul_flag(
         if name in consul.IGNORED_VALUES and value is None:
             value = _next(f"-{name}", rest)
         if has_requirement(key := name.replace("-", "_")):
-            keys[key] = Given(value, f"-{name}")
+            keys[key] = FileValue(value, f"-{name}")
         else:
             notices.append(
                 Notice("flag_ignored", f"-{name} is a Consul flag that has no effect here")

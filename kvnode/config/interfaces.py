@@ -25,7 +25,7 @@ _ROUTED: Final[dict[int, str]] = {socket.AF_INET: "192.0.2.1", socket.AF_INET6: 
 """Addresses that are reserved for documentation, but take the default route like any other."""
 
 
-def own_address(template: str, where: str) -> str:
+def resolve_address_template(template: str, where: str) -> str:
     """Return the address that a template resolves to.
 
     Raises:

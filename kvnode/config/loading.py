@@ -9,18 +9,18 @@ from typing import Any, NamedTuple
 
 from kvnode.config.declaration import Value
 from kvnode.config.definitions import Definition, take_definitions
-from kvnode.config.file_keys import merge_files, read_members, settle_listeners
+from kvnode.config.file_keys import apply_listener_addresses, merge_files, read_file_keys
 from kvnode.config.files import parse_document, read_documents
 from kvnode.config.flags import read_flags
 from kvnode.config.notices import Notice
-from kvnode.config.protections import Given, check_protections, looks_protective
+from kvnode.config.protections import FileValue, check_protections, looks_like_security_setting
 from kvnode.config.settings import SETTINGS, Config
 from kvnode.config.values import convert
 from kvnode.errors import SettingError
 from kvnode.text.decoding import BYTE_ORDER_MARK, trim
 
 
-class Loaded(NamedTuple):
+class LoadedConfig(NamedTuple):
     """The result of ``load``."""
 
     config: Config
@@ -52,7 +52,7 @@ _SERVICE_LINK_VALUE = re.compile(r"(tcp|udp|sctp)://")
 _SERVICE_LINK_NAME = re.compile(r"KVNODE_(.*_)?(SERVICE_(HOST|PORT.*)|PORT(_\d+_.*)?)")
 
 
-def load(argv: Sequence[str], environ: Mapping[str, str]) -> Loaded:
+def load(argv: Sequence[str], environ: Mapping[str, str]) -> LoadedConfig:
     """Load all settings. The order of precedence is flags, environment variables, files, defaults.
 
     Args:
@@ -66,7 +66,7 @@ def load(argv: Sequence[str], environ: Mapping[str, str]) -> Loaded:
         SettingError: A value is invalid. The message names the value and its source.
     """
     notices: list[Notice] = []
-    keys: dict[str, Given] = {}
+    keys: dict[str, FileValue] = {}
     flags = read_flags(argv, notices, keys)
     variables = _read_variables(environ, notices)
     definitions: list[Definition] = []
@@ -80,7 +80,7 @@ def load(argv: Sequence[str], environ: Mapping[str, str]) -> Loaded:
     _check_acl(config, given)
     _check_https_port(config, keys)
     check_protections(keys, config)
-    return Loaded(config, tuple(notices), frozenset(given), tuple(definitions))
+    return LoadedConfig(config, tuple(notices), frozenset(given), tuple(definitions))
 
 
 # -- variables --------------------------------------------------------------------------------------
@@ -119,7 +119,7 @@ def _read_variables(environ: Mapping[str, str], notices: list[Notice]) -> dict[s
 
 def _skip_variable(name: str, value: str, reason: str, notices: list[Notice]) -> None:
     """Report an unknown variable, or raise ``SettingError`` if it looks like a security setting."""
-    if trim(value) and looks_protective(name[len("KVNODE_") :]):
+    if trim(value) and looks_like_security_setting(name[len("KVNODE_") :]):
         raise SettingError(
             f"{name}: unknown security setting, which would not take effect; correct or remove it"
         )
@@ -134,7 +134,7 @@ def _read_files(
     environ: Mapping[str, str],
     notices: list[Notice],
     definitions: list[Definition],
-    keys: dict[str, Given],
+    keys: dict[str, FileValue],
 ) -> dict[str, Value]:
     """Read the configuration files, then ``CONSUL_LOCAL_CONFIG`` (of Consul's image), then ``--hcl``.
 
@@ -144,7 +144,7 @@ def _read_files(
 
     def read(document: dict[str, Any], name: str) -> None:
         definitions.extend(take_definitions(document, name))
-        merge_files(found, read_members(document, name, notices, keys))
+        merge_files(found, read_file_keys(document, name, notices, keys))
 
     texts = [("CONSUL_LOCAL_CONFIG", environ.get("CONSUL_LOCAL_CONFIG", ""))]
     for path in where.config_file:
@@ -153,7 +153,7 @@ def _read_files(
     texts += [("-hcl", text) for text in where.hcl]
     for name, text in texts:
         read(parse_document(text.encode(), name, "hcl"), name)
-    settle_listeners(found, keys)
+    apply_listener_addresses(found, keys)
     return found
 
 
@@ -241,7 +241,7 @@ def _check_acl(config: Config, given: Mapping[str, Value]) -> None:
         )
 
 
-def _check_https_port(config: Config, keys: Mapping[str, Given]) -> None:
+def _check_https_port(config: Config, keys: Mapping[str, FileValue]) -> None:
     """Reject plain HTTP on the port that a Consul file reserves for HTTPS."""
     https = keys.get("ports.https")
     is_plain = not (config.tls_cert_file and config.tls_http)

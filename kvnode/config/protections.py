@@ -18,7 +18,7 @@ from kvnode.config.values import convert, is_off
 from kvnode.errors import SettingError
 
 
-class Given(NamedTuple):
+class FileValue(NamedTuple):
     """The value of one key in a configuration file."""
 
     value: Any
@@ -41,7 +41,7 @@ _SECURITY_NAME: Final = re.compile(
 )
 
 
-def looks_protective(name: str) -> bool:
+def looks_like_security_setting(name: str) -> bool:
     """Whether the name of an unknown key or variable (without ``KVNODE_``) suggests a protection."""
     return _SECURITY_NAME.fullmatch(name.lower()) is not None
 
@@ -194,7 +194,7 @@ def has_requirement(key: str) -> bool:
     return key in _REQUIREMENTS
 
 
-def check_protections(keys: Mapping[str, Given], config: Config) -> None:
+def check_protections(keys: Mapping[str, FileValue], config: Config) -> None:
     """Check the final settings against the keys of all configuration files.
 
     Args:

@@ -7,7 +7,7 @@ import os
 import re
 
 from kvnode.config.declaration import Setting
-from kvnode.config.interfaces import own_address
+from kvnode.config.interfaces import resolve_address_template
 from kvnode.errors import SettingError
 from kvnode.net.addresses import parse_address
 from kvnode.text.decoding import parse_duration_s, trim
@@ -25,7 +25,7 @@ _KEY_CHARACTERS_MAX = 128
 _VALUE_CHARACTERS_MAX = 512
 
 
-def formed(setting: Setting, raw: str, where: str) -> str:
+def validate_string(setting: Setting, raw: str, where: str) -> str:
     """Trim a string and validate it against the setting's format.
 
     Raises:
@@ -35,7 +35,7 @@ def formed(setting: Setting, raw: str, where: str) -> str:
         return raw
     text = trim(raw)
     if text.startswith("{{") and setting.form in ("host", "hosts", "address"):
-        return own_address(text, where)
+        return resolve_address_template(text, where)
     if setting.form == "path":
         if raw != text and os.path.lexists(raw):
             return raw  # the name of an existing file can end in a space

@@ -9,7 +9,7 @@ from math import inf
 from typing import Any
 
 from kvnode.config.declaration import Setting, Value
-from kvnode.config.string_formats import formed, is_unicode
+from kvnode.config.string_formats import is_unicode, validate_string
 from kvnode.errors import SettingError
 from kvnode.text.decoding import parse_duration_s, trim
 
@@ -72,7 +72,7 @@ def _text(setting: Setting, raw: Any, where: str) -> str:
             raise SettingError(f"{where}: not valid UTF-8")
         return raw
     if not setting.choices:
-        return formed(setting, raw, where)
+        return validate_string(setting, raw, where)
     word = trim(raw).lower()
     word = _SYNONYMS.get(word, word)
     if word not in setting.choices:
@@ -104,7 +104,9 @@ def _list(setting: Setting, raw: Any, where: str) -> tuple[str, ...]:
     else:
         shown = type(raw).__name__ if setting.secret else repr(raw)
         raise SettingError(f"{where}: expected a list of strings, not {shown}")
-    return tuple([part if _is_cloud_join(part) else formed(setting, part, where) for part in parts])
+    return tuple(
+        [part if _is_cloud_join(part) else validate_string(setting, part, where) for part in parts]
+    )
 
 
 def _split(setting: Setting, raw: str) -> list[str]:

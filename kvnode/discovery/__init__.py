@@ -21,6 +21,6 @@ The Kubernetes API, mDNS, cloud auto-join and Consul's gossip are not used for d
 """
 
 from kvnode.discovery.discovery import Discovery
-from kvnode.discovery.dns import Answer, DiscoverySettings
+from kvnode.discovery.dns import DiscoverySettings, DnsResult
 
-__all__ = ["Answer", "Discovery", "DiscoverySettings"]
+__all__ = ["Discovery", "DiscoverySettings", "DnsResult"]

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 
 import structlog
 
-from kvnode.discovery.dns import Answer, DiscoverySettings, look_up
+from kvnode.discovery.dns import DiscoverySettings, DnsResult, look_up
 from kvnode.discovery.retry_join import Resolve, RetryJoin
 from kvnode.errors import PeerUnreachable
 from kvnode.net.addresses import Address
@@ -36,7 +36,7 @@ class Discovery:
         settings: DiscoverySettings,
         *,
         resolve: Resolve | None = None,
-        ask: Callable[[DiscoverySettings], Awaitable[Answer]] = look_up,
+        ask: Callable[[DiscoverySettings], Awaitable[DnsResult]] = look_up,
     ) -> None:
         """Parse the settings. No query is sent yet.
 

@@ -81,7 +81,7 @@ class DiscoverySettings(Config):
         return f"{name}.{self.domain.strip('.')}." if name.endswith(".svc") else name
 
 
-class Answer(NamedTuple):
+class DnsResult(NamedTuple):
     """The result of one round."""
 
     seeds: list[Address]
@@ -135,7 +135,7 @@ def code_text(code: int) -> str:
     return _TEXTS.get(code, f"lookup failed with code {code}")
 
 
-async def look_up(settings: DiscoverySettings) -> Answer:
+async def look_up(settings: DiscoverySettings) -> DnsResult:
     """Run one round with a new resolver. DNS errors are returned in the result, not raised.
 
     For each candidate name, it tries SRV for the named port, then SRV for the bare name filtered by the
@@ -151,17 +151,17 @@ async def look_up(settings: DiscoverySettings) -> Answer:
             for name in candidate_names(settings.service, search):
                 found = await _look_up_name(resolver, settings, name)
                 if found.seeds:
-                    return Answer(in_order(found.seeds), found.ttl_s, "", failed=False)
+                    return DnsResult(in_order(found.seeds), found.ttl_s, "", failed=False)
                 # Name servers often reject a single label, so that error is not reported.
                 is_label = "." not in _service_of(name) and worst != NOT_QUERIED
                 if worst in _EMPTY_CODES and not is_label:
                     worst = found.code
     except PeerUnreachable as error:
-        return Answer([], 0.0, str(error), failed=True)
+        return DnsResult([], 0.0, str(error), failed=True)
     except TimeoutError:
         worst = TIMED_OUT
     reason = f"{settings.service}: {code_text(worst)}"
-    return Answer([], 0.0, reason, failed=worst not in _EMPTY_CODES)
+    return DnsResult([], 0.0, reason, failed=worst not in _EMPTY_CODES)
 
 
 async def _look_up_name(

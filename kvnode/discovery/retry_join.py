@@ -2,7 +2,7 @@
 
 One name may cover all nodes, as that of a headless Service does. Consul needs to reach only one of
 them, but kvnode's initial nodes must all find each other, so every address of such a name is tried. The
-port may be Consul's gossip port; see ``kvnode.net.addresses.beside_serf``.
+port may be Consul's gossip port; see ``kvnode.net.addresses.peer_address_for_serf``.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Final
 
 from kvnode.discovery.unreachable import SilentAddresses
 from kvnode.errors import BadRequest, KvnodeError
-from kvnode.net.addresses import Address, beside_serf, is_ip, parse_address
+from kvnode.net.addresses import Address, is_ip, parse_address, peer_address_for_serf
 
 Resolve = Callable[[Address], Awaitable[list[Address]]]
 NAME_TIMEOUT_S: Final = 2.0
@@ -109,5 +109,5 @@ def peers_beside(
     A seed is left unchanged if the mapped address is configured too. Both ports then belong to nodes,
     as when several run on one machine.
     """
-    beside = {seed: beside_serf(seed, peer_port, serf_port) for seed in seeds}
+    beside = {seed: peer_address_for_serf(seed, peer_port, serf_port) for seed in seeds}
     return {seed: ours for seed, ours in beside.items() if ours is not None and ours not in seeds}

@@ -27,7 +27,12 @@ from kvnode.disk.identity import OpenedIdentity, open_identity, write_identity
 from kvnode.disk.identity_store import IdentityFile
 from kvnode.disk.journal import JournalCore, open_journal
 from kvnode.disk.lock import DirectoryLock
-from kvnode.disk.quarantine import check_mark, has_set_aside, mark, set_damaged_aside
+from kvnode.disk.quarantine import (
+    check_corruption_marker,
+    has_quarantined_data,
+    quarantine_corrupt_data,
+    write_corruption_marker,
+)
 from kvnode.errors import CorruptLog, DiskFailed, DiskFull, KvnodeError
 from kvnode.ports import IdentityRecord, Recovered, Worker
 
@@ -69,7 +74,7 @@ class DataDir:
         self.spool_path = f"{path}/spool"
         self.set_aside = opened.set_aside
         """The directory to which this start moved the data of a removed node, or an empty string."""
-        self.may_found = not has_set_aside(fs, path)
+        self.may_bootstrap = not has_quarantined_data(fs, path)
         """Whether this node may bootstrap a cluster. False if the directory holds quarantined data: the
         node was a member of a cluster that may still exist, and a new cluster would hide that one.
         """
@@ -96,7 +101,7 @@ class DataDir:
         _make_usable(path)
         lock = DirectoryLock.take(path)
         try:
-            check_mark(files, path)
+            check_corruption_marker(files, path)
             warnings = _warnings(path, locked=lock.locked)
             opened = _using_reserve(
                 files, path, warnings, lambda: open_identity(files, path, name, _new_node_id)
@@ -107,7 +112,7 @@ class DataDir:
         return DataDir(files, path, lock, opened, warnings)
 
     @staticmethod
-    def set_damaged_aside(path: str, error: CorruptLog) -> str:
+    def quarantine_corrupt_data(path: str, error: CorruptLog) -> str:
         """Lock the directory, quarantine its corrupt data, and return the quarantine directory.
 
         Raises:
@@ -117,16 +122,16 @@ class DataDir:
         path = os.path.abspath(path)
         lock = DirectoryLock.take(path)
         try:
-            return set_damaged_aside(OsFileSystem(), path, str(error))
+            return quarantine_corrupt_data(OsFileSystem(), path, str(error))
         finally:
             lock.release()
 
-    def mark_damaged(self, error: CorruptLog) -> None:
+    def mark_corrupt(self, error: CorruptLog) -> None:
         """Prevent the node from starting with this data again. Thread-safe; called just before the node
         stops.
         """
         with contextlib.suppress(KvnodeError):
-            mark(self._fs, self.path, str(error))
+            write_corruption_marker(self._fs, self.path, str(error))
 
     @property
     def record(self) -> IdentityRecord:

@@ -135,7 +135,7 @@ def check_step(old: HardState, new: HardState) -> None:
         raise InvariantBroken(f"a second vote in term {old.term}: {new.vote} after {old.vote}")
 
 
-def log_end_noted(data: bytes) -> LogEnd:
+def recorded_log_end(data: bytes) -> LogEnd:
     """Return the synced end that is recorded in the content of a hard state file."""
     newest = _newest(data)
     return NOWHERE if newest is None else newest.log_end

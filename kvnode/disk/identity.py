@@ -51,7 +51,7 @@ _FIELDS = {
 }
 
 
-class Identity(NamedTuple):
+class StoredIdentity(NamedTuple):
     """Content of the identity file."""
 
     record: IdentityRecord
@@ -66,7 +66,7 @@ class Identity(NamedTuple):
 class OpenedIdentity(NamedTuple):
     """The result of ``open_identity``."""
 
-    identity: Identity
+    identity: StoredIdentity
     fresh: bool
     """The node has no journal yet."""
     set_aside: str
@@ -114,7 +114,7 @@ def open_identity(
     if identity is None:
         _check_empty(fs, directory)
         record = IdentityRecord(NodeId(new_node_id()), name, "", "", 0)
-        identity = Identity(record, log_made=False, set_aside=False)
+        identity = StoredIdentity(record, log_made=False, set_aside=False)
     elif trim(identity.record.name) != trim(name):
         raise ForeignDirectory(
             f"{directory} belongs to the node named {identity.record.name!r}, and this one is named "
@@ -128,7 +128,7 @@ def open_identity(
     return OpenedIdentity(identity, not identity.log_made, aside)
 
 
-def read_identity(fs: FileSystem, directory: str) -> Identity | None:
+def read_identity(fs: FileSystem, directory: str) -> StoredIdentity | None:
     """Read the identity without changing anything. Returns None if the file is missing.
 
     Raises:
@@ -139,12 +139,12 @@ def read_identity(fs: FileSystem, directory: str) -> Identity | None:
     return _read(fs, path) if fs.exists(path) else None
 
 
-def write_identity(fs: FileSystem, directory: str, identity: Identity) -> None:
+def write_identity(fs: FileSystem, directory: str, identity: StoredIdentity) -> None:
     """Replace the identity file, durably and atomically."""
     write_atomically(fs, directory, IDENTITY_NAME, _encode(identity))
 
 
-def _encode(identity: Identity) -> bytes:
+def _encode(identity: StoredIdentity) -> bytes:
     content: dict[str, Any] = {
         "format": FORMAT_LEVELLED if identity.record.level else FORMAT,
         **identity.record._asdict(),
@@ -167,7 +167,7 @@ def _checksum(content: Any) -> int:
     return crc32(json.dumps(content, sort_keys=True, separators=(",", ":")).encode())
 
 
-def _read(fs: FileSystem, path: str) -> Identity:
+def _read(fs: FileSystem, path: str) -> StoredIdentity:
     damaged = (
         f"{path}: corrupt, so the node that owns this directory is unknown. Restore the volume "
         f"from an intact copy, or empty the directory to start as a new node"
@@ -212,7 +212,7 @@ def _read(fs: FileSystem, path: str) -> Identity:
         level=level,
         promise_ms=promise_ms,
     )
-    return Identity(record, content["log_made"], content["set_aside"], recovery_index)
+    return StoredIdentity(record, content["log_made"], content["set_aside"], recovery_index)
 
 
 def _read_peers(rows: Any) -> tuple[PeerBoot, ...] | None:

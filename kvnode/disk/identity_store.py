@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from kvnode.disk.files import FileSystem
-from kvnode.disk.identity import Identity, read_identity, write_identity
-from kvnode.disk.quarantine import mark
+from kvnode.disk.identity import StoredIdentity, read_identity, write_identity
+from kvnode.disk.quarantine import write_corruption_marker
 from kvnode.errors import DirectoryInUse, KvnodeError
 from kvnode.ports import PeerBoot, Worker
 
@@ -14,7 +14,9 @@ from kvnode.ports import PeerBoot, Worker
 class IdentityFile:
     """Implements ``kvnode.ports.IdentityStore``. Each update is written by a ``Worker`` job."""
 
-    def __init__(self, fs: FileSystem, directory: str, identity: Identity, worker: Worker) -> None:
+    def __init__(
+        self, fs: FileSystem, directory: str, identity: StoredIdentity, worker: Worker
+    ) -> None:
         """Start from ``identity``, the current content of the file."""
         self._fs = fs
         self._directory = directory
@@ -63,11 +65,11 @@ class IdentityFile:
             found = read_identity(self._fs, self._directory)
             if found is None or found.record.boot != boot:
                 raise DirectoryInUse(f"another process has started on {self._directory}")
-            mark(self._fs, self._directory, text)
+            write_corruption_marker(self._fs, self._directory, text)
 
         self._worker.submit(write_mark, lambda _none, error: done(error))
 
-    def _write(self, identity: Identity, done: Callable[[KvnodeError | None], None]) -> None:
+    def _write(self, identity: StoredIdentity, done: Callable[[KvnodeError | None], None]) -> None:
         def finish(_: None, error: KvnodeError | None) -> None:
             if error is None:
                 self.record = identity.record

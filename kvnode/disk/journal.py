@@ -18,7 +18,7 @@ from typing import NamedTuple
 from kvnode.disk.atomic_file import TEMPORARY
 from kvnode.disk.files import FileSystem
 from kvnode.disk.hard_state import HARD_STATE_NAME, HardStateFile, check_step
-from kvnode.disk.raft_log import RaftLog
+from kvnode.disk.raft_log import SegmentedLog
 from kvnode.disk.worker import complete
 from kvnode.errors import CorruptLog, DiskFailed, DiskFull, InvariantBroken, KvnodeError
 from kvnode.ports import JOURNAL_CALLS_MAX, LogBase, Recovered
@@ -87,7 +87,9 @@ class _RecordFailure:
 class JournalCore:
     """Executes journal operations in order. Owned by one thread."""
 
-    def __init__(self, log: RaftLog, hard_state: HardStateFile, check: Callable[[], None]) -> None:
+    def __init__(
+        self, log: SegmentedLog, hard_state: HardStateFile, check: Callable[[], None]
+    ) -> None:
         """Use ``open_journal`` to create an instance.
 
         Args:
@@ -120,7 +122,7 @@ class JournalCore:
             self._run(operations)
 
     def maintain(self) -> bool:
-        """Do a few milliseconds of background work; see ``RaftLog.prepare``.
+        """Do a few milliseconds of background work; see ``SegmentedLog.prepare``.
 
         This never raises. A failure is raised by the next ``run``.
 
@@ -259,7 +261,7 @@ def open_journal(
         _create(fs, directory)
     hard_state = HardStateFile.open(fs, directory)
     try:
-        log, entries = RaftLog.open(fs, directory, hard_state.log_end)
+        log, entries = SegmentedLog.open(fs, directory, hard_state.log_end)
     except KvnodeError:
         hard_state.close()
         raise
@@ -285,7 +287,7 @@ def _create(fs: FileSystem, directory: str) -> None:
     fs.mkdir(building)
     for name in fs.listdir(building):  # left by a crash during an earlier attempt
         fs.unlink(f"{building}/{name}")
-    RaftLog.create(fs, building, LogBase(ZERO, Membership()))
+    SegmentedLog.create(fs, building, LogBase(ZERO, Membership()))
     HardStateFile.create(fs, building)
     fs.sync_dir(building)
     fs.rename(building, directory)

@@ -22,7 +22,7 @@ SET_ASIDE_PREFIX = "set-aside-"
 TARGET_NAME = f"{SET_ASIDE_PREFIX}damaged"
 
 
-def mark(fs: FileSystem, directory: str, text: str) -> None:
+def write_corruption_marker(fs: FileSystem, directory: str, text: str) -> None:
     """Write the corruption marker. An existing marker is kept, because later errors are often
     consequences.
     """
@@ -31,7 +31,7 @@ def mark(fs: FileSystem, directory: str, text: str) -> None:
         write_atomically(fs, directory, MARK_NAME, data + b"\n")
 
 
-def check_mark(fs: FileSystem, directory: str) -> None:
+def check_corruption_marker(fs: FileSystem, directory: str) -> None:
     """Reject a directory that has a corruption marker.
 
     Raises:
@@ -43,7 +43,7 @@ def check_mark(fs: FileSystem, directory: str) -> None:
         raise CorruptLog(f"{path}: corruption was found earlier: {text}")
 
 
-def check_room(fs: FileSystem, directory: str) -> None:
+def check_quarantine_is_free(fs: FileSystem, directory: str) -> None:
     """Check that the directory does not already hold quarantined corrupt data.
 
     Raises:
@@ -57,7 +57,7 @@ def check_room(fs: FileSystem, directory: str) -> None:
         )
 
 
-def set_damaged_aside(fs: FileSystem, directory: str, text: str) -> str:
+def quarantine_corrupt_data(fs: FileSystem, directory: str, text: str) -> str:
     """Quarantine the remaining data of an incarnation, and return the quarantine directory.
 
     The caller must hold the directory's lock, and must know that the cluster does not need this data.
@@ -67,14 +67,14 @@ def set_damaged_aside(fs: FileSystem, directory: str, text: str) -> str:
         directory: The data directory.
         text: A description of the corruption.
     """
-    check_room(fs, directory)
-    mark(fs, directory, text)
+    check_quarantine_is_free(fs, directory)
+    write_corruption_marker(fs, directory, text)
     target = f"{directory}/{TARGET_NAME}"
     move_data(fs, directory, target, MARK_NAME)
     return target
 
 
-def has_set_aside(fs: FileSystem, directory: str) -> bool:
+def has_quarantined_data(fs: FileSystem, directory: str) -> bool:
     """Return whether the directory holds quarantined data, which means that it once belonged to a
     cluster.
     """

@@ -51,7 +51,7 @@ class _Segment:
     """
 
 
-class RaftLog:
+class SegmentedLog:
     """An append-only log of entries on disk.
 
     Nothing is overwritten in place. On replay, an entry whose index is not above the last one truncates
@@ -61,7 +61,7 @@ class RaftLog:
     def __init__(
         self, fs: FileSystem, directory: str, record: BaseRecord, live: list[_Segment]
     ) -> None:
-        """Use ``RaftLog.open`` to create an instance."""
+        """Use ``SegmentedLog.open`` to create an instance."""
         self._fs = fs
         self._directory = directory
         self._record = record
@@ -95,7 +95,7 @@ class RaftLog:
     @staticmethod
     def open(
         fs: FileSystem, directory: str, synced: LogEnd = NOWHERE
-    ) -> tuple[RaftLog, list[Entry]]:
+    ) -> tuple[SegmentedLog, list[Entry]]:
         """Open a log and return it with its entries, which are contiguous from ``base.last.index + 1``.
 
         A torn last frame was never reported as durable, so it is discarded and zeroed. All returned
@@ -144,7 +144,7 @@ class RaftLog:
                 f"but was synced up to {synced.offset} of {synced.sequence}: synced data is missing"
             )
         entries = replay.finish()
-        log = RaftLog(fs, directory, record, segments)
+        log = SegmentedLog(fs, directory, record, segments)
         log._offset = scanned.end
         if entries:
             log.last_index = entries[-1].index

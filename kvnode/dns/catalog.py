@@ -15,11 +15,11 @@ from typing import Any, Final, NamedTuple, TypeVar, cast
 from kvnode.catalog.prepared_queries import Selection
 from kvnode.errors import KvnodeError
 from kvnode.scheduling import budget_table
-from kvnode.scheduling.budget import Share, deadline
-from kvnode.scheduling.steps import UNLIMITED, Steps, take_share
-from kvnode.store.catalog_reads import Instance, Registry
+from kvnode.scheduling.budget import TimeBudget, deadline
+from kvnode.scheduling.steps import UNLIMITED, Steps, run_slice
+from kvnode.store.catalog_reads import CatalogReader, Instance
 from kvnode.store.encoding.catalog import CRITICAL, PASSING, Node
-from kvnode.store.readable import Moment, ReadableStore
+from kvnode.store.readable import DataVersion, ReadableStore
 
 T = TypeVar("T")
 
@@ -75,7 +75,7 @@ class _Lookup:
         """Run for about ``time_s`` seconds. Return True if the lookup is complete."""
         began = clock()
         try:
-            take_share(self.steps, UNLIMITED, deadline(time_s, clock), _STEPS)
+            run_slice(self.steps, UNLIMITED, deadline(time_s, clock), _STEPS)
         except StopIteration as end:
             self.value = end.value
             return True
@@ -89,7 +89,7 @@ class _Lookup:
             self.end.set_result(None)
 
 
-class Healthy(NamedTuple):
+class HealthyInstances(NamedTuple):
     """The instances of a service that are healthy enough to be returned to clients."""
 
     instances: tuple[Instance, ...]
@@ -99,7 +99,7 @@ class Healthy(NamedTuple):
     """A unique object per read, which serves as the version of results derived from this one."""
 
 
-class Catalog:
+class CatalogCache:
     """Cached lookups in the service catalog. Each is computed at most once per catalog version."""
 
     def __init__(self, *, only_passing: bool, clock: Callable[[], float] = time.monotonic) -> None:
@@ -111,15 +111,15 @@ class Catalog:
         """The unfinished lookups, in round-robin order."""
         self._next_slice: asyncio.Handle | None = None
         """The scheduled callback for the next slice."""
-        self._share = Share(budget_table.DNS_CATALOG_S, at_least=_BEGUN_MIN)
-        self._later = Share(budget_table.DNS_CATALOG_S)
+        self._share = TimeBudget(budget_table.DNS_CATALOG_S, at_least=_BEGUN_MIN)
+        self._later = TimeBudget(budget_table.DNS_CATALOG_S)
         """The time budget for continuing unfinished lookups."""
         self._store: ReadableStore | None = None
-        self._moment: Moment | None = None
+        self._moment: DataVersion | None = None
         self._version = -1
-        self._registry: Registry | None = None
+        self._registry: CatalogReader | None = None
 
-    def look_at(self, store: ReadableStore) -> None:
+    def use_store(self, store: ReadableStore) -> None:
         """Use ``store`` for subsequent lookups. Call this before every query."""
         if store is not self._store:  # an ACL change produces a different filtered store
             self.forget()
@@ -204,7 +204,7 @@ class Catalog:
 
     # -- lookups --------------------------------------------------------------------------------------
 
-    def _read(self, question: object, read: Callable[[Registry], Steps[T]]) -> T:
+    def _read(self, question: object, read: Callable[[CatalogReader], Steps[T]]) -> T:
         store = self._store
         assert store is not None, "call look_at first"
 
@@ -214,18 +214,18 @@ class Catalog:
 
         return self.find(question, self._version, begin)
 
-    def healthy(self, service: str) -> Healthy:
+    def healthy(self, service: str) -> HealthyInstances:
         """Return the healthy instances of a service. May raise ``Unfinished``."""
         return self._choose(service, service, self._is_healthy)
 
-    def selected(self, selection: Selection) -> Healthy:
+    def selected(self, selection: Selection) -> HealthyInstances:
         """Return the instances that a prepared query selects. May raise ``Unfinished``."""
         return self._choose(selection, selection.service, selection.takes)
 
     def _choose(
         self, question: object, service: str, is_wanted: Callable[[Instance], bool]
-    ) -> Healthy:
-        def read(registry: Registry) -> Steps[Healthy]:
+    ) -> HealthyInstances:
+        def read(registry: CatalogReader) -> Steps[HealthyInstances]:
             found = []
             tags: set[str] = set()
             for instance in registry.each_instance(service, checks=True):
@@ -233,7 +233,7 @@ class Catalog:
                     found.append(instance)
                     tags.update([tag.lower() for tag in instance.service.tags])
                 yield
-            return Healthy(tuple(found), frozenset(tags), object())
+            return HealthyInstances(tuple(found), frozenset(tags), object())
 
         return self._read(("service", question), read)
 
@@ -254,7 +254,7 @@ class Catalog:
         return self._read("addresses", _read_addresses).get(address, "")
 
 
-def _read_addresses(registry: Registry) -> Steps[dict[str, str]]:
+def _read_addresses(registry: CatalogReader) -> Steps[dict[str, str]]:
     found: dict[str, str] = {}
     for node in registry.each_node():
         if node is not None:

@@ -12,7 +12,7 @@ import structlog
 
 from kvnode.discovery.resolver import DNS_PORT, open_resolver, query_ips
 from kvnode.dns import wire
-from kvnode.dns.wire import Record
+from kvnode.dns.wire import ResourceRecord
 from kvnode.errors import PeerUnreachable
 from kvnode.net.addresses import parse_address
 
@@ -44,7 +44,7 @@ class Recursor:
                 return answer
         return None
 
-    async def addresses(self, names: Sequence[str]) -> dict[str, Sequence[Record]]:
+    async def addresses(self, names: Sequence[str]) -> dict[str, Sequence[ResourceRecord]]:
         """Resolve names to IPv4 address records. A name that cannot be resolved has no records."""
         try:
             async with open_resolver(self._servers, timeout=self._timeout_s, tries=1) as resolver:
@@ -54,13 +54,16 @@ class Recursor:
         return dict(zip(names, found, strict=True))
 
 
-async def _addresses(resolver: aiodns.DNSResolver, name: str) -> Sequence[Record]:
+async def _addresses(resolver: aiodns.DNSResolver, name: str) -> Sequence[ResourceRecord]:
     try:
         found = await query_ips(resolver, name, "A")
         owner = wire.encode_name(name)
     except (aiodns.error.DNSError, ValueError):
         return ()
-    return [Record(owner, wire.A, ttl, bytes(map(int, ip.split(".")))) for ip, ttl in found.items()]
+    return [
+        ResourceRecord(owner, wire.A, ttl, bytes(map(int, ip.split("."))))
+        for ip, ttl in found.items()
+    ]
 
 
 def _is_response(message: bytes, question: bytes) -> bool:

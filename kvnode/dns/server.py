@@ -17,13 +17,13 @@ from kvnode.dns import wire
 from kvnode.dns.catalog import Unfinished
 from kvnode.dns.recursor import Recursor
 from kvnode.dns.settings import DnsSettings
-from kvnode.dns.wire import Malformed, Question, Reply
-from kvnode.dns.zone import NAMES_OUTSIDE_MAX, Known, Unresolved, Zone
+from kvnode.dns.wire import DnsReply, Malformed, Question
+from kvnode.dns.zone import EXTERNAL_NAMES_MAX, ExternalRecords, Unresolved, Zone
 from kvnode.errors import KvnodeError
 from kvnode.net.addresses import listen_hosts
 from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
 from kvnode.scheduling import budget_table
-from kvnode.scheduling.budget import Share
+from kvnode.scheduling.budget import TimeBudget
 from kvnode.store.readable import ReadableStore
 
 _LOG = structlog.get_logger("kvnode.dns")
@@ -72,7 +72,7 @@ class DnsServer:
         self._clients: set[asyncio.Task[None]] = set()
         self._transports: list[asyncio.DatagramTransport] = []
         self._servers: list[asyncio.Server] = []
-        self._tcp_share = Share(budget_table.DNS_TCP_S)
+        self._tcp_share = TimeBudget(budget_table.DNS_TCP_S)
         self.port = 0
 
     # -- listening ------------------------------------------------------------------------------------
@@ -187,7 +187,7 @@ class DnsServer:
         if not is_ours and not question.text.endswith(_ARPA):
             if not self._settings.dns_recursors:
                 return self._write(
-                    message, question._replace(udp_bytes=None), Reply(wire.REFUSED), 0
+                    message, question._replace(udp_bytes=None), DnsReply(wire.REFUSED), 0
                 )
             return self._forward(message, question, is_tcp=is_tcp)
         if not self._allows_any_staleness:
@@ -217,7 +217,7 @@ class DnsServer:
             return self._answer_later(message, question, unfinished.end, is_tcp=is_tcp)
         except KvnodeError as error:
             _LOG.debug("question_failed", name=question.text, error=str(error))
-            reply = Reply(wire.SERVER_FAILURE)
+            reply = DnsReply(wire.SERVER_FAILURE)
         if reply is None:
             return self._forward(message, question, is_tcp=is_tcp)
         return self._write(message, question, reply, wire.AUTHORITATIVE, is_tcp=is_tcp)
@@ -232,13 +232,21 @@ class DnsServer:
         answer = self._answer(message, question, is_tcp=is_tcp)
         return answer if isinstance(answer, bytes) else await answer
 
-    def _lookup(self, question: Question, known: Known | None, *, is_tcp: bool) -> Reply | None:
+    def _lookup(
+        self, question: Question, known: ExternalRecords | None, *, is_tcp: bool
+    ) -> DnsReply | None:
         if self._zone.owns(question.text):
             return self._zone.answer(question, self._visible(), known, is_tcp=is_tcp)
         return self._zone.reverse(question, self._visible())
 
     def _write(
-        self, message: bytes, question: Question, reply: Reply, flags: int, *, is_tcp: bool = True
+        self,
+        message: bytes,
+        question: Question,
+        reply: DnsReply,
+        flags: int,
+        *,
+        is_tcp: bool = True,
     ) -> bytes:
         out = wire.write_reply(message[:2], question, reply, flags | self._flags)
         bytes_max = wire.TCP_BYTES_MAX
@@ -254,7 +262,7 @@ class DnsServer:
             reply = reply._replace(additional=())
             out = wire.write_reply(message[:2], question, reply, flags | self._flags)
         if len(out) > bytes_max:
-            reply = Reply(reply.code, is_truncated=True)
+            reply = DnsReply(reply.code, is_truncated=True)
             out = wire.write_reply(message[:2], question, reply, flags | self._flags)
         return out
 
@@ -267,7 +275,7 @@ class DnsServer:
             if not self._settings.dns_allow_stale or age_s > self._settings.dns_max_stale_s:
                 await self._read_replica(Consistency.DEFAULT)
         except KvnodeError:
-            reply = Reply(wire.SERVER_FAILURE)
+            reply = DnsReply(wire.SERVER_FAILURE)
             return self._write(message, question, reply, wire.AUTHORITATIVE)
         if is_tcp:
             await self._tcp_share.wait()
@@ -294,14 +302,14 @@ class DnsServer:
         answer = await self._recursor.forward(message, is_tcp=is_tcp)
         if answer is not None:
             return answer
-        reply = Reply(wire.SERVER_FAILURE)
+        reply = DnsReply(wire.SERVER_FAILURE)
         return self._write(message, question, reply, wire.RECURSION_AVAILABLE)
 
     async def _resolve(
         self, message: bytes, question: Question, names: tuple[str, ...], *, is_tcp: bool
     ) -> bytes:
         """Resolve external names upstream, then respond."""
-        known = await self._recursor.addresses(names[:NAMES_OUTSIDE_MAX])
+        known = await self._recursor.addresses(names[:EXTERNAL_NAMES_MAX])
         reply = None
         while reply is None:
             if is_tcp:
@@ -311,7 +319,7 @@ class DnsServer:
             except Unfinished as unfinished:
                 await asyncio.wait([unfinished.end])
             except KvnodeError:
-                reply = Reply(wire.SERVER_FAILURE)
+                reply = DnsReply(wire.SERVER_FAILURE)
         return self._write(message, question, reply, wire.AUTHORITATIVE, is_tcp=is_tcp)
 
 

@@ -13,9 +13,9 @@ from kvnode.dns.wire import (
     SRV,
     TCP_BYTES_MAX,
     UDP_BYTES,
+    DnsReply,
     Question,
-    Record,
-    Reply,
+    ResourceRecord,
 )
 
 _UDP_ANSWERS_MAX: Final = 8
@@ -29,18 +29,18 @@ _UDP_SPARE: Final = 7
 _TCP_SPARE: Final = 12
 
 
-class Item(NamedTuple):
+class AnswerItem(NamedTuple):
     """An answer record and its additional records."""
 
-    answer: Record
-    additional: tuple[Record, ...] = ()
+    answer: ResourceRecord
+    additional: tuple[ResourceRecord, ...] = ()
     node: str = ""
     """The name of the node that runs the instance."""
     alias: str = ""
     """The host name of an instance that has no IP address. It is resolved only if the item is chosen."""
 
 
-class Limits(NamedTuple):
+class ResponseLimits(NamedTuple):
     """The settings that limit the size of a response."""
 
     a_records: int
@@ -50,7 +50,7 @@ class Limits(NamedTuple):
     sets_truncated_flag: bool
 
     @classmethod
-    def of(cls, settings: DnsSettings) -> Limits:
+    def of(cls, settings: DnsSettings) -> ResponseLimits:
         """Extract the limits from the settings."""
         return cls(
             settings.dns_a_record_limit,
@@ -61,14 +61,14 @@ class Limits(NamedTuple):
 
 
 def choose(
-    items: Sequence[Item],
+    items: Sequence[AnswerItem],
     question: Question,
-    limits: Limits,
-    follow: Callable[[Item], tuple[Record, ...]],
+    limits: ResponseLimits,
+    follow: Callable[[AnswerItem], tuple[ResourceRecord, ...]],
     *,
     is_tcp: bool,
     near: str = "",
-) -> Reply:
+) -> DnsReply:
     """Build a reply from as many items as fit. An item on the node ``near`` comes first.
 
     ``follow`` resolves an item's alias to its records.
@@ -96,11 +96,11 @@ def choose(
     begin = _HEADER_BYTES + len(question.raw)
     if len(chosen) == total and begin + _whole_length(chosen, begin) <= free:
         additional = [record for item in chosen for record in item.additional]
-        return Reply(answer=[item.answer for item in chosen], additional=additional)
+        return DnsReply(answer=[item.answer for item in chosen], additional=additional)
     return _trimmed(chosen, question, free, total, limits, is_plain=is_plain)
 
 
-def _whole_length(items: list[Item], begin: int) -> int:
+def _whole_length(items: list[AnswerItem], begin: int) -> int:
     """Return the encoded length of all items, if the first answer starts at offset ``begin``."""
     answers = additional = 0
     for answer, added, _, _ in items:
@@ -117,11 +117,17 @@ def _owner_length(target: bytes, end: int) -> int:
 
 
 def _trimmed(
-    chosen: list[Item], question: Question, free: int, total: int, limits: Limits, *, is_plain: bool
-) -> Reply:
+    chosen: list[AnswerItem],
+    question: Question,
+    free: int,
+    total: int,
+    limits: ResponseLimits,
+    *,
+    is_plain: bool,
+) -> DnsReply:
     """Keep the answers that fit, with one additional address record per target."""
-    answer: list[Record] = []
-    additional: dict[bytes, Record] = {}
+    answer: list[ResourceRecord] = []
+    additional: dict[bytes, ResourceRecord] = {}
     end = _HEADER_BYTES + len(question.raw)
     free -= end
     named = len(question.name) if is_plain else _POINTER_BYTES
@@ -140,7 +146,7 @@ def _trimmed(
         answer.append(record)
         if added is not None:
             additional[added.owner] = added
-    return Reply(
+    return DnsReply(
         answer=answer,
         additional=[*additional.values()],
         is_truncated=limits.sets_truncated_flag and len(answer) < total,

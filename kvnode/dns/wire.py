@@ -67,7 +67,7 @@ class Question(NamedTuple):
         return split_name(self.text)
 
 
-class Record(NamedTuple):
+class ResourceRecord(NamedTuple):
     """A resource record."""
 
     owner: bytes
@@ -200,17 +200,17 @@ def _read_subnet(options: bytes) -> bytes:
 # -- writing --------------------------------------------------------------------------------------
 
 
-class Reply(NamedTuple):
+class DnsReply(NamedTuple):
     """The content of a response, apart from the question that it repeats."""
 
     code: int = NO_ERROR
-    answer: Sequence[Record] = ()
-    authority: Sequence[Record] = ()
-    additional: Sequence[Record] = ()
+    answer: Sequence[ResourceRecord] = ()
+    authority: Sequence[ResourceRecord] = ()
+    additional: Sequence[ResourceRecord] = ()
     is_truncated: bool = False
 
 
-def write_reply(message_id: bytes, question: Question, reply: Reply, flags: int) -> bytes:
+def write_reply(message_id: bytes, question: Question, reply: DnsReply, flags: int) -> bytes:
     """Serialize a response, with name compression."""
     out = bytearray(_QUESTION_AT)
     out += question.raw

@@ -10,12 +10,12 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final, NamedTuple
 
-from kvnode.catalog.prepared_queries import Query
+from kvnode.catalog.prepared_queries import PreparedQuery
 from kvnode.dns import wire
-from kvnode.dns.catalog import Catalog, Healthy
+from kvnode.dns.catalog import CatalogCache, HealthyInstances
 from kvnode.dns.settings import DnsSettings
-from kvnode.dns.truncation import Item, Limits, choose
-from kvnode.dns.wire import Question, Record, Reply, encode_name
+from kvnode.dns.truncation import AnswerItem, ResponseLimits, choose
+from kvnode.dns.wire import DnsReply, Question, ResourceRecord, encode_name
 from kvnode.scheduling.steps import Steps
 from kvnode.store.catalog_reads import Instance
 from kvnode.store.encoding.catalog import MEMBER_SERVICE, PASSING, WARNING, Node
@@ -29,16 +29,16 @@ _BOTH_FAMILIES: Final = frozenset({wire.SRV, wire.ANY, wire.NS, wire.TXT})
 """The query types that get both IPv4 and IPv6 addresses. A and AAAA get only their own family."""
 _ALIAS_DEPTH_MAX: Final = 3
 """The maximum length of a chain of aliases within the cluster's domain."""
-NAMES_OUTSIDE_MAX: Final = 32
+EXTERNAL_NAMES_MAX: Final = 32
 """The maximum number of external names that are resolved for one response."""
 _SERVERS_MAX: Final = 3
 _INVALID_HOST_CHAR: Final = re.compile(r"[^A-Za-z0-9\\-]")
 _TEXT_BYTES: Final = 255
 _TTL_MAX: Final = 2**31 - 1
 """RFC 2181 §8."""
-Known = Mapping[str, Sequence[Record]]
+ExternalRecords = Mapping[str, Sequence[ResourceRecord]]
 """The records that upstream servers returned for external names."""
-Resolve = Callable[[str], Sequence[Record]]
+Resolve = Callable[[str], Sequence[ResourceRecord]]
 """Resolves a host name that was registered as an address."""
 
 
@@ -53,8 +53,8 @@ class Unresolved(Exception):
 class _ServiceRecords(NamedTuple):
     """The candidate records for a service lookup."""
 
-    items: tuple[Item, ...]
-    aliases: tuple[Item, ...] = ()
+    items: tuple[AnswerItem, ...]
+    aliases: tuple[AnswerItem, ...] = ()
     """Instances whose address is a host name. One of them is used if no instance has an IP address."""
     names: tuple[str, ...] = ()
     """The first aliases that a response may refer to. They are resolved before the records are chosen."""
@@ -65,14 +65,16 @@ class _ServiceRecords(NamedTuple):
 class Zone:
     """Answers queries for the names in the cluster's domains."""
 
-    def __init__(self, settings: DnsSettings, find_query: Callable[[str], Query | None]) -> None:
+    def __init__(
+        self, settings: DnsSettings, find_query: Callable[[str], PreparedQuery | None]
+    ) -> None:
         """Configure the zone. Raises ``ValueError`` if the domain is not a valid DNS name.
 
         ``find_query`` returns the prepared query for a name.
         """
         self._settings = settings
         self._find_query = find_query
-        self._catalog = Catalog(only_passing=settings.dns_only_passing)
+        self._catalog = CatalogCache(only_passing=settings.dns_only_passing)
         self._datacenter = settings.datacenter.lower()
         self.domain = settings.dns_domain.strip(".").lower() + "."
         other = settings.dns_alt_domain.strip(".").lower() + "."
@@ -82,7 +84,7 @@ class Zone:
         self._node_ttl = int(settings.dns_node_ttl_s)
         ttls = [item.rpartition(":")[::2] for item in settings.dns_service_ttl]
         self._ttls = {name: min(int(parse_duration_s(ttl)), _TTL_MAX) for name, ttl in ttls}
-        self._limits = Limits.of(settings)
+        self._limits = ResponseLimits.of(settings)
 
     def owns(self, text: str) -> bool:
         """Return whether a lower-case name is in one of the cluster's domains."""
@@ -95,26 +97,31 @@ class Zone:
     # -- queries --------------------------------------------------------------------------------------
 
     def answer(
-        self, question: Question, store: ReadableStore, known: Known | None, *, is_tcp: bool
-    ) -> Reply:
+        self,
+        question: Question,
+        store: ReadableStore,
+        known: ExternalRecords | None,
+        *,
+        is_tcp: bool,
+    ) -> DnsReply:
         """Answer a query for a name in the cluster's domain.
 
         Raises:
             Unresolved: The response needs external names, and ``known`` is None.
             Unfinished: The catalog lookup continues in later event-loop iterations.
         """
-        self._catalog.look_at(store)
+        self._catalog.use_store(store)
         if question.kind == wire.SOA:
             servers, glue = self._name_servers()
-            return Reply(answer=[self._soa()], authority=servers, additional=glue)
+            return DnsReply(answer=[self._soa()], authority=servers, additional=glue)
         if question.kind == wire.NS:
             servers, glue = self._name_servers()
-            return Reply(answer=servers, additional=glue)
+            return DnsReply(answer=servers, additional=glue)
         if question.kind == wire.AXFR:
-            return Reply(wire.NOT_IMPLEMENTED)
+            return DnsReply(wire.NOT_IMPLEMENTED)
         missing: dict[str, None] = {}
 
-        def resolve_external(name: str) -> Sequence[Record]:
+        def resolve_external(name: str) -> Sequence[ResourceRecord]:
             if known is None and self._settings.dns_recursors:
                 missing[name] = None
             return (known or {}).get(name, ())
@@ -129,12 +136,12 @@ class Zone:
 
     def _choose(
         self, found: _ServiceRecords, question: Question, resolve: Resolve, *, is_tcp: bool
-    ) -> Reply:
+    ) -> DnsReply:
         """Choose the instances for a response. Only their aliases are resolved; there may be thousands
         more.
         """
 
-        def follow(item: Item) -> tuple[Record, ...]:
+        def follow(item: AnswerItem) -> tuple[ResourceRecord, ...]:
             return tuple([record._replace(ttl=item.answer.ttl) for record in resolve(item.alias)])
 
         for name in found.names:
@@ -142,19 +149,19 @@ class Zone:
         items = found.items
         if not items and found.aliases:
             alias = random.choice(found.aliases)
-            items = tuple([Item(record) for record in (alias.answer, *follow(alias))])
+            items = tuple([AnswerItem(record) for record in (alias.answer, *follow(alias))])
         reply = choose(items, question, self._limits, follow, is_tcp=is_tcp, near=found.near)
         if not reply.answer and not reply.is_truncated:
             return reply._replace(authority=[self._soa()])
         return reply
 
-    def reverse(self, question: Question, store: ReadableStore) -> Reply | None:
+    def reverse(self, question: Question, store: ReadableStore) -> DnsReply | None:
         """Answer a reverse lookup. Returns None if no node or service has the address.
 
         Raises:
             Unfinished: The catalog lookup continues in later event-loop iterations.
         """
-        self._catalog.look_at(store)
+        self._catalog.use_store(store)
         address = _address_of(question.text)
         owner = self._catalog.owner_of(address) if address else ""
         if not owner:
@@ -163,9 +170,13 @@ class Zone:
         if target is None:
             return None
         authority = [self._soa()] if question.kind == wire.SOA else []
-        return Reply(answer=[Record(b"", wire.PTR, 0, target, target)], authority=authority)
+        return DnsReply(
+            answer=[ResourceRecord(b"", wire.PTR, 0, target, target)], authority=authority
+        )
 
-    def _find(self, text: str, kind: int, external: Resolve, depth: int) -> Reply | _ServiceRecords:
+    def _find(
+        self, text: str, kind: int, external: Resolve, depth: int
+    ) -> DnsReply | _ServiceRecords:
         domain = next(name for name in self._domains if f".{text}".endswith(f".{name}"))
         labels = wire.split_name(text.removesuffix(domain))
         for at in reversed(range(len(labels))):
@@ -180,7 +191,7 @@ class Zone:
         if what == "addr":
             return self._address(parts, text.removesuffix(domain) + self.domain)
         if what == "node" and parts and len(rest) < 2 and kind not in _NODE_TYPES:
-            return Reply()
+            return DnsReply()
         if not parts or rest not in ([], [self._datacenter]):
             return self._no_such_name()
         if what == "node":
@@ -197,20 +208,20 @@ class Zone:
 
         Each name is resolved only once, because all instances of a service may have the same one.
         """
-        known: dict[str, Sequence[Record]] = {}
+        known: dict[str, Sequence[ResourceRecord]] = {}
 
-        def resolve(name: str) -> Sequence[Record]:
+        def resolve(name: str) -> Sequence[ResourceRecord]:
             if name not in known:
                 known[name] = lookup(name)
             return known[name]
 
-        def lookup(name: str) -> Sequence[Record]:
+        def lookup(name: str) -> Sequence[ResourceRecord]:
             if not self.owns(name.lower()):
                 return external(name)
             if not depth:
                 return ()
             found = self._find(name.lower(), wire.ANY, external, depth - 1)
-            if isinstance(found, Reply):
+            if isinstance(found, DnsReply):
                 records = list(found.answer)
             else:
                 some = random.sample(found.items, min(self._limits.udp_answers, len(found.items)))
@@ -220,18 +231,18 @@ class Zone:
 
         return resolve
 
-    def _no_such_name(self) -> Reply:
-        return Reply(wire.NO_SUCH_NAME, authority=[self._soa()])
+    def _no_such_name(self) -> DnsReply:
+        return DnsReply(wire.NO_SUCH_NAME, authority=[self._soa()])
 
     # -- services -------------------------------------------------------------------------------------
 
-    def _service(self, text: str, name: str, tag: str, kind: int) -> Reply | _ServiceRecords:
+    def _service(self, text: str, name: str, tag: str, kind: int) -> DnsReply | _ServiceRecords:
         healthy = self._catalog.healthy(name)
         if not healthy.instances or (tag and tag not in healthy.tags):
             return self._no_such_name()
         return self._instances(text, healthy, name, tag, None, kind)
 
-    def _query(self, text: str, name: str, kind: int) -> Reply | _ServiceRecords:
+    def _query(self, text: str, name: str, kind: int) -> DnsReply | _ServiceRecords:
         query = self._find_query(name)
         if query is None:
             return self._no_such_name()
@@ -244,7 +255,7 @@ class Zone:
         return chosen._replace(near=near)
 
     def _instances(
-        self, text: str, chosen: Healthy, name: str, tag: str, ttl_s: int | None, kind: int
+        self, text: str, chosen: HealthyInstances, name: str, tag: str, ttl_s: int | None, kind: int
     ) -> _ServiceRecords:
         """Build the records for a service's instances. If ``ttl_s`` is None, the settings provide the
         TTL.
@@ -265,7 +276,7 @@ class Zone:
 
         return self._catalog.find((text, kind), (chosen.mark, ttl_s), begin)
 
-    def _first_names(self, items: Iterable[Item]) -> Steps[tuple[str, ...]]:
+    def _first_names(self, items: Iterable[AnswerItem]) -> Steps[tuple[str, ...]]:
         """Return the first external aliases, and the first internal ones, which may lead to external
         names.
         """
@@ -274,7 +285,7 @@ class Zone:
         for item in items:
             if item.alias:
                 names = internal if self.owns(item.alias.lower()) else external
-                if len(names) < NAMES_OUTSIDE_MAX:
+                if len(names) < EXTERNAL_NAMES_MAX:
                     names[item.alias] = None
             yield
         return (*external, *internal)
@@ -288,15 +299,15 @@ class Zone:
         self, instances: Iterable[Instance], text: str, kind: int, ttl: int
     ) -> Steps[_ServiceRecords]:
         """Build the address records of the instances, without duplicates."""
-        items: dict[Record, Item] = {}
+        items: dict[ResourceRecord, AnswerItem] = {}
         aliases = []
         for instance in instances:
             place, _ = _instance_address(instance, text, kind)
             if isinstance(place, str):
                 if records := _alias(place, ttl, lambda _: ()):
-                    aliases.append(Item(records[0], alias=_fqdn(place)))
+                    aliases.append(AnswerItem(records[0], alias=_fqdn(place)))
             elif place is not None and (record := _address_record(place, kind, ttl)):
-                items.setdefault(record, Item(record, node=instance.node.name))
+                items.setdefault(record, AnswerItem(record, node=instance.node.name))
             yield
         return _ServiceRecords(tuple(items.values()), tuple(aliases))
 
@@ -304,12 +315,12 @@ class Zone:
         self, instances: Iterable[Instance], text: str, ttl: int
     ) -> Steps[_ServiceRecords]:
         """Build an SRV record for each instance, with the additional records for its target."""
-        items: dict[tuple[str, str, int], Item] = {}
+        items: dict[tuple[str, str, int], AnswerItem] = {}
         for instance in instances:
             yield
             node, service = instance.node, instance.service
             place, is_node_address = _instance_address(instance, text, wire.SRV)
-            more: list[Record] = []
+            more: list[ResourceRecord] = []
             alias = ""
             if place is None:
                 continue
@@ -324,26 +335,26 @@ class Zone:
                     more += _txt_records(node, ttl, target) if is_node_address else []
             if target is not None:
                 data = struct.pack("!HHH", 1, _weight(instance) & 0xFFFF, service.port & 0xFFFF)
-                answer = Record(b"", wire.SRV, ttl, data + target, target)
+                answer = ResourceRecord(b"", wire.SRV, ttl, data + target, target)
                 key = (node.name, service.address, service.port)
-                items.setdefault(key, Item(answer, tuple(more), node.name, alias))
+                items.setdefault(key, AnswerItem(answer, tuple(more), node.name, alias))
         return _ServiceRecords(tuple(items.values()))
 
     # -- nodes and addresses --------------------------------------------------------------------------
 
-    def _node(self, name: str, kind: int, resolve: Resolve) -> Reply:
+    def _node(self, name: str, kind: int, resolve: Resolve) -> DnsReply:
         node = self._catalog.node(name)
         if node is None:
             return self._no_such_name()
         texts = _txt_records(node, self._node_ttl, b"")
         if kind == wire.TXT:
-            return Reply(answer=texts)
+            return DnsReply(answer=texts)
         records = self._of_node(node, kind, resolve)
         if kind == wire.ANY:
-            return Reply(answer=records + texts)
-        return Reply(answer=records, additional=texts)
+            return DnsReply(answer=records + texts)
+        return DnsReply(answer=records, additional=texts)
 
-    def _of_node(self, node: Node, kind: int, resolve: Resolve) -> list[Record]:
+    def _of_node(self, node: Node, kind: int, resolve: Resolve) -> list[ResourceRecord]:
         """Return a node's address record, or a CNAME if its address is a host name."""
         address = _translated(node.address, node.tagged_addresses, kind)
         place = _parse_ip(address)
@@ -352,28 +363,28 @@ class Zone:
         record = _address_record(place, kind, self._node_ttl)
         return [record] if record is not None else []
 
-    def _address(self, parts: list[str], text: str) -> Reply:
+    def _address(self, parts: list[str], text: str) -> DnsReply:
         """Answer an ``addr`` query, whose first label is an IP address in hexadecimal."""
         if len(parts) != 1:
             return self._no_such_name()
         kind = {4: wire.A, 16: wire.AAAA}.get(len(parts[0]) // 2)
         if kind is None:
-            return Reply()
+            return DnsReply()
         if not re.fullmatch(r"([0-9a-f]{2})+", parts[0]):
             return self._no_such_name()
         owner = _name(text) or b""
-        record = Record(owner, kind, self._node_ttl, bytes.fromhex(parts[0]))
-        return Reply(answer=[record])
+        record = ResourceRecord(owner, kind, self._node_ttl, bytes.fromhex(parts[0]))
+        return DnsReply(answer=[record])
 
     # -- the zone itself ------------------------------------------------------------------------------
 
-    def _soa(self) -> Record:
+    def _soa(self) -> ResourceRecord:
         least = int(self._settings.dns_soa_min_ttl_s)
         names = b"\x02ns" + self._apex + b"\x0ahostmaster" + self._apex
         numbers = struct.pack("!5I", int(time.time()), 3600, 600, 86400, least)
-        return Record(self._apex, wire.SOA, least, names + numbers)
+        return ResourceRecord(self._apex, wire.SOA, least, names + numbers)
 
-    def _name_servers(self) -> tuple[list[Record], list[Record]]:
+    def _name_servers(self) -> tuple[list[ResourceRecord], list[ResourceRecord]]:
         """Return NS records for up to three healthy members, and their glue records."""
         servers, glue = [], []
         members = self._catalog.healthy(MEMBER_SERVICE).instances
@@ -383,7 +394,7 @@ class Zone:
         for node in random.sample(matching, min(_SERVERS_MAX, len(matching))):
             name = _name(f"{node.name}.node.{self._datacenter}.{self.domain}".lower())
             if name is not None:
-                servers.append(Record(self._apex, wire.NS, self._node_ttl, name, name))
+                servers.append(ResourceRecord(self._apex, wire.NS, self._node_ttl, name, name))
                 found = self._of_node(node, wire.ANY, lambda _: ())
                 glue += [record._replace(owner=name) for record in found]
         return servers, glue
@@ -444,21 +455,25 @@ def _instance_address(instance: Instance, text: str, kind: int) -> tuple[Ip | st
     return node_ip or of_node or None, True
 
 
-def _address_record(place: Ip, kind: int, ttl: int) -> Record | None:
+def _address_record(place: Ip, kind: int, ttl: int) -> ResourceRecord | None:
     own = wire.A if place.version == 4 else wire.AAAA
-    return Record(b"", own, ttl, place.packed) if kind in _BOTH_FAMILIES or kind == own else None
+    return (
+        ResourceRecord(b"", own, ttl, place.packed)
+        if kind in _BOTH_FAMILIES or kind == own
+        else None
+    )
 
 
-def _alias(name: str, ttl: int, resolve: Resolve) -> list[Record]:
+def _alias(name: str, ttl: int, resolve: Resolve) -> list[ResourceRecord]:
     """Return a CNAME record for a name, followed by the records that the name resolves to."""
     target = _name(name)
     if target is None:
         return []
     more = [record._replace(ttl=ttl) for record in resolve(_fqdn(name))]
-    return [Record(b"", wire.CNAME, ttl, target, target), *more]
+    return [ResourceRecord(b"", wire.CNAME, ttl, target, target), *more]
 
 
-def _txt_records(node: Node, ttl: int, owner: bytes) -> list[Record]:
+def _txt_records(node: Node, ttl: int, owner: bytes) -> list[ResourceRecord]:
     """Return a node's metadata as ``key=value`` TXT records (RFC 1464)."""
     records = []
     for key, value in node.meta:
@@ -468,7 +483,7 @@ def _txt_records(node: Node, ttl: int, owner: bytes) -> list[Record]:
         raw = text.encode("utf-8", "surrogateescape")
         pieces = [raw[at : at + _TEXT_BYTES] for at in range(0, len(raw), _TEXT_BYTES)] or [b""]
         data = b"".join([bytes([len(piece)]) + piece for piece in pieces])
-        records.append(Record(owner, wire.TXT, ttl, data))
+        records.append(ResourceRecord(owner, wire.TXT, ttl, data))
     return records
 
 

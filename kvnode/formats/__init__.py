@@ -1,6 +1,6 @@
 """Converts between configuration files and keys, for ``kvnode kv import``, ``export`` and ``sync``.
 
-An ``Item`` is one key with its value and flags, and a ``Form`` is a file format. A *tree* is a nested
+An ``Item`` is one key with its value and flags, and a ``FileFormat`` is a file format. A *tree* is a nested
 mapping, as in YAML, TOML and JSON: ``app: {port: 80}`` is the key ``app/port``.
 
 - ``conversion.py`` detects the format from a file's name and content, and reads or writes it.
@@ -20,7 +20,7 @@ Invariants:
 Variables in values are not expanded, and neither comments nor the order of keys are preserved.
 """
 
-from kvnode.formats.conversion import Form, read, write
+from kvnode.formats.conversion import FileFormat, read, write
 from kvnode.formats.items import Item
 
-__all__ = ["Form", "Item", "read", "write"]
+__all__ = ["FileFormat", "Item", "read", "write"]

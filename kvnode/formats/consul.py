@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from kvnode.formats.items import Item
-from kvnode.gocompat.go_json import Members, load_file
+from kvnode.gocompat.go_json import JsonFields, load_file
 
 _FIELDS: Final = frozenset({
     "key", "value", "value_base64", "flags", "createindex", "modifyindex", "lockindex", "create_index",
@@ -45,7 +45,7 @@ def parse(document: bytes) -> list[Item]:
 def _item(row: Any, at: int) -> Item:
     if not isinstance(row, dict):
         raise ValueError(f"entry {at} is not an object")  # noqa: TRY004
-    members = Members(row, "", "")
+    members = JsonFields(row, "", "")
     key = members.get("key")
     if not isinstance(key, str) or not key:
         raise ValueError(f"entry {at} has no key")

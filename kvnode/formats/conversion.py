@@ -16,7 +16,7 @@ from kvnode.text.decoding import decode_text
 _SHOWN_MAX: Final = 10
 
 
-class Form(StrEnum):
+class FileFormat(StrEnum):
     """The supported file formats."""
 
     consul = "consul"
@@ -31,9 +31,14 @@ class Form(StrEnum):
 
 
 _SUFFIXES: Final = {
-    ".json": Form.json, ".yaml": Form.yaml, ".yml": Form.yaml, ".toml": Form.toml, ".ini": Form.ini,
-    ".properties": Form.properties, ".env": Form.env,
-}  # fmt: skip
+    ".json": FileFormat.json,
+    ".yaml": FileFormat.yaml,
+    ".yml": FileFormat.yaml,
+    ".toml": FileFormat.toml,
+    ".ini": FileFormat.ini,
+    ".properties": FileFormat.properties,
+    ".env": FileFormat.env,
+}
 _HEADER: Final = re.compile(r"\[[^\[\]{},]+\][ \t]*(\n|$)")
 """A section header in INI or TOML."""
 _COLON: Final = re.compile(r"^[^\n=#;!\[]*:([ \t]|$)", re.MULTILINE)
@@ -43,7 +48,7 @@ _COLON: Final = re.compile(r"^[^\n=#;!\[]*:([ \t]|$)", re.MULTILINE)
 # -- reading ------------------------------------------------------------------------------------------
 
 
-def read(content: bytes, name: str = "", form: Form | None = None) -> list[Item]:
+def read(content: bytes, name: str = "", form: FileFormat | None = None) -> list[Item]:
     """Parse a file into keys. UTF-8, UTF-16 and all line endings are accepted.
 
     Args:
@@ -54,7 +59,7 @@ def read(content: bytes, name: str = "", form: Form | None = None) -> list[Item]
     Raises:
         ValueError: The file is invalid or ambiguous.
     """
-    if form is Form.consul:
+    if form is FileFormat.consul:
         return consul.parse(content)
     text = decode_text(content).replace("\r\n", "\n").replace("\r", "\n")
     if not text.strip():
@@ -63,17 +68,17 @@ def read(content: bytes, name: str = "", form: Form | None = None) -> list[Item]
     match form:
         case None:
             return _read_unnamed(content, text)
-        case Form.json:
+        case FileFormat.json:
             return _read_json(content, text)
-        case Form.yaml | Form.configmap | Form.secret:
+        case FileFormat.yaml | FileFormat.configmap | FileFormat.secret:
             return _read_yaml(text)
         case _:
             return _LINES[form](text)
 
 
-def _form_of(name: str) -> Form | None:
+def _form_of(name: str) -> FileFormat | None:
     if name.startswith(".env"):
-        return Form.env
+        return FileFormat.env
     return _SUFFIXES.get(PurePath(name).suffix)
 
 
@@ -94,11 +99,11 @@ def _read_yaml(text: str) -> list[Item]:
     return trees.flatten(documents[0])
 
 
-_LINES: Final[Mapping[Form, Callable[[str], list[Item]]]] = {
-    Form.toml: lambda text: trees.flatten(trees.load_toml(text)),
-    Form.ini: lines.load_ini,
-    Form.properties: lines.load_properties,
-    Form.env: lines.load_env,
+_LINES: Final[Mapping[FileFormat, Callable[[str], list[Item]]]] = {
+    FileFormat.toml: lambda text: trees.flatten(trees.load_toml(text)),
+    FileFormat.ini: lines.load_ini,
+    FileFormat.properties: lines.load_properties,
+    FileFormat.env: lines.load_env,
 }
 
 
@@ -115,7 +120,7 @@ def _read_unnamed(content: bytes, text: str) -> list[Item]:
             return _read_json(content, text)
     if _COLON.search(text):
         return _read_yaml(text)
-    found: dict[Form, list[Item]] = {}
+    found: dict[FileFormat, list[Item]] = {}
     for form, load in _LINES.items():
         try:
             found[form] = load(text)
@@ -123,11 +128,11 @@ def _read_unnamed(content: bytes, text: str) -> list[Item]:
             continue
     if not found:
         raise ValueError("unrecognized format; specify one with --format to see the parse error")
-    if Form.properties in found:
+    if FileFormat.properties in found:
         # In Java, quotes are part of the value. Without a .properties name, treat them as quoting.
-        found[Form.properties] = [
+        found[FileFormat.properties] = [
             text_item(item.key, lines.unquoted(item.value.decode()))
-            for item in found[Form.properties]
+            for item in found[FileFormat.properties]
         ]
     first, *others = found.values()
     if any(_values(other) != _values(first) for other in others):
@@ -145,7 +150,7 @@ def _values(items: Sequence[Item]) -> dict[str, bytes]:
 # -- writing ------------------------------------------------------------------------------------------
 
 
-def write(items: Sequence[Item], form: Form, name: str = "") -> bytes:
+def write(items: Sequence[Item], form: FileFormat, name: str = "") -> bytes:
     """Serialize items so that ``read`` returns the same keys and values.
 
     Args:
@@ -156,7 +161,7 @@ def write(items: Sequence[Item], form: Form, name: str = "") -> bytes:
     Raises:
         ValueError: The format cannot represent some of the keys. The message names them.
     """
-    if form is Form.consul:
+    if form is FileFormat.consul:
         return consul.dump(items)
     written = _round_trip(items, form, name)
     if written is not None:
@@ -169,7 +174,7 @@ def write(items: Sequence[Item], form: Form, name: str = "") -> bytes:
     )
 
 
-def _round_trip(items: Sequence[Item], form: Form, name: str) -> bytes | None:
+def _round_trip(items: Sequence[Item], form: FileFormat, name: str) -> bytes | None:
     """Serialize items, or return None if parsing the result does not give them back."""
     try:
         content = _dump(items, form, name).encode()
@@ -178,20 +183,20 @@ def _round_trip(items: Sequence[Item], form: Form, name: str) -> bytes | None:
         return None
 
 
-def _dump(items: Sequence[Item], form: Form, name: str) -> str:
+def _dump(items: Sequence[Item], form: FileFormat, name: str) -> str:
     match form:
-        case Form.json:
+        case FileFormat.json:
             return trees.dump_json(items)
-        case Form.yaml:
+        case FileFormat.yaml:
             return trees.dump_yaml(trees.nest(items))
-        case Form.toml:
+        case FileFormat.toml:
             return trees.dump_toml(items)
-        case Form.ini:
+        case FileFormat.ini:
             return lines.dump_ini(items)
-        case Form.properties:
+        case FileFormat.properties:
             return lines.dump_properties(items)
-        case Form.env:
+        case FileFormat.env:
             return lines.dump_env(items)
         case _:
-            kind = "Secret" if form is Form.secret else "ConfigMap"
+            kind = "Secret" if form is FileFormat.secret else "ConfigMap"
             return trees.dump_yaml(manifests.build(items, kind, name))

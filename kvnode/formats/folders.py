@@ -49,7 +49,7 @@ def read_folder(folder: Path) -> list[Item]:
 
 def _files(folder: Path, root: Path) -> Iterator[Path]:
     for path in sorted(folder.iterdir()):
-        if is_left_out(path.name):
+        if is_internal_name(path.name):
             continue
         if path.is_dir() and not path.is_symlink():
             yield from _files(path, root)
@@ -68,7 +68,7 @@ def _is_within(path: Path, root: Path) -> bool:
     return path.is_relative_to(root) and ".git" not in path.relative_to(root).parts
 
 
-def is_left_out(name: str) -> bool:
+def is_internal_name(name: str) -> bool:
     """Whether a file or directory with this name is internal, and not part of the configuration."""
     return name == ".git" or name.startswith("..")
 
@@ -95,7 +95,7 @@ def _path_problem(key: str) -> str:
     for name in key.split("/"):
         if name in ("", "."):
             return "it has an empty path segment"
-        if is_left_out(name):
+        if is_internal_name(name):
             return f"the name {name!r} is reserved"
         if "\0" in name or len(os.fsencode(name)) > _NAME_BYTES_MAX:
             return "a path segment is too long or contains a zero byte"

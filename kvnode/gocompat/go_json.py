@@ -146,7 +146,7 @@ def kind_of(value: Any) -> str:
             return "object"
 
 
-class Members:
+class JsonFields:
     """Typed, case-insensitive access to the fields of a JSON object."""
 
     __slots__ = ("_folded", "_inside")
@@ -210,7 +210,7 @@ class Members:
     def _item(self, name: str, item: Any, kind: str) -> str:
         if isinstance(item, str) and item.isascii():
             return item
-        return Members({name: item}, self._inside, "").text(name, "", kind)
+        return JsonFields({name: item}, self._inside, "").text(name, "", kind)
 
     def boolean(self, name: str) -> bool:
         """Return a boolean field, or False if it is missing."""

@@ -8,9 +8,9 @@ from typing import Final
 
 from kvnode.errors import Overloaded
 
-LARGE_ANSWER_BYTES: Final = 8 * 1024
+LARGE_RESPONSE_BYTES: Final = 8 * 1024
 """Responses up to this size are not counted, because the limit on requests already bounds their total."""
-REFUSED_MAX = 1_024
+REJECTED_CONNECTIONS_MAX = 1_024
 """Connections above the limit that stay open to receive an error. Any further ones are aborted."""
 LINGER_S = 2.0
 """How long to discard input after rejecting a request that is still being sent. Closing immediately
@@ -20,7 +20,7 @@ SLOW_S = 1.0
 """Under memory pressure, a client that has not read its response for this long is disconnected."""
 
 
-class Gate:
+class AdmissionControl:
     """Counts the work in progress in both servers, so that excess requests are rejected before any work."""
 
     __slots__ = (
@@ -83,19 +83,19 @@ class Gate:
         self.parked -= 1
         self.enter()
 
-    def stream_refusal(self) -> Overloaded | None:
+    def check_stream_limit(self) -> Overloaded | None:
         """Return an error if no further endless stream may start, otherwise None."""
         if self.streams >= self.streams_max:
             self.rejected += 1
             return Overloaded(f"{self.streams_max} streams are open")
         return None
 
-    def flow(self) -> None:
+    def begin_stream(self) -> None:
         """Count a request as an endless stream, which does not count toward ``requests_max``."""
         self.leave()
         self.streams += 1
 
-    def unflow(self) -> None:
+    def end_stream(self) -> None:
         """Count an endless stream that has ended as a request in progress again."""
         self.streams -= 1
         self.enter()
@@ -122,7 +122,7 @@ class Gate:
             return Overloaded(f"{self.bytes_max} bytes of requests are in progress")
         return None
 
-    def answer_refusal(self, size: int) -> Overloaded | None:
+    def reserve_response(self, size: int) -> Overloaded | None:
         """Reserve ``size`` bytes for a response and return None, or return an error if they do not fit.
 
         The caller releases the reservation with ``answer_bytes -= size``.
@@ -137,7 +137,7 @@ class Gate:
         """Record that a client has stopped reading its response. ``cut`` aborts its connection."""
         self._slow.setdefault(client, (since, cut))
 
-    def mark_quick(self, client: object) -> None:
+    def clear_slow(self, client: object) -> None:
         """Record that a client has resumed reading or has disconnected."""
         self._slow.pop(client, None)
 
@@ -153,9 +153,11 @@ class Gate:
     @property
     def is_crowded(self) -> bool:
         """Whether so many connections are open that a new one is aborted without a response."""
-        return self.connections > self.connections_max + min(self.connections_max, REFUSED_MAX)
+        return self.connections > self.connections_max + min(
+            self.connections_max, REJECTED_CONNECTIONS_MAX
+        )
 
-    def connection_refusal(self) -> Overloaded | None:
+    def check_connection_limit(self) -> Overloaded | None:
         """Return an error if the connection that was just counted exceeds the limit, otherwise None."""
         if self.connections > self.connections_max:
             self.rejected += 1

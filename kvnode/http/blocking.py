@@ -23,15 +23,15 @@ from functools import partial
 
 from kvnode.auth.revocation import Revocations
 from kvnode.errors import KvnodeError, Overloaded
-from kvnode.http.admission import Gate
-from kvnode.http.listing.list_builder import Listed, Lists
-from kvnode.http.operations import Listing, Watch
-from kvnode.http.query_options import Options
+from kvnode.http.admission import AdmissionControl
+from kvnode.http.listing.list_builder import ListBuilder, ListResult
+from kvnode.http.operations import Listing, WatchCondition
+from kvnode.http.query_options import QueryOptions
 from kvnode.ports import Done, Scheduler, Timer
 from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
 from kvnode.replica.watches import Watcher
 from kvnode.scheduling import budget_table
-from kvnode.scheduling.budget import Share
+from kvnode.scheduling.budget import TimeBudget
 from kvnode.scheduling.steps import drain
 
 _LATER_S = 0.00005
@@ -42,7 +42,7 @@ JITTER = 16
 """Each wait is extended by up to 1/JITTER of its length, so that clients do not all return together."""
 
 
-class Parked:
+class BlockingQuery:
     """The state of one blocking query, from its first evaluation to its response."""
 
     __slots__ = (
@@ -57,7 +57,9 @@ class Parked:
         "watcher",
     )
 
-    def __init__(self, options: Options, watch: Watch, done: Done[ReadView], secret: str) -> None:
+    def __init__(
+        self, options: QueryOptions, watch: WatchCondition, done: Done[ReadView], secret: str
+    ) -> None:
         """Create a query that is not parked yet."""
         self.options = options
         self.watch = watch
@@ -86,14 +88,14 @@ def _ignore(_view: ReadView | None, _error: KvnodeError | None) -> None:
     """Do nothing. This replaces the callback of a completed query."""
 
 
-class Blocking:
+class BlockingQueryManager:
     """All blocking queries of one server."""
 
     def __init__(
         self,
         replica: ReplicaFacade,
-        gate: Gate,
-        lists: Lists,
+        gate: AdmissionControl,
+        lists: ListBuilder,
         loop: Scheduler | None = None,
         rng: random.Random | None = None,
         turn_s: float = budget_table.HTTP_S,
@@ -107,18 +109,18 @@ class Blocking:
         self._lists = lists
         self._loop: Scheduler = loop or asyncio.get_running_loop()
         self._rng = rng or random.Random()
-        self._parked: dict[Parked, None] = {}
-        self._due: dict[Consistency, deque[Parked]] = {}
+        self._parked: dict[BlockingQuery, None] = {}
+        self._due: dict[Consistency, deque[BlockingQuery]] = {}
         """The queries that are waiting for a pending replica read, in order, by consistency mode."""
-        self._share = Share(turn_s, self._loop)
+        self._share = TimeBudget(turn_s, self._loop)
         self._closing = False
         self._revocations = revocations
         """None if ACLs are disabled."""
         replica.isolation.subscribe(self._isolated)
 
     def start(
-        self, options: Options, watch: Watch, done: Done[ReadView], secret: str = ""
-    ) -> Parked:
+        self, options: QueryOptions, watch: WatchCondition, done: Done[ReadView], secret: str = ""
+    ) -> BlockingQuery:
         """Evaluate a query, and park it until there is a change.
 
         Args:
@@ -130,11 +132,11 @@ class Blocking:
         Returns:
             A handle to pass to ``cancel`` if the client disconnects.
         """
-        parked = Parked(options, watch, done, secret)
+        parked = BlockingQuery(options, watch, done, secret)
         self._replica.read(options.consistency, partial(self._begin, parked))
         return parked
 
-    def cancel(self, parked: Parked) -> None:
+    def cancel(self, parked: BlockingQuery) -> None:
         """Drop a query whose client has disconnected. Idempotent."""
         if not parked.settled:
             parked.settle()
@@ -151,7 +153,9 @@ class Blocking:
     def _has_time(self) -> bool:
         return self._share.has_time(_LATER_S)
 
-    def _begin(self, parked: Parked, view: ReadView | None, error: KvnodeError | None) -> None:
+    def _begin(
+        self, parked: BlockingQuery, view: ReadView | None, error: KvnodeError | None
+    ) -> None:
         """Handle the completion of a query's first read. Queries that are already queued go first."""
         is_behind = parked.options.consistency in self._due
         if error is None and (is_behind or not self._has_time()):
@@ -159,7 +163,9 @@ class Blocking:
         else:
             self._look(parked, view, error)
 
-    def _look(self, parked: Parked, view: ReadView | None, error: KvnodeError | None) -> None:
+    def _look(
+        self, parked: BlockingQuery, view: ReadView | None, error: KvnodeError | None
+    ) -> None:
         """Evaluate a query after a read has completed: respond, or park it again."""
         parked.due = False
         if parked.settled:
@@ -171,7 +177,7 @@ class Blocking:
             view, error = None, problem
         self._answer(parked, view, error)
 
-    def _park_if_unchanged(self, parked: Parked) -> bool:
+    def _park_if_unchanged(self, parked: BlockingQuery) -> bool:
         """Park the query and return True, unless its result has changed.
 
         If checking that requires a scan, the query is parked while the scan runs.
@@ -186,16 +192,18 @@ class Blocking:
         return True
 
     def _on_scan_done(
-        self, parked: Parked, listed: Listed | None, _error: Exception | None
+        self, parked: BlockingQuery, listed: ListResult | None, _error: Exception | None
     ) -> None:
         if not parked.settled and (listed is None or listed.index > parked.options.index):
             self._expire(parked)
 
-    def _answer(self, parked: Parked, view: ReadView | None, error: KvnodeError | None) -> None:
+    def _answer(
+        self, parked: BlockingQuery, view: ReadView | None, error: KvnodeError | None
+    ) -> None:
         self._unpark(parked)
         parked.settle()(view, error)
 
-    def _park(self, parked: Parked) -> None:
+    def _park(self, parked: BlockingQuery) -> None:
         """Wait for a change or for the timeout.
 
         Raises:
@@ -215,7 +223,7 @@ class Blocking:
             if self._revocations is not None:
                 self._revocations.subscribe(parked.secret, parked, partial(self._expire, parked))
 
-    def _unpark(self, parked: Parked) -> None:
+    def _unpark(self, parked: BlockingQuery) -> None:
         if parked.deadline is not None:
             parked.deadline.cancel()
         self._unwatch(parked)
@@ -225,14 +233,14 @@ class Blocking:
             if self._revocations is not None:
                 self._revocations.unsubscribe(parked.secret, parked)
 
-    def _unwatch(self, parked: Parked) -> None:
+    def _unwatch(self, parked: BlockingQuery) -> None:
         if parked.watcher is not None:
             parked.watch.watches(self._replica).cancel(parked.watcher)
             parked.watcher = None
 
     # -- waking -----------------------------------------------------------------------------------
 
-    def _changed(self, parked: Parked, index: int) -> None:
+    def _changed(self, parked: BlockingQuery, index: int) -> None:
         """Handle a change to the watched data. A watcher fires only once."""
         parked.watcher = None
         if parked.watch.patient or index > parked.options.index:
@@ -251,13 +259,13 @@ class Blocking:
             self._unwatch(parked)
             self._look_later(parked)
 
-    def _expire(self, parked: Parked) -> None:
+    def _expire(self, parked: BlockingQuery) -> None:
         """Stop waiting, and respond with the current state."""
         self._unpark(parked)
         parked.final = True
         self._look_later(parked)
 
-    def _look_later(self, parked: Parked) -> None:
+    def _look_later(self, parked: BlockingQuery) -> None:
         """Queue a query for evaluation. All queries that are queued before a read completes share that
         read.
         """

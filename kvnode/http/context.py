@@ -12,7 +12,7 @@ from prometheus_client.registry import Collector
 from kvnode.config import Config
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.scheduling import budget_table
-from kvnode.tls.listener import Refusal
+from kvnode.tls.listener import HandshakeRejection
 
 CONSUL_VERSION: Final = "1.22.0"
 """The version that is reported to Consul's clients, which compare it with 1.x."""
@@ -117,7 +117,7 @@ class HttpContext:
     """Implements ``PUT /v1/agent/leave``. It returns as soon as the node has begun to leave."""
     tls: Callable[[], ssl.SSLContext] | None = None
     """Returns the TLS context for the next connection. None means plain HTTP."""
-    tls_refused: Callable[[Refusal], None] = lambda _: None
+    tls_refused: Callable[[HandshakeRejection], None] = lambda _: None
     """Called for each connection whose TLS handshake failed."""
     changed_at: Callable[[int], float | None] = lambda _: None
     """Returns the approximate Unix time at which an index was committed, or None if it is unknown."""

@@ -15,10 +15,10 @@ from kvnode import errors
 from kvnode.acl.permissions import OperationsDenied
 from kvnode.auth.freshness import StaleAcls
 from kvnode.gocompat.go_text import quote
-from kvnode.http.admission import Gate
+from kvnode.http.admission import AdmissionControl
 from kvnode.http.context import HttpSettings
-from kvnode.http.messages import RETRY_AFTER, Response, error_head, json_answer, own_text, text
-from kvnode.net.api_error import Refusal
+from kvnode.http.messages import RETRY_AFTER, Response, error_head, json_response, own_text, text
+from kvnode.net.api_error import ApiError
 from kvnode.net.error_codes import ErrorCode, default_code
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv_extra import KvCopy
@@ -41,7 +41,7 @@ _REFUSED_CODES: dict[int, ErrorCode] = {
 """The rejected writes whose status does not imply their error code."""
 
 
-def refuse(error: BaseException, *, v1: bool, write: bool) -> Response:
+def error_response(error: BaseException, *, v1: bool, write: bool) -> Response:
     """Build the response for an error.
 
     Args:
@@ -49,7 +49,7 @@ def refuse(error: BaseException, *, v1: bool, write: bool) -> Response:
         v1: Whether the route is one of Consul's.
         write: Whether the request could change data. Only then can its outcome be unknown.
     """
-    if isinstance(error, Refusal):
+    if isinstance(error, ApiError):
         head = error_head(error.code)
         if v1:
             return text(error.status, str(error), head=head)
@@ -64,7 +64,7 @@ def refuse(error: BaseException, *, v1: bool, write: bool) -> Response:
     head = error_head(error_code(error, write=write))
     if isinstance(error, OperationsDenied):
         failed = [{"OpIndex": position, "What": message} for position in error.positions]
-        return json_answer({"Results": None, "Errors": failed}, status=409, head=head)
+        return json_response({"Results": None, "Errors": failed}, status=409, head=head)
     if v1 and status not in {400, 403, 410, 413}:
         # Consul responds with 500 to everything that is not the client's mistake, and its clients retry
         # on that status.
@@ -157,21 +157,21 @@ def _cause(error: errors.NotNow) -> str:
             return str(error)
 
 
-def admit(response: Response, gate: Gate, *, v1: bool) -> Response:
+def admit(response: Response, gate: AdmissionControl, *, v1: bool) -> Response:
     """Count a large response against the buffer limit, or replace it by an overload error.
 
     Only reads have large responses, so the error never concerns a write.
     """
-    refusal = gate.answer_refusal(len(response.body))
-    return response if refusal is None else refuse(refusal, v1=v1, write=False)
+    refusal = gate.reserve_response(len(response.body))
+    return response if refusal is None else error_response(refusal, v1=v1, write=False)
 
 
-def too_large(length: int | None, limit: int, setting: str) -> Refusal:
+def too_large(length: int | None, limit: int, setting: str) -> ApiError:
     """Return Consul's error for a body above ``limit``. ``length`` is None if the client did not
     declare it.
     """
     announced = "" if length is None else f"({length} bytes)"
-    return Refusal(
+    return ApiError(
         413,
         f"Request body{announced} too large, max size: {limit} bytes. "
         "See https://developer.hashicorp.com/consul/docs/agent/config/config-files"
@@ -184,7 +184,7 @@ def key_too_long(length: int, settings: HttpSettings) -> str:
     return f"Key is too long ({length} > {settings.key_bytes_max} bytes). The setting is key_bytes_max."
 
 
-def refuse_write(refusal: Refused, command: Command, *, v1: bool) -> Response:
+def rejected_write_response(refusal: Refused, command: Command, *, v1: bool) -> Response:
     """Build the response for a write that the store rejected because of its current state."""
     status, message = _describe_refused(refusal, command)
     code = _REFUSED_CODES.get(refusal.reason) or default_code(status)

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from kvnode.auth.enforcer import AccessControl
-from kvnode.http.operations import ChangedSince, Listing, Watch
+from kvnode.http.operations import ChangedSince, Listing, WatchCondition
 from kvnode.store.readable import ReadableStore
 
 
-def filtered_watch(access: AccessControl, secret: str, watch: Watch) -> Watch:
+def filtered_watch(access: AccessControl, secret: str, watch: WatchCondition) -> WatchCondition:
     """Return a watch that wakes on every change, but reports only changes that the token may read."""
 
     def has_news(_unfiltered: ReadableStore, changed_since: ChangedSince) -> bool | Listing:
@@ -15,7 +15,7 @@ def filtered_watch(access: AccessControl, secret: str, watch: Watch) -> Watch:
 
         def visibly_changed_since(index: int, prefix: bytes) -> bool | None:
             """Return None (unknown) if the prefix has hidden keys, because their changes must not count."""
-            return changed_since(index, prefix) if store.sees_below(prefix) else None
+            return changed_since(index, prefix) if store.reads_all_below(prefix) else None
 
         return watch.has_news(store, visibly_changed_since)
 

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 
-from kvnode.acl.permissions import Need
+from kvnode.acl.permissions import Permission
 from kvnode.auth.audit import Caller
 from kvnode.auth.enforcer import AccessControl
 from kvnode.auth.revocation import Revocations
@@ -18,7 +18,7 @@ async def while_allowed(
     access: AccessControl,
     revocations: Revocations,
     caller: Caller,
-    needs: Sequence[Need],
+    needs: Sequence[Permission],
 ) -> AsyncGenerator[bytes, None]:
     """Yield the chunks of an endless stream. Each is authorized, and an idle stream ends as well."""
     waiting: asyncio.Timeout | None = None

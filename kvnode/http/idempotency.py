@@ -13,7 +13,7 @@ from hashlib import blake2b
 from typing import Final
 
 from kvnode.http.context import HttpSettings
-from kvnode.net.api_error import Refusal
+from kvnode.net.api_error import ApiError
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.idempotency import (
     FINGERPRINT_BYTES,
@@ -30,7 +30,7 @@ Stamp = Callable[["Command"], "Command"]
 """Wraps a command so that it is executed at most once."""
 
 
-def make(
+def make_stamp(
     key: str, method: str, path: bytes, raw_query: bytes, body: bytes, settings: HttpSettings
 ) -> Stamp:
     """Return the ``Stamp`` for a request with an idempotency key.
@@ -48,7 +48,7 @@ def make(
         or not (given.isascii() and given.isprintable())
     ):
         message = f"Invalid {HEADER}: expected 1 to {IDEMPOTENCY_KEY_BYTES_MAX} printable ASCII characters"
-        raise Refusal(400, message)
+        raise ApiError(400, message)
     verb = b"PUT" if method == "POST" else method.encode()
     whole = blake2b(digest_size=FINGERPRINT_BYTES)
     for part in (verb, path, raw_query, body):

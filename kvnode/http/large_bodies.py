@@ -11,16 +11,16 @@ from collections.abc import Iterator
 from typing import Final
 
 from kvnode.acl.authorizer import Authorizer
-from kvnode.acl.permissions import Need
+from kvnode.acl.permissions import Permission
 from kvnode.acl.rules import Access
 from kvnode.http.operations import Request
-from kvnode.http.route_permissions import Needs
+from kvnode.http.route_permissions import RoutePermissions
 from kvnode.store.readable import ReadableStore
 
 LARGE_BODY_BYTES: Final = 16 * 1024
 
 
-class _AnyName(Need):
+class _AnyName(Permission):
     """Access to at least one name. ``resource`` lists alternative resource types, separated by ``|``."""
 
     __slots__ = ()
@@ -29,11 +29,11 @@ class _AnyName(Need):
         return any(authorizer.allows_any(each, self.access) for each in self.resource.split("|"))
 
 
-def if_large(access: Access, *resources: str) -> Needs:
+def if_large(access: Access, *resources: str) -> RoutePermissions:
     """Require ``access`` to some name of one of the resource types if the body is large."""
     need = _AnyName("|".join(resources), access)
 
-    def needs(request: Request, _store: ReadableStore) -> Iterator[Need]:
+    def needs(request: Request, _store: ReadableStore) -> Iterator[Permission]:
         if len(request.body) > LARGE_BODY_BYTES:
             yield need
 

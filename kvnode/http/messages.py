@@ -74,7 +74,7 @@ def encode_head(response: Response, more: bytes) -> bytes:
     return b"%b%b%bContent-Length: %d\r\n\r\n" % (line, response.head, more, len(response.body))
 
 
-def denying(head: bytes) -> bytes:
+def with_deny_policy(head: bytes) -> bytes:
     """Return the header lines with ``X-Consul-Default-ACL-Policy`` set to ``deny``."""
     return head.replace(b"-ACL-Policy: allow\r", b"-ACL-Policy: deny\r", 1)
 
@@ -100,7 +100,7 @@ def own_text(status: int, body: str, *, head: bytes = b"") -> Response:
     return text(status, body + "\n", head=head, v1=False)
 
 
-def json_answer(value: Any, *, status: int = 200, head: bytes = b"") -> Response:
+def json_response(value: Any, *, status: int = 200, head: bytes = b"") -> Response:
     """Build a JSON response for ``/v1``. The fields keep their order in ``value``."""
     return Response(status, VARY + JSON_TYPE + head, dump_json(value))
 

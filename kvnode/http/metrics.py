@@ -27,9 +27,9 @@ from prometheus_client.core import (
 from prometheus_client.registry import Collector
 
 from kvnode import __version__
-from kvnode.http.admission import Gate
+from kvnode.http.admission import AdmissionControl
 from kvnode.http.context import HttpContext
-from kvnode.http.request_counters import BUCKETS_S, Recorder
+from kvnode.http.request_counters import BUCKETS_S, RequestCounters
 from kvnode.replica.facade import Status
 from kvnode.store.store import Store
 
@@ -39,7 +39,7 @@ CONTENT_TYPE = b"Content-Type: text/plain; version=0.0.4; charset=utf-8\r\n"
 def add_histogram(
     family: HistogramMetricFamily, label: str, bounds: Sequence[float], row: Sequence[float]
 ) -> None:
-    """Add a row in the format of ``Recorder.durations`` to a histogram family with one label."""
+    """Add a row in the format of ``RequestCounters.durations`` to a histogram family with one label."""
     total = 0.0
     buckets = []
     for bound, count in zip((*map(str, bounds), "+Inf"), row, strict=False):
@@ -51,7 +51,7 @@ def add_histogram(
 class HttpCollector(Collector):
     """Collects the HTTP metrics from the request counters and admission control."""
 
-    def __init__(self, recorder: Recorder, gate: Gate) -> None:
+    def __init__(self, recorder: RequestCounters, gate: AdmissionControl) -> None:
         self._recorder = recorder
         self._gate = gate
 
@@ -194,7 +194,9 @@ class ReplicaCollector(Collector):
         yield stuck
 
 
-def build_registry(context: HttpContext, recorder: Recorder, gate: Gate) -> CollectorRegistry:
+def build_registry(
+    context: HttpContext, recorder: RequestCounters, gate: AdmissionControl
+) -> CollectorRegistry:
     """Build a separate registry for this node, because tests run several nodes in one process."""
     registry = CollectorRegistry(auto_describe=False)
     registry.register(HttpCollector(recorder, gate))

@@ -10,7 +10,7 @@ from importlib import resources
 from typing import Any
 
 from kvnode.http.messages import JSON_TYPE, Response, dump_json
-from kvnode.http.route_permissions import anybody
+from kvnode.http.route_permissions import no_permission
 from kvnode.http.router import Route
 
 
@@ -47,5 +47,5 @@ def with_description(routes: tuple[Route, ...]) -> tuple[Route, ...]:
         """Read the OpenAPI description of this API."""
         return response()
 
-    added = (*routes, Route("GET", "/openapi.json", answer, needs=anybody))
+    added = (*routes, Route("GET", "/openapi.json", answer, needs=no_permission))
     return added

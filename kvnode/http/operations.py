@@ -1,5 +1,5 @@
 """The input and output of a route handler: it takes a ``Request`` and returns a ``Read``, ``Write`` or
-``Ask``.
+``ReplicaCall``.
 
 These are plain values. ``runner.Runner`` executes them and handles consistency, blocking, staleness,
 headers, errors and disconnects in the same way for every route.
@@ -16,9 +16,9 @@ from typing import Any, Final, NamedTuple, final
 
 from kvnode.auth.audit import Caller
 from kvnode.http.bodies import Upload
-from kvnode.http.listing.list_builder import Listed, Question
+from kvnode.http.listing.list_builder import ListQuery, ListResult
 from kvnode.http.messages import JSON_TYPE, Response
-from kvnode.http.query_options import Options, parse_options
+from kvnode.http.query_options import QueryOptions, parse_options
 from kvnode.ports import Done
 from kvnode.replica.facade import ReadView, ReplicaFacade
 from kvnode.replica.watches import Watches
@@ -67,14 +67,14 @@ class Request(NamedTuple):
         return self.rest.decode("utf-8", "replace")
 
     @property
-    def options(self) -> Options:
+    def options(self) -> QueryOptions:
         """The parsed query string."""
         return parse_options(self.query)
 
 
 KEYS: Final[Callable[[ReplicaFacade], Watches]] = attrgetter("watches")
 SESSIONS: Final[Callable[[ReplicaFacade], Watches]] = attrgetter("session_watches")
-REGISTRY: Final[Callable[[ReplicaFacade], Watches]] = attrgetter("registry_watches")
+CATALOG_WATCHES: Final[Callable[[ReplicaFacade], Watches]] = attrgetter("registry_watches")
 EVENTS: Final[Callable[[ReplicaFacade], Watches]] = attrgetter("event_watches")
 
 
@@ -82,11 +82,11 @@ ChangedSince = Callable[[int, bytes], bool | None]
 """See ``Watches.changed_since``."""
 
 
-class Watch(NamedTuple):
+class WatchCondition(NamedTuple):
     """The condition that a blocking query waits for."""
 
     watches: Callable[[ReplicaFacade], Watches]
-    """``KEYS``, ``SESSIONS``, ``REGISTRY`` or ``EVENTS``."""
+    """``KEYS``, ``SESSIONS``, ``CATALOG_WATCHES`` or ``EVENTS``."""
     key: bytes
     is_prefix: bool
     has_news: Callable[[ReadableStore, ChangedSince], bool | Listing]
@@ -101,7 +101,7 @@ class Watch(NamedTuple):
 
 
 @final
-class Found:
+class ReadResult:
     """The result of a read. The runner adds the headers that all reads share."""
 
     __slots__ = ("body", "head", "index", "status")
@@ -116,15 +116,15 @@ class Found:
         self.status: Final = status
 
 
-def _as_listed(listed: Listed) -> Found:
-    return Found(listed.index, listed.body)
+def _as_listed(listed: ListResult) -> ReadResult:
+    return ReadResult(listed.index, listed.body)
 
 
 class Listing(NamedTuple):
     """The result of a read that may be large and is therefore built in steps."""
 
-    wanted: Question
-    answer: Callable[[Listed], Found | Response] = _as_listed
+    wanted: ListQuery
+    answer: Callable[[ListResult], ReadResult | Response] = _as_listed
     store: ReadableStore | None = None
     """The store to read. None means the store filtered by the caller's ACLs."""
 
@@ -137,11 +137,11 @@ class Read:
 
     def __init__(
         self,
-        options: Options,
+        options: QueryOptions,
         answer: Callable[
-            [ReadableStore, ReadView, Options], Found | Listing | Response | Operation
+            [ReadableStore, ReadView, QueryOptions], ReadResult | Listing | Response | Operation
         ],
-        watch: Watch | None = None,
+        watch: WatchCondition | None = None,
         v1: bool = True,
     ) -> None:
         """Create a read.
@@ -192,7 +192,7 @@ class Write:
         self.anew: Final = anew
 
 
-class Ask(NamedTuple):
+class ReplicaCall(NamedTuple):
     """An operation that calls another method of the replica, for example to renew a session."""
 
     ask: Callable[[ReplicaFacade, Done[Any]], None]
@@ -202,4 +202,4 @@ class Ask(NamedTuple):
     v1: bool = True
 
 
-Operation = Read | Write | Ask
+Operation = Read | Write | ReplicaCall

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from kvnode.gocompat.go_text import parse_duration_ns, parse_uint, quote
 from kvnode.http.query_string import parse_query
-from kvnode.net.api_error import Refusal
+from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import Consistency
 
 _ENTERPRISE_HEADERS = (("X-Consul-Namespace", "Namespaces"), ("X-Consul-Partition", "Partitions"))
@@ -17,7 +17,7 @@ WAIT_MAX_S = 600.0
 _CACHED_QUERY_BYTES_MAX = 128
 
 
-class Options(NamedTuple):
+class QueryOptions(NamedTuple):
     """A parsed query string."""
 
     values: dict[str, list[str]]
@@ -53,44 +53,44 @@ class Options(NamedTuple):
         try:
             return parse_uint(found[0])
         except ValueError as error:
-            raise Refusal(500, str(error)) from error
+            raise ApiError(500, str(error)) from error
 
-    def fresh(self) -> Options:
+    def fresh(self) -> QueryOptions:
         """Return these options with default consistency, to repeat a stale read with up-to-date data."""
         return self._replace(consistency=Consistency.DEFAULT, effective=b"leader", max_stale_ms=0.0)
 
-    def judged(self) -> Options:
+    def validated(self) -> QueryOptions:
         """Validate the read options and return them.
 
         Raises:
             Refusal: A consistency or blocking option is invalid.
         """
         if self.error:
-            raise Refusal(400, self.error)
+            raise ApiError(400, self.error)
         return self
 
-    def refuse_datacenter(self, datacenter: str) -> None:
+    def check_datacenter(self, datacenter: str) -> None:
         """Check the ``dc`` parameter.
 
         Raises:
             Refusal: It names a datacenter other than ``datacenter``.
         """
         if (self.first("dc") or datacenter) != datacenter:
-            raise Refusal(500, "No path to datacenter")
+            raise ApiError(500, "No path to datacenter")
 
 
-def parse_options(raw: bytes) -> Options:
+def parse_options(raw: bytes) -> QueryOptions:
     """Parse a query string. Short ones are cached, because clients repeat a few of them."""
     if not raw:
         return NO_OPTIONS
     return _parse_cached(raw) if len(raw) <= _CACHED_QUERY_BYTES_MAX else _parse(raw)
 
 
-def _failed(values: dict[str, list[str]], message: str) -> Options:
+def _failed(values: dict[str, list[str]], message: str) -> QueryOptions:
     return NO_OPTIONS._replace(values=values, error=message, enterprise=_enterprise(values))
 
 
-def _parse(raw: bytes) -> Options:
+def _parse(raw: bytes) -> QueryOptions:
     """Parse in Consul's order, so that the same error is reported if there are several."""
     values = parse_query(raw)
     stale = "stale" in values
@@ -121,7 +121,7 @@ def _parse(raw: bytes) -> Options:
         consistency, effective = Consistency.STALE, b"stale"
     elif consistent:
         consistency, effective = Consistency.CONSISTENT, b"consistent"
-    return Options(
+    return QueryOptions(
         values,
         consistency,
         effective,
@@ -144,8 +144,8 @@ def _enterprise(values: dict[str, list[str]]) -> str:
     return ""
 
 
-def refuse_namespace(headers: Mapping[str, str]) -> None:
-    """Reject a header that selects a namespace or a partition. ``Options.enterprise`` covers the query.
+def reject_namespace(headers: Mapping[str, str]) -> None:
+    """Reject a header that selects a namespace or a partition. ``QueryOptions.enterprise`` covers the query.
 
     Raises:
         Refusal: One of the two headers has a value.
@@ -153,7 +153,7 @@ def refuse_namespace(headers: Mapping[str, str]) -> None:
     for header, feature in _ENTERPRISE_HEADERS:
         if headers.get(header):
             reason = f"{feature} are a Consul Enterprise feature"
-            raise Refusal(400, f'Bad request: Invalid header: "{header}" - {reason}')
+            raise ApiError(400, f'Bad request: Invalid header: "{header}" - {reason}')
 
 
 def _wait_s(raw: str) -> float:
@@ -163,7 +163,7 @@ def _wait_s(raw: str) -> float:
 
 
 _parse_cached = lru_cache(maxsize=256)(_parse)
-NO_OPTIONS = Options({}, Consistency.DEFAULT, b"leader", 0.0, 0, WAIT_DEFAULT_S, False)
+NO_OPTIONS = QueryOptions({}, Consistency.DEFAULT, b"leader", 0.0, 0, WAIT_DEFAULT_S, False)
 """The options of an empty query string."""
 LOCAL = NO_OPTIONS._replace(consistency=Consistency.STALE, effective=b"stale")
 """The options for reading this node's local state."""

@@ -22,7 +22,7 @@ class _Route:
         self.seconds = 0.0
 
 
-class Recorder:
+class RequestCounters:
     """Counts responses. The labels come from the route table, so their number is limited."""
 
     __slots__ = ("_routes", "exceeded", "fast")

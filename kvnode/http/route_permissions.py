@@ -8,37 +8,37 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from kvnode.acl.permissions import Need
+from kvnode.acl.permissions import Permission
 from kvnode.acl.rules import Access
 from kvnode.http.operations import Request
 from kvnode.store.readable import ReadableStore
 
-Needs = Callable[[Request, ReadableStore], Iterable[Need]]
+RoutePermissions = Callable[[Request, ReadableStore], Iterable[Permission]]
 
 
-def by_data(_request: Request, _store: ReadableStore) -> Iterable[Need]:
+def data_permissions_only(_request: Request, _store: ReadableStore) -> Iterable[Permission]:
     """Require no further permission, because the store authorizes everything that is read or written."""
     return ()
 
 
-def anybody(_request: Request, _store: ReadableStore) -> Iterable[Need]:
+def no_permission(_request: Request, _store: ReadableStore) -> Iterable[Permission]:
     """Require no permission, because the route is public or checks the caller itself."""
     return ()
 
 
-def whole(resource: str, access: Access) -> Needs:
+def whole(resource: str, access: Access) -> RoutePermissions:
     """Require access to a resource type that has no names, such as ``operator``."""
-    needs = (Need(resource, access),)
+    needs = (Permission(resource, access),)
     return lambda _request, _store: needs
 
 
-def named(resource: str, access: Access, name: str) -> Needs:
+def named(resource: str, access: Access, name: str) -> RoutePermissions:
     """Require access to one named resource."""
-    needs = (Need(resource, access, name.encode("utf-8", "surrogateescape")),)
+    needs = (Permission(resource, access, name.encode("utf-8", "surrogateescape")),)
     return lambda _request, _store: needs
 
 
-def agent(access: Access, node: str) -> Needs:
+def agent(access: Access, node: str) -> RoutePermissions:
     """Require access to the agent of a node."""
     return named("agent", access, node)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, NamedTuple
 
-from kvnode.acl.permissions import Need
+from kvnode.acl.permissions import Permission
 from kvnode.http.bodies import Stream
 from kvnode.http.conditions import ineffective_condition
 from kvnode.http.messages import VARY, Response, own_text, text
@@ -46,7 +46,7 @@ class Route(NamedTuple):
     """
     upload: bool = False
     """True if the body is spooled to a file (``Request.upload``) and limited by ``upload_bytes_max``."""
-    needs: Callable[[Request, ReadableStore], Iterable[Need]] | None = None
+    needs: Callable[[Request, ReadableStore], Iterable[Permission]] | None = None
     """The permissions required in addition to those for the data. Every route must declare them."""
     summary: str = ""
     """The summary in ``/openapi.json`` and the manual. The default is the handler docstring's first
@@ -59,7 +59,7 @@ class Route(NamedTuple):
         return self.path.startswith("/v1/")
 
 
-class Match(NamedTuple):
+class RouteMatch(NamedTuple):
     """A route together with the path and query that matched it."""
 
     route: Route
@@ -92,7 +92,9 @@ class Router:
         prefixes = [path for path in self._paths if path.endswith(b"/") and path != b"/"]
         self._prefixes = sorted(prefixes, key=len, reverse=True)
 
-    def find(self, method: str, raw_path: bytes, raw_query: bytes) -> Match | tuple[str, Response]:
+    def find(
+        self, method: str, raw_path: bytes, raw_query: bytes
+    ) -> RouteMatch | tuple[str, Response]:
         """Return the matching route, or a metrics label and the response if no handler is needed."""
         path = resolve(method, raw_path, raw_query)
         if isinstance(path, Response):
@@ -108,7 +110,7 @@ class Router:
         if route is not None:
             if raw_query and (error := self.query_error(route.method, route.path, raw_query)):
                 return label, (text if v1 else own_text)(400, error)
-            return Match(route, path, raw_query)
+            return RouteMatch(route, path, raw_query)
         allow = b"Allow: %b\r\n" % _allow(methods, v1=v1).encode()
         if method == "OPTIONS":
             return label, Response(200, (VARY if v1 else b"") + allow)

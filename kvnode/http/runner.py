@@ -12,33 +12,33 @@ from functools import partial
 from typing import Any, Final
 
 from kvnode.acl.authorizer import Authorizer
-from kvnode.acl.filtered_store import judge, unreadable_prefix
-from kvnode.acl.permissions import Need, visible
+from kvnode.acl.filtered_store import require_permissions, unreadable_prefix
+from kvnode.acl.permissions import Permission, visible
 from kvnode.acl.rules import Access
 from kvnode.auth.audit import ANONYMOUS_CALLER, Caller
 from kvnode.auth.enforcer import AccessControl
 from kvnode.auth.revocation import Revocations
 from kvnode.errors import BadRequest, KvnodeError, PermissionDenied
 from kvnode.http import errors, idempotency
-from kvnode.http.blocking import Blocking, Parked
+from kvnode.http.blocking import BlockingQuery, BlockingQueryManager
 from kvnode.http.bodies import Stream
 from kvnode.http.context import HttpSettings
 from kvnode.http.filtered_watch import filtered_watch
 from kvnode.http.guarded_streams import while_allowed
 from kvnode.http.idempotency import Stamp
-from kvnode.http.listing.key_lists import UNREADABLE, Wanted
-from kvnode.http.listing.list_builder import Listed, Lists
+from kvnode.http.listing.key_lists import UNREADABLE, KeyListQuery
+from kvnode.http.listing.list_builder import ListBuilder, ListResult
 from kvnode.http.messages import VARY, Respond, Response, prettified
-from kvnode.http.operations import Ask, Found, Listing, Operation, Read, Request, Write
+from kvnode.http.operations import Listing, Operation, Read, ReadResult, ReplicaCall, Request, Write
 from kvnode.http.parameters import DC, IDEMPOTENCY_KEY
-from kvnode.http.query_options import LOCAL, Options, refuse_namespace
-from kvnode.http.route_permissions import OPERATOR_WRITE, anybody
+from kvnode.http.query_options import LOCAL, QueryOptions, reject_namespace
+from kvnode.http.route_permissions import OPERATOR_WRITE, no_permission
 from kvnode.http.router import Route
-from kvnode.net.api_error import Refusal
+from kvnode.net.api_error import ApiError
 from kvnode.ports import Done
 from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
-from kvnode.replica.futures import given, wait_for
-from kvnode.scheduling.budget import Backlog
+from kvnode.replica.futures import value_or_raise, wait_for
+from kvnode.scheduling.budget import WorkQueue
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.acl import RULES_CHANGED
 from kvnode.store.commands.base import Command
@@ -48,7 +48,7 @@ from kvnode.store.results import Refused, TxnOutcome
 _SNAPSHOT_ROUTE: Final = "/v1/snapshot"
 
 
-def read_head(index: int, view: ReadView, options: Options, more: bytes = b"") -> bytes:
+def read_head(index: int, view: ReadView, options: QueryOptions, more: bytes = b"") -> bytes:
     """Build the headers of a read response, followed by ``more``. An index of 0 is reported as 1."""
     known = b"true" if view.known_leader else b"false"
     return (  # mypyc optimizes only a literal format string
@@ -62,9 +62,14 @@ class Runner:
     """Runs operations on one replica."""
 
     def __init__(
-        self, replica: ReplicaFacade, lists: Lists, blocking: Blocking, settings: HttpSettings,
-        access: AccessControl | None = None, revocations: Revocations | None = None,
-    ) -> None:  # fmt: skip
+        self,
+        replica: ReplicaFacade,
+        lists: ListBuilder,
+        blocking: BlockingQueryManager,
+        settings: HttpSettings,
+        access: AccessControl | None = None,
+        revocations: Revocations | None = None,
+    ) -> None:
         self._replica = replica
         self._lists = lists
         self._blocking = blocking
@@ -72,7 +77,7 @@ class Runner:
         self._access = access
         """None if ACLs are disabled."""
         self._revocations = revocations
-        self._long_answers = Backlog(settings.list_turn_s)
+        self._long_answers = WorkQueue(settings.list_turn_s)
 
     async def run(self, route: Route, request: Request) -> Response | Stream:
         """Authorize a request, call its route's handler, and wait for the response.
@@ -82,15 +87,15 @@ class Runner:
             KvnodeError: The request failed.
         """
         if route.namespaced:
-            refuse_namespace(request.headers)
+            reject_namespace(request.headers)
             if request.options.enterprise:
-                raise Refusal(400, request.options.enterprise)
+                raise ApiError(400, request.options.enterprise)
         await self.judge(route, request)
         try:
             return await self._handle(route, request)
         except PermissionDenied as denied:
             if (
-                self._access is not None and route.needs is not anybody
+                self._access is not None and route.needs is not no_permission
             ):  # a login logs its own failure
                 self._access.refused(request.caller, denied)
             raise
@@ -102,8 +107,8 @@ class Runner:
             operation = self._judged_again(route, request, operation)
         if DC in route.parameters:  # errors of the handler take precedence, as in Consul
             try:
-                request.options.refuse_datacenter(self._settings.datacenter)
-            except Refusal:
+                request.options.check_datacenter(self._settings.datacenter)
+            except ApiError:
                 if isinstance(operation, Coroutine):
                     operation.close()  # it was never started
                 raise
@@ -138,7 +143,7 @@ class Runner:
             request.headers.get(idempotency.HEADER) if IDEMPOTENCY_KEY in route.parameters else None
         )
         if key is not None:
-            stamp = idempotency.make(
+            stamp = idempotency.make_stamp(
                 key, request.method, request.path, request.query, request.body, self._settings
             )
         future: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
@@ -170,7 +175,9 @@ class Runner:
             return
         if route.needs is None:
             raise PermissionDenied
-        is_stale = request.options.consistency is Consistency.STALE and route.needs is not anybody
+        is_stale = (
+            request.options.consistency is Consistency.STALE and route.needs is not no_permission
+        )
         is_old = is_stale and not access.is_current(request.secret)
         if is_old and (route.method, route.path) == ("GET", _SNAPSHOT_ROUTE):
             # The data of a cluster without a quorum must remain recoverable. The snapshot holds nothing
@@ -208,14 +215,14 @@ class Runner:
         read: Read,
         store: ReadableStore,
         view: ReadView,
-        options: Options,
+        options: QueryOptions,
     ) -> Any:
         assert route.needs is not None, "a route without needs is denied earlier"
-        judge(store, route.needs(request, self._replica.store))
+        require_permissions(store, route.needs(request, self._replica.store))
         found = read.answer(store, view, options)
         if isinstance(found, Write) and found.anew is not None:
             access = self._access
-            if access is not None and route.needs is anybody:  # bootstrap and logout
+            if access is not None and route.needs is no_permission:  # bootstrap and logout
                 action = route.path.rpartition("/")[2]
                 access.audit.performed(request.caller, access.accessor(request.secret), action)
             again = self._judged_again(route, request, read)
@@ -228,7 +235,7 @@ class Runner:
         respond: Respond,
         stamp: Stamp | None = None,
         caller: Caller = ANONYMOUS_CALLER,
-    ) -> Parked | None:
+    ) -> BlockingQuery | None:
         """Start an operation. ``respond`` is called exactly once, in a later event-loop iteration.
 
         ``stamp`` makes a write idempotent. ``caller`` is the origin of the request.
@@ -255,7 +262,7 @@ class Runner:
             operation.ask(self._replica, self._doing(operation, respond, caller))
         return None
 
-    def answer_now(self, operation: Operation, respond: Respond, caller: Caller) -> bool:
+    def respond_now(self, operation: Operation, respond: Respond, caller: Caller) -> bool:
         """Run a read immediately if it need not wait. Return False if the caller must use ``start``."""
         if not isinstance(operation, Read) or operation.watch is not None:
             return False
@@ -282,10 +289,10 @@ class Runner:
                 self._done(write, respond, caller, result, None)
             else:
                 access.refused(caller, denied)
-                respond(errors.refuse(denied, v1=write.v1, write=True))
+                respond(errors.error_response(denied, v1=write.v1, write=True))
             return
         except BadRequest as error:
-            respond(errors.refuse(error, v1=write.v1, write=True))
+            respond(errors.error_response(error, v1=write.v1, write=True))
             return
         done = self._doing(write, respond, caller)
         self._replica.write(permitted, partial(self._written, authorizer, again, done))
@@ -295,7 +302,7 @@ class Runner:
         _view: ReadView | None, error: KvnodeError | None,
     ) -> None:  # fmt: skip
         if error is not None:
-            respond(errors.refuse(error, v1=write.v1, write=False))
+            respond(errors.error_response(error, v1=write.v1, write=False))
         else:
             self._write(access, caller, write, command, respond, is_sure=True)
 
@@ -312,7 +319,7 @@ class Runner:
                 result = result._replace(value=visible(authorizer, value))
         done(result, error)
 
-    def cancel(self, parked: Parked) -> None:
+    def cancel(self, parked: BlockingQuery) -> None:
         """Cancel a blocking query whose client has disconnected. Calling this twice is harmless."""
         self._blocking.cancel(parked)
 
@@ -321,7 +328,7 @@ class Runner:
     def _reading(self, read: Read, respond: Respond, caller: Caller) -> Done[ReadView]:
         return lambda view, error: self._read(read, respond, caller, view, error)
 
-    def _doing(self, operation: Write | Ask, respond: Respond, caller: Caller) -> Done[Any]:
+    def _doing(self, operation: Write | ReplicaCall, respond: Respond, caller: Caller) -> Done[Any]:
         return lambda value, error: self._done(operation, respond, caller, value, error)
 
     def _read(
@@ -336,7 +343,7 @@ class Runner:
         options = read.options
         try:
             if view is None:
-                view = given(view, error)
+                view = value_or_raise(view, error)
             access = self._access
             if access is not None and _is_stale(options) and not access.is_current(caller.secret):
                 access.freshness.confirm(self._reading(read, respond, caller))
@@ -347,11 +354,13 @@ class Runner:
                 return
             store = self._store(caller.secret)
             found = read.answer(store, view, options)
-            if isinstance(found, Found):
+            if isinstance(found, ReadResult):
                 response = _found(read, view, found)
             elif isinstance(found, Listing):
-                if access is not None and isinstance(found.wanted, Wanted):
-                    judge(store, [Need("key", Access.LIST, found.wanted.prefix)])
+                if access is not None and isinstance(found.wanted, KeyListQuery):
+                    require_permissions(
+                        store, [Permission("key", Access.LIST, found.wanted.prefix)]
+                    )
                 done = partial(self._listed, read, found, view, respond, caller)
                 find = partial(self._store, caller.secret) if found.store is None else None
                 self._lists.build(found.store or store, found.wanted, done, find)
@@ -367,9 +376,9 @@ class Runner:
                 return
             if self._access is not None:
                 self._access.refused(caller, denied)
-            response = errors.refuse(denied, v1=read.v1, write=False)
+            response = errors.error_response(denied, v1=read.v1, write=False)
         except Exception as problem:  # noqa: BLE001  # any error becomes the response
-            response = errors.refuse(problem, v1=read.v1, write=False)
+            response = errors.error_response(problem, v1=read.v1, write=False)
         respond(response)
 
     def _listed(
@@ -379,24 +388,26 @@ class Runner:
         view: ReadView,
         respond: Respond,
         caller: Caller,
-        listed: Listed | None,
+        listed: ListResult | None,
         error: Exception | None,
     ) -> None:
         access, wanted = self._access, listing.wanted
         if access is not None and isinstance(error, PermissionDenied):
             access.refused(caller, error)
-        elif access and listed and listed.summary == UNREADABLE and isinstance(wanted, Wanted):
+        elif (
+            access and listed and listed.summary == UNREADABLE and isinstance(wanted, KeyListQuery)
+        ):
             access.refused(caller, unreadable_prefix(wanted.prefix))
         try:
-            found = listing.answer(given(listed, error))
-            response = _found(read, view, found) if isinstance(found, Found) else found
+            found = listing.answer(value_or_raise(listed, error))
+            response = _found(read, view, found) if isinstance(found, ReadResult) else found
         except Exception as problem:  # noqa: BLE001
-            response = errors.refuse(problem, v1=read.v1, write=False)
+            response = errors.error_response(problem, v1=read.v1, write=False)
         respond(response)
 
     def _done(
         self,
-        operation: Write | Ask,
+        operation: Write | ReplicaCall,
         respond: Respond,
         caller: Caller,
         value: Any,
@@ -405,12 +416,14 @@ class Runner:
         writes = isinstance(operation, Write) or operation.writes
         try:
             if error is not None:
-                response = errors.refuse(error, v1=operation.v1, write=writes)
+                response = errors.error_response(error, v1=operation.v1, write=writes)
             elif isinstance(operation, Write) and isinstance(value.value, Refused):
                 if operation.anew is not None:
                     self.start(operation.anew, respond, None, caller)
                     return
-                response = errors.refuse_write(value.value, operation.command, v1=operation.v1)
+                response = errors.rejected_write_response(
+                    value.value, operation.command, v1=operation.v1
+                )
             else:
                 answer = operation.answer(value)
                 if not isinstance(answer, Response):
@@ -418,7 +431,7 @@ class Runner:
                     return
                 response = answer
         except Exception as problem:  # noqa: BLE001
-            response = errors.refuse(problem, v1=operation.v1, write=writes)
+            response = errors.error_response(problem, v1=operation.v1, write=writes)
         respond(response)
 
 
@@ -427,16 +440,16 @@ def _answering(answer: Steps[Response], v1: bool, respond: Respond) -> Steps[Non
     try:
         response = yield from answer
     except Exception as problem:  # noqa: BLE001
-        response = errors.refuse(problem, v1=v1, write=True)
+        response = errors.error_response(problem, v1=v1, write=True)
     respond(response)
 
 
-def _is_stale(options: Options) -> bool:
+def _is_stale(options: QueryOptions) -> bool:
     """Whether the client requested a stale read. Reads of the agent's own state do not count."""
     return options.effective == b"stale" and options is not LOCAL
 
 
-def _found(read: Read, view: ReadView, found: Found) -> Response:
+def _found(read: Read, view: ReadView, found: ReadResult) -> Response:
     """Build the response to a read, with Consul's read headers if the route is under ``/v1``."""
     head = read_head(found.index, view, read.options, found.head) if read.v1 else found.head
     return Response(found.status, head, found.body)

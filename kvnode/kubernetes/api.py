@@ -17,12 +17,12 @@ from kvnode.errors import ApiServerFailed
 from kvnode.kubernetes import credentials
 from kvnode.ports import Done, Scale
 
-ANSWER_BYTES_MAX = 4 << 20
+RESPONSE_BYTES_MAX = 4 << 20
 """The response size limit. A Kubernetes object is at most about 1.5 MiB."""
 TIMEOUT_S = 5.0
 """The total timeout of one request."""
 PAGE = 100
-"""The page size of lists. A page of EndpointSlices with 100 pods each fits into ``ANSWER_BYTES_MAX``."""
+"""The page size of lists. A page of EndpointSlices with 100 pods each fits into ``RESPONSE_BYTES_MAX``."""
 TEXT_MAX = 300
 """The number of characters of the API server's message that an error quotes."""
 
@@ -37,7 +37,7 @@ class ApiServer:
         self._timeout_s = timeout_s
         self._calls: set[asyncio.Task[None]] = set()
 
-    def ask_scale(self, done: Done[Scale]) -> None:
+    def request_scale(self, done: Done[Scale]) -> None:
         """Read the scale in a task, and pass the result to ``done``."""
         task = asyncio.get_running_loop().create_task(self._report_scale(done), name="kubernetes")
         self._calls.add(task)
@@ -180,8 +180,8 @@ async def _read(response: aiohttp.ClientResponse) -> bytes:
     content = bytearray()
     async for chunk in response.content.iter_chunked(64 << 10):
         content += chunk
-        if len(content) > ANSWER_BYTES_MAX:
-            raise ApiServerFailed(f"{response.url} returned more than {ANSWER_BYTES_MAX} bytes")
+        if len(content) > RESPONSE_BYTES_MAX:
+            raise ApiServerFailed(f"{response.url} returned more than {RESPONSE_BYTES_MAX} bytes")
     return bytes(content)
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from kvnode.errors import ApiServerFailed
 from kvnode.net.addresses import Address
-from kvnode.tls.ssl_context import reason_of, trusting_context
+from kvnode.tls.ssl_context import describe_error, trusting_context
 
 _FILE_BYTES_MAX = 1 << 20
 _NOT_MOUNTED = (
@@ -57,7 +57,7 @@ def tls(folder: str) -> ssl.SSLContext:
         return trusting_context(str(path))
     except (OSError, ssl.SSLError) as error:
         raise ApiServerFailed(
-            f"{path} cannot be used: {reason_of(error)}: {_NOT_MOUNTED}"
+            f"{path} cannot be used: {describe_error(error)}: {_NOT_MOUNTED}"
         ) from error
 
 
@@ -68,7 +68,7 @@ def _read(folder: str, name: str) -> str:
             text = file.read(_FILE_BYTES_MAX).decode("ascii").strip()
     except (OSError, ValueError) as error:
         raise ApiServerFailed(
-            f"{path} cannot be read: {reason_of(error)}: {_NOT_MOUNTED}"
+            f"{path} cannot be read: {describe_error(error)}: {_NOT_MOUNTED}"
         ) from error
     if not text:
         raise ApiServerFailed(f"{path} is empty: {_NOT_MOUNTED}")

@@ -102,7 +102,9 @@ class Secrets:
         await self._api.call("PATCH", self._path(request.secret), {"data": _encoded(data)})
         return f"Secret {request.secret}: a new certificate, since {why}"
 
-    async def _ensure_ca(self, request: CertificateRequest, *, first: bool) -> authority.Pair:
+    async def _ensure_ca(
+        self, request: CertificateRequest, *, first: bool
+    ) -> authority.CertificatePair:
         if first:
             made = authority.make_ca()
             data = {"tls.crt": made.cert, "tls.key": made.key}
@@ -112,7 +114,7 @@ class Secrets:
         else:
             found = await self._read(request.ca_secret) or {}
         try:
-            return authority.Pair(found["tls.crt"], found["tls.key"])
+            return authority.CertificatePair(found["tls.crt"], found["tls.key"])
         except KeyError:
             raise ApiServerFailed(
                 f"Secret {request.ca_secret} has no tls.crt and tls.key, so no certificate can be issued: "

@@ -68,7 +68,7 @@ def listen_hosts(text: str) -> list[str]:
     return [*hosts, "0.0.0.0"] if "::" in hosts and "0.0.0.0" not in hosts else hosts
 
 
-def beside_serf(address: Address, peer_port: int, serf_port: int = 0) -> Address | None:
+def peer_address_for_serf(address: Address, peer_port: int, serf_port: int = 0) -> Address | None:
     """Translate a Consul join address, which has a gossip port, to the node's peer address.
 
     Args:

@@ -3,7 +3,7 @@
 from kvnode.net.error_codes import ErrorCode, default_code
 
 
-class Refusal(Exception):
+class ApiError(Exception):
     """Rejects a request. The HTTP server responds with the status and the message."""
 
     def __init__(self, status: int, message: str, code: ErrorCode | None = None) -> None:

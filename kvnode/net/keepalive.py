@@ -11,7 +11,7 @@ than this to respond.
 """
 
 
-def notice_lost_host(sock: socket.socket) -> None:
+def enable_keepalive(sock: socket.socket) -> None:
     """Make a connection fail soon after the remote host disappears (Linux), and disable Nagle's
     algorithm.
     """

@@ -58,7 +58,7 @@ class _Tee:
         """Do nothing, because every ``write`` flushes."""
 
 
-class Follower:
+class LogFollower:
     """A client that streams the log. If it reads too slowly, lines are dropped and it gets their count."""
 
     __slots__ = ("_has_lines", "_lines", "_loop", "as_json", "level", "missed")
@@ -125,7 +125,7 @@ class Logs:
             else structlog.processors.JSONRenderer(default=str)
         )
         self._level = logging.INFO
-        self._followers: list[Follower] = []
+        self._followers: list[LogFollower] = []
         shared: list[Any] = [
             self._add_names,
             structlog.processors.add_log_level,
@@ -185,7 +185,7 @@ class Logs:
             level: The minimum level, independent of the log's own level.
             as_json: Whether each line is a JSON object instead of human-readable text.
         """
-        follower = Follower(_LEVELS[level], as_json=as_json)
+        follower = LogFollower(_LEVELS[level], as_json=as_json)
         self._followers.append(follower)
         self._configure()
         try:

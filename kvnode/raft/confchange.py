@@ -61,7 +61,7 @@ def _check_change(core: Core, new: Membership) -> None:
         raise MembershipRefused("every member needs a record")
     if (new.voters | new.learners) & frozenset(old.removed):
         raise MembershipRefused("a removed node id cannot rejoin the cluster")
-    if old.voters != new.voters and not has_majority(new.voters, election.answering(core)):
+    if old.voters != new.voters and not has_majority(new.voters, election.responsive_members(core)):
         # RC-45: never switch to a membership that cannot commit entries.
         raise MembershipRefused("the reachable voters would not be a majority after the change")
 
@@ -71,5 +71,5 @@ def after_commit(core: Core) -> None:
     committed = core.log.commit_index >= core.log.membership_index
     if core.role is Role.LEADER and committed and not core.is_voter:
         core.trace("stepped_down_removed", {"term": core.term})
-        election.name_successor(core)
+        election.send_timeout_now_to_successor(core)
         core.become_follower(core.term, None)

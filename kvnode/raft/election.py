@@ -59,7 +59,7 @@ def own_vote_durable(core: Core) -> None:
         _tally(core)
 
 
-def has_heard_leader(core: Core) -> bool:
+def has_active_leader(core: Core) -> bool:
     """Whether this node must ignore vote requests because a leader may still be active.
 
     That is the case if it heard from a leader within the minimum election timeout (thesis §4.2.3,
@@ -84,7 +84,7 @@ def suspect_leader(core: Core, node: NodeId) -> None:
 
 def handle_pre_vote(core: Core, message: PreVote) -> None:
     """Respond whether this node would vote for the sender, without changing any state (RC-13, RC-15)."""
-    if has_heard_leader(core):
+    if has_active_leader(core):
         return
     granted = message.term > core.term and core.log.is_up_to_date(message.last)
     # A rejection carries this node's term, so that a candidate with an older term catches up (RC-18).
@@ -169,7 +169,7 @@ def was_heard(core: Core, progress: Progress) -> bool:
     return progress.heard_tick > core.tick_count - core.config.election_ticks
 
 
-def answering(core: Core) -> frozenset[NodeId]:
+def responsive_members(core: Core) -> frozenset[NodeId]:
     """Leader: return the reachable members, except those that have never responded to this leader."""
     silent = {node for node, progress in core.progress.items() if not progress.answered}
     return reachable(core) - silent
@@ -197,7 +197,7 @@ def advance_transfer(core: Core) -> None:
         core.send(TimeoutNow(core.id, target, core.term))
 
 
-def name_successor(core: Core) -> None:
+def send_timeout_now_to_successor(core: Core) -> None:
     """Send TimeoutNow to the most up-to-date voter when a removed leader steps down (thesis §4.2.2).
 
     This saves the cluster an election timeout. Losing the message is harmless.

@@ -234,7 +234,7 @@ class RaftLog:
 
     # -- persisting and applying --------------------------------------------------------------
 
-    def hand_out(self) -> tuple[Entry, ...]:
+    def take_unstable(self) -> tuple[Entry, ...]:
         """Start a disk write and return the entries not yet passed to the disk. ``stable_to`` completes
         it.
         """

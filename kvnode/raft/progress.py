@@ -88,7 +88,7 @@ class Progress:
         self.next_tick = 0
         """A read replica receives no more entries before this tick."""
 
-    def is_own_tick(self, tick: int) -> bool:
+    def is_scheduled_tick(self, tick: int) -> bool:
         """Whether the follower is a read replica that is due for a message in this tick."""
         return self.pace > 0 and (tick - self.phase) % self.pace == 0
 
@@ -130,9 +130,9 @@ class Progress:
                 self.inflight_bytes += size
                 self.delay_entries(tick)
         else:
-            self.await_answer(tick)
+            self.pause_probing(tick)
 
-    def await_answer(self, tick: int) -> None:
+    def pause_probing(self, tick: int) -> None:
         """Pause probing until the follower responds; see ``retry_probe``."""
         self.probe_sent = True
         self.probe_tick = tick

@@ -254,10 +254,10 @@ class RawNode:
         election.tick_transfer(core)
         election.check_quorum(core)
         if self.role is Role.LEADER and core.tick_count % core.config.heartbeat_ticks == 0:
-            read_index.ask_everybody(core)
+            read_index.broadcast_heartbeat(core)
             replication.probe_stalled(core)
         if self.role is Role.LEADER:
-            replication.tell_read_replicas(core)
+            replication.send_to_read_replicas(core)
 
     def campaign(self) -> None:
         """Start an election now instead of waiting for the election timeout."""
@@ -377,7 +377,7 @@ class RawNode:
         """
         replication.report_unreachable(self._core, node)
         if node in self._core.read_quorum and self.role is Role.LEADER:
-            read_index.ask_everybody(self._core)
+            read_index.broadcast_heartbeat(self._core)
         election.suspect_leader(self._core, node)
 
     def report_snapshot(self, node: NodeId, reached: Index | None) -> None:
@@ -416,7 +416,7 @@ class RawNode:
                 return True
             case PreVoteReply() if message.granted:
                 return True
-            case Vote() if not message.transfer and election.has_heard_leader(core):
+            case Vote() if not message.transfer and election.has_active_leader(core):
                 # The leader is alive, so a node that lost contact must not disrupt it (thesis §4.2.3).
                 return False
             case _:
@@ -529,7 +529,7 @@ class RawNode:
         core.confirmed_reads, core.failed_reads = [], []
         core.pending_snapshot = None
         if writes or ready.needs_disk:
-            ready.entries = core.log.hand_out()
+            ready.entries = core.log.take_unstable()
             self._outstanding.append(ready)
         return ready
 

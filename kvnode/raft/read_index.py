@@ -51,7 +51,7 @@ def confirm_rounds(core: Core) -> None:
         core.confirmed_reads.append((index, reads))
 
 
-def ask_everybody(core: Core) -> None:
+def broadcast_heartbeat(core: Core) -> None:
     """Send a regular heartbeat, which repeats the open round, and forget the fastest quorum."""
     core.read_quorum = frozenset()
     replication.send_heartbeats(core)

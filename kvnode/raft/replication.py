@@ -108,7 +108,7 @@ def _probe_at_base(core: Core, node: NodeId, progress: Progress) -> None:
     progress.next_index = Index(base.index + 1)
     progress.commit_sent = base.index
     core.send(AppendEntries(core.id, node, core.term, base, (), core.log.commit_index))
-    progress.await_answer(core.tick_count)
+    progress.pause_probing(core.tick_count)
 
 
 def _send_snapshot(core: Core, node: NodeId, progress: Progress, index: Index) -> None:
@@ -133,7 +133,7 @@ def report_snapshot(core: Core, node: NodeId, reached: Index | None) -> None:
     progress.losses = 0 if reached is not None else max(0, progress.losses - 1)
     # After a failure, wait for a heartbeat response so that the follower is not flooded with snapshots.
     if reached is None:
-        progress.await_answer(core.tick_count)
+        progress.pause_probing(core.tick_count)
 
 
 def report_unreachable(core: Core, node: NodeId) -> None:
@@ -153,17 +153,17 @@ def report_unreachable(core: Core, node: NodeId) -> None:
 def send_heartbeats(core: Core, only: frozenset[NodeId] | None = None) -> None:
     """Send a heartbeat with the newest read round to all followers, or to ``only`` (Raft §5.2).
 
-    By default read replicas are skipped, because ``tell_read_replicas`` handles them.
+    By default read replicas are skipped, because ``send_to_read_replicas`` handles them.
     """
     for node, progress in core.progress.items():
         if not progress.pace if only is None else node in only:
             _send_heartbeat(core, node, progress)
 
 
-def tell_read_replicas(core: Core) -> None:
+def send_to_read_replicas(core: Core) -> None:
     """Send entries or a heartbeat to each read replica that is due in this tick."""
     for node, progress in core.progress.items():
-        if not progress.is_own_tick(core.tick_count):
+        if not progress.is_scheduled_tick(core.tick_count):
             continue
         is_responsive = core.tick_count - progress.heard_tick <= progress.pace
         if not (is_responsive and _has_append(core, progress)):

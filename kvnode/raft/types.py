@@ -156,7 +156,7 @@ class Membership(NamedTuple):
             kept_out=self.kept_out,
         )
 
-    def keeping_out(self, name: str, seconds: int) -> Membership:
+    def with_ban(self, name: str, seconds: int) -> Membership:
         """Return a copy in which ``name`` may not rejoin for ``seconds``. 0 lifts the ban."""
         others = tuple(kept for kept in self.kept_out if kept[0] != name)
         mine = ((name, seconds),) if seconds else ()

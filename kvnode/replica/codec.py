@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgpack
 
 from kvnode.errors import BadRequest, InvariantBroken, RemoteProtocolError, VersionTooOld
-from kvnode.feature_levels import as_written, is_touched
+from kvnode.feature_levels import as_written, may_need_level
 from kvnode.scheduling.steps import Steps, finish
 from kvnode.store.commands.acl import Permitted
 from kvnode.store.commands.base import Command, check_command
@@ -33,7 +33,9 @@ _pack = _packer.pack
 _WRAPPERS: Final = (Idempotent, Permitted)
 """Commands that wrap another command in their ``command`` field."""
 _INNER_AT: Final = {kind: kind._fields.index("command") for kind in _WRAPPERS}
-_TOUCHED: Final = frozenset(kind for kind in NUMBERS if kind not in _WRAPPERS and is_touched(kind))
+_TOUCHED: Final = frozenset(
+    kind for kind in NUMBERS if kind not in _WRAPPERS and may_need_level(kind)
+)
 MAY_BE_NEW: Final = (
     _TOUCHED | {Permitted} | ({Idempotent} if _TOUCHED & IDEMPOTENT_KINDS else frozenset())
 )

@@ -1,6 +1,6 @@
 """The Raft loop: feeds the core and handles each ``Ready`` in the order that Raft requires.
 
-A *cycle* is one call of ``Driver.run_cycle``, scheduled on the event loop by ``Node.wake``. All input
+A *cycle* is one call of ``Driver.run_cycle``, scheduled on the event loop by ``NodeContext.wake``. All input
 since the previous cycle (proposals, reads, messages, disk completions) is waiting in the core or among
 the pending requests. The cycle processes it together, so that it shares one log write, one frame per
 follower and one read round. There are no tasks: time, disk and network are the interfaces in
@@ -31,7 +31,7 @@ from kvnode.replica.last_contact import LeaderContact
 from kvnode.replica.membership.commits import CommitWaiters
 from kvnode.replica.membership.peers import PeerFinder
 from kvnode.replica.membership.rollback import RollbackDetector
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.dispatcher import Dispatcher
 from kvnode.replica.requests.forwarding import Forwarder
 from kvnode.replica.requests.large_deletions import LargeDeletions
@@ -47,7 +47,7 @@ class Driver:
 
     def __init__(
         self,
-        node: Node,
+        node: NodeContext,
         *,
         pending: PendingRequests,
         dispatcher: Dispatcher,

@@ -203,7 +203,7 @@ class ReplicaFacade(Protocol):
     session_watches: Watches
     """Watches on sessions, by session ID."""
     registry_watches: Watches
-    """Watches on the catalog, by index name (``store.commands.catalog.touch``)."""
+    """Watches on the catalog, by index name (``store.commands.catalog.advance_index``)."""
     event_watches: Watches
     """Watches on user events. Watch the empty prefix."""
     isolation: Isolation

@@ -14,7 +14,7 @@ from kvnode.replica.facade import Consistency, ReplicaFacade
 T = TypeVar("T")
 
 
-def given(value: T | None, error: Exception | None) -> T:
+def value_or_raise(value: T | None, error: Exception | None) -> T:
     """Return the value that a completion callback received, or raise its error.
 
     Raises:

@@ -16,7 +16,7 @@ from typing import Final
 from kvnode.errors import KvnodeError
 from kvnode.raft.lease import PROMISE_MS_MAX
 from kvnode.raft.messages import LEVELS
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 
 DRIFT: Final = 0.2
 """The fraction by which a lease is shorter than the promises behind it, to allow for a slow clock on
@@ -27,7 +27,7 @@ the leader. Real clocks differ by less than 0.1%, and time services correct them
 class LeaderLease:
     """Requests leases while this node is the leader, and lets it grant them while it is a follower."""
 
-    def __init__(self, node: Node, clock: Callable[[], float]) -> None:
+    def __init__(self, node: NodeContext, clock: Callable[[], float]) -> None:
         """``clock`` returns monotonic seconds. If possible, it keeps running during system suspend."""
         settings = node.settings
         self._node = node

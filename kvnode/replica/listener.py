@@ -12,19 +12,19 @@ from kvnode.raft.types import NodeId, SnapshotMeta
 from kvnode.replica.last_contact import LeaderContact
 from kvnode.replica.membership.removal import Removal
 from kvnode.replica.membership.rollback import RollbackDetector
-from kvnode.replica.node import Node
-from kvnode.replica.requests.service import Service
+from kvnode.replica.node import NodeContext
+from kvnode.replica.requests.service import PeerService
 from kvnode.replica.state.snapshots import SnapshotReceiver
 
 
-class Listener:
+class TransportListener:
     """Routes transport events to the node's components. A stopped node processes no new input."""
 
     def __init__(
         self,
-        node: Node,
+        node: NodeContext,
         contact: LeaderContact,
-        service: Service,
+        service: PeerService,
         receiver: SnapshotReceiver,
         removal: Removal,
         rollback: RollbackDetector,
@@ -41,7 +41,7 @@ class Listener:
         self._on_stepped = on_stepped
         self._on_hello = on_hello
         self.on_removed = removal.removed
-        self.on_rolled_back = rollback.on_refused_as_stale
+        self.on_rolled_back = rollback.on_rejected_as_rolled_back
         self.on_snapshot_chunk = receiver.chunk
         self.on_snapshot_end = receiver.end
 

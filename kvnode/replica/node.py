@@ -1,7 +1,7 @@
 """The context that a node's components share: identity, Raft core, store, disk, clock and network.
 
-A component receives a ``Node`` and its few collaborators as constructor arguments. It requests a driver
-cycle with ``wake`` and stops the node with ``fail``. Only ``driver`` knows what a cycle does.
+A component receives a ``NodeContext`` and its few collaborators as constructor arguments. It requests a
+driver cycle with ``wake`` and stops the node with ``fail``. Only ``driver`` knows what a cycle does.
 """
 
 from __future__ import annotations
@@ -16,15 +16,15 @@ from kvnode.raft import RaftConfig, RawNode
 from kvnode.raft.types import Entry, HardState, Index, Member, NodeId, Role
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.scheduling import budget_table
-from kvnode.scheduling.budget import Share
-from kvnode.scheduling.steps import Job, Steps, take_share
+from kvnode.scheduling.budget import TimeBudget
+from kvnode.scheduling.steps import Job, Steps, run_slice
 from kvnode.store.store import Store
 
 _LEADER: Final = Role.LEADER
 """Checked for every request and every cycle. The constant saves compiled code two lookups."""
 
 
-class Node:
+class NodeContext:
     """The context that ``Replica`` passes to each of its components."""
 
     # ``Replica`` sets these three callbacks once it has built the components that implement them.
@@ -72,7 +72,7 @@ class Node:
         self.is_volume_full = False
         """Whether the volume is too full for any log entry (RC-70). Set by the agent."""
         self.is_cycle_due = False
-        self._share = Share(budget_table.STORE_S, scheduler)
+        self._share = TimeBudget(budget_table.STORE_S, scheduler)
 
     def make_raft(
         self, hard_state: HardState, base: LogBase, entries: Sequence[Entry], applied: Index
@@ -106,8 +106,8 @@ class Node:
             self.scheduler.call_soon(self.run_cycle)
 
     def run_slice(self, work: Steps[Any]) -> Job | None:
-        """Run sliced work on the store for one time budget; see ``steps.take_share``."""
-        return take_share(work, self.settings.apply_steps_max, self._share.has_time)
+        """Run sliced work on the store for one time budget; see ``steps.run_slice``."""
+        return run_slice(work, self.settings.apply_steps_max, self._share.has_time)
 
     def fail(self, error: MustStop) -> None:
         """Stop the node after a fatal error: send nothing more, and notify the agent (RC-8, RC-75)."""

@@ -14,7 +14,7 @@ from kvnode.feature_levels import version_of
 from kvnode.ports import Done, Hello
 from kvnode.replica.facade import Consistency, PodStatus, PodValue, ReadView
 from kvnode.replica.membership.addresses import AddressBook
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.service import LEVELS
 from kvnode.wire_limits import ADDRESSES_MAX
 
@@ -27,7 +27,7 @@ UNREACHABLE = PodStatus(
 )  # fmt: skip
 
 
-def describe(node: Node) -> list[Any]:
+def describe(node: NodeContext) -> list[Any]:
     """Return this node's response to ``pod``: its role, term, applied index and number of keys."""
     raft = node.raft
     role = "read-replica" if raft.id in raft.membership.read_replicas else raft.role.value
@@ -35,7 +35,7 @@ def describe(node: Node) -> list[Any]:
 
 
 def ask(
-    node: Node,
+    node: NodeContext,
     book: AddressBook,
     read: Callable[[Consistency, Done[ReadView]], None],
     addresses: tuple[str, ...],
@@ -87,7 +87,7 @@ def _row(address: str, value: tuple[Hello, Any] | None, error: KvnodeError | Non
         return UNREACHABLE._replace(address=address, error="malformed response")
 
 
-def _compare(node: Node, rows: list[PodStatus], done: Done[list[PodStatus]]) -> None:
+def _compare(node: NodeContext, rows: list[PodStatus], done: Done[list[PodStatus]]) -> None:
     """Fetch each member's digest at the newest index that all of them have applied."""
     seen: set[str] = set()
     unique = []
@@ -137,7 +137,7 @@ def _finish(row: PodStatus, digests: dict[str, str], common: int, newest: int) -
 
 
 def ask_values(
-    node: Node,
+    node: NodeContext,
     ask_pods: Callable[[tuple[str, ...], Done[list[PodStatus]]], None],
     key: bytes,
     addresses: tuple[str, ...],
@@ -181,7 +181,7 @@ def ask_values(
     ask_pods(addresses, each)
 
 
-def value_of(node: Node, key: bytes) -> bytes | None:
+def value_of(node: NodeContext, key: bytes) -> bytes | None:
     """Return the value of a key in this node's store, or None if the key does not exist."""
     pair = node.store.get(key)
     return None if pair is None else pair.value

@@ -1,8 +1,8 @@
 """Assembles a node from its components, and runs their periodic jobs.
 
-A ``Replica`` holds a ``Node`` (the shared context), the components, and a ``Driver`` (the Raft loop). No
-component knows the ``Replica``: each one receives the node and its collaborators as constructor arguments.
-Where two components need each other, the one that is built first receives a callback.
+A ``Replica`` holds a ``NodeContext`` (the shared context), the components, and a ``Driver`` (the Raft
+loop). No component knows the ``Replica``: each one receives the node and its collaborators as constructor
+arguments. Where two components need each other, the one that is built first receives a callback.
 """
 
 from __future__ import annotations
@@ -41,13 +41,13 @@ from kvnode.replica.clocks.key_timers import KeyTimers
 from kvnode.replica.clocks.leader_clock import LeaderClock
 from kvnode.replica.clocks.registrar import Registrar
 from kvnode.replica.clocks.renewals import Renewals
-from kvnode.replica.clocks.sessions import Sessions
+from kvnode.replica.clocks.sessions import SessionManager
 from kvnode.replica.driver import Driver
 from kvnode.replica.facade import Consistency, Status
 from kvnode.replica.isolation import LEADERLESS_MS, Isolation
 from kvnode.replica.last_contact import LeaderContact
 from kvnode.replica.lease import LeaderLease
-from kvnode.replica.listener import Listener
+from kvnode.replica.listener import TransportListener
 from kvnode.replica.membership.addresses import AddressBook
 from kvnode.replica.membership.admission import Admission
 from kvnode.replica.membership.autopilot import Autopilot
@@ -58,7 +58,7 @@ from kvnode.replica.membership.formation import Formation
 from kvnode.replica.membership.lag import LagMonitor
 from kvnode.replica.membership.leadership import Leadership
 from kvnode.replica.membership.manager import MembershipManager
-from kvnode.replica.membership.manual_joins import Invitations
+from kvnode.replica.membership.manual_joins import ManualJoins
 from kvnode.replica.membership.outage import OutageReport
 from kvnode.replica.membership.parameters import autopilot_configuration
 from kvnode.replica.membership.peers import PeerFinder, serve_where
@@ -66,32 +66,32 @@ from kvnode.replica.membership.quorum_check import QuorumCheck
 from kvnode.replica.membership.removal import Removal
 from kvnode.replica.membership.rollback import RollbackDetector
 from kvnode.replica.membership.scaling import Scaling
-from kvnode.replica.membership.step_down import Handover
+from kvnode.replica.membership.step_down import StepDownMonitor
 from kvnode.replica.membership.upgrade import Upgrade
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.dispatcher import Dispatcher
 from kvnode.replica.requests.forwarding import Forwarder, serve_writes
 from kvnode.replica.requests.intake import Intake
 from kvnode.replica.requests.large_deletions import LargeDeletions
 from kvnode.replica.requests.pending import PendingRequests
 from kvnode.replica.requests.precomputer import Precomputer
-from kvnode.replica.requests.service import Method, Service
+from kvnode.replica.requests.service import Method, PeerService
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.replica.state.applier import Applier
 from kvnode.replica.state.digest_check import DigestChecker
-from kvnode.replica.state.history import HistoryKeeper
-from kvnode.replica.state.housekeeping import Upkeep
+from kvnode.replica.state.history import HistoryTrimmer
+from kvnode.replica.state.housekeeping import Housekeeper
 from kvnode.replica.state.recovery import recover
 from kvnode.replica.state.restoring import Restorer, await_prepared
 from kvnode.replica.state.snapshots import SnapshotReceiver, SnapshotSender
 from kvnode.replica.status import describe
 from kvnode.replica.watches import Watches
-from kvnode.scheduling.budget import Backlog
+from kvnode.scheduling.budget import WorkQueue
 from kvnode.store.changes import (
     CheckChange,
     EventFired,
+    IndexChange,
     KeyChange,
-    RegistryChange,
     SessionChange,
     StagingChange,
     TtlChange,
@@ -137,7 +137,7 @@ class Replica:
             MustStop: The data on disk is inconsistent.
         """
         recovery = recover(recovered, journal, engines, snapshots)
-        node = self.node = Node(
+        node = self.node = NodeContext(
             settings=settings,
             identity=identity,
             store=recovery.store,
@@ -171,7 +171,7 @@ class Replica:
 
     # -- construction -------------------------------------------------------------------------------
 
-    def _build_watches(self, node: Node) -> None:
+    def _build_watches(self, node: NodeContext) -> None:
         limit, index = node.settings.watchers_max, node.store.data_index
         self.watches = Watches(limit, index)
         self.session_watches = Watches(limit, index)
@@ -179,7 +179,9 @@ class Replica:
         self.event_watches = Watches(limit, index)
         self.isolation = Isolation()
 
-    def _build_state(self, node: Node, engines: EngineFactory, snapshots: SnapshotStore) -> None:
+    def _build_state(
+        self, node: NodeContext, engines: EngineFactory, snapshots: SnapshotStore
+    ) -> None:
         """Build the components that apply entries and snapshots to the store and complete requests."""
         settings = node.settings
         self.pending = PendingRequests(
@@ -213,24 +215,24 @@ class Replica:
             loaded=self._wake_watchers,
         )
 
-    def _build_intake(self, node: Node, lease_clock: Callable[[], float]) -> None:
+    def _build_intake(self, node: NodeContext, lease_clock: Callable[[], float]) -> None:
         """Build the entry point for requests, and the housekeeping jobs that write through it."""
         self.contact = LeaderContact(node.scheduler)
         self.lease = LeaderLease(node, lease_clock)
         self.intake = Intake(node, self.pending, self.contact, self.applier.apply_soon, self.lease)
-        self.history = HistoryKeeper(node, self.intake)
-        self.upkeep = Upkeep(node, self.intake, self.applier, self.sender)
+        self.history = HistoryTrimmer(node, self.intake)
+        self.upkeep = Housekeeper(node, self.intake, self.applier, self.sender)
 
     def _build_discovery(
         self,
-        node: Node,
+        node: NodeContext,
         discover: Callable[[Done[list[str]]], None],
         tried: Callable[[str, str], None],
     ) -> None:
         """Build the components that find peers and bootstrap or join a cluster."""
         self.book = AddressBook()
         self.peers = PeerFinder(node, self.book, discover)
-        self.invitations = Invitations(node)
+        self.invitations = ManualJoins(node)
         self.formation = Formation(
             node,
             self.book,
@@ -243,10 +245,10 @@ class Replica:
         self.rollback = RollbackDetector(node)
         self.outage = OutageReport(node, self.contact)
 
-    def _build_membership(self, node: Node, scale: ScaleSource | None) -> None:
+    def _build_membership(self, node: NodeContext, scale: ScaleSource | None) -> None:
         """Build the components that add, monitor, upgrade and remove members."""
         self.leadership = Leadership(node)
-        self.handover = Handover(node, self.book, self.leadership)
+        self.handover = StepDownMonitor(node, self.book, self.leadership)
         self.commits = CommitWaiters(node)
         self.membership_manager = MembershipManager(node, self.leadership, self.commits)
         self.scaling = Scaling(node, self.membership_manager, scale)
@@ -268,11 +270,11 @@ class Replica:
             node, self.book, self.leadership, self.membership_manager, self.upgrade
         )
 
-    def _build_expiry(self, node: Node) -> None:
+    def _build_expiry(self, node: NodeContext) -> None:
         """Build the timers that expire sessions and keys."""
         self.leader_clock = LeaderClock(node)
         propose_here = partial(self.intake.write, local_only=True)
-        self.sessions = Sessions(node, self.leader_clock, propose_here)
+        self.sessions = SessionManager(node, self.leader_clock, propose_here)
         self.key_timers = KeyTimers(node.store, self.leader_clock, propose_here)
         self.renewals = Renewals(
             node,
@@ -283,7 +285,7 @@ class Replica:
             is_closing=lambda: self.intake.closing,
         )
 
-    def _build_dispatch(self, node: Node) -> None:
+    def _build_dispatch(self, node: NodeContext) -> None:
         """Build the components that pass pending requests to the Raft core or to the leader."""
         self.deletions = LargeDeletions(node, self.pending, self.precomputer, self.book.hello_of)
         self.forwarder = Forwarder(
@@ -293,7 +295,7 @@ class Replica:
             node.wake,
             self.upgrade.refusal,
             self.deletions.is_large,
-            Backlog(0.0, node.scheduler).begin,
+            WorkQueue(0.0, node.scheduler).begin,
         )
         self.dispatcher = Dispatcher(
             node,
@@ -306,7 +308,7 @@ class Replica:
             has_lease=self.lease.holds,
         )
 
-    def _build_health_checks(self, node: Node) -> None:
+    def _build_health_checks(self, node: NodeContext) -> None:
         """Build the timers that update the catalog, and attach all timers to the leader's clock."""
         propose_now = self.dispatcher.propose_now
         self.check_timers = CheckTimers(
@@ -319,7 +321,7 @@ class Replica:
         self.registrar = Registrar(node, self.leader_clock, self.book, propose_now)
         self.leader_clock.drive(self.check_timers, self.registrar, self.sessions, self.key_timers)
 
-    def _build_driver(self, node: Node) -> None:
+    def _build_driver(self, node: NodeContext) -> None:
         self.driver = Driver(
             node,
             pending=self.pending,
@@ -342,23 +344,23 @@ class Replica:
         node.close_requests = self._close_requests
         node.fail_requests = self._fail_requests
 
-    def _connect_store(self, node: Node) -> None:
+    def _connect_store(self, node: NodeContext) -> None:
         """Route each kind of store change to the component that tracks it."""
         node.store.listeners = {
             KeyChange: self.watches.changed,
             TtlChange: self.key_timers.changed,
             SessionChange: self._session_changed,
             EventFired: lambda index: self.event_watches.changed(index, b"", True),
-            RegistryChange: self._registry_changed,
+            IndexChange: self._registry_changed,
             CheckChange: self.check_timers.changed,
             StagingChange: self.restorer.staging_changed,
         }
 
-    def _connect_transport(self, node: Node) -> None:
+    def _connect_transport(self, node: NodeContext) -> None:
         """Route the messages and requests of peers to the components that handle them."""
         transport = node.transport
-        self.service = Service(node, self._methods())
-        transport.handler = Listener(
+        self.service = PeerService(node, self._methods())
+        transport.handler = TransportListener(
             node,
             self.contact,
             self.service,
@@ -376,7 +378,7 @@ class Replica:
         transport.is_removed = node.is_removed
         transport.is_rolled_back = self.rollback.is_rolled_back
 
-    def _bind_facade(self, node: Node) -> None:
+    def _bind_facade(self, node: NodeContext) -> None:
         """Bind the ``ReplicaFacade`` methods directly to components, which saves a call per request."""
         self.autopilot_configuration = partial(autopilot_configuration, node)
         self.health, self.force_leave = self.autopilot.ask, self.membership_manager.force_leave
@@ -510,7 +512,7 @@ class Replica:
         self.node.wake()
 
     def fail(self, error: MustStop) -> None:
-        """Stop the node because of a fatal error; see ``Node.fail``."""
+        """Stop the node because of a fatal error; see ``NodeContext.fail``."""
         self.node.fail(error)
 
     def status(self) -> Status:
@@ -581,14 +583,14 @@ class Replica:
             self.renewals.sweep(now)
             self.commits.sweep(now)
             self.deletions.measure(now)
-            self.peers.look(now)
+            self.peers.poll(now)
             self.lag.learn_start()
             stalled_s = self.driver.save_wait_s(now)
             self.lag.tick(SWEEP_TICKS, stalled_s)
             self._watch_disk(stalled_s)
             self._watch_isolation(stalled_s)
             if node.cluster_id:
-                self.outage.look()
+                self.outage.poll()
                 self.upgrade.run()
                 self.membership_manager.run(now)
                 self.autopilot.run(now)

@@ -8,13 +8,13 @@ from kvnode.feature_levels import version_of
 from kvnode.raft.types import Index, Member
 from kvnode.replica.facade import MemberStatus, Status
 from kvnode.replica.last_contact import LeaderContact
-from kvnode.replica.membership.addresses import AddressBook, shown_address
+from kvnode.replica.membership.addresses import AddressBook, current_address
 from kvnode.replica.membership.lag import LagMonitor
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 
 
 def describe(
-    node: Node,
+    node: NodeContext,
     book: AddressBook,
     contact: LeaderContact,
     lag: LagMonitor,
@@ -45,7 +45,7 @@ def describe(
         term=raft.term,
         leader_id=raft.leader_id,
         leader_name=leader.name if leader else "",
-        leader_address=shown_address(node, book, leader) if leader else "",
+        leader_address=current_address(node, book, leader) if leader else "",
         commit_index=log.commit_index,
         applied_index=Index(node.store.applied_index),
         last_index=log.last_index,
@@ -67,7 +67,7 @@ def describe(
     )
 
 
-def _role_differs(node: Node) -> str:
+def _role_differs(node: NodeContext) -> str:
     """Return a warning if ``read_replica`` differs from the role with which the node joined."""
     membership, own = node.raft.membership, node.raft.id
     wanted = node.settings.read_replica
@@ -83,7 +83,7 @@ def _role_differs(node: Node) -> str:
 
 
 def _member(
-    node: Node, book: AddressBook, lag: LagMonitor, member: Member, *, connected: bool
+    node: NodeContext, book: AddressBook, lag: LagMonitor, member: Member, *, connected: bool
 ) -> MemberStatus:
     raft = node.raft
     own = member.node_id == raft.id
@@ -91,7 +91,7 @@ def _member(
     return MemberStatus(
         node_id=member.node_id,
         name=member.name,
-        address=shown_address(node, book, member),
+        address=current_address(node, book, member),
         http_address=hello.http_address if hello is not None else "",
         voter=member.node_id in raft.membership.voters,
         leader=member.node_id == raft.leader_id,

@@ -43,7 +43,7 @@ class Watches:
         self._keys: dict[bytes, dict[Watcher, int]] = {}
         """The watchers of each key in registration order, each with its sequence number."""
         self._prefixes: dict[bytes, dict[Watcher, int]] = {}
-        self._came = 0
+        self._next_sequence = 0
         self._lengths: Counter[int] = Counter()
         """The number of distinct watched prefixes of each length."""
         self._hit: dict[tuple[bytes, bool], tuple[int, int]] = {}
@@ -70,8 +70,8 @@ class Watches:
         table = self._prefixes if is_prefix else self._keys
         if is_prefix and key not in table:
             self._lengths[len(key)] += 1
-        table.setdefault(key, {})[watcher] = self._came
-        self._came += 1
+        table.setdefault(key, {})[watcher] = self._next_sequence
+        self._next_sequence += 1
         self.count += 1
         return watcher
 
@@ -123,7 +123,7 @@ class Watches:
             self._recent_bytes -= len(forgotten)
         if not self.count:
             return
-        change = (index, self._came)
+        change = (index, self._next_sequence)
         if tree:
             self._note_tree(change, key)
             return
@@ -163,7 +163,7 @@ class Watches:
         group = table.get(key)
         if group is None:
             return {}
-        if before < self._came and max(group.values()) >= before:
+        if before < self._next_sequence and max(group.values()) >= before:
             table[key] = {watcher: at for watcher, at in group.items() if at >= before}
             group = {watcher: at for watcher, at in group.items() if at < before}
         else:

@@ -46,7 +46,7 @@ _ITERATIONS: Final[WeakKeyDictionary[Loop, _Iteration]] = WeakKeyDictionary()
 """The most recent iteration of each loop, shared by all budgets of that loop."""
 
 
-class Share:
+class TimeBudget:
     """A time budget for one kind of work, renewed in every event-loop iteration.
 
     For example, parsing a transaction or building a list can take a millisecond or more. When dozens
@@ -108,7 +108,7 @@ def deadline(seconds: float, clock: Callable[[], float]) -> Callable[[], bool]:
     return lambda: clock() < end
 
 
-class Backlog:
+class WorkQueue:
     """A FIFO queue of generators that share one time budget, however many of them are waiting."""
 
     __slots__ = ("_is_due", "_loop", "_share", "_waiting")
@@ -116,7 +116,7 @@ class Backlog:
     def __init__(self, budget_s: float, loop: Loop | None = None) -> None:
         """Run queued work for ``budget_s`` seconds per iteration. With 0, each iteration runs one step."""
         self._loop = loop
-        self._share = Share(budget_s, loop)
+        self._share = TimeBudget(budget_s, loop)
         self._waiting: deque[Steps[None]] = deque()
         self._is_due = False
 

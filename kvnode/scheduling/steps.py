@@ -22,16 +22,16 @@ Steps = Generator[Any, None, T]
 result.
 """
 
-STEPS: Final = 4
+DEFAULT_STRIDE: Final = 4
 """The default number of steps between two checks of the time budget."""
-FREED: Final = 50
+ROWS_FREED_PER_STEP: Final = 50
 """The number of rows that ``free`` releases per step."""
 UNLIMITED: Final = 1 << 30
 """A step limit that is never reached: only the time budget ends the slice."""
 
 
-def take_share(
-    work: Steps[Any], steps_max: int, has_time: Callable[[], bool], stride: int = STEPS
+def run_slice(
+    work: Steps[Any], steps_max: int, has_time: Callable[[], bool], stride: int = DEFAULT_STRIDE
 ) -> Job | None:
     """Run one slice of a generator.
 
@@ -62,7 +62,7 @@ def drain(
 ) -> None:
     """Run one slice of a queue: pop items from the front and pass each to ``handle``.
 
-    The slice ends as in ``take_share``, or when the queue is empty. If ``handle`` raises an exception, its
+    The slice ends as in ``run_slice``, or when the queue is empty. If ``handle`` raises an exception, its
     item is dropped and the others stay queued, so schedule the next slice in a ``finally`` clause.
     """
     for step in range(steps_max):
@@ -89,6 +89,6 @@ def free(rows: dict[Any, Any] | list[Any] | set[Any]) -> Steps[None]:
     """
     drop: Callable[[], object] = rows.popitem if isinstance(rows, dict) else rows.pop
     while rows:
-        for _ in range(min(FREED, len(rows))):
+        for _ in range(min(ROWS_FREED_PER_STEP, len(rows))):
             drop()
         yield

@@ -18,7 +18,7 @@ UNSTORABLE: Final = (StructError, TypeError, ValueError)
 """The exceptions that a handler raises if a field of its command cannot be encoded."""
 
 
-SHORT_AT_ONCE: Final = 4
+ENTRIES_PER_STEP: Final = 4
 """Entries applied per step. Each takes a few microseconds, or a few hundred if it reads from disk."""
 
 
@@ -48,7 +48,7 @@ def apply_entries(
     """
     kept = len(digests)
     offset = batch.index_offset
-    for position in range(len(results), min(len(entries), len(results) + SHORT_AT_ONCE)):
+    for position in range(len(results), min(len(entries), len(results) + ENTRIES_PER_STEP)):
         if len(batch.overlay) > rows_max:
             break
         index, command = entries[position]
@@ -73,7 +73,9 @@ def apply_entries(
     return None
 
 
-def tell(listeners: dict[type[Change], Callable[..., None]], changes: list[Change]) -> None:
+def notify_listeners(
+    listeners: dict[type[Change], Callable[..., None]], changes: list[Change]
+) -> None:
     """Call the listener of each change (see ``Store.listeners``)."""
     for change in changes:
         listener = listeners.get(type(change))

@@ -53,7 +53,7 @@ from kvnode.store.encoding.records import (
     named,
     order_key,
 )
-from kvnode.store.engine import Prepared, Rows, Source, Write
+from kvnode.store.engine import Rows, RowSource, StagedBatch, Write
 from kvnode.store.results import Result
 
 _COUNTED = tuple(name for name in Meta._fields if name != "applied_index")
@@ -80,10 +80,10 @@ _size: Final = Struct("<I").pack
 _revision_head: Final = REVISION_HEAD.pack
 
 
-CarryOut = Callable[..., Steps[Any]]
+ApplyPrecomputed = Callable[..., Steps[Any]]
 """Applies a precomputed command, given a batch, the entry's index and the command. Returns the result,
 or the number of deleted keys for ``KvDeleteTree``. Returns None without any effect if the
-precomputation does not match. See ``PreparedEntry.carry_out``.
+precomputation does not match. See ``PreparedEntry.apply_to``.
 """
 
 
@@ -139,16 +139,16 @@ class Batch:
         "kv_index",
         "overlay",
         "precomputed",
-        "prepared_rows",
         "recording",
         "session_index",
         "sessions",
+        "staged_rows",
         "tombstones_index",
         "touched_nodes",
         "tree_tombstones",
     )
 
-    def __init__(self, below: Source, meta: Meta) -> None:
+    def __init__(self, below: RowSource, meta: Meta) -> None:
         """Start on the state that ``meta`` describes."""
         self.engine_get: Callable[[bytes], bytes | None] = below.get
         """The ``get`` method of the underlying source, for the hot path."""
@@ -184,10 +184,10 @@ class Batch:
         """Caches one instance row per service name, which proves that the service still exists."""
         self.touched_nodes: dict[bytes, int] = {}
         """By lowercased node name, the index to which this batch has advanced all services of the node."""
-        self.precomputed: CarryOut | None = None
+        self.precomputed: ApplyPrecomputed | None = None
         """Applies the precomputed command, if there is one (see ``precompute``)."""
-        self.prepared_rows: Prepared | None = None
-        """Precomputed rows that the engine commits together with this batch (see ``rest_on``)."""
+        self.staged_rows: StagedBatch | None = None
+        """Precomputed rows that the engine commits together with this batch (see ``adopt_precomputed``)."""
 
     def fork(self) -> Batch:
         """Return a child batch that reads through this one. Its writes are discarded unless it is
@@ -205,22 +205,22 @@ class Batch:
             setattr(self, name, getattr(part, name))
         self.changes += part.changes
         self.emptied += part.emptied
-        if part.prepared_rows is not None:
-            self.prepared_rows = part.prepared_rows
+        if part.staged_rows is not None:
+            self.staged_rows = part.staged_rows
             self.engine_get, self._engine_scan = part.engine_get, part._engine_scan
 
-    def read_from(self, below: Source) -> None:
+    def read_from(self, below: RowSource) -> None:
         """Replace the source of the rows that this batch has not written."""
         self.engine_get = below.get
         self._engine_scan = below.scan
 
-    def rest_on(self, written: Batch, before: Meta, rows: Prepared) -> None:
+    def adopt_precomputed(self, written: Batch, before: Meta, rows: StagedBatch) -> None:
         """Adopt the precomputed batch ``written``, which was computed on the state ``before``.
 
         The engine has staged its writes as ``rows``. This batch must not have written any of them yet,
         because ``overlay`` is applied on top of them.
         """
-        self.prepared_rows = rows
+        self.staged_rows = rows
         self.digest = (self.digest + written.digest - before.digest) & DIGEST_MASK
         for name in _SUMS:
             change = getattr(written, name) - getattr(before, name)
@@ -230,7 +230,7 @@ class Batch:
                 setattr(self, name, getattr(written, name))
         self.changes += written.changes
 
-    def as_prepared(self, index: int, command: object) -> Steps[Result | None]:
+    def apply_precomputed(self, index: int, command: object) -> Steps[Result | None]:
         """Apply a command from its precomputed writes. Return None if there are none or they are
         outdated.
         """
@@ -334,7 +334,7 @@ class Batch:
             cause: A ``records.Cause``.
         """
         if self.recording and not self.record(index, key, old, cause):
-            finish(self.begin_anew(index))
+            finish(self.restart_history(index))
         self.kv_index = index
         self.changes.append(named(KeyChange, (index, key, False)))
 
@@ -342,7 +342,7 @@ class Batch:
         """Add a key's previous record to the history. Call this only while ``recording``.
 
         Several writes to a key in one entry count as one change, with the first previous record and the
-        last cause. Returns False if the history is full; the caller must then call ``begin_anew``.
+        last cause. Returns False if the history is full; the caller must then call ``restart_history``.
         """
         overlay = self.overlay
         # This runs for every write, so the functions of ``encoding.history`` are inlined.
@@ -369,7 +369,7 @@ class Batch:
         assert known is not None, "an entry cannot trim its own changes"
         self.overlay[raw] = encode_revision(raw, cause, known[REVISION_HEAD.size :])
 
-    def make_room(self, index: int, start: bytes, stop: bytes) -> Steps[None]:
+    def restart_history_if_full(self, index: int, start: bytes, stop: bytes) -> Steps[None]:
         """Restart the history now if deleting the keys in ``[start, stop)`` would overflow it.
 
         This avoids recording many changes only to drop them again.
@@ -381,12 +381,12 @@ class Batch:
                 if self.overlay and b"r" + _width(len(raw) - 1) + raw[1:] + at in self.overlay:
                     continue
                 if size + len(old) > self._history_bytes_max:
-                    yield from self.begin_anew(index)
+                    yield from self.restart_history(index)
                     return
                 size += 2 * (8 + len(raw)) + len(old) + REVISION_HEAD.size + CHANGE_OVERHEAD
                 yield
 
-    def begin_anew(self, index: int) -> Steps[None]:
+    def restart_history(self, index: int) -> Steps[None]:
         """Restart the history after this entry, whose changes do not fit.
 
         The changes that the entry has recorded so far are dropped. Later trims gradually remove the
@@ -403,8 +403,8 @@ class Batch:
         self._sorted = None
         for raw in recorded:
             row = self.overlay.pop(raw)
-            if row is None:  # see ``PreparedEntry.is_spoilt``
-                assert self.prepared_rows is not None, "only precomputed changes are undone"
+            if row is None:  # see ``PreparedEntry.has_overflowed_history``
+                assert self.staged_rows is not None, "only precomputed changes are undone"
                 continue
             del self.overlay[b"r" + _width(len(raw) - 9) + raw[9:] + raw[1:9]]
             self.history_rows -= 1

@@ -40,7 +40,7 @@ from kvnode.store.encoding.records import (
     find,
     key_range,
 )
-from kvnode.store.engine import Row, Source
+from kvnode.store.engine import Row, RowSource
 
 T = TypeVar("T")
 
@@ -57,7 +57,7 @@ class Instance(NamedTuple):
     """The node's checks, followed by the service's checks."""
 
 
-class Registry:
+class CatalogReader:
     """Read access to the catalog. It is cheap to create and caches nothing.
 
     The ``each_`` methods are for long reads. The caller may yield to the event loop between two items,
@@ -66,7 +66,7 @@ class Registry:
 
     __slots__ = ("_each_row", "_source")
 
-    def __init__(self, source: Source, each_row: EachRow | None = None) -> None:
+    def __init__(self, source: RowSource, each_row: EachRow | None = None) -> None:
         """Read from ``source``. Without ``each_row``, a query fetches all its rows when it starts."""
         self._source = source
         self._each_row = each_row

@@ -46,8 +46,8 @@ class EventFired(NamedTuple):
     index: int  # type: ignore[assignment]  # a field, not tuple.index
 
 
-class RegistryChange(NamedTuple):
-    """A named index has advanced (see ``commands.catalog.touch``)."""
+class IndexChange(NamedTuple):
+    """A named index has advanced (see ``commands.catalog.advance_index``)."""
 
     index: int  # type: ignore[assignment]  # a field, not tuple.index
     name: bytes
@@ -69,11 +69,5 @@ class StagingChange(NamedTuple):
 
 
 Change = (
-    KeyChange
-    | TtlChange
-    | SessionChange
-    | EventFired
-    | RegistryChange
-    | CheckChange
-    | StagingChange
+    KeyChange | TtlChange | SessionChange | EventFired | IndexChange | CheckChange | StagingChange
 )

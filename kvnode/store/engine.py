@@ -25,12 +25,12 @@ Rows = Generator[Row, None, None]
 
 _FIRST_FETCH_ROWS: Final = 8
 _FETCH_ROWS: Final = 64
-"""Rows per fetch of ``in_parts``. Starting a scan costs as much as five rows. The first fetch is
+"""Rows per fetch of ``scan_in_chunks``. Starting a scan costs as much as five rows. The first fetch is
 smaller, because many ranges are short or only their first row is needed.
 """
 
 
-class Source(Protocol):
+class RowSource(Protocol):
     """Anything that rows can be read from, such as an engine, a view or a batch."""
 
     @property
@@ -43,7 +43,7 @@ class Source(Protocol):
         ...
 
 
-def in_parts(scan: Callable[[bytes, bytes], Rows], start: bytes, stop: bytes) -> Rows:
+def scan_in_chunks(scan: Callable[[bytes, bytes], Rows], start: bytes, stop: bytes) -> Rows:
     """Yield the rows of a range, fetching a few at a time.
 
     No engine iterator stays open between two rows, so the caller may run other scans. On a snapshot it
@@ -79,7 +79,7 @@ class EngineSnapshot(Protocol):
         ...
 
 
-class Prepared(Protocol):
+class StagedBatch(Protocol):
     """A batch that the engine has staged but not committed."""
 
     def close(self) -> None:
@@ -123,16 +123,16 @@ class Engine(ReadableEngine, Protocol):
         """
         ...
 
-    def writing(self, batch: Collection[Write], prepared: Prepared | None = None) -> Steps[None]:
+    def writing(self, batch: Collection[Write], staged: StagedBatch | None = None) -> Steps[None]:
         """Like ``write``, but in steps, for a large batch.
 
         Nothing is visible or survives a crash before the last step, so abandoning the steps writes
-        nothing. No other write may happen meanwhile. ``prepared``, the result of ``preparing``, is
+        nothing. No other write may happen meanwhile. ``staged``, the result of ``stage_in_steps``, is
         committed atomically with ``batch`` and is ordered before it.
         """
         ...
 
-    def preparing(self, batch: Iterable[Write]) -> Steps[Prepared]:
+    def stage_in_steps(self, batch: Iterable[Write]) -> Steps[StagedBatch]:
         """Stage a large, non-empty batch for ``writing``, in steps. Other writes may continue
         meanwhile.
 

@@ -31,8 +31,8 @@ def jump_to(engine: Engine, log_index: int) -> None:
     with closing(engine.scan(*key_range(INDEXES, b""))) as rows:
         for raw, record in rows:
             batch.put(raw, encode_tombstone(raw, index), record)
-    last = restore.read_note(engine.get, restore.DONE_KEY)
+    last = restore.read_restore_record(engine.get, restore.DONE_KEY)
     restore_id = _NO_RESTORE if last is None else last.restore_id
-    batch.overlay[restore.DONE_KEY] = restore.encode_note(restore_id, index)
+    batch.overlay[restore.DONE_KEY] = restore.encode_restore_record(restore_id, index)
     batch.kv_index = batch.session_index = batch.history_floor = index
     engine.write(list(batch.writes(batch.meta(log_index))))

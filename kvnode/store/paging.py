@@ -18,13 +18,13 @@ from kvnode.store.engine import EngineSnapshot
 SKIP_AFTER_ROWS: Final = 16
 """Rows under a truncated name that are read before seeking past the rest. A seek costs about ten rows."""
 
-Taker = Callable[[bytes, bytes], bool]
+NameConsumer = Callable[[bytes, bytes], bool]
 """Receives the raw key of a possibly truncated name, and the record of the first key under it. Returns
 False if the name does not fit, which ends the page before it.
 """
 
 
-class Page(NamedTuple):
+class PageRequest(NamedTuple):
     """Selects a page of a listing. Every field is optional."""
 
     limit: int | None = None
@@ -43,12 +43,12 @@ class PageWalk:
     """An incremental scan of one page.
 
     Attributes:
-        next_after: The ``Page.after`` value for the next page. None during the scan, and if this page
+        next_after: The ``PageRequest.after`` value for the next page. None during the scan, and if this page
             is the last one.
     """
 
     def __init__(
-        self, snapshot: EngineSnapshot, prefix: bytes, separator: bytes, page: Page
+        self, snapshot: EngineSnapshot, prefix: bytes, separator: bytes, page: PageRequest
     ) -> None:
         """Position the scan at the start of the page. An empty ``separator`` disables truncation."""
         self._snapshot = snapshot
@@ -61,12 +61,12 @@ class PageWalk:
         self._count = 0
         self.next_after: bytes | None = None
 
-    def steps(self, take: Taker) -> Iterator[None]:
+    def steps(self, take: NameConsumer) -> Iterator[None]:
         """Read the page one row per step, and call ``take`` once for each name."""
         while self._start < self._stop and (yield from self._scan_until_seek(take)):
             pass
 
-    def _scan_until_seek(self, take: Taker) -> Generator[None, None, bool]:
+    def _scan_until_seek(self, take: NameConsumer) -> Generator[None, None, bool]:
         """Scan until the page ends and return False, or until a seek is needed and return True."""
         subtree: bytes | None = None
         seen = 0
@@ -90,7 +90,7 @@ class PageWalk:
         at = raw.find(separator, self._cut_from) if separator else -1
         return raw[: at + len(separator)] if at >= 0 else None
 
-    def _take(self, take: Taker, name: bytes, record: bytes) -> bool:
+    def _take(self, take: NameConsumer, name: bytes, record: bytes) -> bool:
         if self._count == self._page.limit or not take(name, record):
             self.next_after = self._last
             return False
@@ -107,7 +107,7 @@ class PageWalk:
         self._start = start
 
 
-def _bounds(prefix: bytes, separator: bytes, page: Page) -> tuple[bytes, bytes]:
+def _bounds(prefix: bytes, separator: bytes, page: PageRequest) -> tuple[bytes, bytes]:
     """Return the range ``[start, stop)`` of raw keys to scan for a page."""
     start, stop = key_range(KV, prefix)
     if page.start is not None:

@@ -41,7 +41,7 @@ from kvnode.store.encoding.records import (
     Meta,
     key_range,
 )
-from kvnode.store.engine import Engine, EngineSnapshot, Prepared, Rows, Write, in_parts
+from kvnode.store.engine import Engine, EngineSnapshot, Rows, StagedBatch, Write, scan_in_chunks
 from kvnode.store.results import Result
 
 CHANGED_MAX: Final = 1000
@@ -60,7 +60,7 @@ _ROWS_PER_STEP: Final = 16
 """Keys of a tree that are deleted per step."""
 
 
-def parts_of(command: Command) -> list[Command]:
+def precomputable_parts(command: Command) -> list[Command]:
     """Return the candidates for precomputation: the command itself, or a transaction's tree deletes."""
     command = without_permit(command)
     if isinstance(command, Idempotent):
@@ -88,7 +88,7 @@ def extent_of(command: Command) -> tuple[bytes, bytes, int] | None:
     return None
 
 
-class PreparedEntry(ABC):
+class PrecomputedEntry(ABC):
     """The precomputed writes of ``command``, valid if it is applied at log index ``at``.
 
     Attributes:
@@ -128,7 +128,7 @@ class PreparedEntry(ABC):
         self._before = meta
         self._written = Batch(engine, meta)
         """The batch that receives the command's writes."""
-        self._rows: Prepared | None = None
+        self._rows: StagedBatch | None = None
         self._snapshot = engine.snapshot()
         self.steps = self._precompute()
 
@@ -136,7 +136,7 @@ class PreparedEntry(ABC):
         with closing(self._snapshot):
             rows = yield from self._compute()
             if rows is not None:
-                self._rows = yield from self._engine.preparing(rows)
+                self._rows = yield from self._engine.stage_in_steps(rows)
         self.is_ready = True
 
     @abstractmethod
@@ -144,7 +144,7 @@ class PreparedEntry(ABC):
         """Run the command on the snapshot. Return its writes, possibly as a lazy iterable, or None."""
 
     @abstractmethod
-    def notice(self, overlay: Collection[bytes]) -> bool:
+    def track_writes(self, overlay: Collection[bytes]) -> bool:
         """Track the rows that an earlier entry is about to write.
 
         Returns:
@@ -163,24 +163,24 @@ class PreparedEntry(ABC):
         result.
         """
 
-    def carry_out(
+    def apply_to(
         self, batch: Batch, index: int, command: Command, named: Collection[bytes] = ()
     ) -> Steps[Any]:
-        """Apply the precomputed command (see ``batch.CarryOut``).
+        """Apply the precomputed command (see ``batch.ApplyPrecomputed``).
 
         ``named`` lists other raw keys that the entry may write. Their history must be written by the
         batch itself.
         """
-        if (index, command) != (self._index, self.command) or batch.prepared_rows is not None:
+        if (index, command) != (self._index, self.command) or batch.staged_rows is not None:
             return None
         self.is_due = True
         if not self.is_ready:
             yield _worker_barrier  # wait for any worker job that ``steps`` has started
             yield from self.steps
-        self.notice(named)
+        self.track_writes(named)
         if self._rows is None or not self._fits(batch):
             return None
-        batch.rest_on(self._written, self._before, self._rows)
+        batch.adopt_precomputed(self._written, self._before, self._rows)
         return (yield from self._correct(batch))
 
     @property
@@ -188,12 +188,12 @@ class PreparedEntry(ABC):
         """Whether the precomputed writes include the history of the keys."""
         return self._written.recording and self._written.history_floor < self._index
 
-    def is_spoilt(self, batch: Batch) -> bool:
+    def has_overflowed_history(self, batch: Batch) -> bool:
         """Whether the entry overflowed the history after it had adopted the precomputed writes.
 
         Those writes cannot be undone, so the entry must be applied again without them.
         """
-        is_used = batch.prepared_rows is not None
+        is_used = batch.staged_rows is not None
         return is_used and self._is_recorded and batch.history_floor >= self._index
 
     def free(self) -> Steps[None]:
@@ -208,7 +208,7 @@ class PreparedEntry(ABC):
             self._rows.close()
 
 
-class PreparedTree(PreparedEntry):
+class PrecomputedTree(PrecomputedEntry):
     """A precomputed tree delete. Keys that change in the meantime are corrected individually."""
 
     __slots__ = ("_changed", "_history_bytes", "_range", "prefix")
@@ -229,7 +229,7 @@ class PreparedTree(PreparedEntry):
         written = self._written
         if written.recording:  # decide now, because staged rows cannot be undone
             written.read_from(self._snapshot)
-            yield from written.make_room(self._index, *self._range)
+            yield from written.restart_history_if_full(self._index, *self._range)
             written.read_from(self._engine)
         rows = self._deleting()
         first = next(rows, None)
@@ -245,7 +245,7 @@ class PreparedTree(PreparedEntry):
                 done, written.overlay = written.overlay, {}
                 yield from done.items()
 
-    def notice(self, overlay: Collection[bytes]) -> bool:
+    def track_writes(self, overlay: Collection[bytes]) -> bool:
         """Save the previous record of each key in the tree that is about to change."""
         start, stop = self._range
         changed = self._changed
@@ -259,7 +259,7 @@ class PreparedTree(PreparedEntry):
         index = self._index
         batch.read_from(_EngineWithoutRange(self._engine, *self._range))
         if batch.recording and not self._is_recorded:
-            yield from batch.begin_anew(index)
+            yield from batch.restart_history(index)
         deleted = self.keys
         for raw, old in self._changed.items():
             if old is not None:
@@ -295,7 +295,7 @@ class PreparedTree(PreparedEntry):
         return size - gone - _SLACK > stop
 
 
-class PreparedCommand(PreparedEntry):
+class PrecomputedCommand(PrecomputedEntry):
     """Any precomputed command other than a tree delete. It is discarded if a row that it read changes."""
 
     __slots__ = ("_changed", "_read", "_result")
@@ -317,7 +317,7 @@ class PreparedCommand(PreparedEntry):
         written.read_from(self._engine)
         return written.overlay.items() or None
 
-    def notice(self, overlay: Collection[bytes]) -> bool:
+    def track_writes(self, overlay: Collection[bytes]) -> bool:
         """Track the rows that are about to be written."""
         self._changed.update(overlay)
         self._read.changed_tables.update([raw[0] for raw in overlay])
@@ -388,7 +388,7 @@ class _TrackedSnapshot:
 
     def scan(self, start: bytes, stop: bytes) -> Rows:
         self._ranges[start[0]].append((start, stop))
-        return in_parts(self._scan_part, start, stop)
+        return scan_in_chunks(self._scan_part, start, stop)
 
     def _scan_part(self, start: bytes, stop: bytes) -> Rows:
         source = self._snapshot if start[0] in self.changed_tables else self._engine

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from kvnode.scheduling.steps import finish
 from kvnode.store.batch import Batch
-from kvnode.store.catalog_reads import Registry
+from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.commands import cluster, history, idempotency, txn_apply
 from kvnode.store.commands.txn import Txn
 from kvnode.store.encoding.records import (
@@ -33,7 +33,7 @@ from kvnode.store.results import TxnOutcome
 from kvnode.store.view import View
 
 
-class Moment(NamedTuple):
+class DataVersion(NamedTuple):
     """Identifies a version of the data as one viewer sees it. Cached responses are valid while it is
     equal.
     """
@@ -79,7 +79,7 @@ class ReadableStore:
         """The index of the last restore, or 0. No read reports a lower index."""
 
     @abstractmethod
-    def events(self) -> tuple[cluster.Event, ...]:
+    def events(self) -> tuple[cluster.UserEvent, ...]:
         """Return the most recent user events, oldest first."""
 
     @abstractmethod
@@ -103,19 +103,19 @@ class ReadableStore:
         return self._meta.data_index
 
     @property
-    def moment(self) -> Moment:
+    def moment(self) -> DataVersion:
         """The current version of the whole store."""
-        return Moment(self._meta.data_index, self.viewer)
+        return DataVersion(self._meta.data_index, self.viewer)
 
     @property
-    def registry_moment(self) -> Moment:
+    def registry_moment(self) -> DataVersion:
         """The current version of the catalog."""
-        return Moment(self.registry().newest_index(), self.viewer, "registry")
+        return DataVersion(self.registry().newest_index(), self.viewer, "registry")
 
     @property
-    def sessions_moment(self) -> Moment:
+    def sessions_moment(self) -> DataVersion:
         """The current version of the sessions."""
-        return Moment(self.session_index(), self.viewer, "sessions")
+        return DataVersion(self.session_index(), self.viewer, "sessions")
 
     @property
     def meta(self) -> Meta:
@@ -183,9 +183,9 @@ class ReadableStore:
         """Return the number of stored idempotency keys."""
         return idempotency.decode_count(self.engine.get(IDEMPOTENCY_COUNT))[0]
 
-    def registry(self) -> Registry:
+    def registry(self) -> CatalogReader:
         """Return a reader for the catalog."""
-        return Registry(self.engine)
+        return CatalogReader(self.engine)
 
     def evaluate(self, command: Txn) -> TxnOutcome:
         """Evaluate a transaction on the current state, and discard its writes."""

@@ -174,7 +174,7 @@ def read_chunk(chunk: bytes) -> tuple[bool, list[Row]]:
     return kind == _END, rows
 
 
-class Batches:
+class BatchedWriter:
     """Fills an engine that has no readers yet, in small write batches."""
 
     def __init__(self, engine: Engine) -> None:
@@ -205,7 +205,7 @@ class _Loader:
     """Verifies the rows of a snapshot and writes them to an engine."""
 
     def __init__(self, engine: Engine) -> None:
-        self.batches = Batches(engine)
+        self.batches = BatchedWriter(engine)
         self._last = b""
         self._tables = dict.fromkeys(sorted(TABLES), 0)
         self._digest = 0

@@ -11,14 +11,14 @@ from typing import Final
 
 from kvnode.errors import CorruptLog
 from kvnode.scheduling.steps import Steps, finish, free
-from kvnode.store.apply import UNSTORABLE, apply_entries, tell, unstorable
+from kvnode.store.apply import UNSTORABLE, apply_entries, notify_listeners, unstorable
 from kvnode.store.batch import Batch
 from kvnode.store.changes import (
     Change,
     CheckChange,
     EventFired,
+    IndexChange,
     KeyChange,
-    RegistryChange,
     SessionChange,
     TtlChange,
 )
@@ -40,11 +40,11 @@ from kvnode.store.encoding.records import (
 )
 from kvnode.store.engine import Engine
 from kvnode.store.precompute import (
-    PreparedCommand,
-    PreparedEntry,
-    PreparedTree,
+    PrecomputedCommand,
+    PrecomputedEntry,
+    PrecomputedTree,
     extent_of,
-    parts_of,
+    precomputable_parts,
 )
 from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Result
@@ -55,18 +55,18 @@ DIGESTS_KEPT: Final = 1 << 15
 """Number of recent indexes for which ``digest_at`` knows the digest."""
 
 
-WRITE_AT_ONCE: Final = 2000
+SMALL_BATCH_ROWS_MAX: Final = 2000
 """Batches with more rows than this are written to the engine in steps."""
 
-NOTICED: Final = 10
-"""A batch above this multiple of ``WRITE_AT_ONCE`` discards a pending precomputation, because checking
+TRACKED_ROWS_FACTOR: Final = 10
+"""A batch above this multiple of ``SMALL_BATCH_ROWS_MAX`` discards a pending precomputation, because checking
 its rows would take more than 1 to 2 ms.
 """
 
-TOLD: Final = 8
+NOTIFICATIONS_PER_STEP: Final = 8
 """Listener notifications per step."""
 
-LOOKED_AT_MAX: Final = 1024 * 1024
+SIZE_PROBE_BYTES_MAX: Final = 1024 * 1024
 """Maximum number of bytes that are read to decide whether a command is large."""
 
 DELETED_OVERHEAD: Final = 500
@@ -116,17 +116,17 @@ class Store(ReadableStore):
         self.engine = engine
         self.listeners: dict[type[Change], Callable[..., None]] = {}
         self.leftovers: deque[Steps[None]] = deque()
-        self._precomputed: PreparedEntry | None = None
+        self._precomputed: PrecomputedEntry | None = None
         self._ring: list[int] = [0] * DIGESTS_KEPT
         self._open(engine)
 
     def _open(self, engine: Engine) -> None:
         self._meta = read_meta(engine)
-        self._events: tuple[cluster.Event, ...] | None = None
+        self._events: tuple[cluster.UserEvent, ...] | None = None
         """The cached result of ``events``."""
         self._ring_first = self._ring_last = self._meta.applied_index
         self._ring[self._ring_first % DIGESTS_KEPT] = self._meta.digest
-        done = restore.read_note(engine.get, restore.DONE_KEY)
+        done = restore.read_restore_record(engine.get, restore.DONE_KEY)
         self.restored_index = done.number if done is not None else 0
         self.engine = engine
 
@@ -173,7 +173,7 @@ class Store(ReadableStore):
         batch = Batch(self.engine, meta)
         precomputed = self._precomputed
         if precomputed is not None and precomputed.at == entries[0][0] and len(entries) == 1:
-            batch.precomputed = precomputed.carry_out
+            batch.precomputed = precomputed.apply_to
         self._ring_last = entries[-1][0]
         results: list[Result] = []
         digests = self._ring
@@ -190,29 +190,32 @@ class Store(ReadableStore):
             except UNSTORABLE as error:
                 raise unstorable(last, command, error) from error
             digests[last % DIGESTS_KEPT] = batch.digest
-        if precomputed is not None and precomputed.is_spoilt(batch):
-            self.forget_prepared()
+        if precomputed is not None and precomputed.has_overflowed_history(batch):
+            self.discard_precomputed()
             return (yield from self.applying(entries))
         empty = (yield from batch.empty_ranges()) if batch.emptied else ()
         last = entries[len(results) - 1][0]
         meta = batch.meta(last)
         rows = len(batch.overlay)
-        is_large = rows > WRITE_AT_ONCE
+        is_large = rows > SMALL_BATCH_ROWS_MAX
         if (
             precomputed is not None
             and last < precomputed.at
-            and (rows > NOTICED * WRITE_AT_ONCE or not precomputed.notice(batch.overlay))
+            and (
+                rows > TRACKED_ROWS_FACTOR * SMALL_BATCH_ROWS_MAX
+                or not precomputed.track_writes(batch.overlay)
+            )
         ):
-            self.forget_prepared()
-        if not is_large and batch.prepared_rows is None:
+            self.discard_precomputed()
+        if not is_large and batch.staged_rows is None:
             self.engine.write(list(batch.writes(meta)))
         else:
-            yield from self.engine.writing(batch.writes(meta), batch.prepared_rows)
+            yield from self.engine.writing(batch.writes(meta), batch.staged_rows)
         for start, stop in empty:
             self.engine.note_empty(start, stop)
         is_over = precomputed is not None and last >= precomputed.at
         if is_over:
-            self.forget_prepared()
+            self.discard_precomputed()
         self._take_effect(meta, entries[0][0])
         if batch.event_fired:
             self._events = None
@@ -233,16 +236,16 @@ class Store(ReadableStore):
     def _notify(self, changes: list[Change]) -> Steps[None]:
         """Notify the listeners of changes, a few per step."""
         listeners = self.listeners
-        for at in range(0, len(changes), TOLD):
-            tell(listeners, changes[at : at + TOLD])
+        for at in range(0, len(changes), NOTIFICATIONS_PER_STEP):
+            notify_listeners(listeners, changes[at : at + NOTIFICATIONS_PER_STEP])
             yield
 
     def large_part(self, command: Command, keys: int) -> Command | None:
         """Return the part of a command that is worth precomputing, or None.
 
-        A part qualifies if it affects at least ``keys`` keys or more than ``LOOKED_AT_MAX`` bytes.
+        A part qualifies if it affects at least ``keys`` keys or more than ``SIZE_PROBE_BYTES_MAX`` bytes.
         """
-        for part in parts_of(command):
+        for part in precomputable_parts(command):
             size = self.size_of(part, keys)
             if size is None or size >= keys:
                 return part
@@ -251,7 +254,7 @@ class Store(ReadableStore):
     def size_of(self, part: Command, rows_max: int) -> int | None:
         """Return an upper bound on the cost of a part, in keys.
 
-        Returns None if the part has at least ``rows_max`` rows or more than ``LOOKED_AT_MAX`` bytes.
+        Returns None if the part has at least ``rows_max`` rows or more than ``SIZE_PROBE_BYTES_MAX`` bytes.
         """
         extent = extent_of(part)
         assert extent is not None, "the part must come from parts_of"
@@ -263,16 +266,18 @@ class Store(ReadableStore):
             for _, record in rows:
                 number += 1
                 size += len(record)
-                if number >= rows_max or size > LOOKED_AT_MAX:
+                if number >= rows_max or size > SIZE_PROBE_BYTES_MAX:
                     return None
         return number * weight
 
-    def unprepared_tree(self, at: int, command: Command, bytes_max: int) -> Steps[Command | None]:
+    def oversized_tree_delete(
+        self, at: int, command: Command, bytes_max: int
+    ) -> Steps[Command | None]:
         """Return a tree delete of entry ``at`` that needs more than ``bytes_max`` bytes of memory.
 
         Returns None if there is no such delete, or if the entry is already precomputed.
         """
-        parts, precomputed = parts_of(command), self._precomputed
+        parts, precomputed = precomputable_parts(command), self._precomputed
         if precomputed is not None and precomputed.at == at and precomputed.command in parts:
             return None
         history_max = 2 * self._meta.history_limit if self._meta.recording else 0
@@ -287,25 +292,25 @@ class Store(ReadableStore):
                     yield
         return None
 
-    def prepare(self, command: Command, at: int) -> PreparedEntry:
+    def precompute(self, command: Command, at: int) -> PrecomputedEntry:
         """Start to precompute entry ``at``, discarding any earlier precomputation.
 
         No entry may be in progress. The caller runs the returned object's ``steps`` in the background.
         The result is used only if the entry is applied as a batch of its own.
         """
-        self.forget_prepared()
+        self.discard_precomputed()
         if isinstance(command, KvDeleteTree):
-            self._precomputed = PreparedTree(self.engine, self._meta, command, at)
+            self._precomputed = PrecomputedTree(self.engine, self._meta, command, at)
         else:
-            self._precomputed = PreparedCommand(self.engine, self._meta, command, at)
+            self._precomputed = PrecomputedCommand(self.engine, self._meta, command, at)
         return self._precomputed
 
     @property
-    def prepared(self) -> PreparedEntry | None:
+    def precomputed(self) -> PrecomputedEntry | None:
         """The pending precomputation. None once its entry has been applied or it was discarded."""
         return self._precomputed
 
-    def forget_prepared(self) -> None:
+    def discard_precomputed(self) -> None:
         """Discard the pending precomputation. This must not be called while its entry is being applied."""
         precomputed, self._precomputed = self._precomputed, None
         if precomputed is not None:
@@ -313,7 +318,7 @@ class Store(ReadableStore):
 
     def close(self) -> None:
         """Release the engine. Idempotent."""
-        self.forget_prepared()
+        self.discard_precomputed()
         self.engine.close()
 
     def replace(self, engine: Engine) -> Engine:
@@ -326,12 +331,12 @@ class Store(ReadableStore):
             CorruptLog, DiskFailed: The new engine could not be opened. The old one remains in use.
         """
         old = self.engine
-        self.forget_prepared()
+        self.discard_precomputed()
         self._open(engine)
         index = self._meta.data_index
         anything: list[Change] = [KeyChange(index, b"", True), SessionChange(index, "", None)]
         anything += [EventFired(index), TtlChange(b"", 0, 0)]
-        anything += [RegistryChange(index, b""), CheckChange(None)]
+        anything += [IndexChange(index, b""), CheckChange(None)]
         finish(self._notify(anything))
         return old
 
@@ -341,9 +346,9 @@ class Store(ReadableStore):
         """
         return restore.is_due(self.engine.get, self._meta.count, command)
 
-    def staging(self) -> restore.Note | None:
+    def staging(self) -> restore.RestoreRecord | None:
         """Return the ID and piece count of the restore that is being staged, or None."""
-        return restore.read_note(self.engine.get, restore.HEAD_KEY)
+        return restore.read_restore_record(self.engine.get, restore.HEAD_KEY)
 
     # --- digests ---------------------------------------------------------------------------
 
@@ -395,7 +400,7 @@ class Store(ReadableStore):
         """Like ``reap_bound``, but for ``ReapIdempotencyKeys``."""
         return self.reap_bound(upto, at_most, IDEMPOTENCY_ORDER)
 
-    def events(self) -> tuple[cluster.Event, ...]:
+    def events(self) -> tuple[cluster.UserEvent, ...]:
         """Return the most recent user events, oldest first."""
         if self._events is None:
             self._events = cluster.read_events(self.engine)

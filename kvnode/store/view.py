@@ -12,7 +12,7 @@ from contextlib import closing
 
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
-from kvnode.store.catalog_reads import Registry
+from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.commands.txn import Txn
 from kvnode.store.commands.txn_apply import evaluate
 from kvnode.store.encoding.records import (
@@ -30,8 +30,8 @@ from kvnode.store.encoding.records import (
     decode_tombstone,
     key_range,
 )
-from kvnode.store.engine import EngineSnapshot, Row, Rows, in_parts
-from kvnode.store.paging import Page, PageWalk
+from kvnode.store.engine import EngineSnapshot, Row, Rows, scan_in_chunks
+from kvnode.store.paging import PageRequest, PageWalk
 from kvnode.store.results import TxnOutcome
 
 Visitor = Callable[[bytes, bytes], None]
@@ -74,15 +74,15 @@ class View:
         """Return one record, or None."""
         return self._snapshot.get(raw)
 
-    def registry(self) -> Registry:
+    def registry(self) -> CatalogReader:
         """Return the catalog as this view sees it."""
-        return Registry(self._snapshot, self.each_row)
+        return CatalogReader(self._snapshot, self.each_row)
 
     def evaluating(self, command: Txn) -> Steps[TxnOutcome]:
         """Evaluate a transaction on this view in steps, and discard its writes."""
         return evaluate(Batch(self, self.meta), self.meta.data_index + 1, command)
 
-    def page(self, prefix: bytes, separator: bytes, page: Page) -> PageWalk:
+    def page(self, prefix: bytes, separator: bytes, page: PageRequest) -> PageWalk:
         """Return a scan of one page of the names under a prefix. Its index is ``meta.kv_index``."""
         return PageWalk(self._snapshot, prefix, separator, page)
 
@@ -91,7 +91,7 @@ class View:
 
         Between two rows, the caller may yield to the event loop and read other rows.
         """
-        return in_parts(self._snapshot.scan, start, stop)
+        return scan_in_chunks(self._snapshot.scan, start, stop)
 
     def each_session(self) -> Iterator[Session | None]:
         """Yield the sessions in ID order, or None for each hidden one."""
@@ -108,7 +108,7 @@ class View:
 
     def scan(self, start: bytes, stop: bytes) -> Rows:
         """Yield raw keys and records with ``start <= key < stop``; other rows may be read in between."""
-        return in_parts(self._snapshot.scan, start, stop)
+        return scan_in_chunks(self._snapshot.scan, start, stop)
 
     def rows(self, table: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield the raw keys and records of one table, in byte order; in any one thread."""

@@ -30,7 +30,7 @@ _SKEW = datetime.timedelta(minutes=5)
 _NAMES_MAX = 256
 
 
-class Pair(NamedTuple):
+class CertificatePair(NamedTuple):
     """A certificate and its private key, both PEM-encoded."""
 
     cert: bytes
@@ -42,7 +42,7 @@ def make_secret() -> str:
     return secrets.token_urlsafe(32)
 
 
-def make_ca(name: str = "kvnode CA", days: int = CA_DAYS) -> Pair:
+def make_ca(name: str = "kvnode CA", days: int = CA_DAYS) -> CertificatePair:
     """Create a CA that can sign node and client certificates, but no intermediate CAs."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = _subject(name)
@@ -56,13 +56,13 @@ def make_ca(name: str = "kvnode CA", days: int = CA_DAYS) -> Pair:
 
 
 def make_certificate(
-    ca: Pair,
+    ca: CertificatePair,
     name: str,
     hosts: Sequence[str] = (),
     *,
     days: int = CERT_DAYS,
     server: bool = True,
-) -> Pair:
+) -> CertificatePair:
     """Create a node certificate or a client certificate.
 
     Args:
@@ -197,7 +197,9 @@ def _general_name(host: str) -> x509.GeneralName:
 _LABEL = set("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_")
 
 
-def _load(ca: Pair) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey]:
+def _load(
+    ca: CertificatePair,
+) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey]:
     try:
         certificate = x509.load_pem_x509_certificate(decode_text(ca.cert).encode())
         key = serialization.load_pem_private_key(decode_text(ca.key).encode(), password=None)
@@ -210,8 +212,8 @@ def _load(ca: Pair) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey | rsa.
     return certificate, key
 
 
-def _pair(certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> Pair:
-    return Pair(
+def _pair(certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> CertificatePair:
+    return CertificatePair(
         cert=certificate.public_bytes(serialization.Encoding.PEM),
         key=key.private_bytes(
             serialization.Encoding.PEM,

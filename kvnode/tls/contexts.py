@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from kvnode.errors import SettingError
 from kvnode.tls.names import certificate_names
-from kvnode.tls.pem import mistaken_form
+from kvnode.tls.pem import detect_non_pem_format
 from kvnode.tls.ssl_context import client_context, server_context
 
 _NO_CHECK_TIME = 0x200000
@@ -96,7 +96,7 @@ def _check_readable(files: TlsFiles) -> None:
         if not path and flag == "--tls-ca-file":
             continue
         try:
-            form = mistaken_form(path)
+            form = detect_non_pem_format(path)
         except OSError as error:
             raise SettingError(f"{flag}: cannot read {path}: {error.strerror}") from error
         if form:

@@ -16,7 +16,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from kvnode.net.addresses import listen_hosts
-from kvnode.tls.ssl_context import reason_of
+from kvnode.tls.ssl_context import describe_error
 from kvnode.tls.transport import TlsTransport
 
 HANDSHAKE_BYTE = 0x16
@@ -29,7 +29,7 @@ _LINGER_S = 1.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Refusal:
+class HandshakeRejection:
     """A connection that failed the handshake."""
 
     host: str
@@ -48,7 +48,7 @@ class TlsListener:
         self,
         context: Callable[[], ssl.SSLContext],
         make_protocol: Callable[[], asyncio.Protocol],
-        refused: Callable[[Refusal], None],
+        refused: Callable[[HandshakeRejection], None],
         *,
         plain_answer: Callable[[], bytes],
         allow_plain: Callable[[], bool] = lambda: False,
@@ -198,7 +198,7 @@ class TlsListener:
                 return  # a TCP probe that sends nothing
             plain = first[0] != HANDSHAKE_BYTE
             if plain and not self._allow_plain():
-                self._refused(Refusal(host=host, plain=True, reason="no TLS"))
+                self._refused(HandshakeRejection(host=host, plain=True, reason="no TLS"))
                 await self._reject_plaintext(accepted)
                 return
             given = True
@@ -206,12 +206,14 @@ class TlsListener:
         except (ConnectionResetError, BrokenPipeError):
             pass  # the client disconnected, which is not a rejection
         except TimeoutError:
-            self._refused(Refusal(host=host, plain=False, reason="the TLS handshake timed out"))
+            self._refused(
+                HandshakeRejection(host=host, plain=False, reason="the TLS handshake timed out")
+            )
         except ssl.SSLError as error:
-            self._refused(Refusal(host=host, plain=False, reason=_describe(error)))
+            self._refused(HandshakeRejection(host=host, plain=False, reason=_describe(error)))
         except OSError as error:
             reason = str(error) or type(error).__name__
-            self._refused(Refusal(host=host, plain=False, reason=reason))
+            self._refused(HandshakeRejection(host=host, plain=False, reason=reason))
         finally:
             if not given:
                 accepted.close()
@@ -270,4 +272,4 @@ class TlsListener:
 def _describe(error: ssl.SSLError) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"its certificate was rejected: {error.verify_message}"
-    return reason_of(error)
+    return describe_error(error)

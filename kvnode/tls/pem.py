@@ -13,7 +13,7 @@ _FORMS = {
 """First bytes of files that are often mistaken for PEM."""
 
 
-def mistaken_form(path: str) -> str:
+def detect_non_pem_format(path: str) -> str:
     """Describe the file's format if it is known not to be PEM; otherwise return an empty string.
 
     Raises:

@@ -22,7 +22,7 @@ _LOG = structlog.get_logger("kvnode.tls")
 Signature = tuple[tuple[int, ...], ...]
 
 
-class Watched(Generic[T]):
+class Reloader(Generic[T]):
     """A value and the files that it is loaded from.
 
     Attributes:

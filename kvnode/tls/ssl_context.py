@@ -38,7 +38,7 @@ def trusting_context(ca_file: str = "", *, ca_text: str = "") -> ssl.SSLContext:
     return _configure(ssl.create_default_context(cafile=ca_file or None, cadata=ca_text or None))
 
 
-def reason_of(error: Exception) -> str:
+def describe_error(error: Exception) -> str:
     """Return a readable description of a file, TLS or connection error."""
     if isinstance(error, ssl.SSLError):
         return (error.reason or str(error)).replace("_", " ").lower()

@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import Final
 
-from kvnode.feature_levels import too_old
+from kvnode.feature_levels import version_too_old_message
 from kvnode.net.cluster_ids import is_successor
 from kvnode.ports import Hello
 from kvnode.raft.types import NodeId
-from kvnode.transport.handshake import PROTOCOL_OLDEST, Greeting, Lane, Refusal
+from kvnode.transport.handshake import PROTOCOL_OLDEST, Greeting, Lane, RejectReason
 
 BOOTS_MAX: Final = 4096
 
 
-def judge(
+def check_peer(
     ours: Hello,
     theirs: Hello,
     *,
@@ -22,15 +22,15 @@ def judge(
     expected: str,
     removed: bool,
     rolled_back: bool = False,
-) -> tuple[Refusal, str] | None:
-    """Decide whether two nodes may communicate on ``lane``. Boot numbers are checked by ``Boots``.
+) -> tuple[RejectReason, str] | None:
+    """Decide whether two nodes may communicate on ``lane``. Boot numbers are checked by ``BootTracker``.
 
     Args:
         ours: This node's current ``Hello``.
         theirs: The peer's ``Hello``.
         lane: The connection's purpose.
         expected: The node id that a dialer expects, or empty for any node. A listener passes an empty
-            string and also calls ``misdirected``.
+            string and also calls ``check_expected_node``.
         removed: Whether the peer's node id was removed from the cluster.
         rolled_back: Whether the peer has previously been seen with newer data.
 
@@ -38,20 +38,23 @@ def judge(
         None to accept the peer, otherwise the reason and a message for the log.
     """
     if theirs.protocol < PROTOCOL_OLDEST:
-        return Refusal.PROTOCOL, f"protocol {theirs.protocol}, oldest supported {PROTOCOL_OLDEST}"
+        return (
+            RejectReason.PROTOCOL,
+            f"protocol {theirs.protocol}, oldest supported {PROTOCOL_OLDEST}",
+        )
     if theirs.node_id == ours.node_id:
         return _check_own_id(ours, theirs, lane)
     if ours.cluster_id and theirs.cluster_id and ours.cluster_id != theirs.cluster_id:
-        return Refusal.CLUSTER, _other_cluster(ours, theirs)
+        return RejectReason.CLUSTER, _other_cluster(ours, theirs)
     if removed:
-        return Refusal.REMOVED, "this node id was removed from the cluster"
+        return RejectReason.REMOVED, "this node id was removed from the cluster"
     if rolled_back:
-        return Refusal.ROLLED_BACK, (
+        return RejectReason.ROLLED_BACK, (
             f"boot {theirs.boot} of node {theirs.node_id} lacks data that was seen earlier: its "
             "volume was restored from an old copy, or two processes run on copies of it"
         )
     if expected and theirs.node_id != expected:
-        return Refusal.IDENTITY, f"found node {theirs.node_id}, expected {expected}"
+        return RejectReason.IDENTITY, f"found node {theirs.node_id}, expected {expected}"
     # The ask lane skips the level check, so that an outdated node can learn why it cannot join.
     if lane is not Lane.ASK and ours.cluster_id and ours.cluster_id == theirs.cluster_id:
         return _check_levels(ours, theirs)
@@ -68,32 +71,34 @@ def _other_cluster(ours: Hello, theirs: Hello) -> str:
     return f"cluster {theirs.cluster_id}, ours is {ours.cluster_id}"
 
 
-def _check_levels(ours: Hello, theirs: Hello) -> tuple[Refusal, str] | None:
+def _check_levels(ours: Hello, theirs: Hello) -> tuple[RejectReason, str] | None:
     """Reject the connection if either node is below the cluster's level, because it would have to stop."""
     for older, newer in ((theirs, ours), (ours, theirs)):
         if older.level < newer.cluster_level:
-            return Refusal.PROTOCOL, too_old(older.name, older.version, newer.cluster_level)
+            return RejectReason.PROTOCOL, version_too_old_message(
+                older.name, older.version, newer.cluster_level
+            )
     return None
 
 
-def _check_own_id(ours: Hello, theirs: Hello, lane: Lane) -> tuple[Refusal, str] | None:
+def _check_own_id(ours: Hello, theirs: Hello, lane: Lane) -> tuple[RejectReason, str] | None:
     if theirs.boot == ours.boot and theirs.address == ours.address:
         # A node that queries every pod also reaches itself, but it must not become its own peer.
-        return None if lane is Lane.ASK else (Refusal.SELF, "this is the node itself")
+        return None if lane is Lane.ASK else (RejectReason.SELF, "this is the node itself")
     if theirs.boot < ours.boot:
-        return Refusal.OLD_BOOT, f"boot {theirs.boot}, this process is boot {ours.boot}"
+        return RejectReason.OLD_BOOT, f"boot {theirs.boot}, this process is boot {ours.boot}"
     return (
-        Refusal.DUPLICATE,
+        RejectReason.DUPLICATE,
         f"this node's id is also in use at {theirs.address}, boot {theirs.boot}",
     )
 
 
-def misdirected(ours: Hello, greeting: Greeting) -> tuple[Refusal, str] | None:
+def check_expected_node(ours: Hello, greeting: Greeting) -> tuple[RejectReason, str] | None:
     """Reject an incoming connection if the dialer expected a different node."""
     if is_successor(ours.cluster_id, greeting.hello.cluster_id):
-        return None  # ``judge`` rejects it, with a reason that the dialer logs
+        return None  # ``check_peer`` rejects it, with a reason that the dialer logs
     if greeting.expected and greeting.expected != ours.node_id:
-        return Refusal.IDENTITY, f"found node {ours.node_id}, expected {greeting.expected}"
+        return RejectReason.IDENTITY, f"found node {ours.node_id}, expected {greeting.expected}"
     return None
 
 
@@ -106,7 +111,7 @@ class _LatestBoot:
         self.open = 0
 
 
-class Boots:
+class BootTracker:
     """Tracks the highest boot number seen for each node id (RC-52, RC-54).
 
     This state is in memory only; the driver persists what must survive a restart (``is_rolled_back``).
@@ -118,19 +123,22 @@ class Boots:
     def __init__(self) -> None:
         self._seen: OrderedDict[NodeId, _LatestBoot] = OrderedDict()
 
-    def enter(self, hello: Hello) -> tuple[Refusal, str] | None:
+    def enter(self, hello: Hello) -> tuple[RejectReason, str] | None:
         """Register a connection, or return the reason to reject it. Each success needs one ``leave``."""
         seen = self._seen.get(hello.node_id)
         if seen is None:
             self._evict_if_full()
             seen = self._seen[hello.node_id] = _LatestBoot(hello.boot, hello.address)
         elif hello.boot < seen.boot:
-            return Refusal.OLD_BOOT, f"boot {hello.boot}, seen boot {seen.boot}"
+            return RejectReason.OLD_BOOT, f"boot {hello.boot}, seen boot {seen.boot}"
         elif hello.boot > seen.boot:
             seen = self._seen[hello.node_id] = _LatestBoot(hello.boot, hello.address)
         elif hello.address != seen.address:
             if seen.open:
-                return Refusal.DUPLICATE, f"boot {hello.boot} is also running at {seen.address}"
+                return (
+                    RejectReason.DUPLICATE,
+                    f"boot {hello.boot} is also running at {seen.address}",
+                )
             seen.address = hello.address
         self._seen.move_to_end(hello.node_id)
         seen.open += 1

@@ -1,7 +1,7 @@
 """One peer connection: framing, the handshake, pings and a limited write buffer.
 
 It is an ``asyncio.Protocol``, so that the hot path needs no task or queue per message. The connection
-tracks its peer and its lane, and passes the contents of frames to its ``Hub``.
+tracks its peer and its lane, and passes the contents of frames to its ``ConnectionOwner``.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from kvnode.errors import (
     PeerUnreachable,
     RemoteProtocolError,
 )
-from kvnode.net.keepalive import notice_lost_host
+from kvnode.net.keepalive import enable_keepalive
 from kvnode.ports import Hello
 from kvnode.raft.types import NodeId
 from kvnode.transport import framing
@@ -34,8 +34,8 @@ from kvnode.transport.framing import (
 from kvnode.transport.handshake import (
     Greeting,
     Lane,
-    Refusal,
-    Refused,
+    RefusedFrame,
+    RejectReason,
     hello_frame,
     parse_hello,
     parse_refused,
@@ -44,43 +44,45 @@ from kvnode.transport.handshake import (
 from kvnode.transport.metrics import PeerCounters
 from kvnode.transport.peer_tls import SPEAKS_TLS
 from kvnode.transport.reports import Reports
-from kvnode.transport.requests import PendingRequests, Responder
-from kvnode.transport.secret import SecretExchange, Secrets, Unproven
+from kvnode.transport.requests import OutgoingRequests, Responder
+from kvnode.transport.secret import PeerSecrets, SecretExchange, SecretNotProven
 from kvnode.transport.settings import TransportSettings
 
 
-class Hub(Protocol):
+class ConnectionOwner(Protocol):
     """The interface of the transport that owns a connection. Any call may close the connection."""
 
     hello: Hello
     settings: TransportSettings
     loop: asyncio.AbstractEventLoop
-    secrets: Secrets
+    secrets: PeerSecrets
     """Peer secrets for new connections."""
     reports: Reports
 
-    def opened(self, connection: Connection) -> None:
+    def opened(self, connection: PeerConnection) -> None:
         """Handle a new TCP connection, whose peer is still unknown."""
         ...
 
-    def greet(self, connection: Connection, greeting: Greeting) -> tuple[Refusal, str] | None:
+    def greet(
+        self, connection: PeerConnection, greeting: Greeting
+    ) -> tuple[RejectReason, str] | None:
         """Check a peer's first or updated ``Hello``. Return None to accept it, or the reason to reject
         it.
         """
         ...
 
-    def greeted(self, connection: Connection) -> None:
+    def greeted(self, connection: PeerConnection) -> None:
         """Handle a completed handshake. ``connection.peer`` is set."""
         ...
 
-    def refused(self, connection: Connection, refused: Refused, *, proven: bool) -> None:
+    def refused(self, connection: PeerConnection, refused: RefusedFrame, *, proven: bool) -> None:
         """Handle a rejection by the peer. The connection is closed afterwards.
 
         ``proven`` is True if the peer has proved the peer secret or no proof was required.
         """
         ...
 
-    def raft_frame(self, connection: Connection, frame: tuple[Any, ...]) -> None:
+    def raft_frame(self, connection: PeerConnection, frame: tuple[Any, ...]) -> None:
         """Handle a frame of undecoded Raft messages.
 
         Raises:
@@ -89,16 +91,16 @@ class Hub(Protocol):
         ...
 
     def requested(
-        self, connection: Connection, method: str, payload: Any, answer: Responder
+        self, connection: PeerConnection, method: str, payload: Any, answer: Responder
     ) -> None:
         """Handle a request from the peer."""
         ...
 
-    def snapshot_offered(self, connection: Connection, frame: tuple[Any, ...]) -> SnapshotEnd:
+    def snapshot_offered(self, connection: PeerConnection, frame: tuple[Any, ...]) -> SnapshotEnd:
         """Handle the start of a snapshot stream, and return the receiver for its frames."""
         ...
 
-    def lost(self, connection: Connection) -> None:
+    def lost(self, connection: PeerConnection) -> None:
         """Handle a closed connection. Called exactly once after ``opened``."""
         ...
 
@@ -119,12 +121,12 @@ class SnapshotEnd(Protocol):
         ...
 
 
-class Connection(asyncio.Protocol):
+class PeerConnection(asyncio.Protocol):
     """One end of a peer connection. The dialer chooses the lane, and the listener learns it from
     ``HELLO``.
     """
 
-    def __init__(self, hub: Hub, lane: Lane | None = None, expected: str = "") -> None:
+    def __init__(self, hub: ConnectionOwner, lane: Lane | None = None, expected: str = "") -> None:
         """Create an end that is not connected yet.
 
         Args:
@@ -147,7 +149,7 @@ class Connection(asyncio.Protocol):
         self.closed: asyncio.Future[str] = hub.loop.create_future()
         """Resolves to the reason once the connection is closed."""
         self._ended = False
-        self.asked = PendingRequests()
+        self.asked = OutgoingRequests()
         self.serving = 0
         self.snapshot: SnapshotEnd | None = None
         self.dropping = False
@@ -182,7 +184,7 @@ class Connection(asyncio.Protocol):
         peer_name = transport.get_extra_info("peername")
         self.host = str(peer_name[0]) if peer_name else "?"
         if sock := transport.get_extra_info("socket"):
-            notice_lost_host(sock)
+            enable_keepalive(sock)
         transport.set_write_buffer_limits(high=self.hub.settings.bulk_bytes_max)
         self.hub.opened(self)
         if self.lane is None or not self.is_open:
@@ -209,7 +211,7 @@ class Connection(asyncio.Protocol):
         if not self.closed.done():
             self.closed.set_result(reason)
         self.hub.lost(self)
-        self.asked.break_off(reason)
+        self.asked.fail_on_disconnect(reason)
         if self.snapshot is not None:
             self.snapshot.on_lost()
 
@@ -296,9 +298,9 @@ class Connection(asyncio.Protocol):
                     self._write(challenge)
                 return
             frame = self._secret.verify(frame)
-        except Unproven as error:
+        except SecretNotProven as error:
             self.hub.reports.secret_refused(self.host, self.expected, str(error))
-            self.refuse(Refusal.SECRET, str(error))
+            self.refuse(RejectReason.SECRET, str(error))
             return
         if self.dialed and frame[0] == framing.REFUSED:
             self._on_refused(frame, proven=self._secret.is_satisfied)
@@ -420,13 +422,13 @@ class Connection(asyncio.Protocol):
         self._queue.append(frame)
         self._queued_bytes += len(frame)
 
-    def refuse(self, refusal: Refusal, text: str) -> None:
+    def refuse(self, refusal: RejectReason, text: str) -> None:
         """Send a ``REFUSED`` frame with the reason, and close the connection."""
         frame = pack_frame(refused_frame(refusal, text, self.hub.hello))
         self._write(frame if self.dialed else self._with_proof(frame))
         self.close(f"refused: {text}")
 
-    def reintroduce(self) -> None:
+    def resend_hello(self) -> None:
         """Send this node's ``Hello`` again after it has changed."""
         self._flush()
         self._send_hello()
@@ -454,7 +456,7 @@ class Connection(asyncio.Protocol):
         self._write(self._with_proof(frame))
 
     def _with_proof(self, frame: bytes) -> bytes:
-        return frame if self.peer is not None else self._secret.vouch(frame)
+        return frame if self.peer is not None else self._secret.wrap_in_proof(frame)
 
     def _respond(self, request_id: int, value: Any, error: KvnodeError | None) -> None:
         self.serving -= 1

@@ -12,9 +12,9 @@ from typing import Any
 from kvnode.errors import KvnodeError, PeerUnreachable, Timeout
 from kvnode.net.addresses import Address
 from kvnode.ports import Done, Hello
-from kvnode.transport.connection import Connection, Hub
+from kvnode.transport.connection import ConnectionOwner, PeerConnection
 from kvnode.transport.handshake import Lane
-from kvnode.transport.peer_tls import PeerTls, why_not
+from kvnode.transport.peer_tls import PeerTls, describe_dial_error
 from kvnode.transport.resolve import Resolve
 
 IPS_MAX = 4
@@ -24,7 +24,7 @@ IPS_MAX = 4
 class Dialer:
     """Opens outgoing connections for a transport."""
 
-    def __init__(self, hub: Hub, resolve: Resolve, tls: PeerTls | None) -> None:
+    def __init__(self, hub: ConnectionOwner, resolve: Resolve, tls: PeerTls | None) -> None:
         """Store the dependencies.
 
         Args:
@@ -36,7 +36,7 @@ class Dialer:
         self._resolve = resolve
         self._tls = tls
 
-    async def dial(self, candidates: list[Address], lane: Lane, expected: str) -> Connection:
+    async def dial(self, candidates: list[Address], lane: Lane, expected: str) -> PeerConnection:
         """Return the first connection that completes the handshake with the expected node.
 
         Args:
@@ -55,7 +55,7 @@ class Dialer:
             )
             for address in candidates
         }
-        winner: Connection | None = None
+        winner: PeerConnection | None = None
         reasons: list[str] = []
         pending = tasks
         try:
@@ -93,7 +93,7 @@ class Dialer:
 
         ``done`` is called exactly once, no later than ``deadline``.
         """
-        connection: Connection | None = None
+        connection: PeerConnection | None = None
         error: KvnodeError
         try:
             async with asyncio.timeout_at(deadline):
@@ -125,7 +125,7 @@ class Dialer:
 
     async def _try_address(
         self, address: Address, lane: Lane, expected: str
-    ) -> Connection | PeerUnreachable:
+    ) -> PeerConnection | PeerUnreachable:
         """Try the IP addresses of one ``host:port`` in order. If TLS is optional, fall back to
         plaintext.
         """
@@ -140,18 +140,18 @@ class Dialer:
         tls = self._tls
         for target in targets[:IPS_MAX]:
             result = await self._try_ip(target, address.host, lane, expected, tls)
-            if tls is not None and not tls.required and not isinstance(result, Connection):
+            if tls is not None and not tls.required and not isinstance(result, PeerConnection):
                 result = await self._try_ip(target, address.host, lane, expected, None)
-            if isinstance(result, Connection):
+            if isinstance(result, PeerConnection):
                 return result
             last = PeerUnreachable(f"{target}: {result}", took_effect="no")
         return last
 
     async def _try_ip(
         self, target: Address, name: str, lane: Lane, expected: str, tls: PeerTls | None
-    ) -> Connection | KvnodeError:
+    ) -> PeerConnection | KvnodeError:
         settings = self._hub.settings
-        connection = Connection(self._hub, lane, expected)
+        connection = PeerConnection(self._hub, lane, expected)
         timeout_s, options = settings.connect_timeout_s, dict[str, Any]()
         if tls is not None:
             timeout_s += settings.greet_timeout_s
@@ -173,7 +173,7 @@ class Dialer:
             connection.abort("the peer did not respond in time")
             return PeerUnreachable("the peer did not respond in time", took_effect="no")
         except (OSError, ValueError, OverflowError) as cause:  # the address may be invalid
-            reason = why_not(cause, name) if tls is not None else str(cause)
+            reason = describe_dial_error(cause, name) if tls is not None else str(cause)
             return PeerUnreachable(reason, took_effect="no")
         except asyncio.CancelledError:
             connection.abort("no longer needed")
@@ -181,7 +181,7 @@ class Dialer:
         return connection if isinstance(outcome, Hello) else outcome
 
 
-def _discard(task: asyncio.Task[Connection | PeerUnreachable]) -> None:
+def _discard(task: asyncio.Task[PeerConnection | PeerUnreachable]) -> None:
     """Close the connection of a losing attempt that succeeded before it was canceled."""
-    if not task.cancelled() and isinstance(result := task.result(), Connection):
+    if not task.cancelled() and isinstance(result := task.result(), PeerConnection):
         result.abort("another address responded first")

@@ -46,7 +46,7 @@ class Lane(IntEnum):
     """One snapshot stream."""
 
 
-class Refusal(Enum):
+class RejectReason(Enum):
     """The reason for rejecting a handshake. The values are part of the wire format."""
 
     PROTOCOL = "protocol"
@@ -82,10 +82,10 @@ class Greeting(NamedTuple):
     """The node id that the dialer expects. Empty for any node, and in the listener's frame."""
 
 
-class Refused(NamedTuple):
+class RefusedFrame(NamedTuple):
     """A decoded ``REFUSED`` frame."""
 
-    refusal: Refusal | None
+    refusal: RejectReason | None
     """None if this build does not know the reason."""
     text: str
     cluster_id: str
@@ -136,7 +136,7 @@ def parse_hello(frame: tuple[Any, ...]) -> Greeting:
         raise RemoteProtocolError(f"unknown lane {lane}") from error
 
 
-def refused_frame(refusal: Refusal, text: str, ours: Hello) -> tuple[Any, ...]:
+def refused_frame(refusal: RejectReason, text: str, ours: Hello) -> tuple[Any, ...]:
     """Return a ``REFUSED`` frame.
 
     It includes this node's cluster id, so that a ``removed`` from another cluster cannot make a node
@@ -145,7 +145,7 @@ def refused_frame(refusal: Refusal, text: str, ours: Hello) -> tuple[Any, ...]:
     return (framing.REFUSED, refusal.value, text[:TEXT_LEN_MAX], ours.cluster_id)
 
 
-def parse_refused(frame: tuple[Any, ...]) -> Refused:
+def parse_refused(frame: tuple[Any, ...]) -> RefusedFrame:
     """Parse a ``REFUSED`` frame.
 
     Raises:
@@ -155,7 +155,7 @@ def parse_refused(frame: tuple[Any, ...]) -> Refused:
         raise RemoteProtocolError("malformed REFUSED frame")
     _, reason, text, cluster_id = frame[:4]
     try:
-        refusal = Refusal(reason)
+        refusal = RejectReason(reason)
     except ValueError:
         refusal = None
-    return Refused(refusal, text, cluster_id)
+    return RefusedFrame(refusal, text, cluster_id)

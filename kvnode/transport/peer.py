@@ -15,13 +15,13 @@ from kvnode.errors import KvnodeError, PeerUnreachable
 from kvnode.net.backoff import Backoff
 from kvnode.ports import Done
 from kvnode.raft.types import NodeId, SnapshotMeta
-from kvnode.transport.connection import Connection
+from kvnode.transport.connection import PeerConnection
 from kvnode.transport.dialing import Dialer
 from kvnode.transport.handshake import Lane
 from kvnode.transport.reports import Reports
 from kvnode.transport.resolve import parse_candidates
 from kvnode.transport.settings import TransportSettings
-from kvnode.transport.snapshot_stream import SnapshotSender
+from kvnode.transport.snapshot_stream import SnapshotStreamSender
 
 
 class PeerOwner(Protocol):
@@ -50,7 +50,7 @@ class PeerLane:
         self._owner = owner
         self._peer = peer
         self._lane = lane
-        self._connection: Connection | None = None
+        self._connection: PeerConnection | None = None
         self._wake = asyncio.Event()
         self._nudge_after = float("-inf")
         settings = owner.settings
@@ -59,7 +59,7 @@ class PeerLane:
         self.task = owner.spawn(self._run(), f"lane {lane.name.lower()} to {peer.node_id}")
 
     @property
-    def connection(self) -> Connection | None:
+    def connection(self) -> PeerConnection | None:
         """The established connection, or None while the lane is down."""
         connection = self._connection
         return connection if connection is not None and connection.is_greeted else None
@@ -104,7 +104,7 @@ class PeerLane:
                 continue
             await self._use(connection)
 
-    async def _use(self, connection: Connection) -> None:
+    async def _use(self, connection: PeerConnection) -> None:
         self._connection = connection
         self._peer.note_connected()
         since = self._owner.loop.time()
@@ -180,11 +180,11 @@ class Peer:
         done: Callable[[KvnodeError | None], None],
     ) -> None:
         """Send one snapshot on a dedicated connection. ``done`` is called exactly once."""
-        connection: Connection | None = None
+        connection: PeerConnection | None = None
         error: KvnodeError | None = None
         try:
             connection = await self._owner.dialer.dial(self.candidates, Lane.SNAPSHOT, self.node_id)
-            await SnapshotSender(connection).run(term, meta, next_chunk)
+            await SnapshotStreamSender(connection).run(term, meta, next_chunk)
         except KvnodeError as failure:
             error = failure
         except asyncio.CancelledError:

@@ -16,8 +16,8 @@ from kvnode.net.addresses import parse_address
 from kvnode.ports import Hello
 from kvnode.tls.contexts import Contexts
 from kvnode.tls.names import certificate_names, matches
-from kvnode.tls.ssl_context import reason_of
-from kvnode.transport.handshake import Refusal
+from kvnode.tls.ssl_context import describe_error
+from kvnode.transport.handshake import RejectReason
 
 PLAIN_REFUSED = (
     "this node's peer port requires TLS: set --tls-cert-file, --tls-key-file and --tls-ca-file "
@@ -62,7 +62,7 @@ class PeerTls:
 
     def check_certificate(
         self, certificate: Mapping[str, Any] | None, theirs: Hello
-    ) -> tuple[Refusal, str] | None:
+    ) -> tuple[RejectReason, str] | None:
         """Check that a dialer's certificate is valid for that node. Return None or the reason to reject
         it.
 
@@ -71,30 +71,30 @@ class PeerTls:
             theirs: The dialer's ``Hello``.
         """
         if not certificate:
-            return (Refusal.TLS, PLAIN_REFUSED) if self.required else None
+            return (RejectReason.TLS, PLAIN_REFUSED) if self.required else None
         try:
             wanted = self.server_name or parse_address(theirs.address).host
         except ValueError:
             wanted = theirs.address
         if matches(certificate, wanted):
             return None
-        text = f"the certificate is for {shown(certificate)}, not for {wanted}"
+        text = f"the certificate is for {format_names(certificate)}, not for {wanted}"
         if not self.server_name:
             text += (
                 ", the node's advertised host: change its --advertise, or give all nodes a "
                 "--tls-server-name"
             )
-        return Refusal.CERTIFICATE, text
+        return RejectReason.CERTIFICATE, text
 
 
-def shown(certificate: Mapping[str, Any]) -> str:
+def format_names(certificate: Mapping[str, Any]) -> str:
     """Format a certificate's names for a log line. They are untrusted, so the list is truncated."""
     names = certificate_names(certificate)
     more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
     return (", ".join(name[:80] for name in names[:NAMES_SHOWN]) or "no name") + more
 
 
-def why_not(error: Exception, name: str) -> str:
+def describe_dial_error(error: Exception, name: str) -> str:
     """Describe why a dial failed, with advice for TLS errors. Other errors keep their own message."""
     if isinstance(error, ssl.SSLCertVerificationError):
         if error.verify_code in _NAME_CODES:
@@ -109,7 +109,7 @@ def why_not(error: Exception, name: str) -> str:
     if isinstance(error, ssl.SSLError):
         if error.reason in _PLAIN_REASONS:
             return "it does not use TLS: give it --tls-cert-file, --tls-key-file and --tls-ca-file"
-        return f"TLS failed: {reason_of(error)}"
+        return f"TLS failed: {describe_error(error)}"
     if isinstance(error, ConnectionAbortedError) and "longer than" in str(error):
         return "the TLS handshake timed out"
     if isinstance(error, ConnectionAbortedError | ConnectionResetError):

@@ -13,8 +13,8 @@ from kvnode.errors import RemoteProtocolError
 from kvnode.net.cluster_ids import is_successor
 from kvnode.ports import Hello
 from kvnode.raft.types import NodeId
-from kvnode.tls.listener import Refusal as HandshakeRefusal
-from kvnode.transport.handshake import Lane, Refusal, Refused
+from kvnode.tls.listener import HandshakeRejection as HandshakeRefusal
+from kvnode.transport.handshake import Lane, RefusedFrame, RejectReason
 from kvnode.transport.metrics import LogLimiter, TransportMetrics
 from kvnode.transport.peer_tls import PLAIN_REFUSED
 
@@ -72,23 +72,23 @@ class Reports:
         if self._may_log(f"unproven {who}"):
             log.error("peer_secret_refused", peer=who, host=host, why=text)
 
-    def refused(self, host: str, theirs: Hello, refusal: Refusal, text: str) -> None:
+    def refused(self, host: str, theirs: Hello, refusal: RejectReason, text: str) -> None:
         """Report that this node rejected a peer's ``Hello``."""
         self.metrics.refused += 1
-        if refusal in {Refusal.SELF, Refusal.IDENTITY}:
+        if refusal in {RejectReason.SELF, RejectReason.IDENTITY}:
             return  # routine: addresses move, and the next candidate is tried
-        self.metrics.tls_refused += refusal in {Refusal.CERTIFICATE, Refusal.TLS}
-        conflict = refusal is Refusal.DUPLICATE
+        self.metrics.tls_refused += refusal in {RejectReason.CERTIFICATE, RejectReason.TLS}
+        conflict = refusal is RejectReason.DUPLICATE
         self.metrics.identity_conflicts += conflict
         if self._may_log(f"refused {theirs.node_id} {host}"):
             event = "identity_conflict_seen" if conflict else "peer_refused"
             emit = log.error if conflict else log.warning
             emit(event, peer=theirs.node_id, name=theirs.name, host=host, why=text)
 
-    def refused_by_peer(self, host: str, expected: str, refused: Refused) -> None:
+    def refused_by_peer(self, host: str, expected: str, refused: RefusedFrame) -> None:
         """Report that a peer rejected this node."""
         self.metrics.refused += 1
-        ordinary = refused.refusal in {Refusal.IDENTITY, Refusal.SELF}
+        ordinary = refused.refusal in {RejectReason.IDENTITY, RejectReason.SELF}
         if not ordinary and self._may_log(f"refused by {expected or host}"):
             log.warning("refused_by_peer", peer=expected, reason=refused.text)
 

@@ -9,7 +9,7 @@ from kvnode.errors import KvnodeError, LocalProtocolError, PeerUnreachable, Time
 from kvnode.ports import Done
 
 
-class PendingRequests:
+class OutgoingRequests:
     """The requests sent to a peer: assigns their ids, matches responses and enforces deadlines.
 
     There is no timer per request. The transport calls ``expire`` periodically, and it scans the
@@ -60,7 +60,7 @@ class PendingRequests:
             done(None, Timeout("the peer did not respond in time", took_effect="unknown"))
         return len(expired)
 
-    def break_off(self, reason: str) -> None:
+    def fail_on_disconnect(self, reason: str) -> None:
         """Fail all requests after a disconnect. Each error states whether it may have taken effect
         (RC-58).
         """

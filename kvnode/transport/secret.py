@@ -40,7 +40,7 @@ from kvnode.transport import framing
 ALLOW_NONE: Final = "allow-none"
 SECRET_CHARS_MIN: Final = 16
 SECRET_CHARS_MAX: Final = 1024
-MARKED_REMARK: Final = BYTE_ORDER_MARK + "#"
+BOM_COMMENT: Final = BYTE_ORDER_MARK + "#"
 """A comment after a byte-order mark. Version 0.1.0 reads a long one as a secret, so it is accepted as
 one.
 """
@@ -64,7 +64,7 @@ WRONG_SECRET: Final = (
 BODY_BYTES_MAX: Final = framing.HELLO_BYTES_MAX
 
 
-class Secrets(NamedTuple):
+class PeerSecrets(NamedTuple):
     """The secret that a node authenticates with, and the secrets that it accepts."""
 
     proving: bytes | None = None
@@ -78,7 +78,7 @@ class Secrets(NamedTuple):
         return f"Secrets({len(self.accepted)} accepted, none_accepted={self.none_accepted})"
 
 
-def parse_secrets(text: str, where: str) -> Secrets:
+def parse_secrets(text: str, where: str) -> PeerSecrets:
     """Parse secrets, one per line. Empty lines and lines that start with ``#`` are skipped.
 
     Raises:
@@ -100,8 +100,8 @@ def parse_secrets(text: str, where: str) -> Secrets:
                 f"{where}: secret {number} has {len(line)} characters; "
                 f"{SECRET_CHARS_MIN} to {SECRET_CHARS_MAX} are needed"
             )
-    first = next((line for line in lines if not line.startswith(MARKED_REMARK)), lines[0])
-    return Secrets(
+    first = next((line for line in lines if not line.startswith(BOM_COMMENT)), lines[0])
+    return PeerSecrets(
         proving=None if first == ALLOW_NONE else first.encode(),
         accepted=tuple(line.encode() for line in lines if line != ALLOW_NONE),
         none_accepted=ALLOW_NONE in lines,
@@ -109,7 +109,7 @@ def parse_secrets(text: str, where: str) -> Secrets:
 
 
 def _is_short_comment(line: str) -> bool:
-    return line.startswith(MARKED_REMARK) and len(line) < SECRET_CHARS_MIN
+    return line.startswith(BOM_COMMENT) and len(line) < SECRET_CHARS_MIN
 
 
 def spellings(secret: bytes) -> tuple[bytes, ...]:
@@ -165,7 +165,7 @@ class Proof:
 
     __slots__ = ("_channel", "_dialed", "_nonce", "_secret", "_secrets", "_theirs")
 
-    def __init__(self, secrets: Secrets, *, dialed: bool, channel: bytes) -> None:
+    def __init__(self, secrets: PeerSecrets, *, dialed: bool, channel: bytes) -> None:
         """Generate this end's nonce.
 
         Args:
@@ -241,14 +241,14 @@ class Proof:
         return hmac.digest(secret, message, "sha256")
 
 
-class Unproven(Exception):
+class SecretNotProven(Exception):
     """The peer did not prove the peer secret, or it sent a challenge to a node that has no secret."""
 
 
 class SecretExchange:
     """The state of one end of the challenge-response exchange; the module docstring shows the sequence."""
 
-    def __init__(self, secrets: Secrets, *, dialed: bool, channel: bytes) -> None:
+    def __init__(self, secrets: PeerSecrets, *, dialed: bool, channel: bytes) -> None:
         """Create the exchange. The arguments are those of ``Proof``."""
         self._secrets = secrets
         self._dialed = dialed
@@ -283,7 +283,7 @@ class SecretExchange:
         if self._proof is not None:
             raise RemoteProtocolError("a second challenge")
         if not self._secrets.accepted:
-            raise Unproven(NO_SECRET_HERE)
+            raise SecretNotProven(NO_SECRET_HERE)
         proof = self._begin()
         proof.on_challenge(frame)
         return proof.challenge()
@@ -300,16 +300,16 @@ class SecretExchange:
                 raise RemoteProtocolError("unexpected proof of the peer secret")
             body = self._proof.check(frame)
             if body is None:
-                raise Unproven(WRONG_SECRET)
+                raise SecretNotProven(WRONG_SECRET)
             self._proven = True
             return framing.unpack_hello_frame(body)
         if self._dialed and self._proof is not None and frame[0] != framing.REFUSED:
-            raise Unproven("the peer sent HELLO without a proof of the peer secret")
+            raise SecretNotProven("the peer sent HELLO without a proof of the peer secret")
         if not self._dialed and not self._secrets.none_accepted:
-            raise Unproven(NO_PROOF)
+            raise SecretNotProven(NO_PROOF)
         return frame
 
-    def vouch(self, frame: bytes) -> bytes:
+    def wrap_in_proof(self, frame: bytes) -> bytes:
         """Wrap a packed ``HELLO`` or ``REFUSED`` frame in a proof, if the peer expects one."""
         proof = self._proof
         if proof is None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from kvnode.wire_limits import ASKS_MAX, FRAME_BYTES_MAX, UNSENT_BYTES_MAX
+from kvnode.wire_limits import ADDRESS_REQUESTS_MAX, FRAME_BYTES_MAX, UNSENT_BYTES_MAX
 
 MIB = 1024 * 1024
 
@@ -23,7 +23,7 @@ class TransportSettings:
     """
     requests_max: int = 4096
     """Maximum number of pending requests, enforced by both the sender and the receiver."""
-    asks_max: int = ASKS_MAX
+    asks_max: int = ADDRESS_REQUESTS_MAX
     """Maximum number of concurrent ``request_address`` calls per node."""
     accepted_max: int = 512
     """Maximum number of incoming connections per node."""

@@ -26,7 +26,7 @@ from kvnode.ports import Done, Hello, TransportHandler
 from kvnode.raft.types import SnapshotMeta
 from kvnode.transport import framing
 from kvnode.transport.codec import INT_LIMIT, decode_meta, encode_meta
-from kvnode.transport.connection import Connection
+from kvnode.transport.connection import PeerConnection
 from kvnode.transport.framing import pack_frame
 
 CHUNK_SLACK_BYTES = 1024
@@ -36,10 +36,10 @@ NARROW_WINDOW: Final = 4
 """A receiver below ``WIDE_WINDOW_LEVEL`` closes the stream when more chunks than this are unacknowledged."""
 
 
-class SnapshotSender:
+class SnapshotStreamSender:
     """The sending end. Call ``run``; the connection calls the other methods."""
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: PeerConnection) -> None:
         """Take over an established connection on the snapshot lane."""
         self._connection = connection
         self._settings = connection.hub.settings
@@ -151,15 +151,15 @@ class SnapshotSender:
             raise PeerUnreachable(f"the peer rejected the snapshot: {verdict[1]}")
 
 
-class SnapshotReceiver:
+class SnapshotStreamReceiver:
     """The receiving end. It passes one chunk at a time to the handler and acknowledges it once stored."""
 
     def __init__(
         self,
-        connection: Connection,
+        connection: PeerConnection,
         sender: Hello,
         handler: TransportHandler,
-        finished: Callable[[SnapshotReceiver, bool], None],
+        finished: Callable[[SnapshotStreamReceiver, bool], None],
     ) -> None:
         """Create the receiver. ``finished`` is called exactly once, with whether the stream succeeded."""
         self.connection = connection

@@ -25,22 +25,28 @@ from kvnode.raft.messages import AppendEntries, InstallSnapshot, Message
 from kvnode.raft.types import NodeId, SnapshotMeta
 from kvnode.tls.listener import TlsListener
 from kvnode.tls.plain import PlainListener
-from kvnode.transport.admission import Boots, judge, misdirected
+from kvnode.transport.admission import BootTracker, check_expected_node, check_peer
 from kvnode.transport.codec import TAGS, decode_message, encode_message
-from kvnode.transport.connection import Connection
+from kvnode.transport.connection import PeerConnection
 from kvnode.transport.dialing import Dialer
 from kvnode.transport.framing import pack_frame, pack_messages
-from kvnode.transport.handshake import Greeting, Refusal, Refused, check_hello, refused_frame
+from kvnode.transport.handshake import (
+    Greeting,
+    RefusedFrame,
+    RejectReason,
+    check_hello,
+    refused_frame,
+)
 from kvnode.transport.peer import Peer, PeerLane
 from kvnode.transport.peer_tls import PLAIN_REFUSED, PeerTls
 from kvnode.transport.reports import Reports
 from kvnode.transport.requests import Responder
 from kvnode.transport.resolve import Resolve, ThreadResolver
-from kvnode.transport.secret import Secrets
+from kvnode.transport.secret import PeerSecrets
 from kvnode.transport.settings import TransportSettings
-from kvnode.transport.snapshot_stream import SnapshotReceiver
+from kvnode.transport.snapshot_stream import SnapshotStreamReceiver
 
-NO_SECRETS = Secrets()
+NO_SECRETS = PeerSecrets()
 
 
 def _never_removed(_: NodeId) -> bool:
@@ -70,7 +76,7 @@ class TcpTransport:
         settings: TransportSettings | None = None,
         resolve: Resolve | None = None,
         tls: PeerTls | None = None,
-        secrets: Secrets = NO_SECRETS,
+        secrets: PeerSecrets = NO_SECRETS,
         loop: asyncio.AbstractEventLoop | None = None,
     ) -> None:
         """Create the transport. It does not listen until ``start`` is called.
@@ -108,11 +114,11 @@ class TcpTransport:
         self._bind = (bind_host, bind_port)
         self._listener: PlainListener | TlsListener | None = None
         self._peers: dict[NodeId, Peer] = {}
-        self._connections: dict[Connection, None] = {}
+        self._connections: dict[PeerConnection, None] = {}
         self._accepted = 0
-        self._strangers: dict[Connection, None] = {}
-        self._boots = Boots()
-        self._incoming: SnapshotReceiver | None = None
+        self._strangers: dict[PeerConnection, None] = {}
+        self._boots = BootTracker()
+        self._incoming: SnapshotStreamReceiver | None = None
         self._streaming: set[NodeId] = set()
         self._asks = 0
         self._tasks: set[asyncio.Task[None]] = set()
@@ -131,7 +137,7 @@ class TcpTransport:
         assert self.handler is not None, "the handler must be set before start"
         assert not self.port, "started twice"
         self._listener = (
-            PlainListener(lambda: Connection(self))
+            PlainListener(lambda: PeerConnection(self))
             if self.tls is None
             else self._make_tls_listener(self.tls)
         )
@@ -192,9 +198,9 @@ class TcpTransport:
             peer = connection.peer
             assert peer is not None, "greeted"
             if hello.cluster_id and peer.cluster_id not in {"", hello.cluster_id}:
-                connection.refuse(Refusal.CLUSTER, f"our cluster is now {hello.cluster_id}")
+                connection.refuse(RejectReason.CLUSTER, f"our cluster is now {hello.cluster_id}")
             else:
-                connection.reintroduce()
+                connection.resend_hello()
 
     # --- Transport --------------------------------------------------------------------------------
 
@@ -352,7 +358,7 @@ class TcpTransport:
 
     # --- Hub: callbacks from connections ----------------------------------------------------------
 
-    def opened(self, connection: Connection) -> None:
+    def opened(self, connection: PeerConnection) -> None:
         """Register a new connection and enforce the limits on incoming ones."""
         self._connections[connection] = None
         if connection.dialed:
@@ -366,7 +372,7 @@ class TcpTransport:
         elif len(self._strangers) > self.settings.strangers_max:
             self._drop_stranger(next(iter(self._strangers)), "too many connections")
 
-    def lost(self, connection: Connection) -> None:
+    def lost(self, connection: PeerConnection) -> None:
         """Unregister a closed connection."""
         self._connections.pop(connection, None)
         self._strangers.pop(connection, None)
@@ -375,11 +381,13 @@ class TcpTransport:
         if connection.peer is not None:
             self._boots.leave(connection.peer)
 
-    def greet(self, connection: Connection, greeting: Greeting) -> tuple[Refusal, str] | None:
+    def greet(
+        self, connection: PeerConnection, greeting: Greeting
+    ) -> tuple[RejectReason, str] | None:
         """Accept or reject a peer's ``Hello``, and record the boot number of an accepted peer."""
         theirs = greeting.hello
-        refusal = None if connection.dialed else misdirected(self._hello, greeting)
-        refusal = refusal or judge(
+        refusal = None if connection.dialed else check_expected_node(self._hello, greeting)
+        refusal = refusal or check_peer(
             self._hello,
             theirs,
             lane=greeting.lane,
@@ -398,7 +406,7 @@ class TcpTransport:
             self.reports.refused(connection.host, theirs, *refusal)
         return refusal
 
-    def greeted(self, connection: Connection) -> None:
+    def greeted(self, connection: PeerConnection) -> None:
         """Handle an accepted ``Hello``: close connections of older processes and notify the driver."""
         theirs = connection.peer
         assert theirs is not None, "greeted"
@@ -416,7 +424,7 @@ class TcpTransport:
         if self.handler is not None and not self._closing:
             self.handler.on_peer_hello(theirs)
 
-    def refused(self, connection: Connection, refused: Refused, *, proven: bool) -> None:
+    def refused(self, connection: PeerConnection, refused: RefusedFrame, *, proven: bool) -> None:
         """Handle a rejection by a peer.
 
         "removed" and "rolled back" are trusted only on connections that *this node* dialed, and only
@@ -434,12 +442,12 @@ class TcpTransport:
             self.reports.other_cluster(connection.host, their_cluster, ours)
             return
         assert self.handler is not None, "started"
-        if is_replaced or refused.refusal is Refusal.REMOVED:
+        if is_replaced or refused.refusal is RejectReason.REMOVED:
             self.handler.on_removed(their_cluster)
-        elif refused.refusal is Refusal.ROLLED_BACK:
+        elif refused.refusal is RejectReason.ROLLED_BACK:
             self.handler.on_rolled_back()
 
-    def raft_frame(self, connection: Connection, frame: tuple[Any, ...]) -> None:
+    def raft_frame(self, connection: PeerConnection, frame: tuple[Any, ...]) -> None:
         """Decode Raft messages and deliver them to the driver, unless they come from another cluster."""
         sender = connection.peer
         assert sender is not None, "greeted"
@@ -456,7 +464,7 @@ class TcpTransport:
             self.metrics.messages_foreign += len(messages)
 
     def requested(
-        self, connection: Connection, method: str, payload: Any, answer: Responder
+        self, connection: PeerConnection, method: str, payload: Any, answer: Responder
     ) -> None:
         """Pass a peer's request to the driver."""
         assert connection.peer is not None, "greeted"
@@ -466,7 +474,9 @@ class TcpTransport:
         else:
             self.handler.on_request(connection.peer, method, payload, answer.reply, answer.fail)
 
-    def snapshot_offered(self, connection: Connection, frame: tuple[Any, ...]) -> SnapshotReceiver:
+    def snapshot_offered(
+        self, connection: PeerConnection, frame: tuple[Any, ...]
+    ) -> SnapshotStreamReceiver:
         """Open an incoming snapshot stream; there is at most one at a time."""
         sender = connection.peer
         assert sender is not None, "greeted"
@@ -479,7 +489,7 @@ class TcpTransport:
             if self._incoming.sender.node_id == sender.node_id:
                 # The sender has abandoned that stream. Close it so that the next attempt can start.
                 self._incoming.connection.abort("replaced by a newer stream from the same sender")
-        incoming = SnapshotReceiver(connection, sender, self.handler, self._stream_finished)
+        incoming = SnapshotStreamReceiver(connection, sender, self.handler, self._stream_finished)
         incoming.begin(frame, refusal)
         if connection.is_open and not refusal:
             self._incoming = incoming
@@ -494,18 +504,18 @@ class TcpTransport:
         assert self.handler is not None, "started"
         return bool(sender.cluster_id) and self.handler.accepts_cluster(sender)
 
-    def _stream_finished(self, incoming: SnapshotReceiver, ok: bool) -> None:
+    def _stream_finished(self, incoming: SnapshotStreamReceiver, ok: bool) -> None:
         if self._incoming is incoming:
             self._incoming = None
         self.metrics.snapshots_received += ok
 
     def _make_tls_listener(self, tls: PeerTls) -> TlsListener:
         def plaintext_rejection() -> bytes:
-            return pack_frame(refused_frame(Refusal.TLS, PLAIN_REFUSED, self._hello))
+            return pack_frame(refused_frame(RejectReason.TLS, PLAIN_REFUSED, self._hello))
 
         return TlsListener(
             tls.server,
-            lambda: Connection(self),
+            lambda: PeerConnection(self),
             self.reports.handshake_failed,
             plain_answer=plaintext_rejection,
             allow_plain=lambda: not tls.required,
@@ -514,7 +524,7 @@ class TcpTransport:
             waiting_max=self.settings.handshakes_max,
         )
 
-    def _drop_stranger(self, connection: Connection, reason: str) -> None:
+    def _drop_stranger(self, connection: PeerConnection, reason: str) -> None:
         self.metrics.strangers_dropped += connection in self._strangers
         self._strangers.pop(connection, None)
         connection.abort(reason)
@@ -547,10 +557,10 @@ class TcpTransport:
             elif pinging and connection.is_greeted:
                 self._watch(connection)
 
-    def _watch(self, connection: Connection) -> None:
+    def _watch(self, connection: PeerConnection) -> None:
         peer = connection.peer
         assert peer is not None, "greeted"
         if not connection.dialed and self._hello.cluster_id and self.is_removed(peer.node_id):
-            connection.refuse(Refusal.REMOVED, "this node id was removed from the cluster")
+            connection.refuse(RejectReason.REMOVED, "this node id was removed from the cluster")
         else:
             connection.check_alive()

@@ -12,7 +12,7 @@ __all__ = ["start"]
 MANAGEMENT = "11111111-1111-4111-8111-111111111111"
 
 
-class Ruled:
+class AclClient:
     """An HTTP client for a node with ACLs. It uses the management token by default."""
 
     def __init__(self, node: Node) -> None:
@@ -43,4 +43,4 @@ async def ruled(start, request):
         acl_initial_management=MANAGEMENT,
         fast_path=request.param,
     )
-    return Ruled(node)
+    return AclClient(node)

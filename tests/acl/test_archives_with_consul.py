@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from tests.acl.conftest import MANAGEMENT, Ruled
+from tests.acl.conftest import MANAGEMENT, AclClient
 from tests.conformance.conftest import consul
-from tests.conformance.wire import Answer, Wire
+from tests.conformance.wire import Wire, WireResponse
 from tests.http.conftest import Start, start
 
 __all__ = ["consul", "start"]
@@ -46,7 +46,9 @@ def names(rows: list[dict[str, Any]]) -> set[str]:
 async def test_acls_migrate_from_consul_and_back(theirs: Wire, start: Start) -> None:
     """Secrets are preserved on import. On export, each token gets a new secret."""
 
-    async def ask(method: str, path: str, body: bytes = b"", secret: str = MANAGEMENT) -> Answer:
+    async def ask(
+        method: str, path: str, body: bytes = b"", secret: str = MANAGEMENT
+    ) -> WireResponse:
         return await theirs(method, path, body, headers={"X-Consul-Token": secret})
 
     async def make(what: str, **members: Any) -> dict[str, Any]:
@@ -63,7 +65,7 @@ async def test_acls_migrate_from_consul_and_back(theirs: Wire, start: Start) -> 
     lists = {kind: (await ask("GET", f"/v1/acl/{kind}")).json for kind in KINDS}
 
     chosen = {"acl_default_policy": "deny", "acl_initial_management": MANAGEMENT}
-    ours = Ruled(await start(acl_enabled=True, **chosen))
+    ours = AclClient(await start(acl_enabled=True, **chosen))
     saved = (await ask("GET", "/v1/snapshot")).body
     assert (await ours.ask("PUT", "/v1/snapshot", saved)).status == 200
     shown = token["SecretID"]

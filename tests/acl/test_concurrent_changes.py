@@ -14,12 +14,14 @@ from kvnode.store.commands.acl import AclWrite
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.idempotency import Idempotent
 from kvnode.store.commands.kv import KvSet
-from tests.acl.conftest import Ruled
+from tests.acl.conftest import AclClient
 
 MANAGES = 'acl = "write"\noperator = "write"'
 
 
-def before(ruled: Ruled, monkeypatch: pytest.MonkeyPatch, name: str, change: Command) -> list[int]:
+def before(
+    ruled: AclClient, monkeypatch: pytest.MonkeyPatch, name: str, change: Command
+) -> list[int]:
     """Apply a concurrent change just before this node's next read or write."""
     replica, done = ruled.node.replica, []
     ask: Callable[..., None] = getattr(replica, name)
@@ -50,7 +52,7 @@ def without_policy(token: dict[str, Any]) -> AclWrite:
     ],
 )
 async def test_permission_that_is_revoked_during_a_request_is_not_used(
-    ruled: Ruled, monkeypatch: pytest.MonkeyPatch, asked: str, name: str
+    ruled: AclClient, monkeypatch: pytest.MonkeyPatch, asked: str, name: str
 ) -> None:
     """Otherwise a token that is being revoked could create its own replacement."""
     method, _, path = asked.partition(" ")
@@ -64,7 +66,7 @@ async def test_permission_that_is_revoked_during_a_request_is_not_used(
 
 
 async def test_transaction_returns_its_result_although_its_token_was_deleted(
-    ruled: Ruled, monkeypatch: pytest.MonkeyPatch
+    ruled: AclClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The transaction took effect before the deletion."""
     token = await ruled.token('key_prefix "a/" { policy = "write" }')
@@ -89,7 +91,7 @@ async def test_transaction_returns_its_result_although_its_token_was_deleted(
 
 
 async def test_a_session_that_this_node_does_not_know_yet_is_protected(
-    ruled: Ruled, monkeypatch: pytest.MonkeyPatch
+    ruled: AclClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     made = json.loads((await ruled.ask("PUT", "/v1/session/create", b'{"NodeChecks": []}')).body)
     command = ruled.node.replica.commands[-1]

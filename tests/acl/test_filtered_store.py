@@ -7,7 +7,7 @@ import random
 import pytest
 
 from kvnode.acl.authorizer import Authorizer
-from kvnode.acl.filtered_store import SeenStore
+from kvnode.acl.filtered_store import AclFilteredStore
 from kvnode.acl.rules import Access, Rule
 from kvnode.store.commands.history import Position, TrimHistory
 from kvnode.store.commands.kv import KvDelete, KvSet
@@ -59,7 +59,7 @@ def test_scan_omits_hidden_keys(seed: int) -> None:
     store.apply_batch(gone)
     for _ in range(50):
         authorizer = a_token(rng)
-        seen = SeenStore(store, authorizer, "x")
+        seen = AclFilteredStore(store, authorizer, "x")
         for table in (KV, TOMBSTONES):
             start, stop = key_range(table, a_name(rng))
             reverse = rng.random() < 0.5
@@ -92,7 +92,7 @@ def test_scan_does_not_read_hidden_keys() -> None:
     keys = [b"a/x", *[b"b/%d" % number for number in range(1000)], b"c/x"]
     store.apply_batch([(at, KvSet(key, b"1")) for at, key in enumerate(keys, 1)])
     rules = [Rule("key", name, True, Access.READ) for name in ("a/", "c/")]
-    seen = SeenStore(store, Authorizer(rules, default_allow=False), "x")
+    seen = AclFilteredStore(store, Authorizer(rules, default_allow=False), "x")
     engine.rows = 0
     assert [raw for raw, _ in seen.engine.scan(*key_range(KV, b""))] == [KV + b"a/x", KV + b"c/x"]
     assert engine.rows == 2
@@ -105,7 +105,7 @@ def test_changes_include_only_visible_keys(prefix: bytes) -> None:
     keys = [b"a/x", b"b/x", b"a/y"]
     store.apply_batch([(at, KvSet(key, b"1")) for at, key in enumerate(keys, 2)])
     rules = [Rule("key", "a/", True, Access.READ)]
-    seen = SeenStore(store, Authorizer(rules, default_allow=False), "x")
+    seen = AclFilteredStore(store, Authorizer(rules, default_allow=False), "x")
     found = seen.changes(Position(1, None), prefix).found
     assert [change.key for change in found] == [b"a/x", b"a/y"]
 
@@ -120,7 +120,7 @@ def test_each_hidden_session_takes_one_step() -> None:
     ]
     store.apply_batch(list(enumerate(made, 1)))
     rules = [Rule("session", "a", False, Access.READ)]
-    view = SeenStore(store, Authorizer(rules, default_allow=False), "x").view()
+    view = AclFilteredStore(store, Authorizer(rules, default_allow=False), "x").view()
     found = [None if session is None else session.session_id for session in view.each_session()]
     assert found == [ids[0], None, None, None]
     view.close()
@@ -134,7 +134,7 @@ def test_denied_keys_are_skipped_while_default_accesses_are_audited() -> None:
     rules = [Rule("key", "a/", True, Access.READ), Rule("key", "b/", True, Access.DENY)]
     noted: list[bytes] = []
     authorizer = Authorizer(rules, default_allow=True, note=lambda *said: noted.append(said[2]))
-    seen = SeenStore(store, authorizer, "x")
+    seen = AclFilteredStore(store, authorizer, "x")
     engine.rows = 0
     assert [raw for raw, _ in seen.engine.scan(*key_range(KV, b""))] == [KV + b"a/x", KV + b"c/x"]
     assert (engine.rows, noted) == (2, [b"c/x"])
@@ -145,7 +145,7 @@ def test_hidden_changes_count_toward_the_page_limit() -> None:
     store = Store(engine)
     store.apply_batch([(1, TrimHistory(0))])
     store.apply_batch([(at, KvSet(b"b/%d" % at, b"1")) for at in range(2, 100)])
-    seen = SeenStore(store, Authorizer([], default_allow=False), "x")
+    seen = AclFilteredStore(store, Authorizer([], default_allow=False), "x")
     engine.rows = 0
     part = seen.changes(Position(1, None), rows_max=10)
     assert (part.found, part.complete, engine.rows) == ((), False, 11)

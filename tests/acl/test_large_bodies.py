@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.http.large_bodies import LARGE_BODY_BYTES
-from tests.acl.conftest import Ruled
+from tests.acl.conftest import AclClient
 
 MALFORMED = b"{" * (LARGE_BODY_BYTES + 1)
 """Parsing this gives 400, so a 403 shows that it was not parsed."""
@@ -25,7 +25,7 @@ MALFORMED = b"{" * (LARGE_BODY_BYTES + 1)
     ],
 )
 async def test_large_body_needs_a_relevant_permission(
-    ruled: Ruled, method: str, path: str, rule: str
+    ruled: AclClient, method: str, path: str, rule: str
 ) -> None:
     unrelated = await ruled.token('event "a" { policy = "write" }')
     relevant = await ruled.token(rule)

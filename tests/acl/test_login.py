@@ -15,7 +15,7 @@ from structlog.testing import capture_logs
 
 from kvnode.acl.lookup import find_all
 from kvnode.acl.models import Token, hashed, token_rows
-from kvnode.auth.key_sets import KeySets, Source
+from kvnode.auth.key_sets import KeySets, KeySource
 from kvnode.store.commands.acl import AclWrite
 from kvnode.tls.authority import make_ca
 
@@ -164,7 +164,7 @@ async def test_new_keys_are_found_after_a_pause(ruled, serve, monkeypatch):
 
 async def test_concurrent_lookups_share_one_jwks_request(ruled, serve):
     url, asked = await serve({"/keys": {"keys": [JWK]}})
-    source = Source(f"{url}/keys", "", False)
+    source = KeySource(f"{url}/keys", "", False)
     key_sets = KeySets()
     impatient = asyncio.create_task(key_sets.find(source))
     await asyncio.sleep(0)

@@ -12,7 +12,7 @@ from kvnode.acl.models import Grants, Policy, Role, Token, put
 from kvnode.acl.rules import Access, Rule
 from kvnode.config.hcl import parse_hcl
 from kvnode.errors import PermissionDenied
-from kvnode.http.routes.acl_crud import without_method
+from kvnode.http.routes.acl_crud import plan_method_removal
 from kvnode.scheduling.steps import finish
 from kvnode.store.commands.acl import AclWrite
 from kvnode.store.store import Store
@@ -83,7 +83,7 @@ def test_an_auth_method_is_deleted_without_decoding_tokens(
     store.apply_batch([(1, AclWrite(0, tuple(map(put, tokens))))])
     decode = Mock(wraps=lookup.from_row)
     monkeypatch.setattr(lookup, "from_row", decode)
-    change = finish(without_method("gone", store.engine))
+    change = finish(plan_method_removal("gone", store.engine))
     own = [("token", "own"), ("token", "quoting-own"), ("secret", "s"), ("secret", "w")]
     assert change.removals == [("auth-method", "gone"), *own]
     assert decode.call_count == 0

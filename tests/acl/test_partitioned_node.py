@@ -6,13 +6,13 @@ import pytest
 
 from kvnode.auth import freshness
 from kvnode.errors import NoLeader
-from tests.acl.conftest import MANAGEMENT, Ruled
+from tests.acl.conftest import MANAGEMENT, AclClient
 
 PATHS = ("/v1/kv/a/x?stale", "/v1/kv/a/?stale&recurse", "/v1/catalog/nodes?stale")
 
 
 async def test_node_without_a_leader_accepts_tokens_for_a_limited_time(
-    ruled: Ruled, monkeypatch: pytest.MonkeyPatch
+    ruled: AclClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The limit is documented in docs/operations/acls.md."""
     await ruled.ask("PUT", "/v1/kv/a/x", b"1")

@@ -11,7 +11,7 @@ from kvnode.acl.lookup import find
 from kvnode.acl.models import MANAGEMENT_ID, BindingRule, Token, hashed, put, token_rows
 from kvnode.store.commands.acl import AclWrite
 from kvnode.tls.authority import make_ca
-from tests.acl.conftest import MANAGEMENT, Ruled
+from tests.acl.conftest import MANAGEMENT, AclClient
 from tests.acl.test_login import CONFIG, login, prepare, signed
 from tests.auth.test_bindings import apply
 
@@ -149,7 +149,7 @@ async def test_deleting_a_configured_management_token_is_an_error(ruled):
 
 
 async def test_bootstrap_uses_the_given_secret_and_is_not_used_up_by_a_bad_request(start):
-    ruled = Ruled(await start(acl_enabled=True, acl_default_policy="deny"))
+    ruled = AclClient(await start(acl_enabled=True, acl_default_policy="deny"))
     secret = str(uuid.uuid4())
     for query, body in [("", {"BootstrapSecret": "x"}), ("", {"Secret": secret}), ("?dc=b", {})]:
         response = await ruled.ask(

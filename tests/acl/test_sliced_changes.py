@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from kvnode.acl.authorizer import Authorizer
-from kvnode.acl.filtered_store import SeenStore
+from kvnode.acl.filtered_store import AclFilteredStore
 from kvnode.acl.lookup import find_all, rules_of
 from kvnode.acl.models import (
     SECRET,
@@ -28,9 +28,9 @@ from kvnode.config.hcl import parse_hcl
 from kvnode.errors import PermissionDenied
 from kvnode.http.operations import Request
 from kvnode.http.routes import acl_crud, acl_requests
-from kvnode.net.api_error import Refusal
+from kvnode.net.api_error import ApiError
 from kvnode.store.commands.acl import AclPut, AclWrite, read_acl_rows
-from tests.acl.conftest import Ruled
+from tests.acl.conftest import AclClient
 from tests.http.fake_replica import FakeReplica
 from tests.http.test_sliced_reads import ROWS, ROWS_MAX, Counted, measure
 from tests.store import memory
@@ -69,8 +69,8 @@ def assert_one_is_left(replica: FakeReplica) -> None:
 
 async def delete(replica: Any, seen: Any = None) -> None:
     request = Request("DELETE", b"", b"", {}, b"", store=seen or (lambda: replica.store))
-    plan = partial(acl_crud.without_method, "gone")
-    assert (await acl_crud.AclRows(replica).change_in_turns(request, plan)).status == 200
+    plan = partial(acl_crud.plan_method_removal, "gone")
+    assert (await acl_crud.AclRows(replica).change_in_slices(request, plan)).status == 200
 
 
 async def test_tokens_of_a_method_are_scanned_in_slices_and_removed_in_one_entry(
@@ -85,7 +85,7 @@ async def test_tokens_of_a_method_are_scanned_in_slices_and_removed_in_one_entry
 
 
 async def test_deleting_a_method_over_http_is_sliced(
-    ruled: Ruled, monkeypatch: pytest.MonkeyPatch
+    ruled: AclClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     counted = fill(ruled.node.replica, monkeypatch)
     answer = await measure(counted, partial(ruled.ask, "DELETE", "/v1/acl/auth-method/gone"))
@@ -119,7 +119,7 @@ async def test_losing_the_permission_during_the_scan_changes_nothing(
     deleting = asyncio.ensure_future(delete(replica, lambda: seen[-1]))
     while not counted.now:  # noqa: ASYNC110  # until the scan has started
         await asyncio.sleep(0)
-    seen.append(SeenStore(replica.store, Authorizer((), default_allow=False), "nobody"))
+    seen.append(AclFilteredStore(replica.store, Authorizer((), default_allow=False), "nobody"))
     write(replica)
     with pytest.raises(PermissionDenied):
         await deleting
@@ -151,11 +151,11 @@ async def test_written_rules_are_parsed_once_and_off_the_event_loop(
     replica: Any = FakeReplica()
     readers = note_readers(monkeypatch)
     body = json.dumps({"Name": "p", "Rules": long_rules(last)}).encode()
-    members = acl_requests.read_members(body, "Policy")
+    members = acl_requests.decode_body(body, "Policy")
     writing = acl_crud.AclRows(replica).change_after(
         partial(acl_requests.read_ahead, members),
         Request("PUT", b"", b"", {}, body, store=lambda: replica.store),
-        lambda engine: acl_crud.replacing(
+        lambda engine: acl_crud.plan_put(
             None, acl_requests.read_policy(members, engine, "id"), str
         ),
     )
@@ -164,14 +164,14 @@ async def test_written_rules_are_parsed_once_and_off_the_event_loop(
         token = Token("t", "s", grants=Grants(("id",)))
         assert len(list(rules_of(replica.store.engine, token, "dc1"))) == 1000
     else:
-        with pytest.raises(Refusal, match="misspelt"):
+        with pytest.raises(ApiError, match="misspelt"):
             await writing
     assert len(readers) == 1
     assert threading.current_thread() not in readers
 
 
 async def test_rules_written_over_http_are_parsed_once_and_off_the_event_loop(
-    ruled: Ruled, monkeypatch: pytest.MonkeyPatch
+    ruled: AclClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     readers = note_readers(monkeypatch)
     await ruled.make("policy", Name="p", Rules=long_rules("read"))

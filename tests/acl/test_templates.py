@@ -8,7 +8,7 @@ import pytest
 
 from kvnode.acl.rules import parse_rules
 from kvnode.acl.templates import NAME, TEMPLATES, rules_for
-from tests.acl.conftest import Ruled
+from tests.acl.conftest import AclClient
 from tests.acl.test_login import CONFIG, login, prepare, signed
 
 API = {"TemplateName": "builtin/service", "TemplateVariables": {"Name": "api"}}
@@ -19,12 +19,12 @@ def test_template_rules_match_the_template_text() -> None:
         assert tuple(rules_for(name, "x")) == parse_rules(template.text.replace(NAME, "x"))
 
 
-async def register(ruled: Ruled, name: str, secret: str) -> int:
+async def register(ruled: AclClient, name: str, secret: str) -> int:
     body = json.dumps({"Name": name}).encode()
     return int((await ruled.ask("PUT", "/v1/agent/service/register", body, secret)).status)
 
 
-async def test_token_or_role_gets_the_permissions_of_its_template(ruled: Ruled) -> None:
+async def test_token_or_role_gets_the_permissions_of_its_template(ruled: AclClient) -> None:
     token = await ruled.make("token", TemplatedPolicies=[API])
     expected = {"TemplateName": "builtin/service", "TemplateVariables": {"name": "api"}}
     assert token["TemplatedPolicies"] == [expected]
@@ -36,7 +36,7 @@ async def test_token_or_role_gets_the_permissions_of_its_template(ruled: Ruled) 
         assert await register(ruled, "web", made["SecretID"]) == 403
 
 
-async def test_binding_rule_can_grant_a_templated_policy(ruled: Ruled) -> None:
+async def test_binding_rule_can_grant_a_templated_policy(ruled: AclClient) -> None:
     await prepare(ruled, CONFIG)
     rule = {"AuthMethod": "m", "BindType": "templated-policy", "BindName": "builtin/service"}
     made = await ruled.make("binding-rule", **rule, BindVars={"Name": "${value.team}"})
@@ -56,13 +56,13 @@ async def test_binding_rule_can_grant_a_templated_policy(ruled: Ruled) -> None:
     ids=["unknown", "no name", "rules in the name"],
 )
 async def test_unknown_template_or_invalid_variable_is_rejected(
-    ruled: Ruled, policy: object
+    ruled: AclClient, policy: object
 ) -> None:
     body = json.dumps({"TemplatedPolicies": [policy]}).encode()
     assert (await ruled.ask("PUT", "/v1/acl/token", body)).status == 500
 
 
-async def test_templates_can_be_listed_read_and_previewed(ruled: Ruled) -> None:
+async def test_templates_can_be_listed_read_and_previewed(ruled: AclClient) -> None:
     path = "/v1/acl/templated-policy"
     listed = (await ruled.ask("GET", "/v1/acl/templated-policies")).json
     assert (await ruled.ask("GET", f"{path}/name/builtin/dns")).json == listed["builtin/dns"]

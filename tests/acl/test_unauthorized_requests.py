@@ -9,7 +9,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from kvnode.acl.models import Token, hashed, to_document
-from kvnode.http.route_permissions import anybody, by_data
+from kvnode.http.route_permissions import data_permissions_only, no_permission
 from kvnode.store.commands.acl import AclPut, AclWrite, read_acl_index
 
 NARROW = 'key_prefix "other/" { policy = "write" } node_prefix "other" { policy = "write" }'
@@ -146,7 +146,7 @@ async def test_only_the_expected_routes_are_public(ruled):
     opened = {
         route.path
         for route in ruled.node.server.router.routes
-        if route.needs is anybody and not route.path.startswith("/v1/acl/")
+        if route.needs is no_permission and not route.path.startswith("/v1/acl/")
     }
     assert opened == {
         "/", "/ui/", "/openapi.json", "/times", "/health", "/health/live", "/health/ready", "/health/leader",
@@ -154,7 +154,7 @@ async def test_only_the_expected_routes_are_public(ruled):
         "/v1/agent/token/", "/v1/coordinate/datacenters", "/v1/coordinate/nodes",
         "/v1/coordinate/node/",
     }  # fmt: skip
-    assert by_data(None, None) == ()
+    assert data_permissions_only(None, None) == ()
 
 
 OPERATIONS = [

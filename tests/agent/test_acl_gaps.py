@@ -12,7 +12,7 @@ from kvnode.agent.acl_gaps import AclGaps, Gaps
 from kvnode.config import Config
 from kvnode.raft.types import Index, NodeId
 from kvnode.replica.facade import MemberStatus
-from kvnode.transport.secret import Secrets, parse_secrets
+from kvnode.transport.secret import PeerSecrets, parse_secrets
 from tests.chaos.processes import Node, running
 from tests.ports import free_ports
 
@@ -27,7 +27,7 @@ def member(name: str, version: str, mode: str = "") -> MemberStatus:
 
 
 def gaps_of(members: list[MemberStatus], secret: str = SECRET, **settings: Any) -> AclGaps:
-    secrets = parse_secrets(secret, "test") if secret else Secrets()
+    secrets = parse_secrets(secret, "test") if secret else PeerSecrets()
     return AclGaps(Config(**settings), lambda: secrets, lambda: members)
 
 

@@ -21,7 +21,7 @@ ALL = {"consul-network-segment": "", "why": "a:b", "zone": "a"}
 
 @pytest.fixture
 async def replica(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[FakeReplica]:
-    monkeypatch.setattr(catalog_entry, "LOOK_S", 0.005)
+    monkeypatch.setattr(catalog_entry, "POLL_S", 0.005)
     monkeypatch.setattr(catalog_entry, "RETRY_S", 0.005)
     made = FakeReplica()
     entry = CatalogEntry(made, NODE, ("zone:a", "why:a:b"))

@@ -46,7 +46,7 @@ def read(text: str, directory: Path) -> tuple[Definition, ...]:
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(configured_services, "LOOK_S", 0.005)
+    monkeypatch.setattr(configured_services, "POLL_S", 0.005)
     monkeypatch.setattr(configured_services, "RETRY_S", 0.005)
 
 

@@ -123,11 +123,11 @@ def test_failing_volume_does_not_change_the_state(
     run_next_check(loop)
     volume.free = DiskFailed("gone")
     run_next_check(loop)
-    assert watch.refusing
+    assert watch.is_rejecting
     assert len(said) == 1
     volume.free = 1000
     run_next_check(loop)
-    assert not watch.refusing
+    assert not watch.is_rejecting
 
 
 def test_stopped_monitor_reports_nothing(
@@ -186,4 +186,4 @@ def test_shortage_during_a_restore_ends_as_soon_as_the_reserve_is_free(is_restor
     monitor.start()
     restoring[0], volume.free = False, 101
     run_next_check(loop)
-    assert monitor.refusing != is_restoring
+    assert monitor.is_rejecting != is_restoring

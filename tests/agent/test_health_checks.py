@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.agent import health_checks
-from kvnode.agent.health_checks import CheckRunner, Finding, Tally
+from kvnode.agent.health_checks import CheckRunner, ProbeResult, ResultCounter
 from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
 from kvnode.store.encoding.catalog import Check, CheckDefinition
 from kvnode.store.encoding.catalog import Service as ServiceRecord
@@ -31,7 +31,7 @@ async def runner(
     replica: FakeReplica, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[CheckRunner]:
     monkeypatch.setattr(health_checks, "INTERVAL_MIN_S", 0.02)
-    monkeypatch.setattr(health_checks, "LOOK_S", 0.01)
+    monkeypatch.setattr(health_checks, "POLL_S", 0.01)
     made = CheckRunner(replica, "kvnode-0")
     yield made
     await made.close()
@@ -236,8 +236,8 @@ def test_a_status_changes_at_its_thresholds(
         failures_before_warning=thresholds[1],
         failures_before_critical=thresholds[2],
     )
-    tally = Tally(Check("n", "c", "c", began, definition=definition))
-    results = [tally.judge(Finding(names[letter], "")) for letter in found]
+    tally = ResultCounter(Check("n", "c", "c", began, definition=definition))
+    results = [tally.judge(ProbeResult(names[letter], "")) for letter in found]
     assert [result.status[0] if result else "-" for result in results] == list(became)
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from kvnode.agent import quarantine_cleanup
 from kvnode.agent.background import background
-from kvnode.agent.quarantine_cleanup import OldData
+from kvnode.agent.quarantine_cleanup import QuarantineCleaner
 
 NOW = 1_000_000.0
 
@@ -30,7 +30,7 @@ def test_newest_copy_is_kept_for_the_retention_time(tmp_path: Path) -> None:
     first, second, newest = (
         made(tmp_path, f"set-aside-{n}", age_s) for n, age_s in (("c", 300), ("a", 200), ("b", 100))
     )
-    data = OldData(str(tmp_path), 101, lambda: True)
+    data = QuarantineCleaner(str(tmp_path), 101, lambda: True)
     assert data.remove(NOW) == [str(first), str(second)]
     assert (newest / "state" / "file").exists()
     assert data.remove(NOW) == []
@@ -42,7 +42,7 @@ def test_newest_copy_is_kept_for_the_retention_time(tmp_path: Path) -> None:
 
 def test_corrupt_and_current_data_are_never_deleted(tmp_path: Path) -> None:
     kept = [made(tmp_path, name, 1e6) for name in ("set-aside-damaged", "raft", "state")]
-    assert OldData(str(tmp_path), 0, lambda: True).remove(NOW) == []
+    assert QuarantineCleaner(str(tmp_path), 0, lambda: True).remove(NOW) == []
     assert all((directory / "identity.json").exists() for directory in kept)
 
 
@@ -59,7 +59,7 @@ async def test_nothing_is_deleted_before_the_node_has_caught_up(
         assert asked > 20 or (old / "identity.json").exists()
         return asked > 20
 
-    async with background(OldData(str(tmp_path), 0, is_complete).run(), "old data"):
+    async with background(QuarantineCleaner(str(tmp_path), 0, is_complete).run(), "old data"):
         async with asyncio.timeout(10):
             for _ in iter((old / "identity.json").exists, False):
                 await asyncio.sleep(0.001)

@@ -89,13 +89,13 @@ async def test_changed_files_are_reloaded_and_counted(files, tmp_path):
     security = Security(config(f"--peer-secret-file={path}", files=files))
     told = []
     security.on_secrets = told.append
-    await security.look()
+    await security.poll()
     assert (metrics(security)["kvnode_tls_reloads_total", "certificate"], told) == (0, [])
     before = security.http()
     files.issue()
     path.write_text(f"{TWO}\n{ONE}\n")
     with capture_logs() as logs:
-        await security.look()
+        await security.poll()
     assert security.http() is not before
     assert [secrets.proving for secrets in told] == [TWO.encode()]
     assert [entry["event"] for entry in logs] == ["certificate_reloaded", "peer_secret_reloaded"]
@@ -103,7 +103,7 @@ async def test_changed_files_are_reloaded_and_counted(files, tmp_path):
     files.break_key()
     path.write_text("short")
     with capture_logs() as logs:
-        await security.look()
+        await security.poll()
     found = metrics(security)
     for what in ("certificate", "peer_secret"):
         assert found["kvnode_tls_reloads_total", what] == 1
@@ -113,7 +113,7 @@ async def test_changed_files_are_reloaded_and_counted(files, tmp_path):
 
 
 async def test_files_are_polled_without_a_signal(files, monkeypatch):
-    monkeypatch.setattr("kvnode.agent.security.LOOK_S", 0.01)
+    monkeypatch.setattr("kvnode.agent.security.POLL_S", 0.01)
     security = Security(config(files=files))
     before = security.http()
     async with background(security.watch(), "certificates"):
@@ -140,10 +140,10 @@ async def test_expiry_is_logged_in_advance(files, days_left, event):
     left = metrics(security)["kvnode_tls_certificate_expiry_seconds",]
     assert left == pytest.approx(days_left * 86400, abs=600)
     with capture_logs() as logs:
-        await security.look()
-        await security.look()
+        await security.poll()
+        await security.poll()
     assert [entry["event"] for entry in logs] == ([event] if event else []), "once an hour"
     now[0] += 3601
     with capture_logs() as logs:
-        await security.look()
+        await security.poll()
     assert [entry["event"] for entry in logs] == ([event] if event else [])

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from kvnode.agent import wait_for_space
-from kvnode.agent.wait_for_space import begin_waiting, wait_for_room
+from kvnode.agent.wait_for_space import begin_waiting, wait_for_free_space
 from kvnode.errors import CorruptLog, DiskFailed, DiskFull, MustStop
 
 RESERVE = 16 << 20
@@ -45,7 +45,7 @@ async def test_node_waits_only_if_the_volume_is_full(
     assert begin_waiting(error, "data") == waits
     told: list[str] = []
     free[:] = [left, left, RESERVE]
-    await wait_for_room("data", told.append, asyncio.Event())
+    await wait_for_free_space("data", told.append, asyncio.Event())
     assert bool(told) == waits
 
 
@@ -53,15 +53,15 @@ async def test_node_waits_once_for_half_the_reserve(free: list[int]) -> None:
     assert begin_waiting(DiskFull("no space left"), "data")
     told: list[str] = []
     free[:] = [0, RESERVE // 2 - 1, RESERVE // 2, 0]
-    await wait_for_room("data", told.append, asyncio.Event())
+    await wait_for_free_space("data", told.append, asyncio.Event())
     assert len(told) == 2
     assert told[0] == "the volume is full: 0 KiB are free, and 8192 KiB are needed"
-    await wait_for_room("data", told.append, asyncio.Event())
+    await wait_for_free_space("data", told.append, asyncio.Event())
     assert len(told) == 2, "the next start is an ordinary one"
 
 
 async def test_a_node_that_waits_can_be_stopped(free: list[int]) -> None:
     assert begin_waiting(DiskFull("no space left"), "data")
     stop = asyncio.Event()
-    await wait_for_room("data", lambda _: stop.set(), stop)
+    await wait_for_free_space("data", lambda _: stop.set(), stop)
     assert free == [0]

@@ -7,15 +7,15 @@ from functools import partial
 from kvnode.feature_levels import LEVEL
 from kvnode.replica.futures import wait_for
 from kvnode.store.commands.cluster import RaiseLevel
-from tests.acl.conftest import MANAGEMENT, Ruled, ruled
+from tests.acl.conftest import MANAGEMENT, AclClient, ruled
 from tests.acl.test_login import serve
 from tests.http.conftest import Start, start
 
 __all__ = ["ruled", "serve", "start"]
 
 
-async def start_with_acls(start: Start, **settings: object) -> Ruled:
-    return Ruled(
+async def start_with_acls(start: Start, **settings: object) -> AclClient:
+    return AclClient(
         await start(
             acl_enabled=True,
             acl_default_policy="deny",
@@ -25,9 +25,9 @@ async def start_with_acls(start: Start, **settings: object) -> Ruled:
     )
 
 
-async def finalize_upgrade(ruled: Ruled) -> None:
+async def finalize_upgrade(ruled: AclClient) -> None:
     await wait_for(partial(ruled.node.replica.write, RaiseLevel(LEVEL)))
 
 
-async def secret_for(ruled: Ruled, rules: str) -> str:
+async def secret_for(ruled: AclClient, rules: str) -> str:
     return str((await ruled.token(rules))["SecretID"])

@@ -9,10 +9,10 @@ import pytest
 from kvnode import limits
 from kvnode.auth import key_sets
 from kvnode.auth.fetch import FetchError
-from kvnode.auth.key_sets import FRESH_S, PAUSE_S, STALE_S, KeySet, KeySets, Source, fetch_keys
+from kvnode.auth.key_sets import FRESH_S, PAUSE_S, STALE_S, KeySet, KeySets, KeySource, fetch_keys
 from tests.acl.test_login import JWK
 
-SOURCE = Source("https://issuer.invalid", "", False)
+SOURCE = KeySource("https://issuer.invalid", "", False)
 
 
 class Issuer:
@@ -24,7 +24,7 @@ class Issuer:
         self.responds.set()
         self.cache = KeySets(self.fetch, lambda: self.now)
 
-    async def fetch(self, _: Source) -> KeySet:
+    async def fetch(self, _: KeySource) -> KeySet:
         self.requests += 1
         await self.responds.wait()
         if self.keys is None:
@@ -63,7 +63,7 @@ async def test_empty_key_set_withdraws_the_cached_keys(serve):
     documents = {"/": {"keys": [JWK]}}
     url, _ = await serve(documents)
     now = [0.0]
-    cache, source = KeySets(clock=lambda: now[0]), Source(url, "", False)
+    cache, source = KeySets(clock=lambda: now[0]), KeySource(url, "", False)
     assert len((await cache.find(source)).keys) == 1
     documents["/"], now[0] = {"keys": []}, FRESH_S
     assert (await cache.find(source)).keys == ()
@@ -75,7 +75,7 @@ async def test_unusable_entries_of_a_jwks_are_skipped(serve):
         *(JWK | {"use": "enc"}, JWK | {"x": "!"}, JWK | {"alg": "none"}, JWK | {"alg": ["a"]}),
     ]
     url, _ = await serve({"/": {"keys": [*unusable, JWK]}})
-    assert [kid for kid, _ in (await fetch_keys(Source(url, "", False))).keys] == ["k1"]
+    assert [kid for kid, _ in (await fetch_keys(KeySource(url, "", False))).keys] == ["k1"]
 
 
 @pytest.mark.parametrize(
@@ -91,7 +91,7 @@ async def test_unusable_entries_of_a_jwks_are_skipped(serve):
 async def test_malformed_or_oversized_jwks_is_rejected(serve, document, why):
     url, _ = await serve({"/": document})
     with pytest.raises(FetchError, match=why):
-        await fetch_keys(Source(url, "", False))
+        await fetch_keys(KeySource(url, "", False))
 
 
 @pytest.mark.parametrize(

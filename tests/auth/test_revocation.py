@@ -9,7 +9,7 @@ import pytest
 
 from kvnode.acl.models import Token
 from kvnode.auth import revocation
-from tests.acl.conftest import MANAGEMENT, Ruled
+from tests.acl.conftest import MANAGEMENT, AclClient
 
 RULES = 'operator = "read" key_prefix "" { policy = "read" }'
 
@@ -42,7 +42,7 @@ class Tenant:
             acl_initial_management=MANAGEMENT,
             feed_heartbeat_s=0.02,
         )
-        ruled = self.ruled = Ruled(node)
+        ruled = self.ruled = AclClient(node)
         self.policy = await ruled.make("policy", Name="p", Rules=RULES)
         self.role = await ruled.make("role", Name="r", Policies=[{"Name": "p"}])
         self.token = await ruled.make("token", Roles=[{"Name": "r"}], ExpirationTTL="1h")

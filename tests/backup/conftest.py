@@ -10,7 +10,7 @@ import pytest
 
 from kvnode.store.commands.catalog import Register
 from kvnode.store.commands.cluster import RaiseLevel
-from tests.acl.conftest import MANAGEMENT, Ruled
+from tests.acl.conftest import MANAGEMENT, AclClient
 from tests.http.conftest import Start, hurried, start
 from tests.http.fake_replica import REGISTERED
 
@@ -20,7 +20,7 @@ PATH = "/v1/snapshot"
 ANOTHER_ID = "33333333-3333-4333-8333-333333333333"
 
 
-class Site(Ruled):
+class Site(AclClient):
     """A single-node cluster with ACLs, and helpers to fill, save and restore it."""
 
     def apply(self, command: Any) -> None:

@@ -17,9 +17,9 @@ import jwt
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from tests.conformance.wire import Answer
+from tests.conformance.wire import WireResponse
 
-Ask = Callable[..., Awaitable[Answer]]
+Ask = Callable[..., Awaitable[WireResponse]]
 """Sends ``method, path, body`` with a management token, or with the keyword argument ``secret``."""
 
 ODD_STRINGS = (

@@ -16,11 +16,11 @@ from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.encoding.catalog import MEMBER_CHECK
 from kvnode.store.encoding.records import ACL, DELAYS, decode_delay
 from kvnode.store.store import Store
-from tests.acl.conftest import MANAGEMENT, Ruled
+from tests.acl.conftest import MANAGEMENT, AclClient
 from tests.backup.random_writes import Ask, RandomWrites, dump, jwt_config
 from tests.chaos.processes import Cluster, cluster
 from tests.conformance.conftest import consul, consul_settings
-from tests.conformance.wire import Answer, Wire
+from tests.conformance.wire import Wire, WireResponse
 from tests.http.conftest import Start, start
 from tests.http.fake_replica import REGISTERED
 from tests.upgrades import released
@@ -38,7 +38,7 @@ NOT_IN_ARCHIVES = (
 TESTED_ELSEWHERE = ("/v1/acl/bootstrap",)
 
 
-async def empty_node(start: Start) -> Ruled:
+async def empty_node(start: Start) -> AclClient:
     node = await start(
         acl_enabled=True, acl_default_policy="deny", acl_initial_management=MANAGEMENT
     )
@@ -47,7 +47,7 @@ async def empty_node(start: Start) -> Ruled:
     member = REGISTERED._replace(record=REGISTERED.record._replace(node_id=str(uuid4())))
     for command in (RaiseLevel(LEVEL), Deregister(member.node), member):
         node.replica.write(command, lambda _result, _error: None)
-    return Ruled(node)
+    return AclClient(node)
 
 
 def hidden_state(store: Store) -> dict[str, Any]:
@@ -103,7 +103,7 @@ def test_random_writes_cover_every_route_that_stores_data() -> None:
         for method in methods.keys() & {"put", "post", "delete"}
         if not path.startswith(NOT_IN_ARCHIVES + TESTED_ELSEWHERE)
     }
-    assert set(RandomWrites(Ruled.ask, 0, "").routes) == declared
+    assert set(RandomWrites(AclClient.ask, 0, "").routes) == declared
 
 
 async def test_random_writes_survive_a_save_and_a_restore(start: Start) -> None:
@@ -138,7 +138,9 @@ async def test_consul_restores_an_archive_of_random_writes(start: Start, consul:
 
 
 def asking(made: Cluster) -> Ask:
-    async def ask(method: str, path: str, body: bytes = b"", secret: str = MANAGEMENT) -> Answer:
+    async def ask(
+        method: str, path: str, body: bytes = b"", secret: str = MANAGEMENT
+    ) -> WireResponse:
         wire = Wire("127.0.0.1", made.nodes[0].http_port)
         try:
             return await wire(method, path, body, {"X-Consul-Token": secret})

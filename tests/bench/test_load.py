@@ -13,7 +13,7 @@ from yarl import URL
 
 from kvnode.bench.histogram import Histogram
 from kvnode.bench.load import Load
-from kvnode.bench.plan import Operation, Outcome, Plan
+from kvnode.bench.plan import BenchPlan, Operation, RequestOutcome
 from kvnode.errors import BadRequest, PeerUnreachable
 
 Override = Callable[[web.Request, dict[str, bytes]], web.Response | None]
@@ -62,10 +62,10 @@ async def fake_store() -> AsyncIterator[tuple[FakeStore, URL]]:
         yield store, server.make_url("/")
 
 
-def plan(url: URL, mix: str, **more: float) -> Plan:
+def plan(url: URL, mix: str, **more: float) -> BenchPlan:
     operations = {Operation(name): 1 for name in mix.split()}
     settings = {"connections": 4, "keys": 12, "duration_s": 0.3, "timeout_s": 5.0} | more
-    return Plan(addresses=[url], mix=operations, **settings)  # type: ignore[arg-type]
+    return BenchPlan(addresses=[url], mix=operations, **settings)  # type: ignore[arg-type]
 
 
 async def test_all_operations_succeed_and_are_cleaned_up() -> None:
@@ -125,7 +125,7 @@ async def test_unknown_and_rejected_outcomes_are_distinguished() -> None:
         )
         await load.run()
         tally = load.results.tallies[Operation.PUT]
-        assert (tally.answered, tally.unanswered.keys()) == (0, {Outcome.REFUSED})
+        assert (tally.answered, tally.unanswered.keys()) == (0, {RequestOutcome.REFUSED})
         assert store.requests < 30  # Retry-After slows the retries down
         store.override = lambda request, data: None
         assert await load.verify() == []
@@ -134,7 +134,7 @@ async def test_unknown_and_rejected_outcomes_are_distinguished() -> None:
         again = Load(plan(url, "put", connections=1, keys=1))
         again.keys, first = load.keys, load.keys.puts + 1
         await again.run()
-        assert again.results.tallies[Operation.PUT].unanswered[Outcome.UNKNOWN] > 0
+        assert again.results.tallies[Operation.PUT].unanswered[RequestOutcome.UNKNOWN] > 0
         store.override = lambda request, data: None
         assert await again.verify() == []
         store.data = {key: f"{load.keys.run_id}-{first}-".encode() for key in filled}
@@ -171,7 +171,7 @@ async def test_request_without_a_response_times_out_and_is_counted() -> None:
         await load.fill()
         store.pause = asyncio.Event()
         await load.run()
-        assert load.results.tallies[Operation.PUT].unanswered[Outcome.UNKNOWN] >= 4
+        assert load.results.tallies[Operation.PUT].unanswered[RequestOutcome.UNKNOWN] >= 4
         assert load.results.connections_lost >= 4
         store.pause.set()
         assert await load.verify() == []

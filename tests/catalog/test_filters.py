@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvnode.catalog.filter_fields import CHECK, HEALTH, TEXT, TEXTS, TRUTH, an_object, map_of
+from kvnode.catalog.filter_fields import BOOLEAN, CHECK, HEALTH, TEXT, TEXTS, map_of, object_of
 from kvnode.catalog.filters import parse_filter
 from kvnode.errors import BadRequest
 
@@ -24,15 +24,15 @@ ITEM: dict[str, Any] = {
     "Checks": [{"Status": "passing"}, {"Status": "critical"}],
     "Service": {"Service": "web"},
 }
-SCHEMA = an_object(
+SCHEMA = object_of(
     "Node Empty",
     "Port",
-    Up=TRUTH,
+    Up=BOOLEAN,
     Tags=TEXTS,
     Meta=map_of(TEXT),
     TaggedAddresses=map_of(TEXT),
     Checks=HEALTH.members["Checks"],
-    Service=an_object("Service"),
+    Service=object_of("Service"),
 )
 
 

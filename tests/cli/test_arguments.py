@@ -6,7 +6,7 @@ import pytest
 from typer.testing import CliRunner
 
 from kvnode.cli.app import app
-from kvnode.cli.arguments import Option, WrongArguments, sort
+from kvnode.cli.arguments import InvalidArguments, Option, sort
 from tests.cli.conftest import Run
 
 VALUE, SWITCH = Option(True, ""), Option(False, "")
@@ -51,7 +51,7 @@ def test_another_programs_command_line_is_left_alone() -> None:
     ],
 )  # fmt: skip
 def test_invalid_options_are_explained(words: str, message: str) -> None:
-    with pytest.raises(WrongArguments, match=message):
+    with pytest.raises(InvalidArguments, match=message):
         sort(words.split(), KNOWN, mixed=True)
 
 

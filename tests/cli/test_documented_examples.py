@@ -27,7 +27,7 @@ NOT_RUN: Final = {
     "kvnode lock locks/backup": "needs the user's script; tests/cli/children/test_user_command.py",
     "make -j4": "needs the user's Makefile; tests/cli/children/test_user_command.py",
     "<node id>": "contains a placeholder",
-    "transfer-leader": "needs three nodes; tests/cli/commands/test_kv_extra.py",
+    "transfer-leader": "needs three nodes; tests/cli/commands/test_kv_extensions.py",
     "dig ": "needs the port for DNS; tests/dns",
     "kvnode dev ": "binds ports that may be in use; tests/cli/commands/test_dev.py",
     "https://127.0.0.1:8500": "needs that cluster; tests/cli/commands/test_dev.py",

@@ -16,7 +16,7 @@ from typer.testing import CliRunner
 
 from kvnode import __version__
 from kvnode.cli.app import app
-from kvnode.cli.children.dev_cluster import Plan, agent_argv, make_certificates, urls
+from kvnode.cli.children.dev_cluster import DevClusterPlan, agent_argv, make_certificates, urls
 from kvnode.cli.commands import agent, dev
 from kvnode.cli.main import main, version_text
 from kvnode.config import SETTINGS, SettingError
@@ -129,9 +129,9 @@ def test_flags_after_double_dash_reach_every_node(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """Typer must not parse the flags in ``kvnode dev -- --log-level debug``."""
-    plans: list[Plan] = []
+    plans: list[DevClusterPlan] = []
 
-    def foreground(plan: Plan, *, to_files: bool) -> int:
+    def foreground(plan: DevClusterPlan, *, to_files: bool) -> int:
         plans.append(plan)
         return 0
 

@@ -15,7 +15,7 @@ from typer.testing import CliRunner
 from kvnode.cli import key_watcher
 from kvnode.cli.app import app
 from kvnode.cli.fast_start import commands
-from kvnode.cli.key_watcher import Follower, Place
+from kvnode.cli.key_watcher import KeyWatcher, WatchTarget
 from kvnode.client import KvnodeClient
 from tests.cli.conftest import START_S, Node
 
@@ -116,8 +116,8 @@ async def test_running_watcher_waits_for_a_prefix_that_it_needs_later(
         key_watcher, "say", lambda _: put(address, f"acl/policy/{policy['ID']}", wider)
     )
     async with KvnodeClient(address, token=secret) as client:
-        follower = Follower(client, lasting=True)
-        await follower.pairs(Place("app/", is_prefix=True))
+        follower = KeyWatcher(client, lasting=True)
+        await follower.pairs(WatchTarget("app/", is_prefix=True))
         put(address, "kv/app/more", 1)
         await follower.changed()
-        assert len(await follower.pairs(Place("more/", is_prefix=True))) == 1
+        assert len(await follower.pairs(WatchTarget("more/", is_prefix=True))) == 1

@@ -43,7 +43,7 @@ async def serving(handler: Handler) -> AsyncIterator[str]:
         yield str(server.make_url("/"))
 
 
-def answering(*answers: web.Response) -> tuple[Handler, list[web.Request]]:
+def scripted_handler(*answers: web.Response) -> tuple[Handler, list[web.Request]]:
     """Return a handler that sends each response once and repeats the last, and the list of its requests."""
     seen: list[web.Request] = []
 
@@ -94,7 +94,7 @@ def client(*addresses: str, timeout_s: float = 5.0) -> KvnodeClient:
 
 async def test_get_returns_the_pair_as_it_is_stored() -> None:
     """Flags use all 64 bits, and keys may contain spaces and non-ASCII letters."""
-    handler, seen = answering(web.Response(text=PAIR, headers={"X-Consul-Index": "9"}))
+    handler, seen = scripted_handler(web.Response(text=PAIR, headers={"X-Consul-Index": "9"}))
     async with serving(handler) as url, client(url) as kv:
         pair = await kv.get("a b/ç")
     assert pair is not None
@@ -105,7 +105,7 @@ async def test_get_returns_the_pair_as_it_is_stored() -> None:
 
 
 async def test_token_is_trimmed_and_validated() -> None:
-    handler, seen = answering(web.Response(text=PAIR))
+    handler, seen = scripted_handler(web.Response(text=PAIR))
     async with serving(handler) as url, KvnodeClient(url, token="s3cret\n") as kv:
         await kv.get("x")
     assert seen[0].headers["X-Consul-Token"] == "s3cret"
@@ -115,7 +115,7 @@ async def test_token_is_trimmed_and_validated() -> None:
 
 async def test_an_empty_value_is_empty_bytes() -> None:
     text = PAIR.replace('"aGk="', "null")
-    handler, _ = answering(web.Response(text=text))
+    handler, _ = scripted_handler(web.Response(text=text))
     async with serving(handler) as url, client(url) as kv:
         pair = await kv.get("x")
     assert pair is not None
@@ -127,7 +127,7 @@ async def test_a_missing_key_is_none_and_keeps_its_index() -> None:
         "X-Consul-Index": "7", "X-Consul-KnownLeader": "true", "X-Consul-LastContact": "12",
         "X-Kvnode-Node": "kvnode-1",
     }  # fmt: skip
-    handler, seen = answering(web.Response(status=404, headers=headers))
+    handler, seen = scripted_handler(web.Response(status=404, headers=headers))
     async with serving(handler) as url, client(url) as kv:
         answer = await kv.read("x", consistency="stale", index=7, wait_s=1.5)
         assert await kv.list("x") == ()
@@ -140,14 +140,14 @@ async def test_a_missing_key_is_none_and_keeps_its_index() -> None:
 
 async def test_special_characters_in_a_key_are_escaped() -> None:
     """In a key, %2F is not a slash and a question mark does not start a query."""
-    handler, seen = answering(web.Response(text="true"))
+    handler, seen = scripted_handler(web.Response(text="true"))
     async with serving(handler) as url, client(url) as kv:
         assert await kv.put("a%2Fb?c#d", "v", flags=7, cas=0)
     assert seen[0].raw_path == "/v1/kv/a%252Fb%3Fc%23d?flags=7&cas=0"
 
 
 async def test_failed_cas_returns_false() -> None:
-    handler, _ = answering(web.Response(text="false"))
+    handler, _ = scripted_handler(web.Response(text="false"))
     async with serving(handler) as url, client(url) as kv:
         assert await kv.put("k", b"v", cas=1) is False
         assert await kv.delete("k", cas=1) is False
@@ -156,7 +156,7 @@ async def test_failed_cas_returns_false() -> None:
 @pytest.mark.parametrize("value", [{"a": 1}, [("a", "1")], 5])
 async def test_a_value_is_bytes_or_text(value: Any) -> None:
     """Aiohttp would send a dictionary as the form a=1."""
-    handler, seen = answering(web.Response(text="true"))
+    handler, seen = scripted_handler(web.Response(text="true"))
     async with serving(handler) as url, client(url) as kv:
         with pytest.raises(TypeError, match="bytes or str"):
             await kv.put("k", value)
@@ -186,7 +186,7 @@ async def test_write_with_unknown_outcome_is_not_retried(
     answer: web.Response, kind: type[NotNow], took_effect: str
 ) -> None:
     """RC-58: a repeated compare-and-set would report the first one's success as a failure."""
-    handler, seen = answering(answer)
+    handler, seen = scripted_handler(answer)
     async with serving(handler) as url, client(url) as kv:
         with pytest.raises(kind) as caught:
             await kv.put("k", b"v")
@@ -195,7 +195,7 @@ async def test_write_with_unknown_outcome_is_not_retried(
 
 
 async def test_write_that_certainly_had_no_effect_is_retried() -> None:
-    handler, seen = answering(
+    handler, seen = scripted_handler(
         web.Response(status=500, text="No cluster leader"),
         web.Response(status=429, text="slow down"),
         web.Response(
@@ -220,7 +220,7 @@ async def test_write_on_a_broken_reused_connection_is_not_retried() -> None:
 
 
 async def test_read_is_retried_after_any_failure() -> None:
-    handler, seen = answering(
+    handler, seen = scripted_handler(
         web.Response(status=500, text="leadership lost while committing log"),
         web.Response(text=PAIR),
     )
@@ -230,7 +230,7 @@ async def test_read_is_retried_after_any_failure() -> None:
 
 
 async def test_client_fails_over_to_the_next_address() -> None:
-    handler, seen = answering(web.Response(text="true"))
+    handler, seen = scripted_handler(web.Response(text="true"))
     async with serving(handler) as url, client(refused_address(), url) as kv:
         assert await kv.put("k", b"v"), "never connected: certainly not executed"
         assert await kv.put("k", b"v")
@@ -264,7 +264,7 @@ async def test_write_that_times_out_has_an_unknown_outcome() -> None:
 
 
 async def test_client_errors_are_not_retried() -> None:
-    handler, seen = answering(
+    handler, seen = scripted_handler(
         web.Response(status=413, text="Request body too large, max size: 524288 bytes"),
         web.Response(status=400, text="Missing key name"),
         web.Response(status=500, text='invalid session "x"'),
@@ -281,7 +281,7 @@ async def test_client_errors_are_not_retried() -> None:
 
 @pytest.mark.parametrize("text", ["", "null", "{}", "[1]", '[{"Key":"a"}]', "<html>", "maybe"])
 async def test_malformed_response_is_a_protocol_error(text: str) -> None:
-    handler, _ = answering(web.Response(text=text))
+    handler, _ = scripted_handler(web.Response(text=text))
     async with serving(handler) as url, client(url) as kv:
         for call in (kv.get("k"), kv.put("k", b""), kv.members(), kv.raft_peers(), kv.leader()):
             with pytest.raises(RemoteProtocolError):
@@ -294,7 +294,7 @@ async def test_members_are_sorted_and_show_the_peer_port() -> None:
         '[{"Name":"n2","Addr":"10.0.0.6","Port":8301,"Tags":{"port":"8300","id":"i2","dc":"dc1",'
         '"build":"1.22.0:"},"Status":4},{"Name":"n1","Addr":"10.0.0.5","Port":8301,"Tags":null,"Status":1}]'
     )
-    handler, _ = answering(web.Response(text=text))
+    handler, _ = scripted_handler(web.Response(text=text))
     async with serving(handler) as url, client(url) as kv:
         first, second = await kv.members()
     assert (first.name, first.address, first.status) == ("n1", "10.0.0.5:8301", "alive")
@@ -307,7 +307,7 @@ async def test_the_raft_group_is_read_and_changed() -> None:
         '"Voter":true,"LastIndex":93},{"ID":"i1","Node":"n1","Address":"h:1","Leader":false,'
         '"ProtocolVersion":"3","Voter":false}],"Index":0}'
     )
-    handler, seen = answering(web.Response(text=text))
+    handler, seen = scripted_handler(web.Response(text=text))
     async with serving(handler) as url, client(url) as kv:
         first, second = await kv.raft_peers(stale=True)
         await kv.transfer_leadership("i1")
@@ -326,7 +326,7 @@ async def test_timeout_mentions_an_earlier_missing_leader(writing: bool) -> None
     """A node without a leader holds each attempt for seven seconds, so the last attempt usually times
     out.
     """
-    refused, _ = answering(web.Response(status=503, text="No cluster leader"))
+    refused, _ = scripted_handler(web.Response(status=503, text="No cluster leader"))
     requests = 0
 
     async def handler(request: web.Request) -> web.StreamResponse:
@@ -344,7 +344,7 @@ async def test_timeout_mentions_an_earlier_missing_leader(writing: bool) -> None
 
 
 async def test_leader_is_empty_without_a_leader() -> None:
-    handler, _ = answering(web.Response(text='""'))
+    handler, _ = scripted_handler(web.Response(text='""'))
     async with serving(handler) as url, client(url) as kv:
         assert await kv.leader() == ""
 
@@ -354,7 +354,7 @@ async def test_persistent_lack_of_a_leader_raises_no_leader(
 ) -> None:
     # no attempt just before the deadline
     monkeypatch.setattr("random.uniform", lambda _, high: high)
-    handler, _ = answering(web.Response(status=500, text="No cluster leader"))
+    handler, _ = scripted_handler(web.Response(status=500, text="No cluster leader"))
     async with serving(handler) as url, client(url, timeout_s=0.3) as kv:
         with pytest.raises(NoLeader) as caught:
             await kv.put("k", b"v")
@@ -368,7 +368,7 @@ async def test_no_retry_after_sleeping_past_the_deadline(
     """A request with no time left would have no timeout at all."""
     really_sleep = asyncio.sleep
     monkeypatch.setattr("asyncio.sleep", lambda _: really_sleep(0.5))
-    handler, seen = answering(web.Response(status=500, text="No cluster leader"))
+    handler, seen = scripted_handler(web.Response(status=500, text="No cluster leader"))
     async with serving(handler) as url, client(url, timeout_s=0.4) as kv:
         with pytest.raises(NoLeader):
             await kv.get("k")
@@ -384,7 +384,7 @@ def test_invalid_address_is_rejected(address: str) -> None:
 @pytest.mark.parametrize("spelling", ["{host}", "http://{host}", "http://{host}/"])
 async def test_address_works_with_and_without_a_scheme(spelling: str) -> None:
     """Both spellings are common in CONSUL_HTTP_ADDR."""
-    handler, seen = answering(web.Response(text=PAIR))
+    handler, seen = scripted_handler(web.Response(text=PAIR))
     async with serving(handler) as url:
         host = url.removeprefix("http://").rstrip("/")
         async with client(spelling.format(host=host)) as kv:
@@ -393,7 +393,7 @@ async def test_address_works_with_and_without_a_scheme(spelling: str) -> None:
 
 
 async def test_https_address_is_not_contacted_in_plain_http() -> None:
-    handler, seen = answering(web.Response(text=PAIR))
+    handler, seen = scripted_handler(web.Response(text=PAIR))
     async with (
         serving(handler) as url,
         KvnodeClient(url.replace("http:", "https:"), patient=False) as kv,
@@ -465,8 +465,12 @@ def test_importing_aiohttp_does_not_block_the_event_loop(address: str, auth_meth
 
 
 async def test_stale_read_without_a_leader_moves_later_requests_to_the_next_address() -> None:
-    cut_off, first = answering(web.Response(text=PAIR, headers={"X-Consul-KnownLeader": "false"}))
-    healthy, second = answering(web.Response(text=PAIR, headers={"X-Consul-KnownLeader": "true"}))
+    cut_off, first = scripted_handler(
+        web.Response(text=PAIR, headers={"X-Consul-KnownLeader": "false"})
+    )
+    healthy, second = scripted_handler(
+        web.Response(text=PAIR, headers={"X-Consul-KnownLeader": "true"})
+    )
     async with serving(cut_off) as one, serving(healthy) as two, KvnodeClient([one, two]) as client:
         found = [await client.read("a", consistency="stale") for _ in range(3)]
     assert [answer.known_leader for answer in found] == [False, True, True]
@@ -475,7 +479,7 @@ async def test_stale_read_without_a_leader_moves_later_requests_to_the_next_addr
 
 async def test_retried_blocking_query_waits_only_for_the_remaining_time() -> None:
     failure = web.Response(status=500, text="No cluster leader")
-    handler, seen = answering(failure, web.Response(text=PAIR))
+    handler, seen = scripted_handler(failure, web.Response(text=PAIR))
     async with serving(handler) as address, KvnodeClient(address) as client:
         await client.read("a", index=3, wait_s=60)
     first, second = (int(request.query["wait"].removesuffix("ms")) for request in seen)

@@ -13,7 +13,7 @@ from typer.testing import CliRunner
 from kvnode.cli.app import app
 from kvnode.client import KvnodeClient
 from kvnode.errors import BadRequest, PermissionDenied
-from tests.acl.conftest import Ruled, ruled, start
+from tests.acl.conftest import AclClient, ruled, start
 from tests.acl.test_login import CONFIG, prepare, signed
 
 __all__ = ["ruled", "start"]
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.parametrize("ruled", [True], ids=["fast"], indirect=Tru
 
 
 @pytest.fixture
-def pod(ruled: Ruled, tmp_path: Path) -> Callable[[], KvnodeClient]:
+def pod(ruled: AclClient, tmp_path: Path) -> Callable[[], KvnodeClient]:
     """A factory for a client with a Kubernetes service account token."""
     file = tmp_path / "token"
     file.write_text(signed() + "\n", encoding="utf-8-sig")
@@ -35,14 +35,14 @@ def pod(ruled: Ruled, tmp_path: Path) -> Callable[[], KvnodeClient]:
     return make
 
 
-async def tokens(ruled: Ruled) -> list[str]:
+async def tokens(ruled: AclClient) -> list[str]:
     """Return the accessor IDs of the tokens that logins created."""
     response = await ruled.ask("GET", "/v1/acl/tokens")
     return [each["AccessorID"] for each in json.loads(response.body) if each.get("AuthMethod")]
 
 
 async def test_client_logs_in_and_out_automatically(
-    ruled: Ruled, pod: Callable[[], KvnodeClient]
+    ruled: AclClient, pod: Callable[[], KvnodeClient]
 ) -> None:
     await prepare(ruled, CONFIG)
     async with pod() as kv:
@@ -59,7 +59,7 @@ async def test_client_logs_in_and_out_automatically(
 
 
 async def test_token_is_renewed_at_half_its_lifetime(
-    ruled: Ruled, pod: Callable[[], KvnodeClient]
+    ruled: AclClient, pod: Callable[[], KvnodeClient]
 ) -> None:
     await prepare(ruled, CONFIG, MaxTokenTTL="1m")
     async with pod() as kv:
@@ -79,7 +79,7 @@ async def test_token_is_renewed_at_half_its_lifetime(
 
 
 async def test_missing_bearer_token_file_is_reported(
-    ruled: Ruled, monkeypatch: pytest.MonkeyPatch
+    ruled: AclClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("KVNODE_AUTH_METHOD", "m")
     monkeypatch.setenv("KVNODE_AUTH_TOKEN_FILE", "/no/such/file")
@@ -91,7 +91,7 @@ async def test_missing_bearer_token_file_is_reported(
 
 
 async def test_commands_log_in_too(
-    ruled: Ruled, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    ruled: AclClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await prepare(ruled, CONFIG)
     (tmp_path / "token").write_text(signed())

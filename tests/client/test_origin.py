@@ -11,7 +11,7 @@ from kvnode.client import KvnodeClient
 from kvnode.client.locks import Lease
 from kvnode.client.routes import base_url, kv_path, route_url
 from kvnode.errors import BadRequest, KvnodeError, PeerUnreachable, RemoteProtocolError
-from tests.client.test_client import answering, serving
+from tests.client.test_client import scripted_handler, serving
 
 CONSUL = {"X-Consul-Index": "9"}
 KVNODE = {**CONSUL, "X-Kvnode-Node": "n1"}
@@ -79,7 +79,7 @@ async def test_foreign_404_is_not_a_missing_key(answer: dict[str, str]) -> None:
 async def test_plain_request_to_a_tls_port_suggests_https() -> None:
     """``--ca-file`` alone does not select HTTPS, and an address without a scheme means HTTP."""
     text = "Client sent an HTTP request to an HTTPS server.\n"
-    handler, _ = answering(web.Response(status=400, text=text))
+    handler, _ = scripted_handler(web.Response(status=400, text=text))
     async with serving(handler) as url, KvnodeClient(url) as kv:
         with pytest.raises(BadRequest) as caught:
             await kv.get("k")
@@ -88,7 +88,7 @@ async def test_plain_request_to_a_tls_port_suggests_https() -> None:
 
 async def test_login_page_of_a_proxy_is_an_error() -> None:
     """Otherwise a restore would seem to succeed, and a change feed would wait forever."""
-    handler, _ = answering(
+    handler, _ = scripted_handler(
         web.Response(text="<title>Please log in</title>", content_type="text/html")
     )
     async with serving(handler) as url, KvnodeClient(url) as kv:
@@ -105,7 +105,7 @@ async def test_login_page_of_a_proxy_is_an_error() -> None:
 
 
 async def test_unexpected_restore_response_is_a_protocol_error() -> None:
-    handler, _ = answering(web.Response(text="OK"))
+    handler, _ = scripted_handler(web.Response(text="OK"))
     async with serving(handler) as url, KvnodeClient(url) as kv:
         with pytest.raises(RemoteProtocolError, match="not the report of a restore: b'OK'"):
             await kv.restore_snapshot(BytesIO(b"archive"), 7)
@@ -134,7 +134,7 @@ async def test_error_response_names_its_cause(answer: dict[str, object], message
 
 
 async def test_rejected_non_printable_character_is_named() -> None:
-    handler, _ = answering(web.Response(status=400))
+    handler, _ = scripted_handler(web.Response(status=400))
     async with serving(handler) as url, KvnodeClient(url) as kv:
         with pytest.raises(BadRequest, match=r"U\+00A0, no-break space"):
             await kv.get("a\u00a0b")
@@ -142,7 +142,7 @@ async def test_rejected_non_printable_character_is_named() -> None:
 
 async def test_writes_that_require_kvnode_are_not_sent_to_consul() -> None:
     """Consul would ignore the parameter, and store an empty value or one that never expires."""
-    handler, seen = answering(web.Response(text='"10.0.0.1:8300"'))
+    handler, seen = scripted_handler(web.Response(text='"10.0.0.1:8300"'))
     async with serving(handler) as url, KvnodeClient(url) as kv:
         for call in (kv.add("k"), kv.copy("a", "b"), kv.move("a", "b"), kv.put("k", "v", ttl_s=9)):
             with pytest.raises(BadRequest, match="nothing was sent"):
@@ -152,12 +152,12 @@ async def test_writes_that_require_kvnode_are_not_sent_to_consul() -> None:
 
 async def test_reads_that_require_kvnode_fail_against_consul() -> None:
     """Consul would return the current value instead of an old one, and always the first page."""
-    handler, _ = answering(web.Response(text="[]", headers=CONSUL))
+    handler, _ = scripted_handler(web.Response(text="[]", headers=CONSUL))
     async with serving(handler) as url, KvnodeClient(url) as kv:
         for call in (kv.get_as_of("k", 7), kv.page(limit=2), kv.key_page(limit=2), kv.history("k")):
             with pytest.raises(BadRequest, match="requires a kvnode server"):
                 await call
-    handler, _ = answering(web.Response(text="[]", headers=KVNODE))
+    handler, _ = scripted_handler(web.Response(text="[]", headers=KVNODE))
     async with serving(handler) as url, KvnodeClient(url) as kv:
         assert (await kv.page(limit=2)).items == ()
 
@@ -167,7 +167,9 @@ async def test_404_from_a_proxy_does_not_end_a_session() -> None:
     session = {"text": '{"ID":"s"}'}
     foreign = {"status": 404, "text": PAGE, "content_type": "text/html"}
     gone = {"status": 404, "text": "Session id 's' not found"}
-    handler, seen = answering(*(web.Response(**a) for a in (session, foreign, session, gone)))  # type: ignore[arg-type]
+    handler, seen = scripted_handler(
+        *(web.Response(**a) for a in (session, foreign, session, gone))
+    )  # type: ignore[arg-type]
     async with serving(handler) as url, KvnodeClient(url) as kv:
         lease = Lease(kv, name="n", ttl_s=0.9, delete=False, lock_delay_s=0)
         await lease.begin()
@@ -176,7 +178,7 @@ async def test_404_from_a_proxy_does_not_end_a_session() -> None:
 
 
 async def test_basic_auth_credentials_are_sent_but_never_shown(refusing: str) -> None:
-    handler, seen = answering(web.Response(status=404))
+    handler, seen = scripted_handler(web.Response(status=404))
     async with serving(handler) as url:
         address = url.replace("http://", "http://me:secret@")
         async with KvnodeClient(address) as kv:

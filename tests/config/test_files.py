@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from kvnode.config import Config, Loaded, SettingError, load
+from kvnode.config import Config, LoadedConfig, SettingError, load
 
 DIR = "--data-dir=/d"
 TOML = 'node_name = "n1"\r\nhttp_port = 8600\r\nretry_join = ["a", "b:1"]\r\n'
@@ -16,12 +16,12 @@ JSON = json.dumps({"node_name": "n1", "http_port": 8600, "retry_join": ["a", "b:
 HCL = 'node_name = "n1"\r\nports { http = 8600 }\r\nretry_join = ["a", "b:1"]\r\n'
 
 
-def read(path: Path, content: str | bytes, *flags: str, **environ: str) -> Loaded:
+def read(path: Path, content: str | bytes, *flags: str, **environ: str) -> LoadedConfig:
     path.write_bytes(content if isinstance(content, bytes) else content.encode())
     return load((DIR, f"--config-file={path}", *flags), environ)
 
 
-def events(loaded: Loaded) -> dict[str, str]:
+def events(loaded: LoadedConfig) -> dict[str, str]:
     return {notice.detail.split()[0]: notice.event for notice in loaded.notices}
 
 

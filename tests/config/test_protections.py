@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from kvnode.config import Loaded, SettingError, load
+from kvnode.config import LoadedConfig, SettingError, load
 
 TLS = ("--tls-cert-file=c", "--tls-key-file=k", "--tls-ca-file=a")
 
@@ -25,7 +25,7 @@ def nested(keys: dict[str, Any]) -> str:
     return json.dumps(document)
 
 
-def configured(*files: dict[str, Any], flags: tuple[str, ...] = ()) -> Loaded:
+def configured(*files: dict[str, Any], flags: tuple[str, ...] = ()) -> LoadedConfig:
     return load(["--data-dir=/d", *flags, *[f"-hcl={nested(keys)}" for keys in files]], {})
 
 

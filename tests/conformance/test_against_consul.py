@@ -13,7 +13,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.conformance.wire import Answer, Wire
+from tests.conformance.wire import Wire, WireResponse
 
 pytestmark = pytest.mark.chaos
 
@@ -51,7 +51,7 @@ class Side:
         for index in [index for index, name in self.names.items() if name > count]:
             del self.names[index]
 
-    async def ask(self, method: str, target: str, body: bytes) -> tuple[Answer, object]:
+    async def ask(self, method: str, target: str, body: bytes) -> tuple[WireResponse, object]:
         # "@key" stands for the index that this system has given to the key.
         concrete = re.sub(r"@(\w+)", lambda match: str(self.current.get(match[1], 1)), target)
         answer = await self.wire(method, concrete, body)
@@ -69,7 +69,7 @@ class Side:
 
 
 def wanted_difference(
-    method: str, target: str, theirs: Answer, mine: Answer, trees: list[str]
+    method: str, target: str, theirs: WireResponse, mine: WireResponse, trees: list[str]
 ) -> bool:
     """Whether a difference is intentional. ``trees`` are the paths that were deleted with ``recurse``."""
     path = target.partition("?")[0]

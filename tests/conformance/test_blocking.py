@@ -9,14 +9,14 @@ from collections.abc import AsyncIterator
 import pytest
 
 from tests.conformance.conftest import Target
-from tests.conformance.wire import Answer, Kv, Wire
+from tests.conformance.wire import Kv, Wire, WireResponse
 
 LONG = "wait=30s"
 """A wait time that is far longer than any passing test needs."""
 SHORT = "wait=300ms"
 
 
-class Parked:
+class PendingQuery:
     """A blocking query on a connection of its own."""
 
     def __init__(self, wire: Wire, target: str) -> None:
@@ -28,7 +28,7 @@ class Parked:
             await kv.get("settle")
         return not self._task.done()
 
-    async def answer(self) -> Answer:
+    async def answer(self) -> WireResponse:
         return await asyncio.wait_for(self._task, 10)
 
 
@@ -42,7 +42,7 @@ async def other(node: Target) -> AsyncIterator[Wire]:
 async def test_a_key_wakes_when_it_changes(kv: Kv, other: Wire) -> None:
     await kv.put("a", "1")
     index = (await kv.get("a")).index
-    parked = Parked(other, kv.path("a", f"index={index}&{LONG}"))
+    parked = PendingQuery(other, kv.path("a", f"index={index}&{LONG}"))
     await kv.put("b", "unrelated")
     assert await parked.still_waits(kv)
     await kv.put("a", "2")
@@ -67,7 +67,7 @@ async def test_index_zero_never_waits(kv: Kv) -> None:
 async def test_identical_write_does_not_wake_a_query(kv: Kv, other: Wire) -> None:
     await kv.put("a", "1")
     index = (await kv.get("a")).index
-    parked = Parked(other, kv.path("a", f"index={index}&{LONG}"))
+    parked = PendingQuery(other, kv.path("a", f"index={index}&{LONG}"))
     await kv.put("a", "1")
     assert await parked.still_waits(kv)
     await kv.put("a", "2")
@@ -88,7 +88,7 @@ async def test_future_index_blocks_until_the_timeout(kv: Kv, other: Wire) -> Non
     await kv.put("a", "1")
     index = (await kv.get("a")).index
     began = time.monotonic()
-    parked = Parked(other, kv.path("a", f"index={index + 10_000}&wait=300ms"))
+    parked = PendingQuery(other, kv.path("a", f"index={index + 10_000}&wait=300ms"))
     await kv.put("a", "2")
     answer = await parked.answer()
     assert time.monotonic() - began >= 0.3, "the write must not wake the query"
@@ -98,7 +98,7 @@ async def test_future_index_blocks_until_the_timeout(kv: Kv, other: Wire) -> Non
 async def test_a_deleted_key_wakes_with_404_and_the_deletes_index(kv: Kv, other: Wire) -> None:
     await kv.put("a", "1")
     index = (await kv.get("a")).index
-    parked = Parked(other, kv.path("a", f"index={index}&{LONG}"))
+    parked = PendingQuery(other, kv.path("a", f"index={index}&{LONG}"))
     assert await parked.still_waits(kv)
     await kv.delete("a")
     answer = await parked.answer()
@@ -109,7 +109,7 @@ async def test_a_deleted_key_wakes_with_404_and_the_deletes_index(kv: Kv, other:
 async def test_missing_key_wakes_only_when_it_is_created(kv: Kv, other: Wire) -> None:
     missing = await kv.get("a")
     assert missing.status == 404
-    parked = Parked(other, kv.path("a", f"index={missing.index}&{LONG}"))
+    parked = PendingQuery(other, kv.path("a", f"index={missing.index}&{LONG}"))
     assert await parked.still_waits(kv)
     await kv.put("b", "unrelated")
     assert await parked.still_waits(kv)
@@ -121,7 +121,7 @@ async def test_missing_key_wakes_only_when_it_is_created(kv: Kv, other: Wire) ->
 async def test_a_prefix_wakes_on_any_change_under_it(kv: Kv, other: Wire, shape: str) -> None:
     await kv.put("p/a", "1")
     index = (await kv.get("p/", shape)).index
-    parked = Parked(other, kv.path("p/", f"{shape}&index={index}&{LONG}"))
+    parked = PendingQuery(other, kv.path("p/", f"{shape}&index={index}&{LONG}"))
     await kv.put("q", "unrelated")
     assert await parked.still_waits(kv)
     await kv.put("p/b", "2")
@@ -135,7 +135,7 @@ async def test_an_empty_prefix_result_wakes_only_for_its_prefix(kv: Kv, other: W
     """Consul wakes such a query on every write, which is useless to the client."""
     empty = await kv.get("p/", "recurse")
     assert empty.status == 404
-    parked = Parked(other, kv.path("p/", f"recurse&index={empty.index}&{LONG}"))
+    parked = PendingQuery(other, kv.path("p/", f"recurse&index={empty.index}&{LONG}"))
     assert await parked.still_waits(kv)
     await kv.put("q", "unrelated")
     assert await parked.still_waits(kv)
@@ -149,8 +149,8 @@ async def test_deleting_the_tree_wakes_the_key_and_the_prefix(
     await kv.put("p/a", "1")
     index = (await kv.get("p/", "recurse")).index
     third = Wire(node.host, node.port)
-    prefix = Parked(other, kv.path("p/", f"recurse&index={index}&{LONG}"))
-    key = Parked(third, kv.path("p/a", f"index={index}&{LONG}"))
+    prefix = PendingQuery(other, kv.path("p/", f"recurse&index={index}&{LONG}"))
+    key = PendingQuery(third, kv.path("p/a", f"index={index}&{LONG}"))
     assert await prefix.still_waits(kv)
     await kv.delete("p/", "recurse")
     for answer in (await prefix.answer(), await key.answer()):
@@ -163,7 +163,7 @@ async def test_deleting_the_tree_wakes_the_key_and_the_prefix(
 async def test_every_consistency_mode_supports_blocking(kv: Kv, other: Wire, mode: str) -> None:
     await kv.put("a", "1")
     index = (await kv.get("a")).index
-    parked = Parked(other, kv.path("a", f"{mode}&index={index}&{LONG}"))
+    parked = PendingQuery(other, kv.path("a", f"{mode}&index={index}&{LONG}"))
     assert await parked.still_waits(kv)
     await kv.put("a", "2")
     answer = await parked.answer()
@@ -174,6 +174,6 @@ async def test_every_consistency_mode_supports_blocking(kv: Kv, other: Wire, mod
 async def test_raw_read_supports_blocking(kv: Kv, other: Wire) -> None:
     await kv.put("a", "1")
     index = (await kv.get("a")).index
-    parked = Parked(other, kv.path("a", f"raw&index={index}&{LONG}"))
+    parked = PendingQuery(other, kv.path("a", f"raw&index={index}&{LONG}"))
     await kv.put("a", "2")
     assert (await parked.answer()).body == b"2"

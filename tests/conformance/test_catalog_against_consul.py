@@ -18,7 +18,7 @@ import pytest
 
 from tests.conformance.test_against_consul import COMPARED, Side
 from tests.conformance.test_locks_against_consul import INDEX
-from tests.conformance.wire import Answer, Wire
+from tests.conformance.wire import Wire, WireResponse
 
 pytestmark = pytest.mark.chaos
 
@@ -33,7 +33,7 @@ ADDRESS = re.compile(rb'"(Address|lan|lan_ipv4|wan|wan_ipv4)":"(127\.0\.0\.1|10\
 class RegistrySide(Side):
     """One of the compared systems, without the data that identifies its server."""
 
-    async def ask(self, method: str, target: str, body: bytes) -> tuple[Answer, object]:
+    async def ask(self, method: str, target: str, body: bytes) -> tuple[WireResponse, object]:
         answer = await self.wire(method, target, body)
         headers = {n: v for n, v in answer.headers.items() if n in COMPARED}
         text = answer.body
@@ -84,7 +84,7 @@ def is_server(item: dict[str, Any]) -> bool:
     return node == "kvnode-0" and not item.get("CheckID", "x").startswith("c")
 
 
-def wanted_difference(target: str, body: str, theirs: Answer, mine: Answer) -> bool:
+def wanted_difference(target: str, body: str, theirs: WireResponse, mine: WireResponse) -> bool:
     """Whether a difference is intentional.
 
     The generators avoid these cases, which also differ:

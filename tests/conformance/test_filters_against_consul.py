@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 import pytest
 
-from tests.conformance.wire import Answer, Wire
+from tests.conformance.wire import Wire, WireResponse
 
 pytestmark = pytest.mark.chaos
 
@@ -63,7 +63,7 @@ def expressions(chance: random.Random, path: str) -> str:
     return chance.choice([" and ", " or "]).join(parts)
 
 
-def names(answer: Answer) -> list[str]:
+def names(answer: WireResponse) -> list[str]:
     """Return the names of the items in a response, without the servers' own entries."""
     found = []
     for item in answer.json:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.conformance.wire import Answer, Kv, Sessions, Wire
+from tests.conformance.wire import Kv, Sessions, Wire, WireResponse
 
 
 @pytest.fixture
@@ -18,11 +18,11 @@ def key() -> str:
 
 async def send(
     wire: Wire, key: str, method: str, target: str, body: str = "", name: str = "Idempotency-Key"
-) -> Answer:
+) -> WireResponse:
     return await wire(method, target, body, {name: key})
 
 
-def essentials(answer: Answer) -> tuple[Any, ...]:
+def essentials(answer: WireResponse) -> tuple[Any, ...]:
     headers = {name: value for name, value in answer.headers.items() if name != "date"}
     return answer.status, answer.body, headers
 

@@ -6,16 +6,16 @@ import time
 
 import pytest
 
-from tests.conformance.wire import Answer, Kv, Sessions
+from tests.conformance.wire import Kv, Sessions, WireResponse
 
 NOBODY = "6f1c2c1e-8a2b-4c37-9d55-0f9a6f0f8f11"
 
 
-async def acquire(kv: Kv, key: str, session: str, value: str = "v", more: str = "") -> Answer:
+async def acquire(kv: Kv, key: str, session: str, value: str = "v", more: str = "") -> WireResponse:
     return await kv.put(key, value, f"acquire={session}{more}")
 
 
-async def release(kv: Kv, key: str, session: str, value: str = "v", more: str = "") -> Answer:
+async def release(kv: Kv, key: str, session: str, value: str = "v", more: str = "") -> WireResponse:
     return await kv.put(key, value, f"release={session}{more}")
 
 

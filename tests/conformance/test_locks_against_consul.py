@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from tests.conformance.test_against_consul import COMPARED, Side
-from tests.conformance.wire import Answer, Wire
+from tests.conformance.wire import Wire, WireResponse
 
 pytestmark = pytest.mark.chaos
 
@@ -61,7 +61,7 @@ class LockSide(Side):
     def session(self, number: int) -> str:
         return self.sessions[number] if number < len(self.sessions) else NOBODY
 
-    async def ask(self, method: str, target: str, body: bytes) -> tuple[Answer, object]:
+    async def ask(self, method: str, target: str, body: bytes) -> tuple[WireResponse, object]:
         answer = await self.wire(
             method, self.concrete(target), self.concrete(body.decode()).encode()
         )
@@ -96,7 +96,7 @@ class LockSide(Side):
         self.current = {e["Key"]: e["ModifyIndex"] for e in answer.json} if answer.body else {}
 
 
-def wanted_difference(target: str, body: str, theirs: Answer, mine: Answer) -> bool:
+def wanted_difference(target: str, body: str, theirs: WireResponse, mine: WireResponse) -> bool:
     """Whether a difference is intentional."""
     if target == "/v1/txn" and theirs.status == mine.status == 409:
         # The transaction must fail regardless of lock-delays, so kvnode does not consult the leader's

@@ -11,7 +11,7 @@ from urllib.parse import quote
 import pytest
 
 from tests.conformance.test_catalog_against_consul import synchronised
-from tests.conformance.wire import Answer, Wire
+from tests.conformance.wire import Wire, WireResponse
 from tests.fuzz.machinery import fresh_seed
 
 pytestmark = pytest.mark.chaos
@@ -78,7 +78,7 @@ class Side:
             self.ids.append(answer.json["ID"])
         return answer.status, self._seen(answer)
 
-    def _seen(self, answer: Answer) -> object:
+    def _seen(self, answer: WireResponse) -> object:
         text = answer.text
         for number, known in enumerate(self.ids):
             text = text.replace(known, f"#{number}#")

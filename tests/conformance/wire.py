@@ -14,7 +14,7 @@ from urllib.parse import quote
 
 
 @dataclass(frozen=True)
-class Answer:
+class WireResponse:
     """A response as it was received."""
 
     status: int
@@ -37,7 +37,9 @@ class Answer:
         return int(self.headers["x-consul-index"])
 
 
-async def read_answer(reader: asyncio.StreamReader, *, head_only: bool = False) -> Answer:
+async def read_wire_response(
+    reader: asyncio.StreamReader, *, head_only: bool = False
+) -> WireResponse:
     """Read one response, skipping any 100 Continue."""
     while True:
         head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1")
@@ -57,7 +59,7 @@ async def read_answer(reader: asyncio.StreamReader, *, head_only: bool = False) 
             await reader.readline()
         else:
             body = await reader.readexactly(int(headers["content-length"]))
-    return Answer(status, headers, body, tuple(name for name, _ in pairs))
+    return WireResponse(status, headers, body, tuple(name for name, _ in pairs))
 
 
 class Wire:
@@ -86,7 +88,7 @@ class Wire:
         target: str | bytes,
         body: bytes | str = b"",
         headers: dict[str, str] | None = None,
-    ) -> Answer:
+    ) -> WireResponse:
         raw = target if isinstance(target, bytes) else target.encode()
         content = body.encode() if isinstance(body, str) else body
         sent = {"Host": f"{self.host}:{self.port}", **(headers or {})}
@@ -98,7 +100,7 @@ class Wire:
             self._streams = await self.connect()
         reader, writer = self._streams
         writer.write(message)
-        answer = await read_answer(reader, head_only=method == "HEAD")
+        answer = await read_wire_response(reader, head_only=method == "HEAD")
         if answer.headers.get("connection") == "close":
             writer.close()
             self._streams = None
@@ -123,13 +125,13 @@ class Kv:
     def path(self, key: str, query: str = "") -> str:
         return f"/v1/kv/{self.prefix}{quote(key, safe='/')}" + (f"?{query}" if query else "")
 
-    async def get(self, key: str, query: str = "") -> Answer:
+    async def get(self, key: str, query: str = "") -> WireResponse:
         return await self.wire("GET", self.path(key, query))
 
-    async def put(self, key: str, value: bytes | str = b"", query: str = "") -> Answer:
+    async def put(self, key: str, value: bytes | str = b"", query: str = "") -> WireResponse:
         return await self.wire("PUT", self.path(key, query), value)
 
-    async def delete(self, key: str, query: str = "") -> Answer:
+    async def delete(self, key: str, query: str = "") -> WireResponse:
         return await self.wire("DELETE", self.path(key, query))
 
     async def entry(self, key: str) -> dict[str, Any]:
@@ -153,13 +155,13 @@ class Sessions:
         self.made.append(answer.json["ID"])
         return self.made[-1]
 
-    async def renew(self, session: str) -> Answer:
+    async def renew(self, session: str) -> WireResponse:
         return await self.wire("PUT", f"/v1/session/renew/{session}")
 
-    async def destroy(self, session: str) -> Answer:
+    async def destroy(self, session: str) -> WireResponse:
         return await self.wire("PUT", f"/v1/session/destroy/{session}")
 
-    async def info(self, session: str, query: str = "") -> Answer:
+    async def info(self, session: str, query: str = "") -> WireResponse:
         return await self.wire("GET", f"/v1/session/info/{session}" + (query and f"?{query}"))
 
     async def lives(self, session: str) -> bool:

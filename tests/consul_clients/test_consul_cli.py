@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.formats import Form, read
+from kvnode.formats import FileFormat, read
 from tests.consul_clients.programs import ROOT, Program, Trio, find_consul, wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]
@@ -83,7 +83,7 @@ def test_kv_export_and_import(consul: Program) -> None:
     for number in range(30):
         consul("kv", "put", f"-flags={number}", f"exp/{number:02}", f"v{number}")
     exported = consul("kv", "export", "exp/")
-    assert [item.value for item in read(exported.encode(), form=Form.consul)] == [
+    assert [item.value for item in read(exported.encode(), form=FileFormat.consul)] == [
         b"v%d" % n for n in range(30)
     ]
     consul("kv", "delete", "-recurse", "exp/")

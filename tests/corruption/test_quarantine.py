@@ -11,10 +11,10 @@ from kvnode.disk.identity import DATA_NAMES, open_identity
 from kvnode.disk.quarantine import (
     MARK_NAME,
     TARGET_NAME,
-    check_mark,
+    check_corruption_marker,
     known_cluster,
-    mark,
-    set_damaged_aside,
+    quarantine_corrupt_data,
+    write_corruption_marker,
 )
 from kvnode.errors import CorruptLog, DirectoryInUse, DiskFailed
 from tests.disk.crash_disk import CrashDisk, MachineStopped
@@ -38,12 +38,12 @@ def filled() -> CrashDisk:
 def test_first_corruption_is_recorded_and_prevents_startup() -> None:
     """RocksDB can open a corrupt table, so the next start relies on the marker file (RC-71)."""
     disk = filled()
-    check_mark(disk, "/d")
-    mark(disk, "/d", "the table 12.sst")
-    mark(disk, "/d", "and what followed from it")
+    check_corruption_marker(disk, "/d")
+    write_corruption_marker(disk, "/d", "the table 12.sst")
+    write_corruption_marker(disk, "/d", "and what followed from it")
     disk.crash()
     with pytest.raises(CorruptLog, match=r"/d/DAMAGED.*12\.sst"):
-        check_mark(disk, "/d")
+        check_corruption_marker(disk, "/d")
 
 
 def test_interrupted_quarantine_loses_nothing() -> None:
@@ -52,7 +52,7 @@ def test_interrupted_quarantine_loses_nothing() -> None:
         disk = filled()
         disk.crash_at = step
         try:
-            set_damaged_aside(disk, "/d", "why")
+            quarantine_corrupt_data(disk, "/d", "why")
             finished = True
         except MachineStopped:
             finished = False
@@ -61,7 +61,7 @@ def test_interrupted_quarantine_loses_nothing() -> None:
             with_mark = disk.exists(f"/d/{MARK_NAME}")
             moved = not all(disk.exists(f"/d/{name}") for name in (*DATA_NAMES, "identity.json"))
             assert with_mark or not moved, f"step {step}: partially moved without a marker"
-            set_damaged_aside(disk, "/d", "why")
+            quarantine_corrupt_data(disk, "/d", "why")
         for name in DATA_NAMES:
             assert disk.inode(f"/d/{TARGET_NAME}/{name}/data").now == name.encode()
         assert disk.exists(f"/d/{TARGET_NAME}/identity.json")
@@ -76,10 +76,10 @@ def test_interrupted_quarantine_loses_nothing() -> None:
 def test_second_corruption_is_not_quarantined() -> None:
     """Otherwise a failing disk would go unnoticed and fill its volume with copies."""
     disk = filled()
-    set_damaged_aside(disk, "/d", "once")
+    quarantine_corrupt_data(disk, "/d", "once")
     open_identity(disk, "/d", "n-0", lambda: "id-2")
     with pytest.raises(DiskFailed, match="corrupted twice"):
-        set_damaged_aside(disk, "/d", "twice")
+        quarantine_corrupt_data(disk, "/d", "twice")
     assert disk.exists("/d/identity.json")
 
 
@@ -95,24 +95,24 @@ def test_cluster_id_is_unknown_without_a_readable_identity() -> None:
 def test_node_with_quarantined_data_may_not_bootstrap(tmp_path: Path) -> None:
     """If all nodes are corrupt, they must wait instead of bootstrapping an empty cluster."""
     first = DataDir.open(str(tmp_path), "n-0")
-    assert first.may_found
+    assert first.may_bootstrap
     first.open_journal()[0].close()
     first.close()
-    DataDir.set_damaged_aside(str(tmp_path), CorruptLog("why"))
+    DataDir.quarantine_corrupt_data(str(tmp_path), CorruptLog("why"))
     second = DataDir.open(str(tmp_path), "n-0")
     assert second.record.node_id != first.record.node_id
-    assert not second.may_found
+    assert not second.may_bootstrap
     second.close()
 
 
 def test_marked_directory_is_rejected_and_its_lock_is_released(tmp_path: Path) -> None:
     first = DataDir.open(str(tmp_path), "n-0")
-    first.mark_damaged(CorruptLog("a table"))
+    first.mark_corrupt(CorruptLog("a table"))
     with pytest.raises(DirectoryInUse):
-        DataDir.set_damaged_aside(str(tmp_path), CorruptLog("while it is in use"))
+        DataDir.quarantine_corrupt_data(str(tmp_path), CorruptLog("while it is in use"))
     first.close()
     for _ in range(2):
         with pytest.raises(CorruptLog, match="a table"):
             DataDir.open(str(tmp_path), "n-0")
-    DataDir.set_damaged_aside(str(tmp_path), CorruptLog("a table"))
+    DataDir.quarantine_corrupt_data(str(tmp_path), CorruptLog("a table"))
     DataDir.open(str(tmp_path), "n-0").close()

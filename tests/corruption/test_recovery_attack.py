@@ -20,7 +20,7 @@ import pytest
 from kvnode.config import Config
 from kvnode.disk.data_dir import DataDir
 from kvnode.disk.files import OsFileSystem
-from kvnode.disk.hard_state import log_end_noted
+from kvnode.disk.hard_state import recorded_log_end
 from kvnode.disk.journal import JournalCore, Operation, Reset, Save
 from kvnode.disk.rocks import RocksEngineFactory
 from kvnode.disk.snapshots import FileSnapshotStore
@@ -94,7 +94,7 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def is_at_rest(raft: Path) -> bool:
     """Return whether the hard state records the log as synced up to its last frame."""
     last = max(raft.glob("*.seg"))
-    noted = log_end_noted((raft / "hard_state").read_bytes())
+    noted = recorded_log_end((raft / "hard_state").read_bytes())
     return noted == (int(last.name.partition("-")[0]), len(last.read_bytes().rstrip(b"\0")))
 
 

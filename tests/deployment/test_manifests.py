@@ -9,7 +9,7 @@ import pytest
 import yaml
 
 from kvnode import __version__
-from kvnode.config.loading import Loaded, load
+from kvnode.config.loading import LoadedConfig, load
 from tests.deployment.charts import (
     KUBECTLS,
     KUBERNETES,
@@ -110,7 +110,7 @@ def containers(path: Path) -> list[Object]:
     ]
 
 
-def load_args(file: Path, pod: str, folder: Path) -> Loaded:
+def load_args(file: Path, pod: str, folder: Path) -> LoadedConfig:
     (container,) = containers(file)
     words = expanded(
         container, POD_NAME=pod, PODNAME=pod, POD_NAMESPACE="default", NAMESPACE="default",

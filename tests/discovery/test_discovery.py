@@ -5,7 +5,7 @@ import pytest
 
 from kvnode.discovery import discovery as module
 from kvnode.discovery.discovery import Discovery
-from kvnode.discovery.dns import Answer, DiscoverySettings
+from kvnode.discovery.dns import DiscoverySettings, DnsResult
 from kvnode.errors import BadRequest, PeerUnreachable
 from kvnode.net.addresses import Address
 
@@ -13,7 +13,7 @@ DNS = DiscoverySettings(join_srv="kvnode")
 
 
 def found(*hosts, ttl_s=0.0):
-    return Answer([Address(host, 8300) for host in hosts], ttl_s, "", False)
+    return DnsResult([Address(host, 8300) for host in hosts], ttl_s, "", False)
 
 
 class Script:
@@ -52,7 +52,7 @@ async def test_no_query_is_sent_without_join_srv():
 @pytest.mark.parametrize("failed", [True, False])
 async def test_last_result_is_kept_when_dns_fails_or_is_empty(failed):
     """Only a non-empty DNS result replaces the known addresses (RC-56)."""
-    script = Script(found("a", "b"), Answer([], 0.0, "why", failed), found("b"))
+    script = Script(found("a", "b"), DnsResult([], 0.0, "why", failed), found("b"))
     discovery = Discovery(DNS, ask=script)
     assert await discovery.lookup() == ["a:8300", "b:8300"]
     assert await discovery.lookup() == ["a:8300", "b:8300"]

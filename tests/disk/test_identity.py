@@ -19,7 +19,7 @@ from kvnode.disk.identity import (
 )
 from kvnode.disk.identity_store import IdentityFile
 from kvnode.disk.journal import open_journal
-from kvnode.disk.quarantine import check_mark
+from kvnode.disk.quarantine import check_corruption_marker
 from kvnode.errors import (
     CorruptLog,
     DirectoryInUse,
@@ -322,7 +322,7 @@ def test_a_fenced_directory_is_not_opened_again() -> None:
     worker.run()
     assert done == [None]
     with pytest.raises(CorruptLog, match="an old copy"):
-        check_mark(disk, "/d")
+        check_corruption_marker(disk, "/d")
 
 
 def test_process_that_lost_the_directory_does_not_fence_it() -> None:
@@ -333,7 +333,7 @@ def test_process_that_lost_the_directory_does_not_fence_it() -> None:
     identity.fence("an old copy", done.append)
     worker.run()
     assert isinstance(done[0], DirectoryInUse)
-    check_mark(disk, "/d")
+    check_corruption_marker(disk, "/d")
 
 
 @pytest.mark.parametrize(("name", "value"), [("peers", 7), ("peers", [[1, 2, 3]]), ("runs", ["x"])])

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from kvnode.disk.base_file import BaseRecord, decode_base, encode_base
 from kvnode.disk.log_format import ENTRY_BYTES_MAX
-from kvnode.disk.raft_log import RaftLog
+from kvnode.disk.raft_log import SegmentedLog
 from kvnode.disk.spare_segment import SEGMENT_BYTES_MIN, STEP_BYTES
 from kvnode.errors import CorruptLog, DiskFailed, DiskFull, InvariantBroken
 from kvnode.ports import LogBase
@@ -31,14 +31,14 @@ def base(index: int, term: int = 1) -> LogBase:
     return LogBase(LogId(Index(index), Term(term)), Membership(voters=frozenset({NodeId("n")})))
 
 
-def fresh(capacity: int = 1 << 20, start: LogBase = NOTHING) -> tuple[CrashDisk, RaftLog]:
+def fresh(capacity: int = 1 << 20, start: LogBase = NOTHING) -> tuple[CrashDisk, SegmentedLog]:
     disk = CrashDisk(capacity=capacity)
-    RaftLog.create(disk, "/d", start)
-    return disk, RaftLog.open(disk, "/d")[0]
+    SegmentedLog.create(disk, "/d", start)
+    return disk, SegmentedLog.open(disk, "/d")[0]
 
 
 def read(disk: CrashDisk) -> tuple[LogBase, list[Entry]]:
-    log, entries = RaftLog.open(disk, "/d")
+    log, entries = SegmentedLog.open(disk, "/d")
     log.close()
     return log.base, entries
 
@@ -47,7 +47,7 @@ def segments(disk: CrashDisk) -> list[str]:
     return [path for path in disk.files() if path.endswith(".seg")]
 
 
-def filled(count: int = 30, size: int = 9000) -> tuple[CrashDisk, RaftLog, list[Entry]]:
+def filled(count: int = 30, size: int = 9000) -> tuple[CrashDisk, SegmentedLog, list[Entry]]:
     """A log over several segments."""
     disk, log = fresh()
     entries = [entry(i, 1, size) for i in range(1, count + 1)]
@@ -93,7 +93,7 @@ def test_log_behaves_like_a_list(steps: list[tuple[str, int, int, int]]) -> None
         elif kind == "open":
             log.close()
             disk.crash()
-            log, found = RaftLog.open(disk, "/d")
+            log, found = SegmentedLog.open(disk, "/d")
             assert found == entries
         assert log.last_index == start.last.index + len(entries)
     log.close()
@@ -354,7 +354,7 @@ def test_a_log_starts_and_works_on_a_small_volume(kib: int) -> None:
 def test_too_small_volume_error_states_the_required_space() -> None:
     disk = CrashDisk(capacity=200 << 10)
     with pytest.raises(DiskFull, match="200 KiB free; a new log needs at least 256 KiB"):
-        RaftLog.create(disk, "/d", NOTHING)
+        SegmentedLog.create(disk, "/d", NOTHING)
 
 
 def test_a_full_disk_keeps_what_was_acknowledged() -> None:

@@ -56,8 +56,8 @@ def test_new_process_waits_for_the_previous_one(
     assert not waited, "there was no previous process"
     first.watch_epoch()
     second = DataDir.open(str(tmp_path), "n-0")
-    assert waited == [lock.GIVE_WAY_S]
-    assert lock.GIVE_WAY_S > 2 * lock.WATCH_S
+    assert waited == [lock.TAKEOVER_WAIT_S]
+    assert lock.TAKEOVER_WAIT_S > 2 * lock.WATCH_S
     with pytest.raises(DirectoryInUse, match="took this data directory over"):
         first.watch_epoch()
     first.close()

@@ -10,7 +10,7 @@ import pytest
 from dnslib import DNSRecord
 
 from kvnode.dns import DnsSettings, wire
-from kvnode.dns.truncation import Item, Limits, choose
+from kvnode.dns.truncation import AnswerItem, ResponseLimits, choose
 from kvnode.store.encoding.catalog import Service
 from tests.dns.test_server import register, running
 from tests.http.fake_replica import FakeReplica
@@ -20,8 +20,11 @@ QUESTION = bytes(DNSRecord.question("web.service.consul").pack())
 
 
 def test_choosing_a_record_takes_fewer_than_three_calls() -> None:
-    items = [Item(wire.Record(b"", wire.A, 0, number.to_bytes(4))) for number in range(5000)]
-    question, limits = wire.read_question(QUESTION), Limits.of(DnsSettings())
+    items = [
+        AnswerItem(wire.ResourceRecord(b"", wire.A, 0, number.to_bytes(4)))
+        for number in range(5000)
+    ]
+    question, limits = wire.read_question(QUESTION), ResponseLimits.of(DnsSettings())
     calls = 0
 
     def count(frame: Any, event: str, _: Any) -> None:

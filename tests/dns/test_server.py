@@ -17,10 +17,10 @@ from typing import Any
 import pytest
 from dnslib import RCODE, A, DNSRecord
 
-from kvnode.catalog.prepared_queries import rows_with
+from kvnode.catalog.prepared_queries import rows_to_write
 from kvnode.catalog.query_definitions import read_query
 from kvnode.dns import DnsServer, DnsSettings
-from kvnode.dns.catalog import Catalog, Healthy, Unfinished
+from kvnode.dns.catalog import CatalogCache, HealthyInstances, Unfinished
 from kvnode.errors import NoLeader, PermissionDenied
 from kvnode.http import HttpContext, HttpServer, HttpSettings
 from kvnode.replica.facade import Consistency
@@ -169,7 +169,7 @@ async def test_expensive_result_is_served_while_it_is_refreshed() -> None:
 
         return steps
 
-    catalog = Catalog(only_passing=False, clock=lambda: now)
+    catalog = CatalogCache(only_passing=False, clock=lambda: now)
     with pytest.raises(Unfinished) as unfinished:
         catalog.find("q", 1, begin("one"))
     await unfinished.value.end
@@ -202,13 +202,13 @@ async def test_alias_shared_by_all_instances_is_resolved_once(
     for number in range(20):
         service = Service(f"n{number}", "web", "web", address="web.service.consul", port=80)
         register(replica, 10 + number, service)
-    healthy = Catalog.healthy
+    healthy = CatalogCache.healthy
 
-    def count(catalog: Catalog, service: str) -> Healthy:
+    def count(catalog: CatalogCache, service: str) -> HealthyInstances:
         asked.append(service)
         return healthy(catalog, service)
 
-    monkeypatch.setattr(Catalog, "healthy", count)
+    monkeypatch.setattr(CatalogCache, "healthy", count)
     server = DnsServer(replica, DnsSettings(), lambda: replica.store)
     message = bytes(DNSRecord.question("web.service.dc1.consul", "SRV").pack())
     answer = server.answer(message, is_tcp=False)
@@ -321,7 +321,7 @@ def define(replica: FakeReplica, index: int, **service: Any) -> None:
     service = {"Service": "web", **service}
     body = {"Name": "Q.1", "Service": service, "DNS": {"TTL": f"{index}s"}}
     query = read_query(json.dumps(body).encode())._replace(query_id="id")
-    replica.store.apply_batch([(index, AclWrite(index, tuple(rows_with(query))))])
+    replica.store.apply_batch([(index, AclWrite(index, tuple(rows_to_write(query))))])
 
 
 async def test_prepared_query_puts_the_near_node_first() -> None:
@@ -368,13 +368,13 @@ async def test_only_aliases_of_chosen_instances_are_resolved(
     for number in range(100):
         service = Service(f"n{number}", "web", "web", address=f"n{number}.node.consul", port=80)
         register(replica, 10 + number, service)
-    node = Catalog.node
+    node = CatalogCache.node
 
-    def count(catalog: Catalog, name: str) -> Node | None:
+    def count(catalog: CatalogCache, name: str) -> Node | None:
         asked.append(name)
         return node(catalog, name)
 
-    monkeypatch.setattr(Catalog, "node", count)
+    monkeypatch.setattr(CatalogCache, "node", count)
     server = DnsServer(replica, DnsSettings(), lambda: replica.store)
     answer = await answered(server, "web.service.consul", kind)
     assert str([*answer.rr, *answer.ar][-1].rdata) == "10.1.1.1"
@@ -406,7 +406,7 @@ async def test_queries_of_one_iteration_share_its_time_budget(
             now += 0.001
             yield
 
-    catalog = Catalog(only_passing=False, clock=lambda: now)
+    catalog = CatalogCache(only_passing=False, clock=lambda: now)
     for question in range(20):
         with pytest.raises(Unfinished) as unfinished:
             catalog.find(question, 1, steps)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.formats import Form, Item, read, write
+from kvnode.formats import FileFormat, Item, read, write
 from kvnode.formats.folders import DATA, file_names, read_folder, write_folder
 
 WANTED = {"db/host": b"db.local", "db/port": b"0543", "greeting": "grüß dich".encode()}
@@ -101,17 +101,17 @@ ODD = {
 }  # fmt: skip
 SLASHES = {"a/b/c", "a/b/d", "a/b", "folder/", "x//y", "[s]/k:"}
 UNSUPPORTED = {
-    Form.consul: set(), Form.yaml: set(),
-    Form.json: {"bytes"}, Form.toml: {"bytes"}, Form.properties: {"bytes"},
-    Form.ini: {"bytes", "lines", "windows", "folder/", "=", "[s]/k:", "#n"},
-    Form.env: {"bytes", "windows", "with space", "=", "#n"} | SLASHES,
-    Form.configmap: {"with space", "=", "#n"} | SLASHES,
-    Form.secret: {"with space", "=", "#n"} | SLASHES,
+    FileFormat.consul: set(), FileFormat.yaml: set(),
+    FileFormat.json: {"bytes"}, FileFormat.toml: {"bytes"}, FileFormat.properties: {"bytes"},
+    FileFormat.ini: {"bytes", "lines", "windows", "folder/", "=", "[s]/k:", "#n"},
+    FileFormat.env: {"bytes", "windows", "with space", "=", "#n"} | SLASHES,
+    FileFormat.configmap: {"with space", "=", "#n"} | SLASHES,
+    FileFormat.secret: {"with space", "=", "#n"} | SLASHES,
 }  # fmt: skip
 
 
-@pytest.mark.parametrize("form", Form)
-def test_key_round_trips_or_is_rejected_by_name(form: Form) -> None:
+@pytest.mark.parametrize("form", FileFormat)
+def test_key_round_trips_or_is_rejected_by_name(form: FileFormat) -> None:
     odd = {key: Item(key, value) for key, value in ODD.items()}
     for key in UNSUPPORTED[form]:
         with pytest.raises(ValueError, match=re.escape(f"cannot represent {key};")):

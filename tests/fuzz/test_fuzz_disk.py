@@ -20,7 +20,7 @@ from kvnode.disk.files import SECTOR
 from kvnode.disk.hard_state import HARD_STATE_NAME, HardStateFile
 from kvnode.disk.identity import IDENTITY_NAME, open_identity
 from kvnode.disk.log_format import LogEnd, encode_frame, encode_seal
-from kvnode.disk.raft_log import RaftLog
+from kvnode.disk.raft_log import SegmentedLog
 from kvnode.disk.snapshots import FileSnapshotStore
 from kvnode.errors import CorruptLog, ForeignDirectory
 from kvnode.ports import LogBase
@@ -65,8 +65,8 @@ def entry(index: int, term: int, size: int) -> Entry:
 def log_image() -> tuple[dict[str, bytes], tuple[tuple[Entry, ...], ...]]:
     """Return a multi-segment log with a compacted head and a replaced tail, and its entries per frame."""
     files = MemoryFiles()
-    RaftLog.create(files, "/d", LogBase(ZERO, Membership()))
-    log, _ = RaftLog.open(files, "/d")
+    SegmentedLog.create(files, "/d", LogBase(ZERO, Membership()))
+    log, _ = SegmentedLog.open(files, "/d")
     written = [entry(i, 1 + i // 20, 200 + 900 * (i % 3)) for i in range(1, 61)]
     history = []
     for start in range(0, 60, 4):
@@ -89,7 +89,7 @@ def log_case(rng: random.Random) -> None:
     if rng.random() < 0.1:
         del files.files[rng.choice(sorted(image))]
     try:
-        log, entries = RaftLog.open(files, "/d")
+        log, entries = SegmentedLog.open(files, "/d")
     except CorruptLog as error:
         names(error, "/d")
         return
@@ -98,7 +98,7 @@ def log_case(rng: random.Random) -> None:
     assert tuple(entries) in history, "the log never had these entries"
     log.append([entry(log.last_index + 1, 9, 30)])
     log.close()
-    assert RaftLog.open(files, "/d")[1][:-1] == entries
+    assert SegmentedLog.open(files, "/d")[1][:-1] == entries
 
 
 def forged_log_case(rng: random.Random) -> None:
@@ -121,7 +121,7 @@ def forged_log_case(rng: random.Random) -> None:
     pack_into("<I", frame, 0, crc32(frame[4:32], seed ^ SECTOR))
     data[SECTOR : SECTOR + 32 + len(body)] = frame[:32] + body
     try:
-        _, entries = RaftLog.open(files, "/d")
+        _, entries = SegmentedLog.open(files, "/d")
     except CorruptLog:
         return
     base = 30

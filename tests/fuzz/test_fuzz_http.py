@@ -25,7 +25,7 @@ from kvnode.http.paths import resolve
 from kvnode.http.query_options import parse_options
 from kvnode.http.query_string import encode_query, parse_query
 from kvnode.http.routes import kv
-from kvnode.http.server.headers import read_block
+from kvnode.http.server.headers import parse_header_block
 from kvnode.store.commands.base import Command, check_command
 from kvnode.store.commands.idempotency import Idempotent
 from kvnode.store.commands.sessions import SessionCreate
@@ -489,7 +489,9 @@ def golang_case(rng: random.Random) -> None:
             assert shown.isprintable(), shown
     assert quote(word).isprintable()
     resolve(rng.choice(("GET", "PUT")), b"/" + raw, raw)
-    facts = read_block(mutate(rng, b"Host: x\r\nContent-Length: 12\r\nConnection: close\r\n"))
+    facts = parse_header_block(
+        mutate(rng, b"Host: x\r\nContent-Length: 12\r\nConnection: close\r\n")
+    )
     assert facts is None or 0 <= facts.length < 10**10
 
 

@@ -36,7 +36,7 @@ from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombston
 from kvnode.transport import framing
 from kvnode.transport.codec import decode_error, decode_message, encode_error, encode_message
 from kvnode.transport.framing import FrameDecoder, check_plain, pack_frame, unpack_frame
-from kvnode.transport.handshake import Lane, Refusal, hello_frame, parse_hello, parse_refused
+from kvnode.transport.handshake import Lane, RejectReason, hello_frame, parse_hello, parse_refused
 from tests.fuzz.machinery import CASES, INTERESTING, QUICK_CASES, fuzz, mutate, seeds, value
 
 A, B = NodeId("a" * 36), NodeId("b" * 36)
@@ -82,7 +82,7 @@ def frames() -> tuple[bytes, ...]:
     made += [
         (framing.RAFT, *(encode_message(message) for message in MESSAGES)),
         hello_frame(HELLO, Lane.FAST, B),
-        (framing.REFUSED, Refusal.REMOVED.value, "gone", "cluster"),
+        (framing.REFUSED, RejectReason.REMOVED.value, "gone", "cluster"),
         (framing.REQUEST, 5, "write", [encode(command) for command in COMMANDS]),
         (framing.REQUEST, 6, "join", [A, "n-0", "h:1"]),
         (framing.ANSWER, 5, [["ok", [True, 9, 9]], ["timeout", "late", "unknown"]]),

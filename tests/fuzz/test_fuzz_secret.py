@@ -19,11 +19,11 @@ from kvnode.errors import RemoteProtocolError
 from kvnode.ports import Hello
 from kvnode.raft.types import NodeId
 from kvnode.transport import framing
-from kvnode.transport.connection import Connection
+from kvnode.transport.connection import PeerConnection
 from kvnode.transport.framing import FrameDecoder, pack_frame, unpack_frame
-from kvnode.transport.handshake import Lane, Refusal, hello_frame, refused_frame
+from kvnode.transport.handshake import Lane, RejectReason, hello_frame, refused_frame
 from kvnode.transport.reports import Reports
-from kvnode.transport.secret import Proof, Secrets, challenge_frame, parse_secrets
+from kvnode.transport.secret import PeerSecrets, Proof, challenge_frame, parse_secrets
 from kvnode.transport.settings import TransportSettings
 from tests.fuzz.machinery import CASES, QUICK_CASES, fuzz, mutate, seeds, value
 
@@ -70,7 +70,7 @@ class Pipe:
 class Watcher:
     """A fake hub that records every message that passes authentication."""
 
-    def __init__(self, secrets: Secrets) -> None:
+    def __init__(self, secrets: PeerSecrets) -> None:
         self.hello = OURS
         self.settings = TransportSettings()
         self.secrets = secrets
@@ -86,9 +86,9 @@ class Watcher:
 
         return Loop()  # type: ignore[return-value]
 
-    def opened(self, connection: Connection) -> None: ...
+    def opened(self, connection: PeerConnection) -> None: ...
 
-    def lost(self, connection: Connection) -> None: ...
+    def lost(self, connection: PeerConnection) -> None: ...
 
     def greet(self, *_: object) -> None:
         self.through.append("greet")
@@ -96,7 +96,7 @@ class Watcher:
     def greeted(self, *_: object) -> None:
         self.through.append("greeted")
 
-    def refused(self, connection: Connection, refused: object, *, proven: bool) -> None:
+    def refused(self, connection: PeerConnection, refused: object, *, proven: bool) -> None:
         if proven:
             self.through.append("refused")
 
@@ -110,9 +110,9 @@ class Watcher:
         self.through.append("snapshot")
 
 
-def end(*, dialed: bool) -> tuple[Connection, Watcher, Pipe]:
+def end(*, dialed: bool) -> tuple[PeerConnection, Watcher, Pipe]:
     hub, pipe = Watcher(SECRETS), Pipe()
-    connection = Connection(hub, Lane.BULK if dialed else None, "b" if dialed else "")
+    connection = PeerConnection(hub, Lane.BULK if dialed else None, "b" if dialed else "")
     connection.connection_made(pipe)  # type: ignore[arg-type]
     return connection, hub, pipe
 
@@ -121,7 +121,7 @@ def sent(pipe: Pipe) -> list[tuple[Any, ...]]:
     return [unpack_frame(body) for body in FrameDecoder().feed(bytes(pipe.written))]
 
 
-def answer_of(secrets: Secrets, pipe: Pipe, rng: random.Random, *, dialed: bool) -> list[bytes]:
+def answer_of(secrets: PeerSecrets, pipe: Pipe, rng: random.Random, *, dialed: bool) -> list[bytes]:
     """Return the frames that a peer with these secrets sends in response to the challenge."""
     proof = Proof(secrets, dialed=dialed, channel=b"")
     frames = [proof.challenge()]
@@ -141,7 +141,7 @@ def inner() -> tuple[bytes, ...]:
     return (
         pack_frame(hello_frame(THEIRS, Lane.BULK)),
         pack_frame(hello_frame(THEIRS, Lane.ASK, "a" * 36)),
-        pack_frame(refused_frame(Refusal.REMOVED, "gone", THEIRS)),
+        pack_frame(refused_frame(RejectReason.REMOVED, "gone", THEIRS)),
         pack_frame((framing.REQUEST, 1, "write", ())),
     )
 

@@ -26,7 +26,7 @@ from kvnode.replica.facade import (
 )
 from kvnode.replica.isolation import Isolation
 from kvnode.replica.watches import Watches
-from kvnode.store.changes import EventFired, KeyChange, RegistryChange, SessionChange, TtlChange
+from kvnode.store.changes import EventFired, IndexChange, KeyChange, SessionChange, TtlChange
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.catalog import Register
 from kvnode.store.commands.cluster import AutopilotConfiguration
@@ -38,7 +38,7 @@ from kvnode.store.encoding.catalog import Check, Node, Service
 from kvnode.store.encoding.records import Session
 from kvnode.store.results import Result
 from kvnode.store.store import Store
-from tests.replica.leading import LeadingClock
+from tests.replica.fake_leader_clock import FakeLeaderClock
 from tests.store.memory import MemoryEngine
 
 ME = NodeId("11111111-1111-4111-8111-111111111111")
@@ -85,11 +85,11 @@ class FakeReplica:
         self.joined: list[str] = []
         self.store.listeners[SessionChange] = self._on_session
         self.registry_watches = Watches(100_000, 0)
-        self.store.listeners[RegistryChange] = lambda index, name: self.registry_watches.changed(
+        self.store.listeners[IndexChange] = lambda index, name: self.registry_watches.changed(
             index, name, not name
         )
         self.delays = LockDelays(self.store, time.monotonic)
-        self.clock = LeadingClock(time.monotonic)
+        self.clock = FakeLeaderClock(time.monotonic)
         self.growth = GrowthGuard(self.store)
         self.timers = SessionTimers(self.store, self.clock, self._end, lambda _node: True)
         self.key_timers = KeyTimers(self.store, self.clock, self.write)

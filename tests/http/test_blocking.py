@@ -9,10 +9,10 @@ import pytest
 
 from kvnode.errors import NoLeader
 from kvnode.http import HttpContext, HttpServer, HttpSettings
-from kvnode.http.admission import Gate
-from kvnode.http.blocking import Blocking
-from kvnode.http.listing.list_builder import Lists
-from kvnode.http.operations import KEYS, Watch
+from kvnode.http.admission import AdmissionControl
+from kvnode.http.blocking import BlockingQueryManager
+from kvnode.http.listing.list_builder import ListBuilder
+from kvnode.http.operations import KEYS, WatchCondition
 from kvnode.http.query_options import NO_OPTIONS
 from kvnode.replica.facade import Consistency, ReadView
 from kvnode.replica.watches import Watches
@@ -21,7 +21,7 @@ from kvnode.store.commands.catalog import Register
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.encoding.catalog import Node, Service
 from kvnode.store.store import Store
-from tests.conformance.wire import Wire, read_answer
+from tests.conformance.wire import Wire, read_wire_response
 from tests.http.fake_replica import FakeReplica
 
 
@@ -83,7 +83,7 @@ async def test_a_hundred_watchers_share_one_read_when_they_wake(server, fake):
     fake.reads.clear()
     await put(fake, b"a", b"2")
     for reader, _ in streams:
-        assert (await read_answer(reader)).json[0]["Value"] == "Mg=="
+        assert (await read_wire_response(reader)).json[0]["Value"] == "Mg=="
     assert fake.reads == [Consistency.DEFAULT]
     assert server.gate.parked == fake.watches.count == 0
     await until(lambda: server.gate.requests == 0)
@@ -110,7 +110,7 @@ async def test_closing_the_server_responds_to_parked_queries(server, fake):
     index = await put(fake, b"a", b"1")
     ((reader, writer),) = await park(server, index)
     closing = asyncio.create_task(server.close())
-    assert (await read_answer(reader)).index == index
+    assert (await read_wire_response(reader)).index == index
     await closing
     writer.close()
 
@@ -137,7 +137,7 @@ async def test_a_failing_read_after_the_wake_is_an_error(server, fake):
     ((reader, writer),) = await park(server, index)
     fake.read_error = NoLeader("No cluster leader")
     await put(fake, b"a", b"2")
-    answer = await read_answer(reader)
+    answer = await read_wire_response(reader)
     assert (answer.status, answer.text) == (500, "No cluster leader")
     writer.close()
 
@@ -149,7 +149,7 @@ async def test_watchers_of_one_list_share_one_response(server, fake, monkeypatch
     monkeypatch.setattr(Store, "view", lambda store: views.append(1) or real(store))
     streams = await park(server, index, 50, path="a/?recurse&")
     await put(fake, b"a/2", b"2")
-    answers = [await read_answer(reader) for reader, _ in streams]
+    answers = [await read_wire_response(reader) for reader, _ in streams]
     assert [item["Key"] for item in answers[0].json] == ["a/1", "a/2"]
     assert {answer.body for answer in answers} == {answers[0].body}
     assert len(views) == 1
@@ -187,8 +187,10 @@ async def test_watchers_of_one_service_share_one_response(server, fake, monkeypa
 async def test_woken_queries_are_served_in_order_across_iterations(fake):
     """RC-69. With a budget of 0, one watcher is served per iteration."""
     loop = asyncio.get_running_loop()
-    gate = Gate(connections_max=1, requests_max=99, bytes_max=1)
-    blocking = Blocking(fake, gate, Lists(HttpSettings(node_name="n")), turn_s=0.0)
+    gate = AdmissionControl(connections_max=1, requests_max=99, bytes_max=1)
+    blocking = BlockingQueryManager(
+        fake, gate, ListBuilder(HttpSettings(node_name="n")), turn_s=0.0
+    )
     index = await put(fake, b"a", b"0")
     turn = 0
     answered: list[tuple[int, int, int]] = []
@@ -211,7 +213,7 @@ async def test_woken_queries_are_served_in_order_across_iterations(fake):
 
         blocking._gate.enter()
         options = NO_OPTIONS._replace(index=known, wait_s=60.0)
-        blocking.start(options, Watch(KEYS, b"a", False, has_news), done)
+        blocking.start(options, WatchCondition(KEYS, b"a", False, has_news), done)
 
     for number in range(10):
         ask(number, index)
@@ -232,7 +234,7 @@ async def test_isolation_fails_linearizable_queries_and_returns_stale_ones(serve
     (default,) = await park(server, index)
     fake.read_error = NoLeader("No cluster leader")
     fake.isolation.update(True)
-    assert (await read_answer(default[0])).status == 500
+    assert (await read_wire_response(default[0])).status == 500
 
     fake.read_error = None
     fake.isolation.update(False)
@@ -251,6 +253,6 @@ async def test_query_keeps_waiting_if_a_leader_returns_in_time(server, fake):
     assert fake.watches.count == 0
     await until(lambda: fake.watches.count == 1)
     await put(fake, b"a", b"2")
-    assert (await read_answer(streams[0][0])).json[0]["Value"] == "Mg=="
+    assert (await read_wire_response(streams[0][0])).json[0]["Value"] == "Mg=="
     assert server.gate.parked == fake.watches.count == 0
     await close(streams)

@@ -16,7 +16,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.conformance.wire import read_answer
+from tests.conformance.wire import read_wire_response
 from tests.http.conftest import Node, Start
 from tests.http.server.test_fast_path import request, talk, until
 
@@ -82,7 +82,7 @@ async def test_blocking_queries_create_no_cycles(node: Node, path: str, is_patie
     with no_cycles():
         reader, writer = await node.connect()
         writer.write(request("GET", target, extra=SHOWN))
-        await (read_answer(reader) if is_patient else until(lambda: node.server.gate.parked))
+        await (read_wire_response(reader) if is_patient else until(lambda: node.server.gate.parked))
         writer.close()
         await until(lambda: not node.server.gate.connections and not node.server.gate.parked)
 

@@ -10,12 +10,12 @@ import pytest
 
 from kvnode.catalog import definitions as bodies
 from kvnode.catalog import field_rules
-from kvnode.catalog.field_rules import Refusal, Rules, plain
+from kvnode.catalog.field_rules import ApiError, FieldRules, normalize_name
 from kvnode.feature_levels import level_of
 from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import CheckDefinition
 
-DOCUMENTED: dict[str, tuple[Rules, str]] = {
+DOCUMENTED: dict[str, tuple[FieldRules, str]] = {
     "agent/service/register": (
         field_rules.SERVICE,
         "Name ID Tags Address TaggedAddresses Meta Port Ports Kind Proxy Connect Check Checks "
@@ -60,7 +60,7 @@ def test_each_documented_field_is_in_exactly_one_list(body: str) -> None:
     rules, documented = DOCUMENTED[body]
     lists: tuple[Any, ...] = (rules.done, rules.ignored, rules.refused)
     for name in documented.split():
-        assert sum(plain(name) in each for each in lists) == 1, name
+        assert sum(normalize_name(name) in each for each in lists) == 1, name
     assert all(rules.ignored.values())
 
 
@@ -102,7 +102,7 @@ LOOK = {"HTTP": "http://127.0.0.1/", "Interval": "10s"}
 def test_unsupported_field_is_rejected_by_name(
     make: Callable[..., Register], given: dict[str, Any], named: str
 ) -> None:
-    with pytest.raises(Refusal, match=named):
+    with pytest.raises(ApiError, match=named):
         make(**given)
 
 
@@ -146,7 +146,7 @@ def test_only_effective_thresholds_raise_the_feature_level() -> None:
     ],
 )
 def test_invalid_numbers_are_rejected(given: dict[str, Any], reason: str) -> None:
-    with pytest.raises(Refusal, match=reason):
+    with pytest.raises(ApiError, match=reason):
         check(TTL="10s", **given)
 
 

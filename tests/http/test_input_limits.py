@@ -11,7 +11,7 @@ import pytest
 from kvnode import limits
 from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import Service
-from tests.conformance.wire import Answer
+from tests.conformance.wire import WireResponse
 from tests.http.conftest import Node
 
 SERVICE, CHECK = "agent/service/register", "agent/check/register"
@@ -20,7 +20,7 @@ UNKNOWN = {f"x{number}": 1 for number in range(30_000)}
 TEMPLATE = {"Type": "name_prefix_match"}
 
 
-async def send(node: Node, path: str, body: Any) -> Answer:
+async def send(node: Node, path: str, body: Any) -> WireResponse:
     method = "POST" if path == "query" else "PUT"
     return await node.wire(method, f"/v1/{path}", json.dumps(body).encode())
 

@@ -9,7 +9,7 @@ from kvnode.http import HttpSettings
 from kvnode.http.messages import Response
 from kvnode.http.operations import Write
 from kvnode.http.runner import Runner
-from kvnode.net.api_error import Refusal
+from kvnode.net.api_error import ApiError
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.results import Result
@@ -46,7 +46,7 @@ async def test_large_response_is_built_in_steps_and_sent_once() -> None:
 
 async def test_exception_in_a_step_becomes_an_error_response() -> None:
     def fail() -> Response:
-        raise Refusal(500, "it cannot be told")
+        raise ApiError(500, "it cannot be told")
 
     sent, _ = await write(fail)
     assert [(each.status, each.body) for each in sent] == [(500, b"it cannot be told")]

@@ -22,7 +22,7 @@ import pytest
 
 from kvnode.http.errors import INTERNAL
 from kvnode.limits import MIB
-from tests.conformance.wire import Answer
+from tests.conformance.wire import WireResponse
 from tests.http.conftest import Start
 from tests.http.generated_bodies import (
     DOCUMENT,
@@ -123,15 +123,15 @@ class Target:
             self.path += "/" + (created.get("AccessorID") or created.get("ID") or created["Name"])
         return self
 
-    async def _create(self, method: str, path: str, body: Any) -> Answer:
+    async def _create(self, method: str, path: str, body: Any) -> WireResponse:
         response = await self._request(method, path, json.dumps(body).encode())
         assert response.status == 200, response.text
         return response
 
-    async def _request(self, method: str, path: str, body: bytes) -> Answer:
+    async def _request(self, method: str, path: str, body: bytes) -> WireResponse:
         return await self.node.wire(method, path, body, headers={"X-Consul-Token": MANAGEMENT})
 
-    async def send(self, body: bytes) -> Answer:
+    async def send(self, body: bytes) -> WireResponse:
         return await self._request(self.operation.method, self.path, body)
 
     def stored_bytes(self) -> int:

@@ -248,7 +248,7 @@ async def test_close_completes_pending_callbacks(server: api_server.ApiServer) -
     server.delay_s = 5.0
     api = ApiServer(settings_for(server, GET), timeout_s=30.0)
     answers: list[object] = []
-    api.ask_scale(lambda value, error: answers.append((value, str(error))))
+    api.request_scale(lambda value, error: answers.append((value, str(error))))
     await asyncio.sleep(0)
     await api.close()
     assert answers == [(None, "this node is stopping")]

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from kvnode.agent.settings import kubernetes_doubts
+from kvnode.agent.settings import kubernetes_warning
 from kvnode.config import Config
 from kvnode.kubernetes.credentials import default_api
 from kvnode.ports import Scale
@@ -72,6 +72,6 @@ def test_no_pod_is_surplus_at_zero_replicas() -> None:
     ],
 )
 def test_ineffective_settings_are_reported(settings: dict[str, Any], said: str) -> None:
-    doubts = kubernetes_doubts(Config(node_name="kv-1", **settings))
+    doubts = kubernetes_warning(Config(node_name="kv-1", **settings))
     assert said in doubts
     assert bool(said) == bool(doubts)

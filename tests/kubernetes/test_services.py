@@ -188,7 +188,7 @@ async def test_node_syncs_services_and_keeps_them_during_an_api_outage(
 async def test_many_services_are_compared_over_several_iterations(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(kubernetes_services, "COMPARED_AT_ONCE", 50)
+    monkeypatch.setattr(kubernetes_services, "PAGE_SIZE", 50)
     replica, counted = FakeReplica(), Counted()
     api: Any = Lists(*[service(f"s{number}", externalIPs=["192.0.2.1"]) for number in range(ROWS)])
     copies = KubernetesServices(api, replica)

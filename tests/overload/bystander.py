@@ -11,7 +11,7 @@ STALL_S = 0.9
 """A machine or disk stall of this length can cause an election that is not kvnode's fault."""
 
 
-class Bystander:
+class StallMonitor:
     """Measures the machine's longest stall with a thread that sleeps, writes and syncs."""
 
     def __init__(self, directory: Path) -> None:
@@ -20,7 +20,7 @@ class Bystander:
         self._ended = threading.Event()
         self._thread = threading.Thread(target=self._watch, daemon=True)
 
-    def __enter__(self) -> Bystander:
+    def __enter__(self) -> StallMonitor:
         self._thread.start()
         return self
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 import pytest
 
-from kvnode.http.admission import REFUSED_MAX, Gate
+from kvnode.http.admission import REJECTED_CONNECTIONS_MAX, AdmissionControl
 from tests.http.conftest import Node, Start, start
 
 __all__ = ["start"]  # the fixture
@@ -139,13 +139,15 @@ async def test_oversized_headers_are_rejected_in_the_aiohttp_server(start: Start
     assert answer.startswith((b"HTTP/1.1 431 ", b"HTTP/1.1 400 ")), answer
 
 
-@pytest.mark.parametrize(("bound", "refused"), [(3, 3), (1000, 1000), (20_000, REFUSED_MAX)])
+@pytest.mark.parametrize(
+    ("bound", "refused"), [(3, 3), (1000, 1000), (20_000, REJECTED_CONNECTIONS_MAX)]
+)
 def test_number_of_connections_awaiting_rejection_is_limited(bound: int, refused: int) -> None:
-    gate = Gate(connections_max=bound, requests_max=1, bytes_max=1)
+    gate = AdmissionControl(connections_max=bound, requests_max=1, bytes_max=1)
     gate.connections = bound
-    assert gate.connection_refusal() is None
+    assert gate.check_connection_limit() is None
     gate.connections = bound + refused
-    assert gate.connection_refusal() is not None
+    assert gate.check_connection_limit() is not None
     assert not gate.is_crowded
     gate.connections += 1
     assert gate.is_crowded

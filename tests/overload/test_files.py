@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.agent.file_limit import file_bounds
-from kvnode.http.admission import REFUSED_MAX
+from kvnode.http.admission import REJECTED_CONNECTIONS_MAX
 from tests.chaos.processes import Node, running
 from tests.ports import free_ports
 from tests.tls.conftest import Files
@@ -21,7 +21,7 @@ def test_part_of_the_file_limit_is_reserved_for_the_node(limit: int) -> None:
     bounds = file_bounds(limit)
     assert bounds.clients >= 1
     if limit >= 256:
-        refused = min(bounds.clients, REFUSED_MAX)
+        refused = min(bounds.clients, REJECTED_CONNECTIONS_MAX)
         others = bounds.clients + refused + bounds.peers + 2 * bounds.handshakes
         assert others <= limit - min(limit // 2, 1024)
 

@@ -21,7 +21,7 @@ from typing import Any
 import pytest
 
 from tests.chaos.processes import Cluster, Node, cluster, running
-from tests.overload.bystander import Bystander
+from tests.overload.bystander import StallMonitor
 from tests.ports import free_ports
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(240)]
@@ -47,7 +47,7 @@ class Watch:
     """Monitors memory use, health probes and elections during a test."""
 
     made: Cluster
-    bystander: Bystander
+    bystander: StallMonitor
     rss: dict[str, int] = field(default_factory=dict)
     slowest_s: float = 0.0
     probes: int = 0
@@ -109,7 +109,7 @@ def elections(made: Cluster) -> int:
 
 @asynccontextmanager
 async def watched(made: Cluster) -> AsyncIterator[Watch]:
-    with Bystander(made.nodes[0].directory) as bystander:
+    with StallMonitor(made.nodes[0].directory) as bystander:
         watch = Watch(made, bystander)
         before = elections(made)
         task = asyncio.create_task(watch.run())
@@ -368,7 +368,7 @@ async def cluster_behind_throttles(
 
 async def test_slow_follower_does_not_block_writes(tmp_path: Path) -> None:
     """A slow follower costs constant memory, and catches up when it recovers (RC-68)."""
-    with Bystander(tmp_path) as bystander:
+    with StallMonitor(tmp_path) as bystander:
         async with cluster_behind_throttles(tmp_path) as (made, throttles):
             leader = await made.leader()
             await made.ready()

@@ -173,7 +173,7 @@ def test_reset_replaces_the_whole_log() -> None:
     assert log.commit_index == log.applied_index == 9
     assert log.stable_index < 9
     assert log.membership.voters == {nid(7)}
-    assert log.hand_out() == ()
+    assert log.take_unstable() == ()
     log.stable_to()
     assert log.stable_index == 9
 
@@ -192,11 +192,11 @@ def test_completed_write_does_not_count_for_replaced_entries() -> None:
     """RC-5: the same indexes are written three times, and only the last write makes them stable."""
     log = make(1)
     log.append_after(lid(1, 1), [command(2, 2), command(3, 2)])
-    log.hand_out()
+    log.take_unstable()
     log.append_after(lid(1, 1), [command(2, 3)])
-    log.hand_out()
+    log.take_unstable()
     log.append_after(lid(1, 1), [command(2, 4), command(3, 4)])
-    log.hand_out()
+    log.take_unstable()
     log.stable_to()
     assert log.stable_index == 1
     log.stable_to()
@@ -212,7 +212,7 @@ def test_only_locally_stable_entries_are_applied() -> None:
     log.append(command(3, 1))
     log.commit_to(Index(3))
     assert [e.index for e in log.take_committed(10**9)] == [1]
-    log.hand_out()
+    log.take_unstable()
     assert log.take_committed(10**9) == ()
     log.stable_to()
     assert [e.index for e in log.take_committed(1)] == [2]
@@ -268,8 +268,8 @@ class LogModel(RuleBasedStateMachine):
                 self.data[entry.index] = entry
 
     @rule()
-    def hand_out(self) -> None:
-        self.queue.append(list(self.log.hand_out()))
+    def take_unstable(self) -> None:
+        self.queue.append(list(self.log.take_unstable()))
 
     @precondition(lambda self: self.queue)
     @rule()
@@ -307,7 +307,7 @@ class LogModel(RuleBasedStateMachine):
         self.terms = [term] * (index + 1)
         self.disk = list(self.terms)
         self.base = self.commit = self.applied = index
-        self.log.hand_out()
+        self.log.take_unstable()
         self.log.stable_to()
 
     @invariant()

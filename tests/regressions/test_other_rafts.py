@@ -58,7 +58,7 @@ from kvnode.raft.messages import AppendEntries
 from kvnode.raft.types import HardState, Index, LogId, NodeId, Term
 from kvnode.replica.codec import decode_foreign, encode
 from kvnode.store.commands.kv import KvSet
-from tests.replica.harness import Answers, Cluster, Machine
+from tests.replica.harness import Cluster, Completion, Machine
 
 ROOT = Path(__file__).parent.parent.parent
 
@@ -257,7 +257,7 @@ def test_write_completes_once_and_never_with_another_entrys_result() -> None:
     cluster = founded(3)
     old = cluster.machines[0]
     cluster.isolate(old)
-    mine: Answers = old.write(b"mine")
+    mine: Completion = old.write(b"mine")
     cluster.run(0.01)
     index = old.replica.raft.log.last_index
     cluster.until(lambda: not old.replica.is_leader)
@@ -268,7 +268,7 @@ def test_write_completes_once_and_never_with_another_entrys_result() -> None:
     cluster.until(lambda: mine.calls)
     assert isinstance(mine.error, LeadershipLost), "another entry committed at its index"
     assert mine.effect == "no"
-    cluster.run(5.0)  # ``Answers`` fails on a second call.
+    cluster.run(5.0)  # ``Completion`` fails on a second call.
     assert old.replica.store.get(b"mine") is None
 
 
@@ -309,7 +309,7 @@ def test_oversized_value_is_rejected_before_it_is_logged() -> None:
     cluster = founded(3)
     last = cluster.machines[0].replica.raft.log.last_index
     follower = cluster.machines[1]
-    answer = Answers()
+    answer = Completion()
     too_large = b"x" * (cluster.settings.command_bytes_max + 1)
     follower.replica.write(KvSet(b"k", too_large), answer)
     cluster.until(lambda: answer.calls)
@@ -328,7 +328,7 @@ def test_partitioned_leader_rejects_linearizable_reads() -> None:
     early = old.read()
     cluster.until(lambda: not old.replica.is_leader)
     new = new or leader(cluster)
-    newer = Answers()
+    newer = Completion()
     new.replica.write(KvSet(b"k", b"newer"), newer)
     cluster.until(lambda: newer.calls)
     late = old.read()

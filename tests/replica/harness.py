@@ -45,7 +45,7 @@ patches_classes = pytest.mark.skipif(
 )
 
 
-class Died(BaseException):  # a BaseException, so that no error handler catches it
+class SimulatedCrash(BaseException):  # a BaseException, so that no error handler catches it
     """A machine's process crashed at the point that the test chose."""
 
     def __init__(self, machine: Machine) -> None:
@@ -53,7 +53,7 @@ class Died(BaseException):  # a BaseException, so that no error handler catches 
         self.machine = machine
 
 
-class Held:
+class CallbackQueue:
     """A queue of callbacks, which run in a later event-loop iteration unless ``hold`` is set."""
 
     def __init__(self, clock: NodeClock) -> None:
@@ -82,7 +82,7 @@ class FakeJournal:
 
     def __init__(self, machine: Machine, clock: NodeClock) -> None:
         self._machine = machine
-        self.queue = Held(clock)
+        self.queue = CallbackQueue(clock)
         self.failure: KvnodeError | None = None
         self.calls: list[str] = []
 
@@ -141,7 +141,7 @@ class FakeWorker:
     """A fake ``kvnode.ports.Worker``. A job runs just before its callback."""
 
     def __init__(self, clock: NodeClock) -> None:
-        self.queue = Held(clock)
+        self.queue = CallbackQueue(clock)
         self.refusal: KvnodeError | None = None
 
     def submit(self, job: Callable[[], Any], done: Done[Any]) -> None:
@@ -168,7 +168,7 @@ class FakeIdentity:
         self._machine = machine
         self._newest = machine.record
         self.record = machine.record
-        self.queue = Held(clock)
+        self.queue = CallbackQueue(clock)
         self.aside = False
 
     def save(
@@ -310,7 +310,7 @@ class Machine:
         """Count a durable identity or journal write, and crash if ``dies_in`` runs out."""
         self.dies_in -= 1
         if self.dies_in == 0:
-            raise Died(self)
+            raise SimulatedCrash(self)
 
     def member(self) -> Member:
         return Member(self.record.node_id, self.name, self.address)
@@ -371,21 +371,21 @@ class Machine:
 
     # -- requests -------------------------------------------------------------------------------
 
-    def write(self, key: bytes, value: bytes = b"v") -> Answers:
+    def write(self, key: bytes, value: bytes = b"v") -> Completion:
         return self.ask(KvSet(key, value))
 
-    def ask(self, command: Command) -> Answers:
-        answers = Answers()
+    def ask(self, command: Command) -> Completion:
+        answers = Completion()
         self.replica.write(command, answers)
         return answers
 
-    def read(self) -> Answers:
-        answers = Answers()
+    def read(self) -> Completion:
+        answers = Completion()
         self.replica.read(Consistency.CONSISTENT, answers)
         return answers
 
 
-class Answers:
+class Completion:
     """A completion callback that records its arguments, and fails if it is called twice."""
 
     def __init__(self) -> None:
@@ -480,7 +480,7 @@ class Cluster:
         """Make another machine the leader, and return it."""
         leader, successor = self.leader(), self.machines[number]
         assert leader is not None
-        leader.replica.transfer_leadership(successor.record.node_id, Answers())
+        leader.replica.transfer_leadership(successor.record.node_id, Completion())
         self.until(lambda: successor.replica.is_leader and successor.replica.raft.has_term_commit)
         self.run(0.1)
         return successor

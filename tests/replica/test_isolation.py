@@ -5,11 +5,11 @@ from __future__ import annotations
 from kvnode.replica.facade import Consistency, ReadView
 from kvnode.replica.membership.lag import DISK_HUNG_S
 from kvnode.store.commands.kv import KvSet
-from tests.replica.harness import Answers, Cluster, Machine
+from tests.replica.harness import Cluster, Completion, Machine
 
 
 def stale_view(cluster: Cluster, machine: Machine) -> ReadView:
-    answers = Answers()
+    answers = Completion()
     machine.replica.read(Consistency.STALE, answers)
     cluster.until(lambda: answers.calls)
     return answers.value

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvnode.raft.messages import Lease
 from kvnode.replica.facade import Consistency
-from tests.replica.harness import Answers, Cluster, Machine
+from tests.replica.harness import Cluster, Completion, Machine
 
 PROMISED_S = 0.5
 """Half of the default election timeout."""
@@ -20,8 +20,8 @@ def cluster(level: int = 1, **settings: str) -> Cluster:
     return found
 
 
-def ask(machine: Machine, consistency: Consistency = Consistency.DEFAULT) -> Answers:
-    answers = Answers()
+def ask(machine: Machine, consistency: Consistency = Consistency.DEFAULT) -> Completion:
+    answers = Completion()
     machine.replica.read(consistency, answers)
     return answers
 

@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 from kvnode.replica.facade import PodStatus
-from tests.replica.harness import Answers, Cluster
+from tests.replica.harness import Cluster, Completion
 
 
 def ask(cluster: Cluster, number: int, *addresses: str) -> list[PodStatus]:
-    answers = Answers()
+    answers = Completion()
     began = cluster.world.now
     cluster.machines[number].replica.pods(addresses, answers)
     assert answers.calls == 0
@@ -79,7 +79,7 @@ def test_pod_outside_the_cluster_is_listed_but_not_compared(cluster: Cluster) ->
     assert rows["n9"].cluster_id == ""
     assert rows["n9"].digest == ""
     assert rows["n0"].digest
-    answers = Answers()
+    answers = Completion()
     cluster.machines[0].replica.pod_values(b"0", ("n9:1",), answers)
     cluster.until(lambda: answers.calls)
     assert sorted(row.address for row in answers.value) == ["n0:1", "n1:1", "n2:1"]
@@ -118,7 +118,7 @@ def test_each_pod_reports_its_value_of_a_key() -> None:
     leader.write(key)
     cluster.run(0.5)
     cluster.machines[2].kill()
-    answers = Answers()
+    answers = Completion()
     leader.replica.pod_values(key, ("n1:1",), answers)
     cluster.until(lambda: answers.calls)
     found = {row.address: row for row in answers.value}

@@ -9,7 +9,7 @@ import pytest
 from kvnode.errors import MembershipRefused
 from kvnode.raft.types import Member, Membership, NodeId
 from kvnode.replica.facade import Consistency
-from tests.replica.harness import Answers, Cluster, Machine
+from tests.replica.harness import Cluster, Completion, Machine
 
 
 def start(**settings: float) -> tuple[Cluster, Machine, Machine]:
@@ -62,7 +62,7 @@ def test_read_replica_serves_stale_reads_locally_and_forwards_the_rest() -> None
     assert reader.replica.store.get(b"k") is not None
     cluster.isolate(reader)
     cluster.run(3.0)
-    stale = Answers()
+    stale = Completion()
     reader.replica.read(Consistency.STALE, stale)
     cluster.until(lambda: stale.calls)
     assert stale.error is None
@@ -74,7 +74,7 @@ def test_read_replica_serves_stale_reads_locally_and_forwards_the_rest() -> None
 
 def stale(cluster: Cluster, machine: Machine) -> tuple[float, int]:
     """Return the age in seconds that a stale read reports, and the index that it sees."""
-    answer = Answers()
+    answer = Completion()
     machine.replica.read(Consistency.STALE, answer)
     cluster.until(lambda: answer.calls)
     return answer.value.last_contact_ms / 1000, machine.replica.store.applied_index
@@ -139,7 +139,7 @@ def test_read_replica_counts_in_no_quorum_and_never_becomes_leader() -> None:
     assert cluster.leader() is None
     assert reader.replica.raft.term == leader.replica.raft.term
     assert reader.events("became_pre_candidate") == []
-    refused = Answers()
+    refused = Completion()
     reader.replica.transfer_leadership(NodeId("read-0"), refused)
     cluster.until(lambda: refused.calls)
     assert refused.error is not None
@@ -174,7 +174,7 @@ def test_changed_setting_keeps_the_role_and_is_reported(was: str) -> None:
 
 def test_removed_node_can_rejoin_in_its_configured_role() -> None:
     cluster, leader, reader = start()
-    removed = Answers()
+    removed = Completion()
     leader.replica.remove_member(NodeId("read-0"), removed)
     cluster.until(lambda: removed.calls)
     reader.kill()

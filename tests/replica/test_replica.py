@@ -21,7 +21,7 @@ from kvnode.raft.messages import AppendEntriesReply, Heartbeat, InstallSnapshot,
 from kvnode.raft.types import Index, LogId, NodeId, Role, SnapshotMeta, Term
 from kvnode.replica.facade import Consistency
 from kvnode.store.commands.kv import KvDelete
-from tests.replica.harness import Answers, Cluster, Machine
+from tests.replica.harness import Cluster, Completion, Machine
 
 
 @pytest.fixture
@@ -244,7 +244,7 @@ def test_reads_of_a_deposed_leader_are_served_by_its_successor(cluster: Cluster)
     """RC-32. Reads that a peer forwarded are returned to that peer (RC-59)."""
     n0 = cluster.machines[0]
     cluster.isolate(n0)
-    own, forwarded = n0.read(), Answers()
+    own, forwarded = n0.read(), Completion()
     n0.replica.intake.serve_read_index(n0.transport.hello, None, forwarded)
     cluster.until(lambda: forwarded.calls)
     assert isinstance(forwarded.error, NotLeader)
@@ -273,7 +273,7 @@ def test_the_commit_index_reaches_followers_without_traffic(cluster: Cluster) ->
     answers = leader.write(b"k")
     cluster.until(lambda: answers.calls)
     cluster.run(0.03)
-    stale = Answers()
+    stale = Completion()
     follower.replica.read(Consistency.STALE, stale)
     cluster.until(lambda: stale.calls)
     assert follower.replica.store.get(b"k") is not None
@@ -283,7 +283,7 @@ def test_stale_reads_need_no_other_node(cluster: Cluster) -> None:
     n0 = cluster.machines[0]
     cluster.isolate(n0)
     cluster.run(5.0)
-    answers = Answers()
+    answers = Completion()
     n0.replica.read(Consistency.STALE, answers)
     assert answers.calls == 0, "never from inside the call"
     cluster.run(0.01)
@@ -326,7 +326,7 @@ def test_zero_leader_wait_still_allows_a_known_leader_to_respond() -> None:
             answers = [machine.read(), machine.write(b"k")]
             cluster.until(lambda: all(each.calls for each in answers))  # noqa: B023
             assert [each.error for each in answers] == [None, None]
-    handed_over = Answers()
+    handed_over = Completion()
     follower.replica.transfer_leadership(None, handed_over)
     cluster.until(lambda: handed_over.calls)
     assert handed_over.error is None
@@ -370,7 +370,7 @@ def test_stopping_leader_transfers_leadership_and_completes_pending_requests(
 
 def test_continuous_requests_do_not_delay_shutdown(cluster: Cluster) -> None:
     leader = cluster.machines[0]
-    answers: list[Answers] = []
+    answers: list[Completion] = []
 
     def more() -> None:
         if len(answers) < 2000:
@@ -447,7 +447,7 @@ def test_stopped_node_ignores_messages_and_serves_nothing(cluster: Cluster) -> N
     done = stop(n1)
     cluster.until(lambda: done)
     messages = sent(n1)
-    answers = Answers()
+    answers = Completion()
     cluster.machines[0].transport.request(NodeId("n1"), "write", [b"x"], 1.0, answers)
     cluster.until(lambda: answers.calls)
     assert isinstance(answers.error, NoLeader)
@@ -463,7 +463,7 @@ def test_removed_node_persists_its_removal_fails_its_requests_and_stops(cluster:
     """RC-47."""
     leader, _, n2 = cluster.machines
     cluster.until(lambda: n2.replica.lag.start_index)
-    gone = Answers()
+    gone = Completion()
     leader.replica.remove_member(NodeId("n2"), gone)
     waiting = n2.ask(KvDelete(b"k"))
     cluster.until(lambda: n2.fatal)
@@ -478,7 +478,7 @@ def test_removed_node_persists_its_removal_fails_its_requests_and_stops(cluster:
 
 def test_request_from_a_callback_during_shutdown_is_rejected(cluster: Cluster) -> None:
     n2 = cluster.machines[2]
-    again: list[Answers] = []
+    again: list[Completion] = []
 
     def done(_value: Any, _error: Any) -> None:
         again.append(n2.write(b"again"))

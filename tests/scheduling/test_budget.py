@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from kvnode.scheduling.budget import Backlog, Share
+from kvnode.scheduling.budget import TimeBudget, WorkQueue
 from tests.loops import Loop
 
 
@@ -14,7 +14,7 @@ async def begin(count: int, turn_s: float) -> list[tuple[int, int]]:
     """Start ``count`` requests together. Return (request, iteration) pairs in the order in which they
     ran.
     """
-    share = Share(turn_s)
+    share = TimeBudget(turn_s)
     turn = 0
     began: list[tuple[int, int]] = []
 
@@ -45,7 +45,7 @@ async def test_many_waiters_start_in_one_iteration_while_there_is_time() -> None
 
 def test_minimum_number_of_items_starts_even_if_the_budget_is_overdrawn() -> None:
     loop = Loop()
-    share = Share(3.0, loop, at_least=3)
+    share = TimeBudget(3.0, loop, at_least=3)
     for _turn in range(2):
         left = []
         while share.has_time():
@@ -55,7 +55,7 @@ def test_minimum_number_of_items_starts_even_if_the_budget_is_overdrawn() -> Non
         loop.turn()
 
 
-def use_up(share: Share, loop: Loop) -> float:
+def use_up(share: TimeBudget, loop: Loop) -> float:
     """Work until the budget is used up, and return the elapsed time."""
     began = loop.now
     while share.has_time():
@@ -65,11 +65,11 @@ def use_up(share: Share, loop: Loop) -> float:
 
 def test_budgets_of_one_loop_overlap_and_none_is_starved() -> None:
     loop, other = Loop(), Loop()
-    shares = [Share(turn_s, loop) for turn_s in (3.0, 4.0, 3.0, 3.0)]
+    shares = [TimeBudget(turn_s, loop) for turn_s in (3.0, 4.0, 3.0, 3.0)]
     for _turn in range(2):
         assert [use_up(share, loop) for share in shares] == [3.0, 1.0, 0.5, 0.5]
         loop.turn()
-    assert use_up(Share(3.0, other), other) == 3.0
+    assert use_up(TimeBudget(3.0, other), other) == 3.0
 
 
 def test_work_queue_uses_one_budget_per_iteration_in_order() -> None:
@@ -81,7 +81,7 @@ def test_work_queue_uses_one_budget_per_iteration_in_order() -> None:
             loop.now += 1.0
             done.append(name)
 
-    backlog = Backlog(3.0, loop)
+    backlog = WorkQueue(3.0, loop)
     backlog.begin(work("a"))
     backlog.begin(work("b"))
     for expected in ("aaa", "aaaabb", "aaaabbbb"):
@@ -97,7 +97,7 @@ def test_short_work_skips_the_queue_and_failing_work_does_not_block_it() -> None
         yield from [None] * slices
         done.append(6 // divisor)
 
-    backlog = Backlog(0.0, loop)
+    backlog = WorkQueue(0.0, loop)
     for slices, divisor in ((2, 0), (1, 2), (0, 3)):
         backlog.begin(work(slices, divisor))
     assert done == [2]

@@ -6,7 +6,7 @@ from collections import deque
 
 import pytest
 
-from kvnode.scheduling.steps import UNLIMITED, Steps, drain, take_share
+from kvnode.scheduling.steps import UNLIMITED, Steps, drain, run_slice
 
 
 def counting(done: list[int], count: int) -> Steps[str]:
@@ -24,7 +24,7 @@ def test_slice_ends_at_the_step_limit_or_when_time_is_up(
     steps_max: int, has_time: bool, stride: int, expected: int
 ) -> None:
     done: list[int] = []
-    take_share(counting(done, 10), steps_max, lambda: has_time, stride)
+    run_slice(counting(done, 10), steps_max, lambda: has_time, stride)
     handled: list[int] = []
     drain(deque(range(10)), handled.append, lambda: has_time, steps_max, stride)
     assert done == handled == list(range(expected))
@@ -35,7 +35,7 @@ def test_short_work_does_not_check_the_budget() -> None:
         raise AssertionError("the budget was checked")
 
     with pytest.raises(StopIteration, match="result"):
-        take_share(counting([], 3), UNLIMITED, has_time, 4)
+        run_slice(counting([], 3), UNLIMITED, has_time, 4)
     drain(deque(range(4)), lambda _: None, has_time, stride=4)
 
 

@@ -16,18 +16,18 @@ from kvnode.store.commands.base import HANDLERS
 from kvnode.store.commands.restore import RestoreFinish, RestorePiece, stage
 from kvnode.store.commands.restore_catalog import CatalogMerge
 from kvnode.store.encoding.records import ACL
-from kvnode.store.engine import Prepared, Write
-from kvnode.store.precompute import PreparedCommand, PreparedEntry, PreparedTree
+from kvnode.store.engine import StagedBatch, Write
+from kvnode.store.precompute import PrecomputedCommand, PrecomputedEntry, PrecomputedTree
 from kvnode.store.results import Result
 from kvnode.store.snapshot import read_chunk
 from tests.simulation.mutant import Mutant, replacing
-from tests.store.memory import MemoryEngine, PreparedRows
+from tests.store.memory import MemoryEngine, StagedRows
 
 
 def _shows_half(
-    engine: MemoryEngine, batch: Collection[Write], prepared: Prepared | None = None
+    engine: MemoryEngine, batch: Collection[Write], prepared: StagedBatch | None = None
 ) -> Steps[None]:
-    rows = [*(prepared.rows if isinstance(prepared, PreparedRows) else ()), *batch]
+    rows = [*(prepared.rows if isinstance(prepared, StagedRows) else ()), *batch]
     engine.write(rows[: len(rows) // 2])
     yield lambda: None
     engine.write(rows[len(rows) // 2 :])
@@ -74,7 +74,7 @@ def _leaves_old_indexes(_merge: CatalogMerge, _index: int) -> None:
     """Leave the catalog's indexes unchanged by a restore."""
 
 
-def _notices_nothing(_prepared: PreparedEntry, _overlay: Collection[bytes]) -> bool:
+def _notices_nothing(_prepared: PrecomputedEntry, _overlay: Collection[bytes]) -> bool:
     """Use a precomputed result without checking whether it is stale."""
     return True
 
@@ -92,14 +92,14 @@ APPLY_MUTANTS: tuple[Mutant, ...] = (
         "RC-28",
         "cluster",
         20,
-        replacing(PreparedTree, "notice", _notices_nothing),
+        replacing(PrecomputedTree, "track_writes", _notices_nothing),
     ),
     Mutant(
         "a prepared end of a session misses what has changed since",
         "RC-28",
         "cluster",
         20,
-        replacing(PreparedCommand, "notice", _notices_nothing),
+        replacing(PrecomputedCommand, "track_writes", _notices_nothing),
         workloads=("sessions",),
     ),
     Mutant(

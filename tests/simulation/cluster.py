@@ -30,7 +30,7 @@ from tests.simulation.clock import World, derive
 from tests.simulation.disk import SimCrash
 from tests.simulation.nemesis import Nemesis
 from tests.simulation.network import Network
-from tests.simulation.node import SimNode, Surroundings
+from tests.simulation.node import SimEnvironment, SimNode
 from tests.simulation.swarm import ABSENCE, Swarm, draw
 from tests.simulation.workloads.base import Workload
 from tests.simulation.workloads.catalog import CATALOG
@@ -80,7 +80,7 @@ class Simulation:
         for workload in self.workloads:
             self.bench.on_committed.append(workload.committed)
             self.bench.on_membership.append(workload.members_changed)
-        self.around = Surroundings(
+        self.around = SimEnvironment(
             seed=seed,
             world=self.world,
             network=self.network,
@@ -201,7 +201,7 @@ class Simulation:
         """
         ahead = 20 if self.swarm.prepared_keys_min < 1000 else large_deletions.AHEAD_MIN
         with (
-            mock.patch.object(store, "WRITE_AT_ONCE", self.swarm.write_at_once),
+            mock.patch.object(store, "SMALL_BATCH_ROWS_MAX", self.swarm.write_at_once),
             mock.patch.object(large_deletions, "AHEAD_MIN", ahead),
         ):
             return self._run()

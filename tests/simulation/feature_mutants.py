@@ -6,7 +6,7 @@ from typing import Any
 from unittest import mock
 
 from kvnode.http import blocking
-from kvnode.http.listing.response_cache import Shared
+from kvnode.http.listing.response_cache import ResponseCache
 from kvnode.replica import watches
 from kvnode.replica.clocks import session_timers
 from kvnode.replica.clocks.check_timers import CheckTimers
@@ -25,7 +25,7 @@ from kvnode.store.commands.table import HANDLERS
 from kvnode.store.commands.txn import Txn
 from kvnode.store.encoding.catalog import Check
 from kvnode.store.encoding.records import KV, decode_key, key_range
-from kvnode.store.readable import Moment
+from kvnode.store.readable import DataVersion
 from kvnode.store.results import Result
 from kvnode.store.view import View
 from tests.simulation.mutant import Mutant, replacing
@@ -134,13 +134,13 @@ def _walk_without_tombstones(self: View, prefix: bytes, visit: Any) -> Any:
     return highest or self.meta.kv_index
 
 
-def _parks_later(self: blocking.Blocking, parked: blocking.Parked) -> None:
+def _parks_later(self: blocking.BlockingQueryManager, parked: blocking.BlockingQuery) -> None:
     """Register a blocking query some time after its read (RC-65)."""
     if not parked.settled:
         self._loop.call_later(0.02, _real_park, self, parked)
 
 
-_real_park = blocking.Blocking._park
+_real_park = blocking.BlockingQueryManager._park
 
 
 def _permits_for_ever(batch: Batch, index: int, command: Permitted) -> Result | Steps[Result]:
@@ -148,12 +148,14 @@ def _permits_for_ever(batch: Batch, index: int, command: Permitted) -> Result | 
     return HANDLERS[type(command.command)](batch, index, command.command)
 
 
-def _finds_any_state(self: Shared, moment: Moment, question: Any) -> Any:
+def _finds_any_state(self: ResponseCache, moment: DataVersion, question: Any) -> Any:
     """Serve a cached response that was built from an older state (RC-35)."""
     return self._responses.get((moment.viewer, question))
 
 
-def _forgets_the_rest(self: blocking.Blocking, consistency: Any, view: Any, error: Any) -> None:
+def _forgets_the_rest(
+    self: blocking.BlockingQueryManager, consistency: Any, view: Any, error: Any
+) -> None:
     """Drop the woken queries that do not fit in the current iteration's time budget (RC-65)."""
     due = self._due.pop(consistency)
     while due and self._has_time():
@@ -163,7 +165,7 @@ def _forgets_the_rest(self: blocking.Blocking, consistency: Any, view: Any, erro
 def _changed_keys_only(self: watches.Watches, index: int, key: bytes, tree: bool) -> None:
     """Do not notify prefix watchers when a key under the prefix changes (RC-65)."""
     if key in self._keys and not tree:
-        self._hit[key, False] = (index, self._came)
+        self._hit[key, False] = (index, self._next_sequence)
 
 
 FEATURE_MUTANTS: tuple[Mutant, ...] = (
@@ -295,7 +297,7 @@ FEATURE_MUTANTS: tuple[Mutant, ...] = (
         "RC-65",
         "cluster",
         60,
-        replacing(blocking.Blocking, "_park", _parks_later),
+        replacing(blocking.BlockingQueryManager, "_park", _parks_later),
         workloads=("keys", "blocking queries"),
     ),
     Mutant(
@@ -303,7 +305,7 @@ FEATURE_MUTANTS: tuple[Mutant, ...] = (
         "RC-35",
         "cluster",
         10,
-        replacing(Shared, "find", _finds_any_state),
+        replacing(ResponseCache, "find", _finds_any_state),
         workloads=("keys", "blocking queries"),
     ),
     Mutant(
@@ -311,7 +313,7 @@ FEATURE_MUTANTS: tuple[Mutant, ...] = (
         "RC-65",
         "cluster",
         20,
-        replacing(blocking.Blocking, "_woken", _forgets_the_rest),
+        replacing(blocking.BlockingQueryManager, "_woken", _forgets_the_rest),
         workloads=("keys", "blocking queries"),
     ),
     Mutant(

@@ -40,7 +40,7 @@ from kvnode.raft.types import Entry, HardState, Index, LogId, Membership, NodeId
 from kvnode.replica import watches
 from kvnode.replica.requests import pending
 from kvnode.replica.requests.forwarding import Forwarder
-from kvnode.replica.state.housekeeping import Upkeep
+from kvnode.replica.state.housekeeping import Housekeeper
 from kvnode.store.commands import kv
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.table import HANDLERS
@@ -370,10 +370,10 @@ def _retries_unknown(_self: Forwarder, batch: Any, _error: Any) -> Any:
     return batch
 
 
-_real_compact = Upkeep._compact
+_real_compact = Housekeeper._compact
 
 
-def _drops_unflushed(self: Upkeep, now: float) -> None:
+def _drops_unflushed(self: Housekeeper, now: float) -> None:
     """Compact entries that the engine has not flushed yet (RC-39)."""
     node = self._node
     log = node.raft.log
@@ -385,7 +385,7 @@ def _drops_unflushed(self: Upkeep, now: float) -> None:
 
 
 _real_save = JournalCore._save
-_real_open = raft_log.RaftLog.open
+_real_open = raft_log.SegmentedLog.open
 
 
 def _notes_the_end_first(
@@ -401,7 +401,7 @@ def _notes_the_end_first(
 
 def _believes_any_end(
     fs: FileSystem, directory: str, _synced: LogEnd
-) -> tuple[raft_log.RaftLog, list[Entry]]:
+) -> tuple[raft_log.SegmentedLog, list[Entry]]:
     """Treat zeroed frames as torn writes even if they were recorded as synced (RC-71)."""
     return _real_open(fs, directory)
 
@@ -676,7 +676,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "RC-39",
         "cluster",
         40,
-        replacing(Upkeep, "_compact", _drops_unflushed),
+        replacing(Housekeeper, "_compact", _drops_unflushed),
         ("power", "crash_all"),
     ),
     Mutant(
@@ -692,7 +692,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "RC-71",
         "cluster",
         40,
-        replacing(raft_log.RaftLog, "open", _believes_any_end),
+        replacing(raft_log.SegmentedLog, "open", _believes_any_end),
         ("lost_writes",),
     ),
     Mutant(

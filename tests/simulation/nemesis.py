@@ -7,14 +7,14 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from kvnode.disk.files import SECTOR
-from kvnode.disk.hard_state import log_end_noted
+from kvnode.disk.hard_state import recorded_log_end
 from kvnode.disk.log_format import LogEnd, SegmentHeader, scan
 from kvnode.errors import KvnodeError
 from kvnode.raft.types import Membership, NodeId
 from kvnode.store.commands.kv import KvDelete
 from tests.simulation.builds import CURRENT, released
 from tests.simulation.clock import derive
-from tests.simulation.network import Weather
+from tests.simulation.network import NetworkConditions
 from tests.simulation.node import SimNode
 from tests.simulation.swarm import ABSENCE
 
@@ -196,7 +196,7 @@ class Nemesis:
 
     def calm(self) -> None:
         """Restore the seed's network conditions, or a perfect network in the liveness phase."""
-        calm = self.sim.swarm.weather if self.sim.faults_on else Weather(delay_max=0.002)
+        calm = self.sim.swarm.weather if self.sim.faults_on else NetworkConditions(delay_max=0.002)
         self.sim.network.weather = replace(calm)
 
     def _fault_disk_error(self) -> None:
@@ -636,7 +636,9 @@ class Nemesis:
 
 def _synced_end(files: dict[str, bytes]) -> LogEnd:
     """Return the synced end of the log, as recorded in the hard state."""
-    return max(log_end_noted(data) for name, data in files.items() if name.endswith("hard_state"))
+    return max(
+        recorded_log_end(data) for name, data in files.items() if name.endswith("hard_state")
+    )
 
 
 def _is_log_tail(files: dict[str, bytes], path: str, at: int) -> bool:

@@ -29,7 +29,7 @@ from kvnode.ports import Done, Hello, TransportHandler
 from kvnode.raft.messages import AppendEntries, Message
 from kvnode.raft.types import NodeId, SnapshotMeta
 from kvnode.transport import framing
-from kvnode.transport.admission import Boots, judge, misdirected
+from kvnode.transport.admission import BootTracker, check_expected_node, check_peer
 from kvnode.transport.codec import (
     decode_error,
     decode_message,
@@ -39,7 +39,7 @@ from kvnode.transport.codec import (
     encode_meta,
 )
 from kvnode.transport.framing import HEADER_BYTES, RAFT, pack_messages, pack_payload, unpack_frame
-from kvnode.transport.handshake import Greeting, Lane, Refusal
+from kvnode.transport.handshake import Greeting, Lane, RejectReason
 from kvnode.transport.snapshot_stream import CHUNK_SLACK_BYTES
 from kvnode.wire_limits import FRAME_BYTES_MAX
 from tests.simulation.checkers import Violation
@@ -57,7 +57,7 @@ def over_the_wire(value: Any) -> Any:
 
 
 @dataclass
-class Weather:
+class NetworkConditions:
     """Network conditions. Times are in seconds and probabilities are per frame."""
 
     delay_min: float = 0.0002
@@ -83,7 +83,7 @@ class Network:
     def __init__(self, world: World, rng: random.Random) -> None:
         self.world = world
         self.rng = rng
-        self.weather = Weather()
+        self.weather = NetworkConditions()
         self.endpoints: dict[str, SimTransport] = {}
         """Maps each address to the transport that listens on it."""
         self.cuts: set[tuple[str, str]] = set()
@@ -404,7 +404,7 @@ class SimTransport:
         self.handler: TransportHandler | None = None
         self.is_removed: Callable[[NodeId], bool] = lambda _node: False
         self.is_rolled_back: Callable[[Hello], bool] = lambda _hello: False
-        self.boots = Boots()
+        self.boots = BootTracker()
         self.stopped = False
         self.impostor = False
         """Whether the node runs on a cloned volume, so that no peer may accept its messages."""
@@ -443,7 +443,7 @@ class SimTransport:
     def _reintroduced(self, connection: Connection, hello: Hello) -> None:
         """Validate an updated ``Hello``. Runs in the receiver's process."""
         there = connection.other(self)
-        refusal = judge(
+        refusal = check_peer(
             there.hello,
             hello,
             lane=connection.lane,
@@ -667,7 +667,7 @@ class SimTransport:
             if there.stopped or not both_ways():
                 return
             greeting = Greeting(self._hello, lane, expected)
-            refusal = misdirected(there.hello, greeting) or judge(
+            refusal = check_expected_node(there.hello, greeting) or check_peer(
                 there.hello,
                 self._hello,
                 lane=lane,
@@ -685,7 +685,7 @@ class SimTransport:
             there.greeted(self._hello, inbound=True)
             back(lambda: at_dialler(connection))
 
-        def refused(reason: Refusal, cluster: str) -> None:
+        def refused(reason: RejectReason, cluster: str) -> None:
             self.refused(reason, cluster)
             finish(None, PeerUnreachable(f"refused: {reason.value}", took_effect="no"))
 
@@ -698,7 +698,7 @@ class SimTransport:
                 connection.abort("the greeting was lost")
                 return
             theirs = connection.listener_hello
-            refusal = judge(
+            refusal = check_peer(
                 self._hello,
                 theirs,
                 lane=lane,
@@ -731,7 +731,7 @@ class SimTransport:
         assert self.handler is not None
         self.handler.on_peer_hello(theirs)
 
-    def refuse(self, connection: Connection, reason: Refusal) -> None:
+    def refuse(self, connection: Connection, reason: RejectReason) -> None:
         """Send a rejection to the other end and close the connection."""
         there = connection.other(self)
         cluster = self._hello.cluster_id
@@ -745,15 +745,15 @@ class SimTransport:
             )
         connection.abort("refused")
 
-    def refused(self, reason: Refusal, cluster_id: str) -> None:
+    def refused(self, reason: RejectReason, cluster_id: str) -> None:
         """Handle a rejection. A cluster member trusts only rejections from its own cluster."""
         ours = self._hello.cluster_id
         if not cluster_id or ours not in ("", cluster_id):
             return
         assert self.handler is not None
-        if reason is Refusal.REMOVED:
+        if reason is RejectReason.REMOVED:
             self.handler.on_removed(cluster_id)
-        elif reason is Refusal.ROLLED_BACK:
+        elif reason is RejectReason.ROLLED_BACK:
             self.handler.on_rolled_back()
 
     def _sweep(self) -> None:
@@ -762,7 +762,7 @@ class SimTransport:
             return
         for connection in list(self.network.connections):
             if connection.listener is self and self.is_removed(connection.dialler_hello.node_id):
-                self.refuse(connection, Refusal.REMOVED)
+                self.refuse(connection, RejectReason.REMOVED)
 
 
 class _Stream:

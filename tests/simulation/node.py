@@ -32,7 +32,7 @@ from kvnode.replica.replica import Replica
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.replica.state.restoring import Volume
 from kvnode.scheduling.steps import Steps
-from kvnode.store.engine import Prepared, Rows, Write
+from kvnode.store.engine import Rows, StagedBatch, Write
 from kvnode.transport.handshake import PROTOCOL
 from tests.simulation.builds import CURRENT, Build
 from tests.simulation.checkers import Invariants, NoInvariants, Violation
@@ -40,7 +40,7 @@ from tests.simulation.clock import NodeClock, World, derive
 from tests.simulation.disk import Faults, SimCrash, SimDisk
 from tests.simulation.network import Network, SimTransport
 from tests.simulation.threads import SimJournal, SimWorker
-from tests.store.memory import MemoryEngine, MemoryEngineFactory, PreparedRows, taken
+from tests.store.memory import MemoryEngine, MemoryEngineFactory, StagedRows, taken
 
 DATA = "/data"
 CAPACITY = 4 << 20
@@ -91,17 +91,17 @@ class _SlowEngine(_Engine):
         self._worked(len(batch))
         super().write(batch)
 
-    def writing(self, batch: Collection[Write], prepared: Prepared | None = None) -> Steps[None]:
+    def writing(self, batch: Collection[Write], prepared: StagedBatch | None = None) -> Steps[None]:
         rows = list(batch)
         yield lambda: self._worked(len(rows))
-        if isinstance(prepared, PreparedRows):
+        if isinstance(prepared, StagedRows):
             rows = prepared.rows + rows
         super().write(rows)
 
-    def preparing(self, batch: Iterable[Write]) -> Steps[Prepared]:
+    def stage_in_steps(self, batch: Iterable[Write]) -> Steps[StagedBatch]:
         rows = yield from taken(batch)
         yield lambda: self._worked(len(rows))
-        return PreparedRows(rows)
+        return StagedRows(rows)
 
 
 class SimEngines(MemoryEngineFactory):
@@ -143,7 +143,7 @@ class SimEngines(MemoryEngineFactory):
 
 
 @dataclass
-class Surroundings:
+class SimEnvironment:
     """The environment that all nodes of a simulation share."""
 
     seed: int
@@ -178,7 +178,7 @@ class Surroundings:
 class SimNode:
     """A simulated machine with a stable name."""
 
-    def __init__(self, around: Surroundings, ordinal: int) -> None:
+    def __init__(self, around: SimEnvironment, ordinal: int) -> None:
         self.around = around
         self.name = f"kv-{ordinal}"
         self.rng = derive(around.seed, f"machine/{self.name}")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from tests.simulation.clock import derive
-from tests.simulation.network import Weather
+from tests.simulation.network import NetworkConditions
 from tests.simulation.workloads.blocking_queries import BlockingQueries
 from tests.simulation.workloads.catalog import CATALOG
 from tests.simulation.workloads.change_feed import ChangeFeed
@@ -28,7 +28,7 @@ class Swarm:
     disk_latency_s: float
     disk_stall: float
     """Probability of a write that takes a hundred times as long."""
-    weather: Weather
+    weather: NetworkConditions
     clients: int
     keys: int
     think_s: float
@@ -147,7 +147,7 @@ def draw(seed: int, *, mixed: bool | None = None, by_lease: bool | None = None) 
         history_entries_max=ChangeFeed.window(seed) if ChangeFeed.draw(seed) else 100_000,
         disk_latency_s=rng.choice((0.0002, 0.001, 0.005, 0.02)),
         disk_stall=rng.choice((0.0, 0.0, 0.01)),
-        weather=Weather(
+        weather=NetworkConditions(
             delay_max=rng.choice((0.001, 0.005, 0.02)),
             slow=rng.choice((0.0, 0.0, 0.02)),
             slow_max=rng.choice((0.1, 0.5)),
@@ -204,7 +204,7 @@ def for_leases(seed: int) -> Swarm:
         heartbeat_ticks=2,
         disk_latency_s=0.0002,
         disk_stall=0.0,
-        weather=Weather(),
+        weather=NetworkConditions(),
         clients=1,
         think_s=5.0,
         pace_s=5.0,
@@ -228,7 +228,7 @@ def undisturbed(seed: int) -> Swarm:
         election_ticks=10,
         heartbeat_ticks=min(2, drawn.heartbeat_ticks),
         disk_stall=0.0,
-        weather=Weather(),
+        weather=NetworkConditions(),
         clients=3,
         operations=600,
         history_entries_max=100_000,

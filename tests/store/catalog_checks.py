@@ -31,7 +31,7 @@ from kvnode.store.encoding.records import (
 )
 
 
-class RegistryAudit:
+class CatalogAudit:
     """Collects the catalog's rows during a full scan and checks them against each other."""
 
     def __init__(self, meta: Meta) -> None:

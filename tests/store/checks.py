@@ -9,14 +9,14 @@ from kvnode.store.commands.cluster import (
     BACKUP_KEY,
     EVENTS_KEPT,
     LEVEL_KEY,
-    Event,
+    UserEvent,
     decode_autopilot,
     decode_event,
     read_backup_time,
     read_level,
 )
-from kvnode.store.commands.idempotency import decode_count, decode_kept
-from kvnode.store.commands.restore import DONE_KEY, HEAD_KEY, PIECES, read_note
+from kvnode.store.commands.idempotency import decode_count, decode_stored_result
+from kvnode.store.commands.restore import DONE_KEY, HEAD_KEY, PIECES, read_restore_record
 from kvnode.store.encoding.history import (
     change_bytes,
     decode_change,
@@ -67,7 +67,7 @@ from kvnode.store.encoding.records import (
     ttl_of,
 )
 from kvnode.store.store import Store, read_meta
-from tests.store.catalog_checks import RegistryAudit
+from tests.store.catalog_checks import CatalogAudit
 
 _REGISTRY = frozenset({NODES, SERVICES, CHECKS, INDEXES, BY_NAME, BY_SERVICE, BOUND})
 
@@ -120,7 +120,7 @@ class _Audit:
         self._once: dict[bytes, int] = {}
         self._once_order: dict[bytes, int] = {}
         self._once_count = (0, 0)
-        self._registry = RegistryAudit(meta)
+        self._registry = CatalogAudit(meta)
 
     def row(self, raw: bytes, record: bytes) -> None:
         if raw <= self._last:
@@ -165,7 +165,7 @@ class _Audit:
         elif table == TTLS:
             self._ttls[raw[1:]] = record
         elif table == IDEMPOTENCY_KEYS:
-            self._once[raw] = decode_kept(raw, record).index
+            self._once[raw] = decode_stored_result(raw, record).index
         elif table == IDEMPOTENCY_COUNT:
             self._once_count = decode_count(record)
         elif table == IDEMPOTENCY_ORDER:
@@ -205,7 +205,7 @@ class _Audit:
                 f"at {self.meta.session_index}"
             )
 
-    def _event(self, event: Event) -> None:
+    def _event(self, event: UserEvent) -> None:
         if not 0 < event.fired_at <= self.meta.data_index:
             self.problems.append(
                 f"event {event.event_id} is from {event.fired_at}: not applied yet"
@@ -256,8 +256,8 @@ class _Audit:
         ):
             if expected != found:
                 self.problems.append(f"found {found} {name}, expected {expected}")
-        head = read_note(self._restore.get, HEAD_KEY)
-        done = read_note(self._restore.get, DONE_KEY)
+        head = read_restore_record(self._restore.get, HEAD_KEY)
+        done = read_restore_record(self._restore.get, DONE_KEY)
         pieces = sum(raw.startswith(PIECES) for raw in self._restore)
         if pieces != (head.number if head is not None else 0):
             self.problems.append(f"{pieces} staged pieces do not match the restore's record {head}")

@@ -14,7 +14,7 @@ from sortedcontainers import SortedDict
 from kvnode.errors import InvariantBroken
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.restore import has_deferred_keys, move_keys
-from kvnode.store.engine import Prepared, Rows, Write
+from kvnode.store.engine import Rows, StagedBatch, Write
 
 
 class MemoryDisk:
@@ -74,7 +74,7 @@ class MemorySnapshot:
         self._rows, self._keys = [], []
 
 
-class PreparedRows:
+class StagedRows:
     """A batch that is staged but not committed."""
 
     def __init__(self, rows: list[Write]) -> None:
@@ -123,16 +123,16 @@ class MemoryEngine:
         if self._disk is not None:
             self._disk.unsynced.append(batch)
 
-    def writing(self, batch: Collection[Write], prepared: Prepared | None = None) -> Steps[None]:
+    def writing(self, batch: Collection[Write], staged: StagedBatch | None = None) -> Steps[None]:
         """Apply a large batch after a simulated worker job, during which it is invisible."""
         yield lambda: None
-        self.write([*(prepared.rows if isinstance(prepared, PreparedRows) else ()), *batch])
+        self.write([*(staged.rows if isinstance(staged, StagedRows) else ()), *batch])
 
-    def preparing(self, batch: Iterable[Write]) -> Steps[Prepared]:
+    def stage_in_steps(self, batch: Iterable[Write]) -> Steps[StagedBatch]:
         """Stage a copy of the batch after a simulated worker job."""
         rows = yield from taken(batch)
         yield lambda: None
-        return PreparedRows(rows)
+        return StagedRows(rows)
 
     def note_empty(self, start: bytes, stop: bytes) -> None:
         """Assert that the range is empty, because the RocksDB engine would delete any remaining rows."""

@@ -15,7 +15,7 @@ from kvnode.store.encoding.records import (
     decode_tombstone,
     key_range,
 )
-from kvnode.store.paging import Page
+from kvnode.store.paging import PageRequest
 from kvnode.store.store import Store
 
 
@@ -61,11 +61,15 @@ def list_tombstones(store: Store) -> list[tuple[bytes, int, bool]]:
 
 
 def read_page(
-    store: Store, prefix: bytes, separator: bytes = b"", page: Page | None = None, room: int = 10**6
+    store: Store,
+    prefix: bytes,
+    separator: bytes = b"",
+    page: PageRequest | None = None,
+    room: int = 10**6,
 ) -> tuple[list[bytes], bytes | None]:
     """Return up to ``room`` names of a page, and the cursor for the next page."""
     view = store.view()
-    walk = view.page(prefix, separator, page or Page())
+    walk = view.page(prefix, separator, page or PageRequest())
     found: list[bytes] = []
 
     def take(raw: bytes, _record: bytes) -> bool:

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from kvnode.store.commands.kv import KvSet
-from kvnode.store.paging import SKIP_AFTER_ROWS, Page
+from kvnode.store.paging import SKIP_AFTER_ROWS, PageRequest
 from kvnode.store.store import Store
 from tests.store.reads import cut_names, list_keys, read_page
 
@@ -17,7 +17,7 @@ def fill(store: Store, *names: bytes) -> None:
     store.apply_batch(list(enumerate(entries, store.applied_index + 1)))
 
 
-def all_pages(store: Store, prefix: bytes, separator: bytes, page: Page) -> list[bytes]:
+def all_pages(store: Store, prefix: bytes, separator: bytes, page: PageRequest) -> list[bytes]:
     found: list[bytes] = []
     while True:
         names, after = read_page(store, prefix, separator, page)
@@ -37,26 +37,35 @@ def tree(store: Store) -> Store:
 
 
 def test_page_stops_at_the_limit_and_returns_a_cursor(tree: Store) -> None:
-    assert read_page(tree, b"a/", b"/", Page(2)) == ([b"a/", b"a/1"], b"a/1")
-    assert read_page(tree, b"a/", b"/", Page(2, b"a/1")) == ([b"a/2/", b"a/m/"], b"a/m/")
-    assert read_page(tree, b"a/", b"/", Page(2, b"a/m/")) == ([b"a/z"], None)
-    assert read_page(tree, b"a/", b"/", Page(1, b"a/m/")) == ([b"a/z"], None), (
+    assert read_page(tree, b"a/", b"/", PageRequest(2)) == ([b"a/", b"a/1"], b"a/1")
+    assert read_page(tree, b"a/", b"/", PageRequest(2, b"a/1")) == ([b"a/2/", b"a/m/"], b"a/m/")
+    assert read_page(tree, b"a/", b"/", PageRequest(2, b"a/m/")) == ([b"a/z"], None)
+    assert read_page(tree, b"a/", b"/", PageRequest(1, b"a/m/")) == ([b"a/z"], None), (
         "the last page has no cursor"
     )
 
 
 def test_reverse_pages_are_in_descending_order(tree: Store) -> None:
-    assert read_page(tree, b"a/", b"/", Page(2, reverse=True)) == ([b"a/z", b"a/m/"], b"a/m/")
-    assert read_page(tree, b"a/", b"/", Page(9, b"a/m/", True)) == ([b"a/2/", b"a/1", b"a/"], None)
-    assert read_page(tree, b"", b"", Page(2, reverse=True)) == ([b"\xff\xff", b"\xff"], b"\xff")
+    assert read_page(tree, b"a/", b"/", PageRequest(2, reverse=True)) == (
+        [b"a/z", b"a/m/"],
+        b"a/m/",
+    )
+    assert read_page(tree, b"a/", b"/", PageRequest(9, b"a/m/", True)) == (
+        [b"a/2/", b"a/1", b"a/"],
+        None,
+    )
+    assert read_page(tree, b"", b"", PageRequest(2, reverse=True)) == (
+        [b"\xff\xff", b"\xff"],
+        b"\xff",
+    )
 
 
 def test_a_range_does_not_depend_on_the_direction(tree: Store) -> None:
-    forward = Page(start=b"a/1", end=b"a/2/y")
+    forward = PageRequest(start=b"a/1", end=b"a/2/y")
     assert read_page(tree, b"", b"", forward)[0] == [b"a/1", b"a/2/x"]
     assert read_page(tree, b"", b"", forward._replace(reverse=True))[0] == [b"a/2/x", b"a/1"]
-    assert read_page(tree, b"a/", b"", Page(start=b"b"))[0] == []
-    assert read_page(tree, b"b", b"", Page(end=b"a"))[0] == []
+    assert read_page(tree, b"a/", b"", PageRequest(start=b"b"))[0] == []
+    assert read_page(tree, b"b", b"", PageRequest(end=b"a"))[0] == []
 
 
 def test_page_ends_before_the_first_name_that_does_not_fit(tree: Store) -> None:
@@ -65,8 +74,8 @@ def test_page_ends_before_the_first_name_that_does_not_fit(tree: Store) -> None:
 
 
 def test_empty_store_returns_an_empty_page(store: Store) -> None:
-    assert read_page(store, b"", b"", Page(5)) == ([], None)
-    assert read_page(store, b"x", b"/", Page(5, b"y", True)) == ([], None)
+    assert read_page(store, b"", b"", PageRequest(5)) == ([], None)
+    assert read_page(store, b"x", b"/", PageRequest(5, b"y", True)) == ([], None)
 
 
 @pytest.mark.parametrize("seed", range(30))
@@ -81,7 +90,7 @@ def test_pages_of_any_size_add_up_to_the_list(store: Store, seed: int) -> None:
         prefix = b"".join(rng.choices(alphabet, k=rng.randrange(3)))
         separator = rng.choice([b"", b"/", b"b/"])
         expected = cut_names(list_keys(store), prefix, separator)
-        page = Page(rng.choice([1, 2, 3, 7, 100]))
+        page = PageRequest(rng.choice([1, 2, 3, 7, 100]))
         assert all_pages(store, prefix, separator, page) == expected
         backwards = all_pages(store, prefix, separator, page._replace(reverse=True))
         assert backwards == expected[::-1]

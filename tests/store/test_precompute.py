@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from kvnode.backup.archive.load import KEY_BYTES_MAX
-from kvnode.scheduling.steps import FREED, finish
+from kvnode.scheduling.steps import ROWS_FREED_PER_STEP, finish
 from kvnode.store import precompute as precompute_module
 from kvnode.store import store as store_module
 from kvnode.store.commands import kv
@@ -24,7 +24,12 @@ from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import Check, Node, Service
 from kvnode.store.encoding.records import KV, RELEASE
 from kvnode.store.engine import Engine
-from kvnode.store.precompute import PreparedCommand, PreparedEntry, PreparedTree, parts_of
+from kvnode.store.precompute import (
+    PrecomputedCommand,
+    PrecomputedEntry,
+    PrecomputedTree,
+    precomputable_parts,
+)
 from kvnode.store.results import Result
 from kvnode.store.store import Store
 from tests.store.checks import check
@@ -36,7 +41,7 @@ from tests.store.test_steps import Entries, apply_without_pauses, listening, row
 
 def precomputable(command: Command | None) -> Command | None:
     """Return the part of a command that can be precomputed, or None."""
-    return None if command is None else next(iter(parts_of(command)), None)
+    return None if command is None else next(iter(precomputable_parts(command)), None)
 
 
 @pytest.fixture
@@ -44,17 +49,17 @@ def used(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
     """Records whether each precomputed tree delete was used."""
     monkeypatch.setattr(precompute_module, "_SLACK", 100)
     monkeypatch.setattr(precompute_module, "_ROWS_PER_STEP", 7)
-    monkeypatch.setattr(kv, "MANY", 1)
-    return noting(monkeypatch, PreparedTree)
+    monkeypatch.setattr(kv, "EMPTIED_KEYS_MIN", 1)
+    return record_validity(monkeypatch, PrecomputedTree)
 
 
 @pytest.fixture
 def used_commands(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
     """Records whether each other precomputed command was used."""
-    return noting(monkeypatch, PreparedCommand)
+    return record_validity(monkeypatch, PrecomputedCommand)
 
 
-def noting(monkeypatch: pytest.MonkeyPatch, kind: type[PreparedEntry]) -> list[bool]:
+def record_validity(monkeypatch: pytest.MonkeyPatch, kind: type[PrecomputedEntry]) -> list[bool]:
     found: list[bool] = []
     real = kind._fits
     monkeypatch.setattr(kind, "_fits", lambda *what: bool(found.append(real(*what)) or found[-1]))
@@ -84,16 +89,16 @@ def apply_precomputed(store: Store, log: Entries, rng: random.Random) -> list[Re
     while len(results) < len(log):
         start = len(results)
         at = next((index for index in large if index > start), 0)
-        if at and store.prepared is None and at - start < rng.randrange(1, 20):
+        if at and store.precomputed is None and at - start < rng.randrange(1, 20):
             command = precomputable(log[at - 1][1])
             assert command is not None
-            store.prepare(command, at)
+            store.precompute(command, at)
         stop = start + rng.choice((1, 2, 30))
-        if store.prepared is not None:
-            for job in islice(store.prepared.steps, rng.randrange(30)):
+        if store.precomputed is not None:
+            for job in islice(store.precomputed.steps, rng.randrange(30)):
                 if job is not None:
                     job()
-            stop = min(stop, max(start + 1, store.prepared.at - 1))
+            stop = min(stop, max(start + 1, store.precomputed.at - 1))
         results += store.apply_batch(log[start:stop])
     return results
 
@@ -103,9 +108,11 @@ def test_transaction_with_a_precomputed_tree_writes_the_same_bytes(
 ) -> None:
     """The transaction may fail, write under the tree, delete it twice or overflow the history."""
     spoilt: list[bool] = []
-    real = PreparedEntry.is_spoilt
+    real = PrecomputedEntry.has_overflowed_history
     monkeypatch.setattr(
-        PreparedEntry, "is_spoilt", lambda *what: bool(spoilt.append(real(*what)) or spoilt[-1])
+        PrecomputedEntry,
+        "has_overflowed_history",
+        lambda *what: bool(spoilt.append(real(*what)) or spoilt[-1]),
     )
     for seed in range(600):
         rng = random.Random(seed)
@@ -114,7 +121,7 @@ def test_transaction_with_a_precomputed_tree_writes_the_same_bytes(
         results = expected.apply_batch(log)
         begun = rng.randrange(30, len(log))
         store.apply_batch(log[:begun])
-        finish(store.prepare(KvDeleteTree(b"a/"), len(log)).steps)
+        finish(store.precompute(KvDeleteTree(b"a/"), len(log)).steps)
         store.apply_batch(log[begun:-1])
         assert store.apply_batch(log[-1:]) == results[-1:]
         assert rows(store) == rows(expected)
@@ -164,20 +171,20 @@ def test_both_engines_commit_precomputed_rows(
     expected.apply_batch(log)
     store = Store(new_engine())
     store.apply_batch(log[:450])
-    finish(store.prepare(KvDeleteTree(b"big/"), 500).steps)
+    finish(store.precompute(KvDeleteTree(b"big/"), 500).steps)
     store.apply_batch(log[450:499])
     store.apply_batch(log[499:500])
     store.apply_batch(log[500:])
     assert used == [True]
     assert rows(store) == rows(expected)
-    assert store.prepared is None
+    assert store.precomputed is None
 
 
 def test_history_trim_does_not_discard_the_precomputation(used: list[bool]) -> None:
     """Neither do unrelated transactions, although a busy cluster has thousands of rows per batch."""
     store = Store(MemoryEngine())
     store.apply_batch([(index, KvSet(b"big/%d" % index, b"")) for index in range(1, 1101)])
-    finish(store.prepare(KvDeleteTree(b"big/"), 1103).steps)
+    finish(store.precompute(KvDeleteTree(b"big/"), 1103).steps)
     store.apply_batch([(1101, TrimHistory(1000)), (1102, KvSet(b"other", b""))])
     store.apply_batch([(1103, KvDeleteTree(b"big/"))])
     assert used == [True]
@@ -193,7 +200,7 @@ def test_history_can_be_toggled_during_precomputation(recording: bool) -> None:
     expected, store = Store(MemoryEngine()), Store(MemoryEngine())
     for each in (expected, store):
         each.apply_batch(log)
-    finish(store.prepare(KvDeleteTree(b"big/"), 52).steps)
+    finish(store.precompute(KvDeleteTree(b"big/"), 52).steps)
     for each in (expected, store):
         each.apply_batch(switched)
         each.apply_batch([(52, KvDeleteTree(b"big/"))])
@@ -213,15 +220,15 @@ def test_precomputation_is_discarded_after_too_many_changes(
     monkeypatch.setattr(precompute_module, "CHANGED_MAX", 3)
     store = Store(MemoryEngine())
     store.apply_batch([(1, KvSet(b"a", b""))])
-    store.prepare(KvDeleteTree(b""), 100)
+    store.precompute(KvDeleteTree(b""), 100)
     store.apply_batch([(index, KvSet(b"%d" % index, b"")) for index in range(2, 5)])
-    assert store.prepared is not None
+    assert store.precomputed is not None
     store.apply_batch([(5, KvSet(b"b", b""))])
-    assert store.prepared is None
-    store.prepare(KvDeleteTree(b""), 100)
-    monkeypatch.setattr(store_module, "WRITE_AT_ONCE", 0)
+    assert store.precomputed is None
+    store.precompute(KvDeleteTree(b""), 100)
+    monkeypatch.setattr(store_module, "SMALL_BATCH_ROWS_MAX", 0)
     store.apply_batch([(6, KvSet(b"c", b""))])
-    assert store.prepared is None
+    assert store.precomputed is None
 
 
 def test_different_entry_at_the_same_index_discards_the_precomputation(
@@ -229,9 +236,9 @@ def test_different_entry_at_the_same_index_discards_the_precomputation(
 ) -> None:
     store = Store(new_engine())
     store.apply_batch([(1, KvSet(b"a", b""))])
-    finish(store.prepare(KvDeleteTree(b""), 2).steps)
+    finish(store.precompute(KvDeleteTree(b""), 2).steps)
     store.apply_batch([(2, KvDeleteTree(b"b"))])
-    assert (store.prepared, store.count()) == (None, 1)
+    assert (store.precomputed, store.count()) == (None, 1)
     store.apply_batch([(3, KvDeleteTree(b""))])
     assert store.count() == 0
 
@@ -264,7 +271,7 @@ def test_session_can_be_destroyed_by_another_command_than_the_precomputed_one(
     expected, store = Store(MemoryEngine()), Store(MemoryEngine())
     for each in (expected, store):
         each.apply_batch(log)
-    finish(store.prepare(SessionDestroy(HOLDER), 13).steps)
+    finish(store.precompute(SessionDestroy(HOLDER), 13).steps)
     assert store.apply_batch(end[:1]) + store.apply_batch(end[1:]) == expected.apply_batch(end)
     assert rows(store) == rows(expected)
     assert store.session(HOLDER) is None
@@ -276,7 +283,7 @@ def test_replacing_the_engine_discards_the_precomputation() -> None:
     store, other = Store(MemoryEngine()), Store(MemoryEngine())
     store.apply_batch([(1, KvSet(b"big/old", b"")), (2, KvSet(b"big/both", b"before"))])
     other.apply_batch([(index, KvSet(b"big/both", b"%d" % index)) for index in range(1, 10)])
-    finish(store.prepare(KvDeleteTree(b"big/"), 10).steps)
+    finish(store.precompute(KvDeleteTree(b"big/"), 10).steps)
     store.replace(other.engine)
     store.apply_batch([(10, KvDeleteTree(b"big/"))])
     assert store.count() == 0
@@ -289,9 +296,9 @@ def test_precomputed_node_removal_neither_scans_nor_frees_its_read_set_when_appl
     store, node = Store(MemoryEngine()), Node("", "n", "10.0.0.1")
     services = [Service("n", f"s{number}", f"s{number}") for number in range(1000)]
     store.apply_batch([(at, Register("n", node, one)) for at, one in enumerate(services, 1)])
-    prepared = store.prepare(Deregister("n"), 1002)
-    assert isinstance(prepared, PreparedCommand)
-    finish(prepared.steps)
+    precomputed = store.precompute(Deregister("n"), 1002)
+    assert isinstance(precomputed, PrecomputedCommand)
+    finish(precomputed.steps)
     store.apply_batch([(1001, KvSet(b"other", b""))])
     search = Mock(wraps=precompute_module.bisect_left)
     monkeypatch.setattr(precompute_module, "bisect_left", search)
@@ -299,11 +306,11 @@ def test_precomputed_node_removal_neither_scans_nor_frees_its_read_set_when_appl
     assert (used_commands, search.call_count) == ([True], 0)
 
     def held() -> int:
-        read = prepared._read
-        return sum(map(len, [prepared._written.changes, read._rows, *read._ranges.values()]))
+        read = precomputed._read
+        return sum(map(len, [precomputed._written.changes, read._rows, *read._ranges.values()]))
 
     left = held()
     for _ in store.leftovers[-1]:
-        assert left - held() <= FREED
+        assert left - held() <= ROWS_FREED_PER_STEP
         left = held()
     assert left == 0

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
-from kvnode.store.paging import Page, PageWalk
+from kvnode.store.paging import PageRequest, PageWalk
 from kvnode.store.store import Store
 from tests.store.memory import MemoryEngine
 from tests.store.reads import cut_names, list_keys, list_pairs, prefix_index, read_page
@@ -50,14 +50,14 @@ def test_list_gives_every_key_under_the_prefix_in_byte_order(store: Store, prefi
     assert [pair.key for pair in list_pairs(store, prefix)] == expected
     assert [pair.value for pair in list_pairs(store, prefix)] == [b"v" + key for key in expected]
     assert read_page(store, prefix)[0] == expected
-    assert read_page(store, prefix, page=Page(reverse=True))[0] == expected[::-1]
+    assert read_page(store, prefix, page=PageRequest(reverse=True))[0] == expected[::-1]
 
 
 def test_list_pages_forward_and_backward(store: Store) -> None:
     names(store, *KEYS)
 
     def page(prefix: bytes, **bounds: Any) -> list[bytes]:
-        return read_page(store, prefix, page=Page(**bounds))[0]
+        return read_page(store, prefix, page=PageRequest(**bounds))[0]
 
     assert page(b"a", limit=2) == [b"a", b"a/"]
     assert page(b"a", after=b"a/", limit=2) == [b"a/b", b"a/b/c"]
@@ -125,7 +125,7 @@ def test_large_subtree_is_skipped_without_being_read() -> None:
         found.append(raw[1:])
         return True
 
-    walk = PageWalk(Counting(), b"", b"/", Page())  # type: ignore[arg-type]
+    walk = PageWalk(Counting(), b"", b"/", PageRequest())  # type: ignore[arg-type]
     deque(walk.steps(take), maxlen=0)
     assert found == [b"0/", b"1/", b"2/"]
     assert read < 100
@@ -150,7 +150,7 @@ def test_truncated_names_and_their_pages_match_the_reference_implementation(
     assert read_page(store, prefix, separator)[0] == expected
     paged: list[bytes] = []
     after: bytes | None = None
-    while more := read_page(store, prefix, separator, Page(page, after))[0]:
+    while more := read_page(store, prefix, separator, PageRequest(page, after))[0]:
         assert len(more) <= page
         paged += more
         after = more[-1]

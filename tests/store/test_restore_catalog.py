@@ -106,7 +106,7 @@ def test_an_index_offset_acts_like_a_longer_log(seed: int) -> None:
     for (_, command), result in zip(log[start:], results, strict=True):
         index = store.applied_index + 1
         if (part := precomputable(command)) is not None and rng.random() < 0.7:
-            finish(store.prepare(part, index).steps)
+            finish(store.precompute(part, index).steps)
         assert store.apply_batch([(index, command)]) == [result]
     assert (store.data_index, store.digest) == (expected.applied_index, expected.digest)
     assert store.history_floor() == expected.history_floor()

@@ -7,10 +7,10 @@ from itertools import islice
 
 import pytest
 
-from kvnode.scheduling.steps import FREED, Steps, finish
+from kvnode.scheduling.steps import ROWS_FREED_PER_STEP, Steps, finish
 from kvnode.store import store as store_module
 from kvnode.store.batch import Batch
-from kvnode.store.changes import CheckChange, KeyChange, RegistryChange, SessionChange, TtlChange
+from kvnode.store.changes import CheckChange, IndexChange, KeyChange, SessionChange, TtlChange
 from kvnode.store.commands import history, kv
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDeleteTree, KvSet
@@ -28,7 +28,7 @@ Entries = list[tuple[int, Command | None]]
 def listening(engine: Engine) -> tuple[Store, list[object]]:
     store = Store(engine)
     heard: list[object] = []
-    for kind in (KeyChange, SessionChange, RegistryChange, TtlChange, CheckChange):
+    for kind in (KeyChange, SessionChange, IndexChange, TtlChange, CheckChange):
         store.listeners[kind] = lambda *what: heard.append(what)
     return store, heard
 
@@ -61,12 +61,12 @@ def test_finish_also_runs_worker_jobs() -> None:
 @pytest.mark.parametrize("seed", range(12))
 def test_pauses_do_not_affect_the_stored_bytes(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Readers see the old state until the step that commits the batch."""
-    monkeypatch.setattr(history, "FORGOTTEN_MAX", 5)
+    monkeypatch.setattr(history, "TRIM_ROWS_MAX", 5)
     log = entries(seed, 250, level=seed // 2 % 2)
     expected, expected_heard, expected_results = apply_without_pauses(log, random.Random(seed))
-    monkeypatch.setattr(store_module, "WRITE_AT_ONCE", seed % 3 * 10)
-    monkeypatch.setattr(kv, "FORESEEN", seed % 2 * 300_000)
-    monkeypatch.setattr(kv, "MANY", 1)
+    monkeypatch.setattr(store_module, "SMALL_BATCH_ROWS_MAX", seed % 3 * 10)
+    monkeypatch.setattr(kv, "HISTORY_PRECHECK_KEYS", seed % 2 * 300_000)
+    monkeypatch.setattr(kv, "EMPTIED_KEYS_MIN", 1)
     sizes = random.Random(seed)
     store, heard = listening(MemoryEngine())
     results: list[Result] = []
@@ -100,7 +100,7 @@ def test_the_rows_of_a_large_deletion_are_freed_in_steps() -> None:
     assert store.count() == 0
     steps = sum(1 for rows in store.leftovers for _ in rows)  # they are freed after the response
     rows_each = 3  # the key and its two history rows
-    assert steps >= rows_each * keys // FREED
+    assert steps >= rows_each * keys // ROWS_FREED_PER_STEP
 
 
 @pytest.mark.parametrize("seed", range(12, 18))
@@ -153,10 +153,10 @@ def test_precomputed_tree_does_not_retain_its_rows() -> None:
     """The engine stages them. Resizing a dict of a million rows would stall for 0.1 s."""
     store = Store(MemoryEngine())
     store.apply_batch([(index, KvSet(b"k%d" % index, b"")) for index in range(1, 3001)])
-    prepared = store.prepare(KvDeleteTree(b"k"), 3001)
-    assert max(len(prepared._written.overlay) for _ in prepared.steps) < 1000
+    precomputed = store.precompute(KvDeleteTree(b"k"), 3001)
+    assert max(len(precomputed._written.overlay) for _ in precomputed.steps) < 1000
     store.apply_batch([(3001, KvDeleteTree(b"k"))])
-    assert (store.count(), prepared.is_due) == (0, True)
+    assert (store.count(), precomputed.is_due) == (0, True)
 
 
 def test_scan_does_not_compare_every_key_of_the_batch() -> None:

@@ -24,7 +24,7 @@ from hypothesis.stateful import (
 from kvnode.config import Config
 from kvnode.disk.rocks import RocksEngineFactory
 from kvnode.store.commands.base import Command
-from kvnode.store.commands.history import Change, Position, Revisions, TrimHistory
+from kvnode.store.commands.history import HistoryChange, Position, Revisions, TrimHistory
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
 from kvnode.store.commands.sessions import (
     KvLock,
@@ -450,7 +450,7 @@ class StoreMachine(RuleBasedStateMachine):
         assert store.history_floor() == model.floor
         for prefix in (b"", b"a/"):
             since = Position(model.floor, None)
-            found: list[Change] = []
+            found: list[HistoryChange] = []
             while True:
                 part = store.changes(since, prefix, rows_max=2)
                 found += part.found

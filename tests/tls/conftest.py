@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.tls.authority import Pair, make_ca, make_certificate
+from kvnode.tls.authority import CertificatePair, make_ca, make_certificate
 
 HOSTS = ("127.0.0.1", "localhost", "*.kvnode.test.svc.cluster.local")
 
 
 @cache
-def ca(name: str = "first") -> Pair:
+def ca(name: str = "first") -> CertificatePair:
     return make_ca(f"kvnode test CA {name}")
 
 
@@ -47,14 +47,14 @@ class Files:
         trust: tuple[str, ...] = (),
         days: int = 30,
         server: bool = True,
-    ) -> Pair:
+    ) -> CertificatePair:
         """Write a new certificate. ``trust`` lists the CAs for the CA file, and defaults to the issuer."""
         pair = make_certificate(ca(authority), "node", hosts, days=days, server=server)
         self.write(pair)
         self.trust(*(trust or (authority,)))
         return pair
 
-    def write(self, pair: Pair) -> None:
+    def write(self, pair: CertificatePair) -> None:
         Path(self.cert).write_bytes(pair.cert)
         Path(self.key).write_bytes(pair.key)
 

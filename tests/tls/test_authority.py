@@ -5,7 +5,7 @@ import pytest
 
 from kvnode.errors import BadRequest
 from kvnode.tls.authority import (
-    Pair,
+    CertificatePair,
     expiry,
     make_ca,
     make_certificate,
@@ -35,13 +35,13 @@ def test_only_node_certificates_require_a_host():
 
 def test_invalid_ca_or_mismatched_key_is_rejected():
     with pytest.raises(BadRequest):
-        make_certificate(Pair(b"x", b"y"), "n", ("h",))
+        make_certificate(CertificatePair(b"x", b"y"), "n", ("h",))
     with pytest.raises(BadRequest, match="does not match"):
-        make_certificate(Pair(ca().cert, ca("second").key), "n", ("h",))
+        make_certificate(CertificatePair(ca().cert, ca("second").key), "n", ("h",))
 
 
 def test_ca_files_saved_by_powershell_are_accepted():
-    saved = Pair(*[pem.decode().encode("utf-16") for pem in ca()])
+    saved = CertificatePair(*[pem.decode().encode("utf-16") for pem in ca()])
     assert make_certificate(saved, "n", ("h",)).cert
 
 

@@ -7,13 +7,13 @@ from structlog.testing import capture_logs
 
 from kvnode.errors import SettingError
 from kvnode.tls.contexts import TlsFiles, build
-from kvnode.tls.reloader import Watched
+from kvnode.tls.reloader import Reloader
 from tests.tls.conftest import Files
 
 
-def watch(files: Files) -> Watched:
+def watch(files: Files) -> Reloader:
     plan = TlsFiles(cert=files.cert, key=files.key, ca=files.ca)
-    return Watched("certificate", plan.paths, lambda: build(plan))
+    return Reloader("certificate", plan.paths, lambda: build(plan))
 
 
 def test_unchanged_files_are_not_reloaded(files):
@@ -91,7 +91,7 @@ def test_change_during_a_load_is_picked_up_by_the_next_poll(files, tmp_path):
         texts.append(text)
         return text
 
-    watched = Watched("thing", (str(other),), make)
+    watched = Reloader("thing", (str(other),), make)
     other.write_text("22")
     assert watched.refresh() is False
     assert watched.value == "1"

@@ -11,7 +11,7 @@ from typing import cast
 import pytest
 
 from kvnode.tls.contexts import TlsFiles, build
-from kvnode.tls.listener import Refusal, TlsListener
+from kvnode.tls.listener import HandshakeRejection, TlsListener
 from tests.tls.conftest import Files
 from tests.tls.half_open import CLOSINGS, HalfOpen
 
@@ -53,10 +53,10 @@ class Application(asyncio.Protocol):
 @asynccontextmanager
 async def serve(
     files: Files, application: Application, *, shutdown_timeout_s: float = 5.0, verify: bool = False
-) -> AsyncIterator[tuple[int, list[Refusal]]]:
+) -> AsyncIterator[tuple[int, list[HandshakeRejection]]]:
     """Serve one application. Yield the port and the list of rejected connections."""
     contexts = build(TlsFiles(cert=files.cert, key=files.key, ca=files.ca, verify_clients=verify))
-    refused: list[Refusal] = []
+    refused: list[HandshakeRejection] = []
     listener = TlsListener(
         lambda: contexts.http,
         lambda: application,

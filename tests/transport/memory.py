@@ -17,7 +17,7 @@ from kvnode.ports import Done, Hello, Scheduler, TransportHandler
 from kvnode.raft.messages import Message
 from kvnode.raft.types import NodeId, SnapshotMeta
 from kvnode.transport import framing
-from kvnode.transport.admission import Boots, judge
+from kvnode.transport.admission import BootTracker, check_peer
 from kvnode.transport.codec import (
     decode_error,
     decode_message,
@@ -27,7 +27,7 @@ from kvnode.transport.codec import (
     encode_meta,
 )
 from kvnode.transport.framing import HEADER_BYTES, pack_frame, pack_messages, unpack_frame
-from kvnode.transport.handshake import Lane, Refusal
+from kvnode.transport.handshake import Lane, RejectReason
 from kvnode.transport.requests import Responder
 
 
@@ -84,7 +84,7 @@ class MemoryTransport:
         self.is_rolled_back: Callable[[Hello], bool] = lambda _: False
         self._hello = hello
         self._peers: dict[NodeId, tuple[str, ...]] = {}
-        self._boots = Boots()
+        self._boots = BootTracker()
         self._told: dict[NodeId, Hello] = {}
         self._waiting: dict[int, Done[Any]] = {}
         self._last_id = 0
@@ -229,7 +229,7 @@ class MemoryTransport:
         """Return whether the sender is accepted, and report a changed ``Hello`` to the driver."""
         if not self._up or self.network.is_cut(sender.node_id, self._hello.node_id):
             return False
-        refusal = judge(
+        refusal = check_peer(
             self._hello,
             sender,
             lane=lane,
@@ -263,19 +263,19 @@ class MemoryTransport:
         if self._up and node_id in self._peers and self.handler is not None:
             self.network.scheduler.call_soon(self.handler.on_unreachable, node_id)
 
-    def told(self, refusal: Refusal, cluster_id: str) -> None:
+    def told(self, refusal: RejectReason, cluster_id: str) -> None:
         """Handle a peer's rejection of this node as removed or rolled back."""
         if self._up and cluster_id and self._hello.cluster_id in ("", cluster_id):
             assert self.handler is not None, "started"
-            if refusal is Refusal.REMOVED:
+            if refusal is RejectReason.REMOVED:
                 self.handler.on_removed(cluster_id)
             else:
                 self.handler.on_rolled_back()
 
     # --- helpers ----------------------------------------------------------------------------------
 
-    def _refuse(self, sender: Hello, refusal: Refusal) -> None:
-        if refusal in {Refusal.REMOVED, Refusal.ROLLED_BACK}:
+    def _refuse(self, sender: Hello, refusal: RejectReason) -> None:
+        if refusal in {RejectReason.REMOVED, RejectReason.ROLLED_BACK}:
             origin = self.network.by_address.get(sender.address)
             if origin is not None and origin.hello.node_id == sender.node_id:
                 self.network.later(origin.told, refusal, self._hello.cluster_id)

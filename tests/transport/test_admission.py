@@ -2,25 +2,25 @@
 
 from kvnode.net.cluster_ids import new_successor_id
 from kvnode.ports import Hello
-from kvnode.transport.admission import BOOTS_MAX, Boots, judge, misdirected
-from kvnode.transport.handshake import Greeting, Lane, Refusal
+from kvnode.transport.admission import BOOTS_MAX, BootTracker, check_expected_node, check_peer
+from kvnode.transport.handshake import Greeting, Lane, RejectReason
 
 OURS = Hello(1, "c", "a", "kvnode-0", 5, "h0:1", "h0:2", 3)
 THEIRS = Hello(1, "c", "b", "kvnode-1", 2, "h1:1", "h1:2", 3)
 
 
 def verdict(theirs, *, ours=OURS, lane=Lane.FAST, expected="", removed=False):
-    found = judge(ours, theirs, lane=lane, expected=expected, removed=removed)
+    found = check_peer(ours, theirs, lane=lane, expected=expected, removed=removed)
     return None if found is None else found[0]
 
 
 def test_member_below_the_cluster_level_may_use_only_the_ask_lane():
     ours = OURS._replace(level=1, cluster_level=1, version="0.2.0")
-    assert verdict(THEIRS, ours=ours) is Refusal.PROTOCOL
-    assert verdict(ours, ours=THEIRS) is Refusal.PROTOCOL, "the old node must reject it too"
+    assert verdict(THEIRS, ours=ours) is RejectReason.PROTOCOL
+    assert verdict(ours, ours=THEIRS) is RejectReason.PROTOCOL, "the old node must reject it too"
     assert verdict(THEIRS, ours=ours, lane=Lane.ASK) is None
     assert verdict(THEIRS._replace(level=1), ours=ours) is None
-    _, why = judge(ours, THEIRS, lane=Lane.BULK, expected="", removed=False)
+    _, why = check_peer(ours, THEIRS, lane=Lane.BULK, expected="", removed=False)
     assert "kvnode-1 runs kvnode 0.1.0" in why
     assert "only kvnode 0.2.0 or newer" in why
 
@@ -29,52 +29,52 @@ def test_peer_is_checked_for_identity_protocol_cluster_and_removal():
     """RC-47, RC-49 to RC-55."""
     assert verdict(THEIRS) is None
     assert verdict(THEIRS, expected="b") is None
-    assert verdict(THEIRS, expected="x") is Refusal.IDENTITY
-    assert verdict(THEIRS._replace(protocol=0)) is Refusal.PROTOCOL
+    assert verdict(THEIRS, expected="x") is RejectReason.IDENTITY
+    assert verdict(THEIRS._replace(protocol=0)) is RejectReason.PROTOCOL
     assert verdict(THEIRS._replace(protocol=99)) is None, "a newer peer decides for itself"
-    assert verdict(THEIRS._replace(cluster_id="d")) is Refusal.CLUSTER
+    assert verdict(THEIRS._replace(cluster_id="d")) is RejectReason.CLUSTER
     assert verdict(THEIRS._replace(cluster_id="")) is None
     assert verdict(THEIRS, ours=OURS._replace(cluster_id="")) is None
-    assert verdict(THEIRS, removed=True) is Refusal.REMOVED
-    assert verdict(THEIRS._replace(cluster_id="d"), removed=True) is Refusal.CLUSTER
+    assert verdict(THEIRS, removed=True) is RejectReason.REMOVED
+    assert verdict(THEIRS._replace(cluster_id="d"), removed=True) is RejectReason.CLUSTER
 
 
 def test_connection_with_the_own_node_id_is_accepted_only_as_a_request_to_itself():
     """The same node id at another address indicates a cloned data directory (RC-52)."""
-    assert verdict(OURS) is Refusal.SELF
+    assert verdict(OURS) is RejectReason.SELF
     assert verdict(OURS, lane=Lane.ASK) is None
-    assert verdict(OURS._replace(boot=4)) is Refusal.OLD_BOOT
-    assert verdict(OURS._replace(boot=6)) is Refusal.DUPLICATE
-    assert verdict(OURS._replace(address="x:1"), lane=Lane.ASK) is Refusal.DUPLICATE
+    assert verdict(OURS._replace(boot=4)) is RejectReason.OLD_BOOT
+    assert verdict(OURS._replace(boot=6)) is RejectReason.DUPLICATE
+    assert verdict(OURS._replace(address="x:1"), lane=Lane.ASK) is RejectReason.DUPLICATE
 
 
 def test_listener_rejects_a_dialer_that_expects_another_node():
-    assert misdirected(OURS, Greeting(THEIRS, Lane.FAST, "a")) is None
-    assert misdirected(OURS, Greeting(THEIRS, Lane.FAST, "")) is None
-    found = misdirected(OURS, Greeting(THEIRS, Lane.FAST, "x"))
+    assert check_expected_node(OURS, Greeting(THEIRS, Lane.FAST, "a")) is None
+    assert check_expected_node(OURS, Greeting(THEIRS, Lane.FAST, "")) is None
+    found = check_expected_node(OURS, Greeting(THEIRS, Lane.FAST, "x"))
     assert found is not None
-    assert found[0] is Refusal.IDENTITY
+    assert found[0] is RejectReason.IDENTITY
 
 
 def test_only_the_newest_process_of_a_node_is_admitted():
     """RC-52, RC-54."""
-    boots = Boots()
+    boots = BootTracker()
     assert boots.enter(THEIRS) is None
     assert boots.enter(THEIRS._replace(boot=3, address="new:1")) is None
     assert boots.is_outdated(THEIRS)
     refusal = boots.enter(THEIRS)
     assert refusal is not None
-    assert refusal[0] is Refusal.OLD_BOOT
+    assert refusal[0] is RejectReason.OLD_BOOT
 
 
 def test_same_boot_at_two_addresses_is_rejected_while_both_are_connected():
     """RC-52. Once the first connection is closed, the node may simply have moved."""
-    boots = Boots()
+    boots = BootTracker()
     clone = THEIRS._replace(address="elsewhere:1")
     assert boots.enter(THEIRS) is None
     refusal = boots.enter(clone)
     assert refusal is not None
-    assert refusal[0] is Refusal.DUPLICATE
+    assert refusal[0] is RejectReason.DUPLICATE
     boots.leave(THEIRS)
     assert boots.enter(clone) is None
     boots.update(clone._replace(address="third:1"))
@@ -83,7 +83,7 @@ def test_same_boot_at_two_addresses_is_rejected_while_both_are_connected():
 
 def test_number_of_tracked_boot_numbers_is_limited():
     """RC-67: any client can send new node ids. Connected nodes are evicted last."""
-    boots = Boots()
+    boots = BootTracker()
     assert boots.enter(THEIRS) is None
     for number in range(BOOTS_MAX + 5):
         stranger = THEIRS._replace(node_id=f"s{number}")
@@ -98,8 +98,8 @@ def test_number_of_tracked_boot_numbers_is_limited():
 
 def test_recovered_cluster_rejects_an_old_node_with_recovery_advice() -> None:
     ours = OURS._replace(cluster_id=new_successor_id(THEIRS.cluster_id))
-    assert misdirected(ours, Greeting(THEIRS, Lane.FAST, "a lost server")) is None
-    found = judge(ours, THEIRS, lane=Lane.FAST, expected="", removed=False)
+    assert check_expected_node(ours, Greeting(THEIRS, Lane.FAST, "a lost server")) is None
+    found = check_peer(ours, THEIRS, lane=Lane.FAST, expected="", removed=False)
     assert found is not None
-    assert found[0] is Refusal.CLUSTER
+    assert found[0] is RejectReason.CLUSTER
     assert "empty data directory" in found[1]

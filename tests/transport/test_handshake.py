@@ -11,7 +11,7 @@ from kvnode.transport.framing import HEADER_BYTES, pack_frame, unpack_hello_fram
 from kvnode.transport.handshake import (
     Greeting,
     Lane,
-    Refusal,
+    RejectReason,
     check_hello,
     hello_frame,
     parse_hello,
@@ -85,7 +85,7 @@ def test_invalid_own_hello_is_a_local_error(changes):
 
 
 def test_refused_frames_round_trip():
-    for refusal in Refusal:
+    for refusal in RejectReason:
         refused = parse_refused(over_the_wire(refused_frame(refusal, "why", OURS)))
         assert refused == (refusal, "why", "c")
     assert parse_refused((framing.REFUSED, "invented later", "why", "c")).refusal is None

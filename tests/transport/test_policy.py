@@ -13,7 +13,7 @@ from kvnode.errors import RemoteProtocolError
 from kvnode.raft.messages import Heartbeat
 from kvnode.transport import framing
 from kvnode.transport.framing import pack_frame, unpack_frame
-from kvnode.transport.handshake import Lane, Refusal, hello_frame
+from kvnode.transport.handshake import Lane, RejectReason, hello_frame
 from kvnode.transport.settings import TransportSettings
 
 
@@ -158,7 +158,7 @@ async def test_removal_by_another_cluster_is_ignored(net, raw):
     assert b.recorder.removed == 0
     stranger = await raw(b.port)
     await stranger.greet(net.hello("x", ""))
-    stranger.send(framing.REFUSED, Refusal.REMOVED.value, "go away", "other")
+    stranger.send(framing.REFUSED, RejectReason.REMOVED.value, "go away", "other")
     await net.until(lambda: b.metrics.refused > 1)
     assert b.recorder.removed == 0
 
@@ -380,7 +380,7 @@ async def test_removal_is_ignored_on_an_incoming_connection(net, raw):
     a = await net.start("a")
     peer = await raw(a.port)
     await peer.greet(net.hello("b"))
-    peer.send(framing.REFUSED, Refusal.REMOVED.value, "go away", "c")
+    peer.send(framing.REFUSED, RejectReason.REMOVED.value, "go away", "c")
     assert await peer.read() is None
     assert a.recorder.removed == 0
 

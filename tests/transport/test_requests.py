@@ -1,7 +1,7 @@
 import pytest
 
 from kvnode.errors import LocalProtocolError, NoLeader, PeerUnreachable, Timeout
-from kvnode.transport.requests import PendingRequests, Responder
+from kvnode.transport.requests import OutgoingRequests, Responder
 
 
 def recording():
@@ -10,7 +10,7 @@ def recording():
 
 
 def test_response_completes_its_request_once():
-    asked = PendingRequests()
+    asked = OutgoingRequests()
     got, done = recording()
     number = asked.add(10.0, done)
     asked.answer(number, "yes", None)
@@ -21,7 +21,7 @@ def test_response_completes_its_request_once():
 
 
 def test_only_overdue_requests_expire():
-    asked = PendingRequests()
+    asked = OutgoingRequests()
     early, done_early = recording()
     late, done_late = recording()
     asked.add(20.0, done_late)
@@ -37,19 +37,19 @@ def test_only_overdue_requests_expire():
 
 def test_lost_connection_reports_which_requests_may_have_arrived():
     """RC-58: the outcome is unknown only for requests that were written to the socket."""
-    asked = PendingRequests()
+    asked = OutgoingRequests()
     got, done = recording()
     asked.add(10.0, done)
     asked.mark_written()
     asked.add(10.0, done)
-    asked.break_off("gone")
+    asked.fail_on_disconnect("gone")
     assert [error.took_effect for _, error in got] == ["unknown", "no"]
     assert all(isinstance(error, PeerUnreachable) for _, error in got)
 
 
 def test_callback_can_add_a_request():
     """Retries are sent from inside callbacks."""
-    asked = PendingRequests()
+    asked = OutgoingRequests()
     got, done = recording()
     asked.add(1.0, lambda v, e: asked.add(5.0, done))
     asked.add(1.0, lambda v, e: asked.add(5.0, done))

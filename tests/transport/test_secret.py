@@ -13,8 +13,8 @@ from structlog.testing import capture_logs
 from kvnode.errors import RemoteProtocolError, SettingError
 from kvnode.transport import framing
 from kvnode.transport.framing import HEADER_BYTES, pack_frame, unpack_frame, unpack_hello_frame
-from kvnode.transport.handshake import Lane, Refusal, hello_frame, parse_refused, refused_frame
-from kvnode.transport.secret import Proof, Secrets, challenge_frame, parse_proof, parse_secrets
+from kvnode.transport.handshake import Lane, RejectReason, hello_frame, parse_refused, refused_frame
+from kvnode.transport.secret import PeerSecrets, Proof, challenge_frame, parse_proof, parse_secrets
 from tests.transport.conftest import QUICK
 
 PATIENT = replace(QUICK, greet_timeout_s=5.0, connect_timeout_s=5.0)
@@ -135,7 +135,7 @@ def test_frames_out_of_order_are_rejected():
 
 def test_secret_file_is_parsed():
     found = secret("", "# a comment", f"  {ONE}  ", TWO)
-    assert found == Secrets(ONE.encode(), (ONE.encode(), TWO.encode()), none_accepted=False)
+    assert found == PeerSecrets(ONE.encode(), (ONE.encode(), TWO.encode()), none_accepted=False)
     assert secret("allow-none", ONE).proving is None
     assert secret(ONE, "allow-none").none_accepted
     for lines in (("",), ("short",), ("allow-none",), ("x" * 1025,), (ONE,) * 17):
@@ -170,8 +170,8 @@ async def test_nodes_with_the_same_secret_connect(net):
     ("ours", "theirs", "hint"),
     [
         (secret(ONE), secret(TWO), "the peer secrets differ"),
-        (secret(ONE), Secrets(), "this node has no peer secret"),
-        (Secrets(), secret(ONE), "did not prove the peer secret"),
+        (secret(ONE), PeerSecrets(), "this node has no peer secret"),
+        (PeerSecrets(), secret(ONE), "did not prove the peer secret"),
     ],
 )
 async def test_nodes_with_different_secrets_do_not_connect(net, ours, theirs, hint):
@@ -236,7 +236,7 @@ class FakeListener:
 
 async def test_removal_without_a_proof_is_ignored(net):
     """RC-47: only a peer that has proved the secret can make a node give up its data."""
-    gone = refused_frame(Refusal.REMOVED, "gone", net.hello("b"))
+    gone = refused_frame(RejectReason.REMOVED, "gone", net.hello("b"))
     a = await net.start("a", secrets=secret(ONE))
     async with FakeListener(gone) as fake:
         a.set_peers({"b": (fake.address,)})
@@ -296,6 +296,6 @@ async def test_old_version_gets_a_readable_rejection(net):
     writer.write(pack_frame(hello_frame(net.hello("b"), Lane.BULK)))
     length = int.from_bytes(await reader.readexactly(4), "big")
     refused = parse_refused(unpack_frame(await reader.readexactly(length)))
-    assert refused.refusal is Refusal.SECRET
+    assert refused.refusal is RejectReason.SECRET
     assert "--peer-secret-file" in refused.text
     writer.close()

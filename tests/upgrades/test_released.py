@@ -9,7 +9,7 @@ from contextlib import closing
 import pytest
 
 from kvnode.backup.archive import state_chunks
-from kvnode.catalog.prepared_queries import rows_with
+from kvnode.catalog.prepared_queries import rows_to_write
 from kvnode.catalog.query_definitions import read_query
 from kvnode.store.commands.acl import AclWrite
 from kvnode.store.commands.catalog import Register
@@ -55,7 +55,7 @@ def test_archived_release_reads_current_snapshots(version: str) -> None:
     commands = [
         KvSet(b"a", b"1"),
         Register("n1", Node("", "n1", "10.0.0.1"), Service("n1", "web", "web"), (check,)),
-        AclWrite(0, tuple(rows_with(definition))),
+        AclWrite(0, tuple(rows_to_write(definition))),
     ]
     apply(store, commands, MemoryEngine)
     with closing(store.view()) as view:

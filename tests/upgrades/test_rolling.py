@@ -19,8 +19,8 @@ from tests.chaos.test_locks_and_watchers import final_states_are_seen
 from tests.chaos.verdict import judge
 from tests.chaos.workload import Workload
 from tests.upgrades import released
-from tests.upgrades.everyday import Everything, Insistent
 from tests.upgrades.level_one import ACL_FLAGS
+from tests.upgrades.upgrade_clients import Everything, Insistent
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(900)]
 

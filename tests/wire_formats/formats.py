@@ -156,7 +156,7 @@ def found() -> list[str]:
         lines.add((level, f"message {tag} {kind.__name__} {fields}"))
     lines.update(enumerated(EntryKind))
     lines.update(enumerated(handshake.Lane))
-    methods = {*service.FOR_ANYBODY, *service.FOR_MEMBERS, *service.LEVELS}
+    methods = {*service.FOR_ANY_NODE, *service.FOR_MEMBERS, *service.LEVELS}
     lines.update((level_in(service, name), f"method {name}") for name in methods)
     return [
         f"{level} {text}" for level, text in sorted((at, as_listed(text)) for at, text in lines)

@@ -9,7 +9,7 @@ from typing import NamedTuple
 import pytest
 
 from kvnode import feature_levels
-from kvnode.feature_levels import LEVEL, RELEASES, as_written, is_touched, level_of, since
+from kvnode.feature_levels import LEVEL, RELEASES, as_written, level_of, may_need_level, since
 from tests.wire_formats.formats import FILE, found
 
 RELEASED_DIGESTS = {0: "097a04301ae12bf1", 1: "28ea47aa5feef93a"}
@@ -62,8 +62,8 @@ def test_level_of_a_value_depends_on_the_fields_it_uses() -> None:
     assert level_of(Old("a", Colour.BLUE)) == 1
     assert level_of(Old("a", weight=3)) == 1
     assert level_of(Holder((Old("a"), Old("b", height=1)))) == 2
-    assert is_touched(Holder)
-    assert not is_touched(int)
+    assert may_need_level(Holder)
+    assert not may_need_level(int)
 
 
 @pytest.mark.usefixtures("declared")

@@ -27,14 +27,14 @@ A restore does not change the membership, the cluster ID, terms or votes. ``meta
 members and the term, as Consul's does, but a restore ignores them.
 """
 
-from kvnode.backup.archive.container import Container, Meta, open_container, write_container
-from kvnode.backup.archive.load import Loaded, load
+from kvnode.backup.archive.container import ArchiveMeta, Container, open_container, write_container
+from kvnode.backup.archive.load import LoadedArchive, load
 from kvnode.backup.archive.save import state_chunks
 
 __all__ = [
+    "ArchiveMeta",
     "Container",
-    "Loaded",
-    "Meta",
+    "LoadedArchive",
     "load",
     "open_container",
     "state_chunks",

@@ -45,12 +45,12 @@ from kvnode.backup.archive.state import (
     exact_json,
     exact_text,
     indexes,
+    list_field,
     number,
     raw_bytes,
     read_indexes,
-    several,
     text,
-    texts,
+    text_list,
     write_record,
 )
 from kvnode.errors import BadArchive, BadRequest
@@ -87,7 +87,7 @@ _is_hash: Final = re.compile("[0-9a-f]{64}").fullmatch
 # --- saving -----------------------------------------------------------------------------------
 
 
-def access_records(view: View) -> Iterator[bytes]:
+def acl_records(view: View) -> Iterator[bytes]:
     """Yield the records of all ACLs, followed by the indexes of their tables."""
     # A view allows one scan at a time, and resolving links needs another, so these scans are read into
     # lists.
@@ -334,7 +334,10 @@ class AclReader:
                 self._warnings.append(
                     f"the policy {name[:60]!r} was restored with a mistake: {problems[0][:200]!r}"
                 )
-        description, datacenters = exact_text(fields, b"Description"), texts(fields, b"Datacenters")
+        description, datacenters = (
+            exact_text(fields, b"Description"),
+            text_list(fields, b"Datacenters"),
+        )
         return [put(Policy(policy_id, name, description, rules, datacenters))]
 
     def _role(self, fields: Fields) -> list[AclPut]:
@@ -393,7 +396,7 @@ def _variable(fields: Fields, name: bytes) -> str:
 
 
 def _maps(fields: Fields, name: bytes) -> list[Fields]:
-    found = several(fields, name)
+    found = list_field(fields, name)
     if not all(isinstance(item, dict) for item in found):
         raise BadArchive(f"{name.decode()} of an ACL record is not readable")
     return found
@@ -403,7 +406,7 @@ def _read_grants(fields: Fields) -> Grants:
     return Grants(
         tuple(text(link, b"ID") for link in _maps(fields, b"Policies")),
         tuple(
-            (text(each, b"ServiceName"), *texts(each, b"Datacenters"))
+            (text(each, b"ServiceName"), *text_list(each, b"Datacenters"))
             for each in _maps(fields, b"ServiceIdentities")
         ),
         tuple(
@@ -414,7 +417,7 @@ def _read_grants(fields: Fields) -> Grants:
             (
                 text(each, b"TemplateName"),
                 _variable(each, b"TemplateVariables"),
-                *texts(each, b"Datacenters"),
+                *text_list(each, b"Datacenters"),
             )
             for each in _maps(fields, b"TemplatedPolicies")
         ),

@@ -25,15 +25,15 @@ from kvnode.backup.archive.state import (
     Fields,
     extra,
     indexes,
+    list_field,
     number,
     read_indexes,
-    several,
     text,
-    texts,
+    text_list,
     write_record,
 )
 from kvnode.errors import BadArchive, BadRequest
-from kvnode.store.catalog_reads import Registry
+from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.commands.base import check_command
 from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import (
@@ -62,9 +62,9 @@ _UNSUPPORTED_CHECKS: Final = (b"GRPC", b"UDP", b"H2PING", b"OSService", b"Script
 # --- saving -----------------------------------------------------------------------------------
 
 
-def registry_records(view: View, datacenter: str) -> Iterator[bytes]:
+def catalog_records(view: View, datacenter: str) -> Iterator[bytes]:
     """Yield a record for each node, service and check."""
-    registry = Registry(view)
+    registry = CatalogReader(view)
     for node in registry.nodes():
         head: Fields = {
             b"ID": node.node_id,
@@ -175,7 +175,7 @@ class _Collected:
     checks: dict[bytes, Check] = field(default_factory=dict)
 
 
-class CatalogReader:
+class CatalogRecordReader:
     """Collects the catalog of an archive."""
 
     def __init__(self, omissions: Omissions) -> None:
@@ -236,7 +236,7 @@ class CatalogReader:
             raise BadArchive(f"the registration of {name[:60]!r} is malformed") from error
         if (one := command.service) is not None:
             found.services[fold(one.service_id)] = one
-            if len(several(service, b"Ports")) > (0 if service.get(b"Port") else 1):
+            if len(list_field(service, b"Ports")) > (0 if service.get(b"Port") else 1):
                 reason = "a service has one port in kvnode, so only the default port was restored"
                 self._omissions.add("port list", reason, f"{name}/{one.service_id}")
         for each in command.checks:
@@ -305,7 +305,7 @@ def _node(fields: Fields, name: str) -> Node:
 
 def _default_port(fields: Fields) -> int:
     """Return the default port of a service that has a list of ``Ports``; 0 if it has none."""
-    ports = [_part({b"Ports": port}, b"Ports") for port in several(fields, b"Ports")]
+    ports = [_part({b"Ports": port}, b"Ports") for port in list_field(fields, b"Ports")]
     defaults = [port for port in ports if port.get(b"Default") is True] or ports
     return _signed(defaults[0], b"Port") if defaults else 0
 
@@ -318,7 +318,7 @@ def _service(fields: Fields, node: str) -> Service:
         node,
         text(fields, b"ID"),
         text(fields, b"Service"),
-        texts(fields, b"Tags"),
+        text_list(fields, b"Tags"),
         text(fields, b"Address"),
         tuple(sorted((name, text(at, b"Address"), _signed(at, b"Port")) for name, at in tagged)),
         _pairs(extra(fields), b"Meta") or _pairs(fields, b"Meta"),
@@ -342,12 +342,12 @@ def _check(fields: Fields, node: str) -> Check:
         text(fields, b"Output"),
         text(fields, b"ServiceID"),
         text(fields, b"ServiceName"),
-        texts(fields, b"ServiceTags"),
+        text_list(fields, b"ServiceTags"),
         type=text(fields, b"Type"),
         definition=CheckDefinition(
             text(definition, b"HTTP"),
             text(definition, b"Method"),
-            tuple(sorted((_text(name), texts(headers, name)) for name in headers)),
+            tuple(sorted((_text(name), text_list(headers, name)) for name in headers)),
             text(definition, b"Body"),
             definition.get(b"TLSSkipVerify") is True,
             text(definition, b"TCP"),

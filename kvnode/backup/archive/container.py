@@ -42,7 +42,7 @@ _BLOCK: Final = 512
 _END: Final = bytes(2 * _BLOCK)
 
 
-class Meta(NamedTuple):
+class ArchiveMeta(NamedTuple):
     """The content of ``meta.json``."""
 
     snapshot_id: str
@@ -59,7 +59,7 @@ class Meta(NamedTuple):
 class Container(NamedTuple):
     """An archive whose checksums have been verified."""
 
-    meta: Meta
+    meta: ArchiveMeta
     state: IO[bytes]
     """``state.bin``, read-only. It is decompressed on demand, so the archive must stay open."""
     size: int
@@ -69,7 +69,7 @@ class Container(NamedTuple):
 # --- writing ----------------------------------------------------------------------------------
 
 
-def write_container(meta: Meta, state: Iterable[bytes]) -> Generator[bytes, None, None]:
+def write_container(meta: ArchiveMeta, state: Iterable[bytes]) -> Generator[bytes, None, None]:
     """Yield the archive in chunks of about ``READ_BYTES`` or less; some chunks are empty.
 
     Args:
@@ -101,7 +101,7 @@ def write_container(meta: Meta, state: Iterable[bytes]) -> Generator[bytes, None
     yield packer.compress(rest + _END) + packer.flush()
 
 
-def _encode_meta(meta: Meta) -> bytes:
+def _encode_meta(meta: ArchiveMeta) -> bytes:
     peers = msgpack.packb([address for _, address, _ in meta.servers], use_bin_type=False)
     value = {
         "Version": meta.version,
@@ -226,7 +226,7 @@ def _check_sums(sums: bytes, digests: dict[str, str]) -> None:
             raise BadArchive(f'{_INTEGRITY} hash check failed for "{name}"')
 
 
-def _decode_meta(document: bytes) -> Meta:
+def _decode_meta(document: bytes) -> ArchiveMeta:
     try:
         value = json.loads(document)
         if not isinstance(value, dict):
@@ -239,7 +239,7 @@ def _decode_meta(document: bytes) -> Meta:
             (str(server["ID"]), str(server["Address"]), server.get("Suffrage") == 0)
             for server in configuration.get("Servers") or ()
         )
-        return Meta(
+        return ArchiveMeta(
             str(value.get("ID", "")),
             _number(value, "Index"),
             _number(value, "Term"),

@@ -20,21 +20,21 @@ import msgpack
 
 from kvnode.backup.archive import acls as access
 from kvnode.backup.archive import state as records
-from kvnode.backup.archive.catalog import ArchivedNode, CatalogReader
+from kvnode.backup.archive.catalog import ArchivedNode, CatalogRecordReader
 from kvnode.backup.archive.omissions import Omission, Omissions
 from kvnode.backup.archive.queries import QueryReader
 from kvnode.backup.archive.state import (
+    ArchiveRecord,
     Fields,
     Reader,
-    Record,
+    list_field,
     number,
     raw_bytes,
     read_indexes,
-    several,
     text,
-    texts,
+    text_list,
 )
-from kvnode.catalog.prepared_queries import Query
+from kvnode.catalog.prepared_queries import PreparedQuery
 from kvnode.errors import BadArchive, BadRequest
 from kvnode.gocompat.go_text import parse_duration_ns
 from kvnode.limits import ARCHIVE_INDEX, ARCHIVE_MEMORY, LimitError
@@ -77,7 +77,7 @@ _DAY_NS: Final = 86_400 * 10**9
 _BEHAVIORS: Final = {"": RELEASE, "release": RELEASE, "delete": DELETE}
 
 
-class Loaded(NamedTuple):
+class LoadedArchive(NamedTuple):
     """The content of a valid archive."""
 
     pieces: Callable[..., Iterator[bytes]]
@@ -96,7 +96,7 @@ class Loaded(NamedTuple):
     """The number of keys whose lock is released because their session is not in the archive."""
     acls: access.ArchivedAcls
     catalog: tuple[ArchivedNode, ...]
-    queries: tuple[Query, ...]
+    queries: tuple[PreparedQuery, ...]
 
     @property
     def sessions(self) -> int:
@@ -104,7 +104,7 @@ class Loaded(NamedTuple):
         return len(self.all_sessions)
 
 
-def load(state: IO[bytes], index: int = 0) -> Loaded:
+def load(state: IO[bytes], index: int = 0) -> LoadedArchive:
     """Validate ``state.bin`` and prepare its restore.
 
     Args:
@@ -120,7 +120,7 @@ def load(state: IO[bytes], index: int = 0) -> Loaded:
         raise BadArchive(f"the archive cannot be restored: {error}") from error
 
 
-def _load(state: IO[bytes], index: int) -> Loaded:
+def _load(state: IO[bytes], index: int) -> LoadedArchive:
     check = _FirstPass()
     reader = Reader(state, _WANTED)
     check.header(reader.header)
@@ -134,7 +134,7 @@ def _load(state: IO[bytes], index: int) -> Loaded:
         indexed += (node.node, *node.services, *node.checks)
     highest = max(1, index, check.highest_index, *(one.modify_index for one in indexed))
     ARCHIVE_INDEX.check(highest)
-    return Loaded(
+    return LoadedArchive(
         partial(_pieces, state, check, positions),
         check.keys,
         sessions,
@@ -161,7 +161,7 @@ class _FirstPass:
         self.skipped: Counter[int] = Counter()
         self.omissions = Omissions()
         self.acls = access.AclReader()
-        self.catalog = CatalogReader(self.omissions)
+        self.catalog = CatalogRecordReader(self.omissions)
         self.queries = QueryReader(self.omissions)
         self.highest_index = 0
         self.keys = 0
@@ -173,7 +173,7 @@ class _FirstPass:
 
     def header(self, fields: Fields) -> None:
         self.highest_index = number(fields, b"LastIndex")
-        for pair in several(records.extra(fields), b"LockDelays"):
+        for pair in list_field(records.extra(fields), b"LockDelays"):
             if not isinstance(pair, list) or len(pair) != 2:
                 raise BadArchive("the lock-delays of the archive are not readable")
             key, delay_ns = pair
@@ -182,7 +182,7 @@ class _FirstPass:
             if delay_ns > 0:
                 self.delays[key] = min(delay_ns, LOCK_DELAY_MAX_NS)
 
-    def record(self, record: Record) -> None:
+    def record(self, record: ArchiveRecord) -> None:
         kind, fields, _, size = record
         if fields is None:
             self._skip(kind)
@@ -253,7 +253,7 @@ def _session(fields: Fields) -> Session:
     except ValueError as error:
         raise BadArchive(f"the session {session_id[:60]!r} has a bad TTL: {error}") from error
     # Consul before 1.7 has a single list of checks.
-    checks = texts(fields, b"NodeChecks") or texts(fields, b"Checks")
+    checks = text_list(fields, b"NodeChecks") or text_list(fields, b"Checks")
     session = Session(
         session_id,
         text(fields, b"Name"),
@@ -263,7 +263,7 @@ def _session(fields: Fields) -> Session:
         ttl,
         ttl_ns,
         checks,
-        tuple(map(_service_check, several(fields, b"ServiceChecks"))),
+        tuple(map(_service_check, list_field(fields, b"ServiceChecks"))),
         *read_indexes(fields),
     )
     names = (session.node, *checks, *(name for name, _ in session.service_checks))

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from kvnode.backup.archive.omissions import Omissions
 from kvnode.backup.archive.state import Fields, exact_json, read_indexes, text
-from kvnode.catalog.prepared_queries import NAME_CHARACTERS_MAX, TEMPLATE, Query
+from kvnode.catalog.prepared_queries import NAME_CHARACTERS_MAX, TEMPLATE, PreparedQuery
 from kvnode.errors import BadArchive
 from kvnode.store.encoding.validation import is_name
 
@@ -34,7 +34,7 @@ _DEFAULTS: Final = {
     },
     "DNS": {"TTL": ""},
 }
-"""The fields of ``Query.definition`` with their defaults. ``list`` and ``dict`` stand for an optional
+"""The fields of ``PreparedQuery.definition`` with their defaults. ``list`` and ``dict`` stand for an optional
 collection of strings."""
 _is_uuid: Final = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}").fullmatch
 
@@ -45,7 +45,7 @@ class QueryReader:
     def __init__(self, omissions: Omissions) -> None:
         """Report the queries that cannot be restored to ``omissions``."""
         self._omissions = omissions
-        self._queries: dict[str, Query] = {}
+        self._queries: dict[str, PreparedQuery] = {}
         self._names: set[str] = set()
 
     def add(self, fields: Fields, *, is_from_kvnode: bool) -> None:
@@ -61,7 +61,7 @@ class QueryReader:
         indexes = read_indexes(fields)
         name = text(fields, b"Name") or query_id
         try:
-            query = Query(query_id, _conform(document, _DEFAULTS), *indexes)
+            query = PreparedQuery(query_id, _conform(document, _DEFAULTS), *indexes)
             _validate(query)
             if not is_from_kvnode:
                 query.rendered(query.name)
@@ -77,7 +77,9 @@ class QueryReader:
             self._names.add(query.name.lower())
         self._queries[query_id] = query
 
-    def _without_unsupported(self, query: Query, service: dict[str, Any], name: str) -> Query:
+    def _without_unsupported(
+        self, query: PreparedQuery, service: dict[str, Any], name: str
+    ) -> PreparedQuery:
         if query.definition["Token"]:
             reason = "a query runs with the token of the client that executes it"
             self._omissions.add("token of a prepared query", reason, name)
@@ -86,7 +88,7 @@ class QueryReader:
             self._omissions.add("peer of a prepared query", "kvnode has no cluster peering", name)
         return query._replace(definition=query.definition | {"Token": ""})
 
-    def finish(self) -> tuple[Query, ...]:
+    def finish(self) -> tuple[PreparedQuery, ...]:
         """Return the queries."""
         return tuple(self._queries.values())
 
@@ -111,7 +113,7 @@ def _conform(value: Any, default: Any) -> Any:
     raise ValueError("a field has the wrong type")
 
 
-def _validate(query: Query) -> None:
+def _validate(query: PreparedQuery) -> None:
     """Raise ``ValueError`` if the query cannot be stored or executed."""
     definition = query.definition
     if (

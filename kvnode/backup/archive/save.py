@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Generator, Iterator
 from typing import Final
 
-from kvnode.backup.archive.acls import access_records
-from kvnode.backup.archive.catalog import registry_records
+from kvnode.backup.archive.acls import acl_records
+from kvnode.backup.archive.catalog import catalog_records
 from kvnode.backup.archive.state import (
     EXTRA,
     KV,
@@ -67,7 +67,7 @@ def _header(view: View) -> Fields:
 
 def _records(view: View, datacenter: str) -> Iterator[bytes]:
     """Yield the records in Consul's order."""
-    yield from registry_records(view, datacenter)
+    yield from catalog_records(view, datacenter)
     for raw, record in view.rows(SESSIONS):
         yield write_record(SESSION, _session(raw, record))
     for raw, record in view.rows(KEYS):
@@ -78,7 +78,7 @@ def _records(view: View, datacenter: str) -> Iterator[bytes]:
         yield write_record(TOMBSTONE, _fields(KVPair(raw[1:], b"", 0, 0, index, 0, "")))
     for prefix, index in trees.items():
         yield write_record(TOMBSTONE, _fields(KVPair(prefix, b"", 0, 0, index, 0, "")))
-    yield from access_records(view)
+    yield from acl_records(view)
     queries = [query for query in list(find_all(view)) if is_alive(view.get, query)]
     for query in queries:
         yield write_record(PREPARED_QUERY, query.shown())

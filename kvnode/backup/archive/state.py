@@ -74,7 +74,7 @@ _UNREADABLE: Final = (ValueError, TypeError, msgpack.UnpackException, RecursionE
 Fields = dict[Any, Any]
 
 
-class Record(NamedTuple):
+class ArchiveRecord(NamedTuple):
     """A record of ``state.bin`` with its position."""
 
     kind: int
@@ -158,7 +158,7 @@ class Reader:
             raise BadArchive("state.bin does not begin with a header")
         self.header: Fields = header
 
-    def records(self) -> Iterator[Record]:
+    def records(self) -> Iterator[ArchiveRecord]:
         """Yield every record.
 
         Raises:
@@ -180,7 +180,7 @@ class Reader:
                 raise _unreadable(f"the record at {at}", error) from error
             if is_wanted and not isinstance(fields, dict):
                 raise BadArchive(f"the record at {at} of state.bin is not a map")
-            yield Record(kind, fields, at, scanner.tell() - at)
+            yield ArchiveRecord(kind, fields, at, scanner.tell() - at)
 
     def _next_value(self, *, decode: bool) -> Any:
         self._window.record_at = self._scanner.tell()
@@ -259,7 +259,7 @@ def text(fields: Fields, name: bytes) -> str:
     return raw_bytes(fields, name).decode("utf-8", "replace")
 
 
-def several(fields: Fields, name: bytes) -> list[Any]:
+def list_field(fields: Fields, name: bytes) -> list[Any]:
     """Return a list field; empty if it is nil or missing.
 
     Raises:
@@ -273,11 +273,11 @@ def several(fields: Fields, name: bytes) -> list[Any]:
     return value
 
 
-def texts(fields: Fields, name: bytes) -> tuple[str, ...]:
+def text_list(fields: Fields, name: bytes) -> tuple[str, ...]:
     """Return a field that is a list of strings, with invalid UTF-8 replaced; empty if it is nil or
     missing.
     """
-    found = several(fields, name)
+    found = list_field(fields, name)
     if not all(type(item) is bytes for item in found):
         raise BadArchive(f"{_shown(name)} of a record is not a list of strings")
     return tuple([item.decode("utf-8", "replace") for item in found])

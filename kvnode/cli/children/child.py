@@ -15,7 +15,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from kvnode.cli.children import child_guard
-from kvnode.cli.children.child_guard import Launch, Outcome
+from kvnode.cli.children.child_guard import ChildOutcome, Launch
 
 KILL_GRACE_S: Final = 5.0
 """Default time between SIGTERM and SIGKILL."""
@@ -38,7 +38,7 @@ class Child:
         self._guard = guard
         self._reader = reader
         self._writer = writer
-        self._outcome: asyncio.Task[Outcome]
+        self._outcome: asyncio.Task[ChildOutcome]
 
     @staticmethod
     async def start(
@@ -99,11 +99,11 @@ class Child:
         """Let the command run until this value of ``time.monotonic()``."""
         self._send({"deadline": deadline})
 
-    async def wait(self) -> Outcome:
+    async def wait(self) -> ChildOutcome:
         """Wait until the command has exited and its descendants have been terminated."""
         return await asyncio.shield(self._outcome)
 
-    async def stop(self) -> Outcome:
+    async def stop(self) -> ChildOutcome:
         """Terminate the command and all its descendants, and wait for them."""
         self._send({"stop": True})
         return await self.wait()
@@ -118,14 +118,14 @@ class Child:
             case _:
                 raise OSError(errno.ECHILD, "the process that starts it has exited")
 
-    async def _await_outcome(self, pid: int, launch: Launch) -> Outcome:
+    async def _await_outcome(self, pid: int, launch: Launch) -> ChildOutcome:
         try:
             if fields := await self._receive():
-                return Outcome(**fields)
+                return ChildOutcome(**fields)
             # The guard was killed, so nothing else will terminate the command.
             with suppress(ProcessLookupError, PermissionError):
                 os.kill(-pid if launch.own_group else pid, signal.SIGKILL)
-            return Outcome(-signal.SIGKILL)
+            return ChildOutcome(-signal.SIGKILL)
         finally:
             await self._close()
 

@@ -10,7 +10,7 @@ is the file descriptor of a socket to ``kvnode.cli.children.child``. Each messag
 line:
 
     from kvnode   the fields of ``Launch``; then {"signal": N}, {"deadline": T} or {"stop": true}
-    to kvnode     {"pid": N} or {"errno": N}; then the fields of ``Outcome``
+    to kvnode     {"pid": N} or {"errno": N}; then the fields of ``ChildOutcome``
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class Launch(NamedTuple):
     """The ``time.monotonic()`` at which the command is terminated; None: never."""
 
 
-class Outcome(NamedTuple):
+class ChildOutcome(NamedTuple):
     """How the command ended."""
 
     returncode: int
@@ -108,7 +108,7 @@ class _Guard:
             left_behind = self._terminate(spare_daemons=True)
         # There is no exit status if the command changed its user and cannot be signalled.
         returncode = 1 if self._returncode is None else self._returncode
-        self._send(Outcome(returncode, reason == "expired", left_behind)._asdict())
+        self._send(ChildOutcome(returncode, reason == "expired", left_behind)._asdict())
         # If the guard closed the socket first, a late request would fail and kvnode could miss the outcome.
         while self._receive():
             pass

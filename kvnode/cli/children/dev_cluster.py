@@ -41,7 +41,7 @@ class AlreadyRunning(KvnodeError):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Plan:
+class DevClusterPlan:
     """The configuration of a development cluster."""
 
     nodes: int
@@ -67,7 +67,7 @@ class Plan:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class State:
+class DevClusterState:
     """A running cluster, as the state file describes it."""
 
     pid: int
@@ -78,20 +78,20 @@ class State:
     """Empty without TLS."""
 
 
-def names_in(data_dir: Path) -> list[str]:
+def node_names_in(data_dir: Path) -> list[str]:
     """Return the nodes that have data in a directory, by ordinal."""
     found = [path.name for path in data_dir.glob("kvnode-*") if path.is_dir()]
     ordinals = [int(name[7:]) for name in found if name[7:].isascii() and name[7:].isdigit()]
     return [f"kvnode-{ordinal}" for ordinal in sorted(ordinals)]
 
 
-def urls(plan: Plan) -> list[str]:
+def urls(plan: DevClusterPlan) -> list[str]:
     """Return the nodes' base addresses."""
     scheme = "https" if plan.tls else "http"
     return [f"{scheme}://{_LOOPBACK}:{plan.http_port + i}" for i in range(plan.nodes)]
 
 
-def agent_argv(plan: Plan, ordinal: int) -> list[str]:
+def agent_argv(plan: DevClusterPlan, ordinal: int) -> list[str]:
     """Return the flags of one node."""
     joins = [f"--retry-join={_LOOPBACK}:{plan.peer_port + i}" for i in range(plan.nodes)]
     name = f"kvnode-{ordinal}"
@@ -112,7 +112,7 @@ def agent_argv(plan: Plan, ordinal: int) -> list[str]:
     ]
 
 
-def _tls_flags(plan: Plan) -> list[str]:
+def _tls_flags(plan: DevClusterPlan) -> list[str]:
     return [
         f"--tls-cert-file={plan.tls_dir / 'tls.crt'}",
         f"--tls-key-file={plan.tls_dir / 'tls.key'}",
@@ -121,7 +121,7 @@ def _tls_flags(plan: Plan) -> list[str]:
     ]
 
 
-def make_certificates(plan: Plan) -> None:
+def make_certificates(plan: DevClusterPlan) -> None:
     """Create the CA, the certificate and the peer secret, unless they exist.
 
     Raises:
@@ -146,13 +146,13 @@ def make_certificates(plan: Plan) -> None:
 # -- the lock ---------------------------------------------------------------------------------------
 
 
-def running(data_dir: Path) -> State | None:
+def running_cluster(data_dir: Path) -> DevClusterState | None:
     """Return the state of the cluster that is running on a directory, or None."""
     try:
         with _lock_file(data_dir, "r") as file:
             if _try_lock(file):
                 return None
-            return State(**json.loads(_state_path(data_dir).read_text()))
+            return DevClusterState(**json.loads(_state_path(data_dir).read_text()))
     except FileNotFoundError:
         return None
     except ValueError:
@@ -160,7 +160,7 @@ def running(data_dir: Path) -> State | None:
 
 
 @contextmanager
-def holding(plan: Plan) -> Iterator[None]:
+def lock_directory(plan: DevClusterPlan) -> Iterator[None]:
     """Lock the directory and write the state file for the duration of the block.
 
     Raises:
@@ -171,7 +171,7 @@ def holding(plan: Plan) -> Iterator[None]:
         if not _try_lock(file):
             raise AlreadyRunning(f"a cluster is already running on {plan.data_dir}")
         names = [f"kvnode-{i}" for i in range(plan.nodes)]
-        state = State(pid=os.getpid(), names=names, urls=urls(plan), ca_file=plan.ca_file)
+        state = DevClusterState(pid=os.getpid(), names=names, urls=urls(plan), ca_file=plan.ca_file)
         fresh = _state_path(plan.data_dir).with_suffix(".new")
         fresh.write_text(json.dumps(asdict(state)) + "\n")
         fresh.replace(_state_path(plan.data_dir))
@@ -204,7 +204,11 @@ def _state_path(data_dir: Path) -> Path:
 
 
 async def supervise(
-    plan: Plan, report: Callable[[str], None], ready: Callable[[], None], *, to_files: bool
+    plan: DevClusterPlan,
+    report: Callable[[str], None],
+    ready: Callable[[], None],
+    *,
+    to_files: bool,
 ) -> int:
     """Run the nodes until a signal arrives or all of them have exited.
 
@@ -249,12 +253,14 @@ def down_file(data_dir: Path, name: str) -> Path:
     return data_dir / f"{name}.down"
 
 
-def wake(state: State) -> None:
+def wake(state: DevClusterState) -> None:
     """Notify the supervisor that a ``.down`` file was created or removed."""
     os.kill(state.pid, _WAKE)
 
 
-async def _start(plan: Plan, ordinal: int, *, to_files: bool) -> asyncio.subprocess.Process:
+async def _start(
+    plan: DevClusterPlan, ordinal: int, *, to_files: bool
+) -> asyncio.subprocess.Process:
     command = [sys.executable, "-m", "kvnode", "agent", *agent_argv(plan, ordinal)]
     log = (plan.data_dir / f"kvnode-{ordinal}.log").open("ab") if to_files else None
     try:
@@ -285,7 +291,7 @@ class _Node:
 
     def __init__(
         self,
-        plan: Plan,
+        plan: DevClusterPlan,
         ordinal: int,
         changed: asyncio.Event,
         report: Callable[[str], None],

@@ -8,14 +8,14 @@ from collections.abc import Callable, Mapping, Sequence
 
 from kvnode.cli.children.user_command import Program
 from kvnode.cli.connection import Cluster
-from kvnode.cli.key_watcher import Follower, Place, end_by_signal
+from kvnode.cli.key_watcher import KeyWatcher, WatchTarget, exit_on_sigterm
 from kvnode.cli.output import fail, say
 from kvnode.client import KVPair
 
 Variables = Callable[[str, Sequence[KVPair]], dict[bytes, bytes]]
 
 
-def signal_of(name: str) -> signal.Signals:
+def parse_signal(name: str) -> signal.Signals:
     """Return a signal by its name, with or without SIG."""
     plain = name.upper().removeprefix("SIG")
     try:
@@ -45,7 +45,7 @@ def run_watched(
 
     async def run() -> int:
         async with cluster.client(patient=False) as kv:
-            follower, place = Follower(kv, lasting=True), Place(prefix, is_prefix=True)
+            follower, place = KeyWatcher(kv, lasting=True), WatchTarget(prefix, is_prefix=True)
             try:
                 present = variables(prefix, await follower.pairs(place))
             except ValueError as error:
@@ -71,7 +71,7 @@ def run_watched(
                 await _start(program, command, {**base, **present})
             return await program.ended()
 
-    end_by_signal()  # until the program runs
+    exit_on_sigterm()  # until the program runs
     return asyncio.run(run())
 
 
@@ -84,7 +84,7 @@ async def _start(
         fail(f"{command[0]}: {error.strerror}", code=127)
 
 
-async def _changes_first(follower: Follower, program: Program) -> bool:
+async def _changes_first(follower: KeyWatcher, program: Program) -> bool:
     """Wait for a change or for the program's exit, and return True for a change."""
     changed = asyncio.create_task(follower.changed())
     ended = asyncio.create_task(program.ended())

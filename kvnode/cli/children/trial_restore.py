@@ -29,7 +29,7 @@ _BYTES_MAX: Final = 1 << 40
 """The size limit of an archive, packed or unpacked. It is generous because the user trusts the file."""
 
 
-class Keys(NamedTuple):
+class KeyDigest(NamedTuple):
     """A summary of an archive's keys. Keys with a TTL are excluded, because they may expire during the
     test.
     """
@@ -39,7 +39,7 @@ class Keys(NamedTuple):
     """An order-independent hash of the names, values and flags."""
 
 
-def keys_of(archive: IO[bytes]) -> Keys:
+def digest_keys(archive: IO[bytes]) -> KeyDigest:
     """Count and digest the keys of a valid archive."""
     archive.seek(0)
     count = digest = 0
@@ -54,7 +54,7 @@ def keys_of(archive: IO[bytes]) -> Keys:
             one = blake2b(b"%d %d " % (len(parts[0]), flags) + b"".join(parts), digest_size=16)
             digest = (digest + int.from_bytes(one.digest())) % (1 << 128)
             count += 1
-    return Keys(count, digest)
+    return KeyDigest(count, digest)
 
 
 def try_restore(archive: IO[bytes], timeout_s: float) -> int:
@@ -63,11 +63,11 @@ def try_restore(archive: IO[bytes], timeout_s: float) -> int:
     Raises:
         KvnodeError: The restore failed, or the restored keys differ from the archive's.
     """
-    wanted = keys_of(archive)
+    wanted = digest_keys(archive)
     size = archive.seek(0, os.SEEK_END)
     with (
         tempfile.TemporaryDirectory(prefix="kvnode-verify-") as folder,
-        throw_away_cluster(Path(folder)) as (url, secret),
+        temporary_cluster(Path(folder)) as (url, secret),
         tempfile.TemporaryFile() as copy,
     ):
 
@@ -80,7 +80,7 @@ def try_restore(archive: IO[bytes], timeout_s: float) -> int:
                 await kv.save_snapshot(sink, timeout_s=timeout_s)
 
         asyncio.run(round_trip())
-        found = keys_of(copy)
+        found = digest_keys(copy)
     if found != wanted:
         raise KvnodeError(
             f"the restored data differs: {found.number} keys instead of {wanted.number}"
@@ -91,7 +91,7 @@ def try_restore(archive: IO[bytes], timeout_s: float) -> int:
 
 
 @contextmanager
-def throw_away_cluster(folder: Path) -> Iterator[tuple[str, str]]:
+def temporary_cluster(folder: Path) -> Iterator[tuple[str, str]]:
     """Run one node on loopback, and yield its address and the secret of a management token.
 
     Other users of this machine can connect to it, but ACLs deny them everything.

@@ -11,8 +11,8 @@ from urllib.parse import quote
 
 import typer
 
-from kvnode.cli.connection import Cluster, ask_object
-from kvnode.cli.inputs import opened
+from kvnode.cli.connection import Cluster, request_object
+from kvnode.cli.inputs import open_seekable
 from kvnode.cli.output import Output, OutputOption, emit_json, fail, say
 from kvnode.client import KvnodeClient
 from kvnode.errors import PermissionDenied
@@ -49,7 +49,7 @@ def apply(
 
     Example: kvnode acl apply access.json
     """
-    with opened(file) as source:
+    with open_seekable(file) as source:
         try:
             document = json.loads(source.read())
         except ValueError as error:
@@ -155,7 +155,7 @@ async def _token_with_secret(cluster: Cluster, secret: str) -> Item:
         return {}  # otherwise the caller's own token would be returned
     async with replace(cluster, token=secret).client(patient=False) as kv:
         try:
-            return dict(await ask_object(kv, "/v1/acl/token/self"))
+            return dict(await request_object(kv, "/v1/acl/token/self"))
         except PermissionDenied:
             return {}
 

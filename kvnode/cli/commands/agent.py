@@ -6,7 +6,7 @@ import os
 import sys
 from collections.abc import Sequence
 
-from kvnode.config import Loaded, SettingError, load
+from kvnode.config import LoadedConfig, SettingError, load
 from kvnode.config.documentation import flags_help
 from kvnode.process import signals
 
@@ -36,7 +36,7 @@ def run(argv: Sequence[str]) -> int:
         sys.stderr.write("kvnode agent: cannot run under python -O, which removes assertions\n")
         return 2
 
-    def read() -> Loaded:
+    def read() -> LoadedConfig:
         return load(argv, os.environ)
 
     with signals.held():

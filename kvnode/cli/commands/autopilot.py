@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from kvnode.cli.connection import Cluster, ask_object
+from kvnode.cli.connection import Cluster, request_object
 from kvnode.cli.durations import duration_option
 from kvnode.cli.output import (
     Output,
@@ -36,7 +36,7 @@ def get_config(
 
     Examples: kvnode operator autopilot get-config
     """
-    found = cluster.ask(lambda kv: ask_object(kv, _CONFIGURATION))
+    found = cluster.ask(lambda kv: request_object(kv, _CONFIGURATION))
     if output is Output.json:
         emit_json(found)
     else:
@@ -94,7 +94,7 @@ def set_config(
         fail("nothing to change", code=2)
 
     async def change(kv: KvnodeClient) -> bool:
-        found = await ask_object(kv, _CONFIGURATION)
+        found = await request_object(kv, _CONFIGURATION)
         body = json.dumps(found | changes).encode()
         query = [("cas", str(found["ModifyIndex"]))]
         reply = await kv.requester.ask("PUT", _CONFIGURATION, query, body=body)
@@ -117,7 +117,7 @@ def health(
 
     Examples: kvnode operator autopilot health · kvnode operator autopilot health -o json
     """
-    found = cluster.ask(lambda kv: ask_object(kv, "/v1/operator/autopilot/state"))
+    found = cluster.ask(lambda kv: request_object(kv, "/v1/operator/autopilot/state"))
     if output is Output.json:
         emit_json(found)
     else:

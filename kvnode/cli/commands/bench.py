@@ -11,9 +11,9 @@ from typing import Annotated, Any, NamedTuple
 
 import typer
 
-from kvnode.bench.keys import Lost
+from kvnode.bench.keys import LostWrite
 from kvnode.bench.load import Load
-from kvnode.bench.plan import Operation, Plan
+from kvnode.bench.plan import BenchPlan, Operation
 from kvnode.bench.results import Results
 from kvnode.cli.connection import Cluster
 from kvnode.cli.durations import duration_option
@@ -100,7 +100,7 @@ def bench(
     """
     if cluster.auth_method and not cluster.token:
         raise BadRequest("kvnode bench cannot log in with an auth method; pass a token instead")
-    plan = Plan(
+    plan = BenchPlan(
         addresses=[base_url(part).with_user(None) for part in cluster.addresses],
         ssl=cluster.tls.context(),
         server_name=cluster.tls.server_name,
@@ -158,16 +158,16 @@ def parse_mix(text: str) -> dict[Operation, int]:
     return mix
 
 
-class Outcome(NamedTuple):
+class BenchReport(NamedTuple):
     """The result of a benchmark run."""
 
     results: Results
-    lost: list[Lost]
+    lost: list[LostWrite]
     unverified: str
     """The reason why verification was not possible, or empty."""
 
 
-def run(plan: Plan, *, verify: bool, keep: bool, quiet: bool) -> Outcome:
+def run(plan: BenchPlan, *, verify: bool, keep: bool, quiet: bool) -> BenchReport:
     """Run all phases in a new event loop, using uvloop if it is installed.
 
     An interrupt cancels the run and deletes its keys.
@@ -184,7 +184,7 @@ def _loop_factory() -> Any:
     return uvloop.new_event_loop
 
 
-async def _phases(plan: Plan, *, verify: bool, keep: bool, quiet: bool) -> Outcome:
+async def _phases(plan: BenchPlan, *, verify: bool, keep: bool, quiet: bool) -> BenchReport:
     load = Load(plan)
     if not quiet:
         say(f"writing {plan.keys} keys under {plan.prefix} …")
@@ -200,7 +200,7 @@ async def _phases(plan: Plan, *, verify: bool, keep: bool, quiet: bool) -> Outco
         await asyncio.gather(task, return_exceptions=True)
         await load.clean()
         raise
-    lost: list[Lost] = []
+    lost: list[LostWrite] = []
     unverified = ""
     try:
         lost = await load.verify() if verify else []
@@ -208,7 +208,7 @@ async def _phases(plan: Plan, *, verify: bool, keep: bool, quiet: bool) -> Outco
         unverified = str(error)
     if not keep:
         await load.clean()
-    return Outcome(load.results, lost, unverified)
+    return BenchReport(load.results, lost, unverified)
 
 
 async def _show(results: Results, task: asyncio.Future[None]) -> None:

@@ -9,17 +9,17 @@ import typer
 from kvnode.cli.commands.kv import Key
 from kvnode.cli.connection import Cluster
 from kvnode.cli.formatting import document
-from kvnode.cli.key_watcher import end_by_signal
+from kvnode.cli.key_watcher import exit_on_sigterm
 from kvnode.cli.output import (
     Output,
     OutputOption,
-    brief,
     emit,
     emit_json,
     emit_line,
     emit_table,
     fail,
     finish,
+    preview_value,
     say,
 )
 from kvnode.client import Change, KvnodeClient, KVPair
@@ -132,7 +132,7 @@ def changes(
                 if number == count:
                     return
 
-    end_by_signal()
+    exit_on_sigterm()
     cluster.ask(follow)
 
 
@@ -163,4 +163,4 @@ def _change_document(change: Change) -> dict[str, Any]:
 def _columns(pair: KVPair | None) -> tuple[str, str, str]:
     if pair is None:
         return "-", "-", "(deleted)"
-    return str(pair.flags), pair.session or "-", brief(pair.value)
+    return str(pair.flags), pair.session or "-", preview_value(pair.value)

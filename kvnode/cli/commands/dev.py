@@ -19,18 +19,18 @@ import typer
 
 from kvnode.cli.children.dev_cluster import (
     AlreadyRunning,
-    Plan,
-    State,
+    DevClusterPlan,
+    DevClusterState,
     down_file,
-    holding,
+    lock_directory,
     make_certificates,
-    names_in,
-    running,
+    node_names_in,
+    running_cluster,
     supervise,
     urls,
     wake,
 )
-from kvnode.cli.connection import token_of_environment
+from kvnode.cli.connection import token_from_environment
 from kvnode.cli.inputs import path
 from kvnode.cli.output import Output, OutputOption, emit_json, emit_table, fail, finish, say
 from kvnode.client import ClientTls, KvnodeClient, RaftPeer
@@ -118,14 +118,14 @@ def dev(
         # Make `kvnode dev --data-dir DIR stop` pass the directory to the subcommand.
         context.default_map = {context.invoked_subcommand: {"data_dir": data_dir}}
         return
-    existing = names_in(data_dir)
+    existing = node_names_in(data_dir)
     count = nodes or len(existing) or 3
     if len(existing) > 2 * count:
         say(
             f"{data_dir} holds the data of {len(existing)} nodes; {count} of them cannot elect a "
             "leader"
         )
-    plan = Plan(
+    plan = DevClusterPlan(
         nodes=count,
         data_dir=data_dir.absolute(),
         http_port=http_port,
@@ -152,7 +152,7 @@ def start(
 
     Examples: kvnode dev start kvnode-2
     """
-    state = running(data_dir)
+    state = running_cluster(data_dir)
     if state is None:
         fail(f"nothing is running on {data_dir}; kvnode dev starts all nodes")
     address, down = _locate(state, data_dir, node)
@@ -180,7 +180,7 @@ def stop(
 
     Examples: kvnode dev stop · kvnode dev stop kvnode-2
     """
-    state = running(data_dir)
+    state = running_cluster(data_dir)
     if state is None:
         finish(output, f"nothing is running on {data_dir}", stopped=[])
         return
@@ -193,11 +193,11 @@ def stop(
         finish(output, shown, stopped=[node])
         return
     os.kill(state.pid, signal.SIGTERM)
-    _wait_until(lambda: running(data_dir) is None, f"still running: process {state.pid}")
+    _wait_until(lambda: running_cluster(data_dir) is None, f"still running: process {state.pid}")
     finish(output, f"stopped; the data is in {data_dir}", stopped=list(state.names))
 
 
-def _locate(state: State, data_dir: Path, node: str) -> tuple[str, Path]:
+def _locate(state: DevClusterState, data_dir: Path, node: str) -> tuple[str, Path]:
     """Return a node's address, and the path of the marker file that keeps it stopped."""
     if node not in state.names:
         fail(f"no such node: {node}; the nodes are {', '.join(state.names)}", code=2)
@@ -218,7 +218,7 @@ def status(data_dir: DataDir = DEFAULT_DATA_DIR, output: OutputOption = Output.t
 
     Exits with 1 if there is no leader.
     """
-    state = running(data_dir)
+    state = running_cluster(data_dir)
     if state is None:
         fail(f"nothing is running on {data_dir}")
     responding, peers = asyncio.run(_probe(state.urls, state.ca_file))
@@ -249,7 +249,7 @@ def _role(name: str, peers: tuple[RaftPeer, ...]) -> str:
     return "-"
 
 
-def _foreground(plan: Plan, *, to_files: bool) -> int:
+def _foreground(plan: DevClusterPlan, *, to_files: bool) -> int:
     async def run() -> int:
         announcer: list[asyncio.Task[None]] = []
 
@@ -263,7 +263,7 @@ def _foreground(plan: Plan, *, to_files: bool) -> int:
                 task.cancel()
 
     try:
-        with holding(plan):
+        with lock_directory(plan):
             _check_ports(plan)
             return asyncio.run(run())
     except AlreadyRunning as error:
@@ -271,7 +271,7 @@ def _foreground(plan: Plan, *, to_files: bool) -> int:
         return 1
 
 
-def _check_ports(plan: Plan) -> None:
+def _check_ports(plan: DevClusterPlan) -> None:
     """Exit if a port is in use. Otherwise the other nodes would wait for the failed one forever."""
     if any("port" in flag for flag in plan.agent_flags):
         return  # the flags override the planned ports
@@ -286,15 +286,15 @@ def _check_ports(plan: Plan) -> None:
                     fail(f"port {port}: {why}; choose others with --http-port and --peer-port")
 
 
-async def _announce(plan: Plan) -> None:
+async def _announce(plan: DevClusterPlan) -> None:
     """Print addresses and next steps once there is a leader."""
     leader = await _leader(urls(plan), plan.ca_file)
     _print_addresses(urls(plan), plan.data_dir, leader, plan.ca_file)
 
 
-def _detached(plan: Plan) -> int:
+def _detached(plan: DevClusterPlan) -> int:
     """Start a detached supervisor, or restart the stopped nodes of a running one. Wait for a leader."""
-    state = running(plan.data_dir)
+    state = running_cluster(plan.data_dir)
     if state is not None:
         down = [name for name in state.names if down_file(plan.data_dir, name).exists()]
         again = f"; starting {', '.join(down)} again" if down else ""
@@ -377,7 +377,7 @@ async def _leader(addresses: Sequence[str], ca_file: str) -> str:
 
 async def _probe(addresses: Sequence[str], ca_file: str) -> tuple[list[str], tuple[RaftPeer, ...]]:
     """Return the responding addresses, and the Raft peers from the first node that knows a leader."""
-    tls, token = ClientTls(ca_file=ca_file), token_of_environment()
+    tls, token = ClientTls(ca_file=ca_file), token_from_environment()
 
     async def ask(address: str) -> tuple[RaftPeer, ...] | None:
         async with KvnodeClient(

@@ -9,12 +9,12 @@ from typing import Annotated
 
 import typer
 
-from kvnode.cli.bulk import Plan, plan, read_all, write_all
+from kvnode.cli.bulk import ImportPlan, plan, read_all, write_all
 from kvnode.cli.commands.kv import Stale, consistency
 from kvnode.cli.connection import Cluster
-from kvnode.cli.inputs import file_bytes, given_bytes, path, reason
+from kvnode.cli.inputs import argument_bytes, file_bytes, path, reason
 from kvnode.cli.output import Output, OutputOption, emit, emit_json, fail, finish, say
-from kvnode.formats import Form, Item, read, write
+from kvnode.formats import FileFormat, Item, read, write
 from kvnode.formats.folders import read_folder
 
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Print the changes without applying them.")]
@@ -28,11 +28,11 @@ def export(
     cluster: Cluster,
     prefix: Annotated[str, typer.Argument(help="Key prefix. Default: all keys.")] = "",
     form: Annotated[
-        Form,
+        FileFormat,
         typer.Option(
             "--format", help="Output format. All formats except consul strip PREFIX from the keys."
         ),
-    ] = Form.consul,
+    ] = FileFormat.consul,
     stale: Stale = False,
 ) -> None:
     """Export keys and values, in the JSON format of consul kv export or in another format.
@@ -46,7 +46,7 @@ def export(
     kvnode kv export --format configmap app/ | kubectl apply -f -
     """
     pairs = cluster.ask(lambda kv: read_all(kv, prefix, consistency(stale)))
-    if form is Form.consul:
+    if form is FileFormat.consul:
         emit(write([Item(p.key, p.value, p.flags) for p in pairs], form))
         if odd := sum("\ufffd" in pair.key for pair in pairs):
             say(
@@ -76,7 +76,7 @@ def import_(
     ] = None,
     prefix: Annotated[str, typer.Option("--prefix", help="Prefix to add to every key.")] = "",
     form: Annotated[
-        Form | None,
+        FileFormat | None,
         typer.Option(
             "--format", help="Input format. Default: detected from the file name and content."
         ),
@@ -141,7 +141,7 @@ def _common_prefix(keys: Sequence[str]) -> str:
     return first[:same].rstrip(".")
 
 
-def _show(planned: Plan, output: Output) -> None:
+def _show(planned: ImportPlan, output: Output) -> None:
     if output is Output.json:
         emit_json({
             "add": [item.key for item in planned.added],
@@ -159,10 +159,10 @@ def _show(planned: Plan, output: Output) -> None:
     )
 
 
-def _items(given: str, form: Form | None) -> Sequence[Item]:
+def _items(given: str, form: FileFormat | None) -> Sequence[Item]:
     """Read the items of one argument. The @ before a file name is optional."""
     if given == "-" or given.strip()[:1] in ("", "[", "{"):
-        return _parsed(given_bytes(given), "", form)
+        return _parsed(argument_bytes(given), "", form)
     name = given.removeprefix("@")
     place = path(name)
     key, equals, value = given.partition("=")
@@ -177,7 +177,7 @@ def _items(given: str, form: Form | None) -> Sequence[Item]:
         fail(f"{name}: {error.strerror}", code=2)
 
 
-def _parsed(content: bytes, name: str, form: Form | None) -> Sequence[Item]:
+def _parsed(content: bytes, name: str, form: FileFormat | None) -> Sequence[Item]:
     try:
         return read(content, name, form)
     except ValueError as error:

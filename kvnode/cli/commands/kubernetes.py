@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from kvnode.cli.connection import Cluster, WholeTimeout
+from kvnode.cli.connection import Cluster, CommandTimeout
 from kvnode.cli.durations import duration_option
 from kvnode.cli.output import Output, OutputOption, emit_json, fail, finish, say
 from kvnode.config import SETTINGS, Config
@@ -159,7 +159,7 @@ def scale_down_command(
     api: _Api = "",
     folder: _Credentials = _ACCOUNT,
     namespace: _Namespace = "",
-    timeout: WholeTimeout = 120.0,
+    timeout: CommandTimeout = 120.0,
     output: OutputOption = Output.text,
 ) -> None:
     """Remove the surplus members before a StatefulSet is scaled down.

@@ -12,7 +12,7 @@ from kvnode.cli.arguments import Command
 from kvnode.cli.connection import Cluster
 from kvnode.cli.durations import duration_option
 from kvnode.cli.formatting import deleted, document, no_such_key
-from kvnode.cli.inputs import given_bytes
+from kvnode.cli.inputs import argument_bytes
 from kvnode.cli.output import (
     Output,
     OutputOption,
@@ -163,7 +163,7 @@ def put(
         number = cluster.ask(lambda kv: kv.add(key, add, cas=cas, ttl_s=ttl))
         _print_number(number, f"not changed: {key} has a different modify index", output)
         return
-    data = given_bytes(value)
+    data = argument_bytes(value)
     written = cluster.ask(lambda kv: kv.put(key, data, flags=flags, cas=cas, ttl_s=ttl))
     failure = "" if written else f"not stored: {key} has a different modify index"
     finish(output, f"stored {key}", failure)

@@ -7,9 +7,9 @@ from typing import Annotated
 
 import typer
 
-from kvnode.cli.connection import Cluster, WholeTimeout
+from kvnode.cli.connection import Cluster, CommandTimeout
 from kvnode.cli.durations import duration_option
-from kvnode.cli.formatting import members_shown
+from kvnode.cli.formatting import format_members
 from kvnode.cli.output import (
     Output,
     OutputOption,
@@ -40,7 +40,7 @@ def members(
     Examples: kvnode members · kvnode members --output json --http-addr localhost:8501
     """
     found, leader = cluster.ask(_members)
-    emit(members_shown(found, leader, in_json=output is Output.json))
+    emit(format_members(found, leader, in_json=output is Output.json))
 
 
 async def _members(kv: KvnodeClient) -> tuple[tuple[Member, ...], str]:
@@ -162,7 +162,7 @@ def scale(
             help="How long the removed nodes are barred from rejoining.",
         ),
     ] = 300.0,
-    timeout: WholeTimeout = 120.0,
+    timeout: CommandTimeout = 120.0,
     output: OutputOption = Output.text,
 ) -> None:
     """Remove the surplus members before a StatefulSet is scaled down to the given size.

@@ -13,7 +13,7 @@ from kvnode.cli.streams import report
 from kvnode.errors import KvnodeError
 
 if TYPE_CHECKING:
-    from kvnode.agent.disaster_recovery import Findings, Recovered
+    from kvnode.agent.disaster_recovery import RecoveredCluster, SurvivorReport
 
 BUMP_INDEX: Final = 10**12
 """More than a cluster writes in 100 days at 100,000 writes per second."""
@@ -75,7 +75,7 @@ def recover(
         emit_json({"survivor": found._asdict(), "recovered": result._asdict()})
 
 
-def _describe(found: Findings) -> str:
+def _describe(found: SurvivorReport) -> str:
     node = f"Node:           {found.name}{' (agent or read replica)' * found.is_read_replica}"
     if found.is_interrupted:
         return f"{node}\n\nA recovery of this node was interrupted. It cannot start until that is finished."
@@ -113,7 +113,7 @@ def _confirm(name: str) -> None:
         fail("the recovery was not confirmed, so nothing was changed; scripts can pass --yes")
 
 
-def _next_steps(found: Findings, result: Recovered) -> str:
+def _next_steps(found: SurvivorReport, result: RecoveredCluster) -> str:
     flags = "as a server, without --server=false or --read-replica"
     return f"""
 Recovered {result.keys} keys into the new cluster {result.cluster_id}.

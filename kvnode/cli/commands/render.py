@@ -16,7 +16,7 @@ import typer
 from kvnode.cli.children.user_command import command_line, run_handler
 from kvnode.cli.connection import Cluster
 from kvnode.cli.inputs import path, reason
-from kvnode.cli.key_watcher import Follower, Place, end_by_signal
+from kvnode.cli.key_watcher import KeyWatcher, WatchTarget, exit_on_sigterm
 from kvnode.cli.output import emit, fail, say
 from kvnode.client import KVPair
 from kvnode.text.decoding import decode_text
@@ -49,7 +49,7 @@ def render(
     if not output and (watch or command):
         fail("--watch and --run require an output file", code=2)
     if watch:
-        end_by_signal()
+        exit_on_sigterm()
     asyncio.run(_render(cluster, path(template), output, watch=watch, command=command))
 
 
@@ -57,7 +57,7 @@ async def _render(
     cluster: Cluster, template: Path, output: str, *, watch: bool, command: str
 ) -> None:
     async with cluster.client(patient=not watch) as kv:
-        follower = Follower(kv, lasting=watch)
+        follower = KeyWatcher(kv, lasting=watch)
         while True:
             try:
                 text = await _render_template(template, follower)
@@ -91,12 +91,12 @@ async def _run(command: str, *, is_last: bool) -> None:
 class _Unread(Exception):
     """The template needs keys that were not read yet."""
 
-    def __init__(self, place: Place) -> None:
+    def __init__(self, place: WatchTarget) -> None:
         super().__init__(place.name)
         self.place = place
 
 
-async def _render_template(template: Path, follower: Follower) -> str:
+async def _render_template(template: Path, follower: KeyWatcher) -> str:
     """Render a template. Every key that it uses is read, and watched from then on.
 
     Raises:
@@ -123,17 +123,17 @@ def _environment(folder: Path) -> Any:
     )
 
 
-def _render_once(template: Path, environment: Any, follower: Follower) -> str:
+def _render_once(template: Path, environment: Any, follower: KeyWatcher) -> str:
     import jinja2
 
-    def pairs(place: Place) -> Sequence[KVPair]:
+    def pairs(place: WatchTarget) -> Sequence[KVPair]:
         known = follower.known(place)
         if known is None:
             raise _Unread(place)
         return known
 
     def key(name: str, default: Any = _NOTHING) -> Any:
-        found = pairs(Place(name, is_prefix=False))
+        found = pairs(WatchTarget(name, is_prefix=False))
         if found:
             return _decoded(found[0])
         if default is _NOTHING:
@@ -141,7 +141,7 @@ def _render_once(template: Path, environment: Any, follower: Follower) -> str:
         return default
 
     def keys(prefix: str) -> dict[str, str]:
-        found = pairs(Place(prefix, is_prefix=True))
+        found = pairs(WatchTarget(prefix, is_prefix=True))
         return {pair.key.removeprefix(prefix): _decoded(pair) for pair in found}
 
     try:

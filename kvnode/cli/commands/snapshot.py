@@ -16,11 +16,11 @@ from typing import IO, Annotated, Final, NamedTuple
 
 import typer
 
-from kvnode.backup.archive import Loaded, Meta, load, open_container
+from kvnode.backup.archive import ArchiveMeta, LoadedArchive, load, open_container
 from kvnode.backup.archive.state import NAMES, Reader
 from kvnode.cli.connection import Cluster
 from kvnode.cli.durations import duration_option
-from kvnode.cli.inputs import opened, path
+from kvnode.cli.inputs import open_seekable, path
 from kvnode.cli.object_store import SCHEME, Archives
 from kvnode.cli.output import (
     Output,
@@ -58,19 +58,19 @@ TransferTimeout = Annotated[
 ]
 
 
-class Inspected(NamedTuple):
+class ArchiveSummary(NamedTuple):
     """Contents of a valid archive."""
 
-    meta: Meta
+    meta: ArchiveMeta
     size: int
     """The size of the unpacked state in bytes."""
     counts: Counter[int]
     bytes: Counter[int]
     """The size of the records, by record type."""
-    loaded: Loaded
+    loaded: LoadedArchive
 
 
-def examine(file: IO[bytes], directory: str | None = None) -> Inspected:
+def summarize_archive(file: IO[bytes], directory: str | None = None) -> ArchiveSummary:
     """Verify a whole archive and count its records. ``directory`` is where the temporary file goes.
 
     Raises:
@@ -85,7 +85,7 @@ def examine(file: IO[bytes], directory: str | None = None) -> Inspected:
         for record in Reader(container.state, frozenset()).records():
             counts[record.kind] += 1
             sizes[record.kind] += record.size
-        return Inspected(container.meta, container.size, counts, sizes, loaded)
+        return ArchiveSummary(container.meta, container.size, counts, sizes, loaded)
 
 
 @app.command("save")
@@ -154,7 +154,7 @@ def save(
         part.flush()
         part.seek(0)
         try:
-            found = examine(part, directory)
+            found = summarize_archive(part, directory)
         except BadArchive as error:
             fail(f"the received archive is invalid and was discarded: {error}")
         if verified:
@@ -333,7 +333,7 @@ _ACL_MESSAGES: Final = {
 }
 
 
-def _print_report(report: RestoreReport, loaded: Loaded) -> None:
+def _print_report(report: RestoreReport, loaded: LoadedArchive) -> None:
     say(f"Restored snapshot: {loaded.keys} keys, {loaded.sessions} sessions")
     if report.acls in _ACL_MESSAGES:
         say(_ACL_MESSAGES[report.acls])
@@ -353,7 +353,7 @@ def _print_report(report: RestoreReport, loaded: Loaded) -> None:
 def _opened(file: str, timeout: float) -> Iterator[IO[bytes]]:
     """Open an archive; one in S3 is copied to a temporary file first."""
     if not file.startswith(SCHEME):
-        with opened(file) as archive:
+        with open_seekable(file) as archive:
             yield archive
         return
     remote = Archives(file, timeout)
@@ -363,7 +363,7 @@ def _opened(file: str, timeout: float) -> Iterator[IO[bytes]]:
         yield copy
 
 
-def _kinds(found: Inspected) -> list[dict[str, object]]:
+def _kinds(found: ArchiveSummary) -> list[dict[str, object]]:
     return [
         {
             "type": NAMES.get(kind, f"type {kind}"),
@@ -379,7 +379,7 @@ _NOT_RESTORED: Final = frozenset({5, 16})
 """Record types that a restore ignores: tombstones and table indexes."""
 
 
-def _document(found: Inspected) -> dict[str, object]:
+def _document(found: ArchiveSummary) -> dict[str, object]:
     meta = found.meta
     return {
         "id": meta.snapshot_id,
@@ -393,9 +393,9 @@ def _document(found: Inspected) -> dict[str, object]:
     }
 
 
-def _examined(archive: IO[bytes], file: str) -> Inspected:
+def _examined(archive: IO[bytes], file: str) -> ArchiveSummary:
     try:
-        return examine(archive)
+        return summarize_archive(archive)
     except BadArchive as error:
         shown = "standard input" if file == "-" else file
         fail(f"{shown}: {error}{_corruption_hint(archive)}")

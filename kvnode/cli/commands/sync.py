@@ -11,7 +11,7 @@ import typer
 from kvnode.cli.commands.import_export import DryRun, Prune, folder_items, store
 from kvnode.cli.connection import Cluster
 from kvnode.cli.inputs import path, reason
-from kvnode.cli.key_watcher import Follower, Place, end_by_signal
+from kvnode.cli.key_watcher import KeyWatcher, WatchTarget, exit_on_sigterm
 from kvnode.cli.output import Output, OutputOption, fail, say
 from kvnode.formats import Item
 from kvnode.formats.folders import file_names, write_folder
@@ -60,7 +60,7 @@ def sync(
     if folder.exists() and not folder.is_dir():
         fail(f"{target} is not a directory", code=2)
     if not once:
-        end_by_signal()
+        exit_on_sigterm()
     asyncio.run(_mirror(cluster, _as_prefix(source), folder, once=once))
 
 
@@ -70,7 +70,7 @@ def _as_prefix(prefix: str) -> str:
 
 async def _mirror(cluster: Cluster, prefix: str, folder: Path, *, once: bool) -> None:
     async with cluster.client(patient=once) as kv:
-        follower, place = Follower(kv, lasting=not once), Place(prefix, is_prefix=True)
+        follower, place = KeyWatcher(kv, lasting=not once), WatchTarget(prefix, is_prefix=True)
         while True:
             pairs = await follower.pairs(place)
             if once and not pairs:

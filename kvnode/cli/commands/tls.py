@@ -92,10 +92,10 @@ def create_cert(
     Examples: kvnode tls cert create --host '*.kvnode-headless.default.svc.cluster.local' ·
     kvnode tls cert create --client --name alice
     """
-    from kvnode.tls.authority import Pair, make_certificate
+    from kvnode.tls.authority import CertificatePair, make_certificate
 
     try:
-        authority = Pair(
+        authority = CertificatePair(
             cert=path(ca_file or directory / CA_CERT).read_bytes(),
             key=path(ca_key or directory / CA_KEY).read_bytes(),
         )

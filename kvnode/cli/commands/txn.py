@@ -10,8 +10,8 @@ import typer
 
 from kvnode.cli.connection import Cluster
 from kvnode.cli.formatting import document
-from kvnode.cli.inputs import opened
-from kvnode.cli.output import Output, OutputOption, brief, emit_json, emit_table, fail, say
+from kvnode.cli.inputs import open_seekable
+from kvnode.cli.output import Output, OutputOption, emit_json, emit_table, fail, preview_value, say
 from kvnode.client.results import parse_results
 from kvnode.client.transactions import Transaction
 from kvnode.errors import TransactionFailed
@@ -57,7 +57,7 @@ def txn(
 
     Examples: kvnode kv txn changes.json · echo 'put app/color "dark red"' | kvnode kv txn
     """
-    with opened(file) as opened_file:
+    with open_seekable(file) as opened_file:
         given = opened_file.read()
     try:
         text = decode_text(given)
@@ -75,7 +75,7 @@ def txn(
         emit_json([document(pair) for pair in pairs])
         return
     # For a write, the server returns the indexes without the value.
-    rows = [(pair.key, pair.modify_index, brief(pair.value)) for pair in pairs]
+    rows = [(pair.key, pair.modify_index, preview_value(pair.value)) for pair in pairs]
     if rows:
         emit_table(("key", "modify_index", "value"), rows)
     say("done")

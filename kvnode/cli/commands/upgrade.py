@@ -6,7 +6,7 @@ from typing import Any
 
 import typer
 
-from kvnode.cli.connection import Cluster, ask_object
+from kvnode.cli.connection import Cluster, request_object
 from kvnode.cli.output import (
     Output,
     OutputOption,
@@ -81,7 +81,7 @@ def finalize(cluster: Cluster, output: OutputOption = Output.text) -> None:
 
 async def _request(kv: KvnodeClient, path: str, method: str = "GET") -> dict[str, Any]:
     try:
-        return await ask_object(kv, path, method)  # finalizing is idempotent
+        return await request_object(kv, path, method)  # finalizing is idempotent
     except BadRequest as error:
         if "HTTP 404" in str(error):
             fail("this node is too old to report upgrades; query an upgraded node with --http-addr")

@@ -134,9 +134,9 @@ def exec_(
     base = {} if pristine else dict(os.environb)
     words = command_line(command, shell=False)
     if watching or signal_name:
-        from kvnode.cli.children.exec_watch import run_watched, signal_of
+        from kvnode.cli.children.exec_watch import parse_signal, run_watched
 
-        number = signal_of(signal_name) if signal_name else None
+        number = parse_signal(signal_name) if signal_name else None
         raise typer.Exit(
             run_watched(cluster, prefix, words, base, partial(variables, upper=upper), number)
         )

@@ -18,7 +18,7 @@ from base64 import b64decode
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from kvnode.cli.fast_start.request import Answer, Failure, Request, Target
+from kvnode.cli.fast_start.request import Failure, FastRequest, FastResponse, Target
 from kvnode.cli.formatting import as_json, deleted, document, no_such_key
 from kvnode.cli.streams import report, say, write
 from kvnode.errors import KvnodeError, RemoteProtocolError
@@ -107,7 +107,7 @@ def _put(target: Target, arguments: list[str], options: Mapping[str, str]) -> in
     if "--ttl" in options:
         query.append(("ttl", f"{_seconds(options['--ttl']) * 1000}ms"))
         # Consul would ignore the TTL and store the key permanently.
-        response = Request(target, "GET", "/v1/status/leader").send()
+        response = FastRequest(target, "GET", "/v1/status/leader").send()
         if isinstance(response, Failure) or "X-Kvnode-Node" not in response.headers:
             raise _Unsupported
     written = _write(target, "PUT", key, query, _value(arguments[1]))
@@ -131,12 +131,12 @@ def _members(target: Target, arguments: list[str], options: Mapping[str, str]) -
     if arguments:
         raise _Unsupported
     in_json = _in_json(options)
-    from kvnode.cli.formatting import members_shown
+    from kvnode.cli.formatting import format_members
     from kvnode.client.results import parse_members, parse_text
 
-    found = parse_members(_send(Request(target, "GET", "/v1/agent/members")).body)
-    leader = parse_text(_send(Request(target, "GET", "/v1/status/leader")).body)
-    return write(members_shown(found, leader, in_json=in_json)) or 0
+    found = parse_members(_send(FastRequest(target, "GET", "/v1/agent/members")).body)
+    leader = parse_text(_send(FastRequest(target, "GET", "/v1/status/leader")).body)
+    return write(format_members(found, leader, in_json=in_json)) or 0
 
 
 def _lock(target: Target, arguments: list[str], options: Mapping[str, str]) -> int:
@@ -175,7 +175,7 @@ _COMMANDS: Final[Mapping[str, tuple[_Command, Collection[str], Collection[str]]]
 
 def _read(target: Target, key: str, query: Query, parse: Callable[[Any], T]) -> T | None:
     """Read a key and return ``parse`` of the JSON response, or None if the key does not exist."""
-    response = _send(Request(target, "GET", "/v1/kv/" + key, query))
+    response = _send(FastRequest(target, "GET", "/v1/kv/" + key, query))
     if response.status == 404:
         return None
     try:
@@ -190,25 +190,25 @@ def _read(target: Target, key: str, query: Query, parse: Callable[[Any], T]) -> 
 def _pairs(target: Target, key: str, query: Query) -> Sequence[KVPair]:
     from kvnode.client.results import parse_pairs
 
-    response = _send(Request(target, "GET", "/v1/kv/" + key, query))
+    response = _send(FastRequest(target, "GET", "/v1/kv/" + key, query))
     return parse_pairs(response.body) if response.status == 200 else ()
 
 
 def _write(target: Target, method: str, key: str, query: Query, value: bytes | None = None) -> bool:
     """Return whether the write was applied. False means that the compare-and-set failed."""
-    body = _send(Request(target, method, "/v1/kv/" + key, query, value)).body
+    body = _send(FastRequest(target, method, "/v1/kv/" + key, query, value)).body
     if body.strip() not in (b"true", b"false"):
         raise RemoteProtocolError(f"expected true or false, got {body[:200]!r}")
     return body.strip() == b"true"
 
 
-def _send(request: Request) -> Answer:
+def _send(request: FastRequest) -> FastResponse:
     response = request.send()
-    if isinstance(response, Answer) and request.is_usual(response):
+    if isinstance(response, FastResponse) and request.is_expected_response(response):
         return response
-    from kvnode.cli.fast_start.fallback import go_on
+    from kvnode.cli.fast_start.fallback import continue_with_client
 
-    return go_on(request, response)
+    return continue_with_client(request, response)
 
 
 def _finish(options: Mapping[str, str], success: bool, done: str, failure: str) -> int:
@@ -318,7 +318,7 @@ def _numbers(options: Mapping[str, str], *names: str) -> Query:
 
 
 def _value(given: str) -> bytes:
-    """Like ``inputs.given_bytes``, but falls back to typer wherever that would print a message."""
+    """Like ``inputs.argument_bytes``, but falls back to typer wherever that would print a message."""
     if given.startswith("@"):
         return _content(given[1:])
     if given != "-":

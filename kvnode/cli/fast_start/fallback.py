@@ -12,21 +12,25 @@ import time
 
 from multidict import CIMultiDict
 
-from kvnode.cli.fast_start.request import CONNECT_S, Answer, Failure, Request
+from kvnode.cli.fast_start.request import CONNECT_S, Failure, FastRequest, FastResponse
 from kvnode.cli.streams import say
 from kvnode.client.requester import Requester
 from kvnode.client.routes import Outgoing, Reply
 from kvnode.errors import KvnodeError, PeerUnreachable, Timeout
 
 
-def go_on(request: Request, first: Answer | Failure) -> Answer:
+def continue_with_client(request: FastRequest, first: FastResponse | Failure) -> FastResponse:
     """Continue a request after its first attempt, and return a successful response.
 
     Raises:
         KvnodeError: The request failed, with the same errors as in ``KvnodeClient``.
     """
     left_s = request.deadline - time.monotonic()
-    if isinstance(first, Answer) and b"No cluster leader" in first.body and sys.stderr.isatty():
+    if (
+        isinstance(first, FastResponse)
+        and b"No cluster leader" in first.body
+        and sys.stderr.isatty()
+    ):
         say(f"kvnode: No cluster leader; retrying for up to {left_s:.0f} s")
 
     async def ask() -> Reply:
@@ -46,13 +50,13 @@ def go_on(request: Request, first: Answer | Failure) -> Answer:
         finally:
             await requester.close()
 
-    return Answer(*asyncio.run(ask()))
+    return FastResponse(*asyncio.run(ask()))
 
 
 class _Requester(Requester):
     """A ``Requester`` whose first attempt has already been made."""
 
-    def __init__(self, request: Request, first: Answer | Failure) -> None:
+    def __init__(self, request: FastRequest, first: FastResponse | Failure) -> None:
         super().__init__(
             request.target.addresses,
             timeout_s=request.target.timeout_s,
@@ -64,11 +68,11 @@ class _Requester(Requester):
         )
         self.be_plain()
         self._key = request.key
-        self._first: Answer | Failure | None = first
+        self._first: FastResponse | Failure | None = first
 
     async def _once(self, request: Outgoing, timeout_s: float) -> Reply:
         first, self._first = self._first, None
-        if isinstance(first, Answer):
+        if isinstance(first, FastResponse):
             return Reply(first.status, CIMultiDict(first.headers.items()), first.body)
         if first is not None and (error := _as_client_error(first, str(request.url.origin()))):
             raise error

@@ -27,7 +27,7 @@ class Target(NamedTuple):
     """The TLS settings, or None for plain HTTP."""
 
 
-class Answer(NamedTuple):
+class FastResponse(NamedTuple):
     """An HTTP response."""
 
     status: int
@@ -43,7 +43,7 @@ class Failure(NamedTuple):
     """Whether the request may have been sent."""
 
 
-class Request:
+class FastRequest:
     """A request that is sent once."""
 
     def __init__(
@@ -64,7 +64,7 @@ class Request:
         """The Idempotency-Key of a write."""
         self.deadline = time.monotonic() + target.timeout_s
 
-    def is_usual(self, reply: Answer) -> bool:
+    def is_expected_response(self, reply: FastResponse) -> bool:
         """Whether the response is a success, or the 404 of a missing key."""
         if "X-Kvnode-Denied" in reply.headers:  # the client turns it into an error
             return False
@@ -73,7 +73,7 @@ class Request:
         kind = reply.headers.get("Content-Type") or ""
         return reply.status == 200 and not kind.startswith("text/html")
 
-    def send(self) -> Answer | Failure:
+    def send(self) -> FastResponse | Failure:
         """Make one attempt, without retries."""
         target = self.target
         connection = HTTPConnection(
@@ -97,7 +97,7 @@ class Request:
             path = f"{self.path}?{query}" if query else self.path
             connection.request(self.method, path, self.body, headers)
             response = connection.getresponse()
-            return Answer(response.status, response.headers, response.read())
+            return FastResponse(response.status, response.headers, response.read())
         except (OSError, HTTPException) as error:
             return Failure(error, connected=True)
         finally:

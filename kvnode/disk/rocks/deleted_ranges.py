@@ -11,7 +11,7 @@ from collections.abc import Collection
 from threading import Lock
 from typing import Final
 
-from kvnode.disk.rocks.row_cache import FOLLOWED_MAX
+from kvnode.disk.rocks.row_cache import TRACKED_BATCH_ROWS_MAX
 from kvnode.store.engine import Write
 
 SLOW_S = 0.0005
@@ -20,7 +20,7 @@ GAPS_MAX: Final = 4
 """The number of gaps that are tracked per first key byte. Every written row is compared with them."""
 
 
-class Gaps:
+class DeletedRanges:
     """The known gaps of one engine. One thread writes, and any thread may scan.
 
     Attributes:
@@ -65,7 +65,7 @@ class Gaps:
 
     def update(self, batch: Collection[Write]) -> None:
         """Account for a written batch: a gap now ends at the first row that was written inside it."""
-        if len(batch) > FOLLOWED_MAX:
+        if len(batch) > TRACKED_BATCH_ROWS_MAX:
             self.forget()
             return
         with self._lock:

@@ -43,14 +43,14 @@ from rocksdict import (
 
 from kvnode.config import Config
 from kvnode.disk.rocks.batches import PART_ROWS, WRITE_OVERHEAD, add_rows
-from kvnode.disk.rocks.deleted_ranges import Gaps
+from kvnode.disk.rocks.deleted_ranges import DeletedRanges
 from kvnode.disk.rocks.file_check import check_records
 from kvnode.disk.rocks.lock import open_anywhere
 from kvnode.disk.rocks.memory import spare_bytes
-from kvnode.disk.rocks.milestones import OWN, Milestones
-from kvnode.disk.rocks.priority import give_way, lower_compaction
-from kvnode.disk.rocks.row_cache import RecentRows
-from kvnode.disk.rocks.table import Table
+from kvnode.disk.rocks.milestones import INTERNAL_PREFIX, Milestones
+from kvnode.disk.rocks.priority import lower_compaction, yield_gil
+from kvnode.disk.rocks.row_cache import RowCache
+from kvnode.disk.rocks.table import SstFile
 from kvnode.errors import (
     CorruptLog,
     DirectoryInUse,
@@ -60,7 +60,7 @@ from kvnode.errors import (
     MustStop,
 )
 from kvnode.scheduling.steps import Steps
-from kvnode.store.engine import Prepared, Rows, Write
+from kvnode.store.engine import Rows, StagedBatch, Write
 
 _MEMORY: Final = {
     "write_buffers": "rocksdb.size-all-mem-tables",
@@ -150,7 +150,7 @@ def _open_error(error: Exception, path: Path) -> MustStop:
 OnCorrupt = Callable[[CorruptLog], None]
 
 
-def nobody(_error: CorruptLog) -> None:
+def ignore_corruption(_error: CorruptLog) -> None:
     """Do nothing. This is the default ``on_corrupt`` callback."""
 
 
@@ -236,7 +236,9 @@ class RocksSnapshot:
             rows = engine.scan(start, stop, reverse=reverse)
             if engine.writes == self._writes:  # another thread may have written in the meantime
                 return rows
-        return engine.walk(iterator, start, OWN if stop is None else stop, reverse=reverse)
+        return engine.walk(
+            iterator, start, INTERNAL_PREFIX if stop is None else stop, reverse=reverse
+        )
 
     def close(self) -> None:
         """Release the view."""
@@ -275,7 +277,7 @@ class RocksEngine:
         *,
         create: bool,
         on_close: Callable[[], None] | None = None,
-        on_corrupt: OnCorrupt = nobody,
+        on_corrupt: OnCorrupt = ignore_corruption,
     ) -> None:
         """Open or create an engine.
 
@@ -299,8 +301,8 @@ class RocksEngine:
         self._tables = 0
         self.writes = 0
         self.snapshots: set[RocksSnapshot] = set()
-        self._gaps = Gaps()
-        self._recent = RecentRows(spare_bytes(config.recent_keys_bytes))
+        self._gaps = DeletedRanges()
+        self._recent = RowCache(spare_bytes(config.recent_keys_bytes))
         try:
             if not create:
                 check_records(path)
@@ -345,7 +347,7 @@ class RocksEngine:
     def scan(self, start: bytes, stop: bytes | None, *, reverse: bool = False) -> Rows:
         """Yield the rows in ``[start, stop)``."""
         if stop is None:
-            stop = OWN
+            stop = INTERNAL_PREFIX
         batches = self._gaps.batches
         if not reverse:
             start = self._gaps.skip(start)
@@ -409,15 +411,15 @@ class RocksEngine:
         except Exception as error:
             raise self.failed(error, "the state engine could not be written") from error
 
-    def writing(self, batch: Collection[Write], prepared: Prepared | None = None) -> Steps[None]:
+    def writing(self, batch: Collection[Write], staged: StagedBatch | None = None) -> Steps[None]:
         """Apply a large batch in steps.
 
         RocksDB applies a batch in one call, which holds the GIL for about 1 µs per row. A very large
         batch is therefore written as an SST file, which RocksDB ingests almost instantly.
         """
         try:
-            if isinstance(prepared, Table):
-                yield from self._write_table(batch, prepared)
+            if isinstance(staged, SstFile):
+                yield from self._write_table(batch, staged)
                 return
             writes = WriteBatch(raw_mode=True)
             size = 0
@@ -436,7 +438,7 @@ class RocksEngine:
         except Exception as error:
             raise self.failed(error, "the state engine could not be written") from error
 
-    def preparing(self, batch: Iterable[Write]) -> Steps[Table]:
+    def stage_in_steps(self, batch: Iterable[Write]) -> Steps[SstFile]:
         """Write a batch to an SST file, in steps, for a later call of ``writing`` to ingest."""
         table = self._new_table()
         try:
@@ -449,7 +451,7 @@ class RocksEngine:
             raise self.failed(error, "the state engine could not be written") from error
         return table
 
-    def _write_table(self, batch: Collection[Write], *below: Table) -> Steps[None]:
+    def _write_table(self, batch: Collection[Write], *below: SstFile) -> Steps[None]:
         """Write an SST file and ingest it in one step, on top of the files in ``below``.
 
         Earlier writes are flushed first, so a crash still cannot lose a batch in the middle.
@@ -464,17 +466,17 @@ class RocksEngine:
             self._db.ingest_external_file([str(each.path) for each in (*below, table)], options)
             self._gaps.forget()
             self._recent.forget()
-            self._milestones.took_table()
+            self._milestones.table_ingested()
 
-    def _new_table(self) -> Table:
+    def _new_table(self) -> SstFile:
         self._tables += 1
         options = _options(Config(block_cache_bytes=0), create=False)
         form = BlockBasedOptions()
         form.set_block_size(TABLE_BLOCK_BYTES)
         options.set_block_based_table_factory(form)
-        return Table(self.path / f"{TABLE_NAME}-{self._tables}", options)
+        return SstFile(self.path / f"{TABLE_NAME}-{self._tables}", options)
 
-    def _complete(self, table: Table) -> None:
+    def _complete(self, table: SstFile) -> None:
         """Flush all earlier writes and complete an SST file. May run on any thread."""
         try:
             table.complete(self._db.flush)
@@ -516,7 +518,7 @@ class RocksEngine:
             with closing(self.scan(b"", None)) as rows:
                 for key, row in rows:
                     alive += len(key) + len(row)
-                    give_way()
+                    yield_gil()
             if alive + alive // 4 + RECLAIM_SPARE_BYTES > free:
                 return
             self._db.flush()

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from kvnode.config import Config
-from kvnode.disk.rocks.engine import OnCorrupt, RocksEngine, nobody
+from kvnode.disk.rocks.engine import OnCorrupt, RocksEngine, ignore_corruption
 from kvnode.disk.rocks.table import sync_path
 from kvnode.errors import CorruptLog, DiskFailed
 from kvnode.store.commands.restore import has_deferred_keys, move_keys
@@ -30,7 +30,7 @@ class RocksEngineFactory:
         self,
         directory: Path,
         config: Config | None = None,
-        on_corrupt: OnCorrupt = nobody,
+        on_corrupt: OnCorrupt = ignore_corruption,
     ) -> None:
         """Use ``directory``, which is created if it is missing. Its parent must exist.
 

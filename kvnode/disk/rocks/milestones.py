@@ -8,10 +8,10 @@ from typing import Any, Final
 
 from kvnode.errors import CorruptLog
 
-OWN: Final = b"\xff" * 8
+INTERNAL_PREFIX: Final = b"\xff" * 8
 """The prefix of the engine's internal keys. No table of the store uses it."""
-MILESTONE: Final = OWN + b"m"
-NEWEST_MILESTONE: Final = OWN + b"n"
+MILESTONE: Final = INTERNAL_PREFIX + b"m"
+NEWEST_MILESTONE: Final = INTERNAL_PREFIX + b"n"
 NUMBER: Final = Struct(">Q")
 MILESTONES_KEPT: Final = 64
 """The number of milestones to retain. This covers far more than the write buffers and their log can
@@ -75,11 +75,11 @@ class Milestones:
         writes[MILESTONE + NUMBER.pack(number)] = b""
 
     def mark_table(self, writes: Any) -> None:
-        """Add a milestone to an SST file. Call ``took_table`` once the file has been ingested."""
+        """Add a milestone to an SST file. Call ``table_ingested`` once the file has been ingested."""
         self._put(writes, self._newest + 1)
         writes[NEWEST_MILESTONE] = NUMBER.pack(self._newest + 1)
 
-    def took_table(self) -> None:
+    def table_ingested(self) -> None:
         """Record that the SST file was ingested. The next write starts a new buffer."""
         self._newest += 1
         self._rest = 0

@@ -24,7 +24,7 @@ def lower_compaction() -> None:
                     os.setpriority(os.PRIO_PROCESS, int(thread.name), nice)
 
 
-def give_way() -> None:
+def yield_gil() -> None:
     """Release the GIL if another thread is waiting for it.
 
     Compiled code holds the GIL for as long as it runs. This module is not compiled, and the interpreter

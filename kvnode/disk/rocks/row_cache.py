@@ -12,7 +12,7 @@ from collections.abc import Collection
 from itertools import islice
 from typing import Final
 
-from kvnode.disk.rocks.priority import give_way
+from kvnode.disk.rocks.priority import yield_gil
 from kvnode.store.encoding.records import KV
 from kvnode.store.engine import Write
 
@@ -20,7 +20,7 @@ ROW_OVERHEAD: Final = 110
 """The memory that a row uses in addition to its key and value, as measured with a million rows."""
 VALUE_BYTES_MAX: Final = 4096
 """Longer values are not cached, because copying one costs more than finding it."""
-FOLLOWED_MAX: Final = 8192
+TRACKED_BATCH_ROWS_MAX: Final = 8192
 """A batch with more rows clears the cache. Updating costs 1 µs per row, all in one event-loop iteration."""
 PARTS: Final = 1024
 """The number of shards. Resizing or freeing a dict is one step: 0.1 s for a million rows, 0.1 ms per
@@ -31,7 +31,7 @@ _TABLE: Final = KV[0]
 """Only the KV table is cached. Other rows are rarely read individually."""
 
 
-class RecentRows:
+class RowCache:
     """A size-limited cache of an engine's keys, always consistent with the engine.
 
     It stays empty until the first read, so an engine that is still being loaded uses no cache memory.
@@ -69,7 +69,7 @@ class RecentRows:
         """Update the cache after the engine has applied a batch. A very large batch clears it."""
         if not self._is_read or not self._shard_bytes:
             return
-        if len(batch) > FOLLOWED_MAX:
+        if len(batch) > TRACKED_BATCH_ROWS_MAX:
             self.forget()
         else:
             for key, value in batch:
@@ -104,7 +104,7 @@ class RecentRows:
         self._shard_bytes = 0
         for part in (*self._stale_parts, *self._parts):
             part.clear()
-            give_way()  # a million keys take 0.1 s
+            yield_gil()  # a million keys take 0.1 s
 
 
 def _drop_oldest(part: dict[bytes, bytes]) -> int:

@@ -15,7 +15,7 @@ from itertools import chain, islice, pairwise, repeat
 from typing import IO, Final
 
 from kvnode.disk.rocks.batches import PART_ROWS, WRITE_OVERHEAD
-from kvnode.scheduling.steps import STEPS, Steps
+from kvnode.scheduling.steps import DEFAULT_STRIDE, Steps
 from kvnode.store.engine import Write
 
 RUN_BYTES: Final = 256 * 1024
@@ -47,7 +47,7 @@ class _Run:
             block = zlib.compress(marshal.dumps(rows[at : at + length]), level)
             self.blocks.append((file.tell(), file.write(block)))
         # count as a whole stride, so that the time budget is checked
-        yield from repeat(None, STEPS)
+        yield from repeat(None, DEFAULT_STRIDE)
 
     def read(self, file: IO[bytes]) -> Iterator[Write]:
         for place, length in self.blocks:

@@ -22,7 +22,7 @@ IN_MEMORY_BYTES: Final = 2 * 1024 * 1024
 """Sorted runs stay in memory up to this size, and go to an unnamed temporary file beyond it."""
 
 
-class Table:
+class SstFile:
     """An SST file that is being written.
 
     Attributes:

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 from kvnode.errors import BadRequest
 from kvnode.http.messages import dump_json, indented, prettify
 from kvnode.scheduling.steps import Steps
-from kvnode.store.readable import Moment, ReadableStore
+from kvnode.store.readable import DataVersion, ReadableStore
 from kvnode.store.view import View
 
 
@@ -138,7 +138,9 @@ class Document:
     read: Callable[[View], tuple[int, Items]] = field(compare=False)
     """Starts reading from a view, and returns the index of the read and the items."""
     pretty: bool = False
-    moment: Callable[[ReadableStore], Moment] = field(default=attrgetter("moment"), compare=False)
+    moment: Callable[[ReadableStore], DataVersion] = field(
+        default=attrgetter("moment"), compare=False
+    )
     """Returns the version of the rows that the document depends on."""
 
     def begin(self, view: View, bytes_max: int) -> tuple[Body, Steps[int]]:

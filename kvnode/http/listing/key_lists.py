@@ -12,19 +12,19 @@ from kvnode.http.listing.json_stream import ARRAY, PRETTY_ARRAY, Body
 from kvnode.http.messages import json_string
 from kvnode.scheduling.steps import Steps
 from kvnode.store.encoding.records import decode_key, ttl_of
-from kvnode.store.paging import Page
-from kvnode.store.readable import Moment, ReadableStore
+from kvnode.store.paging import PageRequest
+from kvnode.store.readable import DataVersion, ReadableStore
 from kvnode.store.view import View, Visitor
 
 Encoder = Callable[[bytes, bytes], bytes]
 """Encodes a row, given as its raw key and record, as an item of the list."""
 
-_WHOLE = Page()
+_WHOLE = PageRequest()
 UNREADABLE: Final = "unreadable"
 """``Listed.summary`` if the token may read no key under the prefix."""
 
 
-class Wanted(NamedTuple):
+class KeyListQuery(NamedTuple):
     """A query for the keys under a prefix."""
 
     prefix: bytes
@@ -35,12 +35,12 @@ class Wanted(NamedTuple):
     pretty: bool
     ttl: bool = False
     """Whether entries include their TTL."""
-    page: Page | None = None
+    page: PageRequest | None = None
     """The page to return, or None for the whole list."""
     counted: bool = False
     """Whether to return only the number of names on the page."""
 
-    def moment(self, store: ReadableStore) -> Moment:
+    def moment(self, store: ReadableStore) -> DataVersion:
         """Return the version of the whole store, because any write may change a list of keys."""
         return store.moment
 
@@ -64,7 +64,7 @@ class Wanted(NamedTuple):
             return lambda raw, record: timed_entry_json(decode_key(raw, record), ttl_of(record))
         return lambda raw, record: entry_json(decode_key(raw, record))
 
-    def _walk_page(self, view: View, body: Body, page: Page) -> Steps[int]:
+    def _walk_page(self, view: View, body: Body, page: PageRequest) -> Steps[int]:
         separator = b"" if self.entries else self.separator
         index, count = view.meta.kv_index, view.meta.count
         is_known = count >= 0  # negative if ACLs hide some keys
@@ -94,12 +94,12 @@ class Wanted(NamedTuple):
         return index
 
 
-class IndexOf(NamedTuple):
+class PrefixIndexQuery(NamedTuple):
     """A query for only the index of a prefix, which still requires reading every key under it."""
 
     prefix: bytes
 
-    def moment(self, store: ReadableStore) -> Moment:
+    def moment(self, store: ReadableStore) -> DataVersion:
         """Return the version of the whole store."""
         return store.moment
 
@@ -112,7 +112,7 @@ def _add(encode: Encoder, add: Callable[[bytes], None], raw: bytes, record: byte
     add(encode(raw, record))
 
 
-def _names(wanted: Wanted, body: Body) -> Visitor:
+def _names(wanted: KeyListQuery, body: Body) -> Visitor:
     """Return a visitor that adds each distinct name, truncated after the separator."""
     separator, cut_from = wanted.separator, len(wanted.prefix) + 1
     last: bytes | None = None

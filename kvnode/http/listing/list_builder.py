@@ -18,20 +18,20 @@ from typing import NamedTuple, Protocol
 from kvnode.errors import InvariantBroken, NotNow
 from kvnode.http.context import HttpSettings
 from kvnode.http.listing.json_stream import Body
-from kvnode.http.listing.response_cache import Shared
+from kvnode.http.listing.response_cache import ResponseCache
 from kvnode.ports import Scheduler
-from kvnode.scheduling.budget import Share, deadline
-from kvnode.scheduling.steps import UNLIMITED, Steps, drain, take_share
-from kvnode.store.readable import Moment, ReadableStore
+from kvnode.scheduling.budget import TimeBudget, deadline
+from kvnode.scheduling.steps import UNLIMITED, Steps, drain, run_slice
+from kvnode.store.readable import DataVersion, ReadableStore
 from kvnode.store.view import View
 
 _STEPS_BYTES = 256 * 1024
 """The time budget is also checked after this many bytes, because large values make rows more expensive."""
 
-Done = Callable[["Listed | None", Exception | None], None]
+Done = Callable[["ListResult | None", Exception | None], None]
 
 
-class Listed(NamedTuple):
+class ListResult(NamedTuple):
     """A finished list."""
 
     body: bytes
@@ -45,10 +45,10 @@ class Listed(NamedTuple):
     """The value of ``Body.summary``."""
 
 
-class Question(Protocol):
+class ListQuery(Protocol):
     """Describes what to read and how to encode it. Equal queries on the same state have equal responses."""
 
-    def moment(self, store: ReadableStore) -> Moment:
+    def moment(self, store: ReadableStore) -> DataVersion:
         """Return the version of the rows that the query reads. Changes to other rows keep its response
         valid.
         """
@@ -61,33 +61,33 @@ class Question(Protocol):
     def __hash__(self) -> int: ...
 
 
-_Waiting = tuple[Callable[[], ReadableStore], Question, list[Done]]
+_Waiting = tuple[Callable[[], ReadableStore], ListQuery, list[Done]]
 """A queued list: a function that returns the store when the list starts, the query, and the callbacks."""
 
 
-class Lists:
+class ListBuilder:
     """Builds all lists of one server. Equal queries share one job."""
 
     def __init__(self, settings: HttpSettings, loop: Scheduler | None = None) -> None:
         self._settings = settings
         self._loop: Scheduler = loop or asyncio.get_running_loop()
-        self._finished: defaultdict[str, Shared] = defaultdict(Shared)
-        """Caches of finished responses, by ``Moment.rows``."""
+        self._finished: defaultdict[str, ResponseCache] = defaultdict(ResponseCache)
+        """Caches of finished responses, by ``DataVersion.rows``."""
         self.shared = self._finished[""]
         """The cache for responses that any write invalidates. Other reads use it too."""
         self._active: dict[_Job, None] = {}
         """The long lists that continue in later iterations."""
-        self._waiting: dict[tuple[str, Question], _Waiting] = {}
+        self._waiting: dict[tuple[str, ListQuery], _Waiting] = {}
         """Long lists that are waiting for a free slot, in order, keyed by viewer and query."""
-        self._share = Share(settings.list_turn_s, self._loop)
-        self._notify_budget = Share(settings.list_turn_s, self._loop)
+        self._share = TimeBudget(settings.list_turn_s, self._loop)
+        self._notify_budget = TimeBudget(settings.list_turn_s, self._loop)
         self._late: deque[_Waiting] = deque()
         """Lists of any length that arrived after the iteration's time budget was used up."""
 
     def build(
         self,
         store: ReadableStore,
-        wanted: Question,
+        wanted: ListQuery,
         done: Done,
         find: Callable[[], ReadableStore] | None = None,
     ) -> None:
@@ -108,12 +108,12 @@ class Lists:
             self._loop.call_soon(self._begin_due)
         self._late.append((find, wanted, callbacks))
 
-    def _joins(self, store: ReadableStore, wanted: Question, callbacks: list[Done]) -> bool:
+    def _joins(self, store: ReadableStore, wanted: ListQuery, callbacks: list[Done]) -> bool:
         """Attach the callbacks to an equal list that is cached, queued or running. Return whether one
         exists.
         """
         moment = wanted.moment(store)
-        listed: Listed | None = self._finished[moment.rows].find(moment, wanted)
+        listed: ListResult | None = self._finished[moment.rows].find(moment, wanted)
         if listed is not None:
             self._notify(deque(callbacks), listed, None)
             return True
@@ -161,13 +161,13 @@ class Lists:
         elif self._has_free_slot():
             self._active[job] = None
             self._loop.call_soon(
-                self._run_slice, job, Share(self._settings.list_turn_s, self._loop)
+                self._run_slice, job, TimeBudget(self._settings.list_turn_s, self._loop)
             )
         else:
             job.close()
             self._waiting[job.at.viewer, job.wanted] = (find, job.wanted, job.callbacks)
 
-    def _run_slice(self, job: _Job, share: Share) -> None:
+    def _run_slice(self, job: _Job, share: TimeBudget) -> None:
         if not job.advance(share.left_s()):
             self._loop.call_soon(self._run_slice, job, share)
             return
@@ -187,7 +187,7 @@ class Lists:
         return self._notify_budget.left_s() > 0
 
     def _notify(
-        self, callbacks: deque[Done], listed: Listed | None, error: Exception | None
+        self, callbacks: deque[Done], listed: ListResult | None, error: Exception | None
     ) -> None:
         try:
             drain(callbacks, lambda done: done(listed, error), self._has_time_to_notify)
@@ -200,7 +200,7 @@ class _Job:
     """A list that is being built."""
 
     def __init__(
-        self, store: ReadableStore, wanted: Question, settings: HttpSettings, callbacks: list[Done]
+        self, store: ReadableStore, wanted: ListQuery, settings: HttpSettings, callbacks: list[Done]
     ) -> None:
         self.at = wanted.moment(store)
         self.view: View = store.view()
@@ -219,7 +219,7 @@ class _Job:
     def advance(self, turn_s: float) -> bool:
         """Run for about ``turn_s`` seconds. Return True if the list is complete or has failed."""
         try:
-            take_share(self._steps, UNLIMITED, deadline(turn_s, perf_counter), 1)
+            run_slice(self._steps, UNLIMITED, deadline(turn_s, perf_counter), 1)
         except StopIteration as end:
             self._index = end.value
         except InvariantBroken:
@@ -241,12 +241,12 @@ class _Job:
         self._steps.close()
         self.view.close()
 
-    def result(self) -> tuple[Listed | None, Exception | None]:
+    def result(self) -> tuple[ListResult | None, Exception | None]:
         """Return the list and None, or None and the error."""
         if self._error is not None:
             return None, self._error
         body, count = self._body.finish()
-        return Listed(body, count, self._index, self._body.next_after, self._body.summary), None
+        return ListResult(body, count, self._index, self._body.next_after, self._body.summary), None
 
 
 def _in_strides(steps: Steps[int], body: Body) -> Steps[int]:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Hashable
 from typing import Any
 
-from kvnode.store.readable import Moment
+from kvnode.store.readable import DataVersion
 
 BYTES_MAX = 4 * 1024 * 1024
 """The size limit of one cache. A response that does not fit is built again for each request."""
@@ -18,7 +18,7 @@ _OVERHEAD_BYTES = 256
 """The bytes counted per entry in addition to its body."""
 
 
-class Shared:
+class ResponseCache:
     """The cached responses that depend on the same set of rows, for the newest version of those rows."""
 
     def __init__(self) -> None:
@@ -26,12 +26,12 @@ class Shared:
         self._index = -1
         self._responses: dict[Hashable, Any] = {}
 
-    def find(self, moment: Moment, question: Hashable) -> Any:
+    def find(self, moment: DataVersion, question: Hashable) -> Any:
         """Return the cached response to ``question`` for this version and viewer, or None."""
         index, viewer, _ = moment
         return self._responses.get((viewer, question)) if index == self._index else None
 
-    def keep(self, moment: Moment, question: Hashable, response: Any, size: int) -> None:
+    def keep(self, moment: DataVersion, question: Hashable, response: Any, size: int) -> None:
         """Cache a response, unless a newer version has been seen or the cache is full."""
         index, viewer, _ = moment
         if index > self._index:

@@ -38,21 +38,29 @@ from kvnode.acl.models import (
 )
 from kvnode.auth.enforcer import AccessControl
 from kvnode.errors import PermissionDenied
-from kvnode.gocompat.go_json import Members
+from kvnode.gocompat.go_json import JsonFields
 from kvnode.gocompat.go_text import quote
 from kvnode.http.context import HttpSettings
-from kvnode.http.messages import Response, json_answer
+from kvnode.http.messages import Response, json_response
 from kvnode.http.openapi import summary_of
 from kvnode.http.operations import Read, Request
 from kvnode.http.parameters import BLOCKING, DC, FLAG, PRETTY, Parameter
-from kvnode.http.route_permissions import ACL_READ, ACL_WRITE, anybody
+from kvnode.http.route_permissions import ACL_READ, ACL_WRITE, no_permission
 from kvnode.http.router import Route
 from kvnode.http.routes import acl_requests, templated_policies
-from kvnode.http.routes.acl_crud import AclRows, Change, at, ended, new_token, replacing, rows_of
+from kvnode.http.routes.acl_crud import (
+    AclChange,
+    AclRows,
+    expired_token_rows,
+    new_token,
+    plan_put,
+    rows_of,
+    with_indexes,
+)
 from kvnode.http.routes.acl_serializers import expansion_json, policy_json, role_json, token_json
 from kvnode.http.routes.login import LoginRoutes
 from kvnode.http.routes.unsupported import disabled
-from kvnode.net.api_error import Refusal
+from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.acl import AclPut, read_acl_row
@@ -110,9 +118,9 @@ class AclRoutes:
         """Return the ACL routes, including those for logins and templated policies."""
         acl = "/v1/acl/"
         declared: tuple[Route, ...] = (
-            Route("PUT", acl + "bootstrap", self.bootstrap, _WRITE, needs=anybody),
-            Route("GET", acl + "replication", _replication, _WRITE, needs=anybody),
-            Route("GET", acl + "token/self", self.own_token, BLOCKING, needs=anybody),
+            Route("PUT", acl + "bootstrap", self.bootstrap, _WRITE, needs=no_permission),
+            Route("GET", acl + "replication", _replication, _WRITE, needs=no_permission),
+            Route("GET", acl + "token/self", self.own_token, BLOCKING, needs=no_permission),
             Route("GET", acl + "tokens", self.tokens, (*_TOKEN_FILTERS, *BLOCKING), needs=ACL_READ),
             Route("PUT", acl + "token", self.create_token, _WRITE, needs=ACL_WRITE),
             Route("GET", acl + "token/", self.token, (_EXPANDED, *BLOCKING), needs=ACL_READ),
@@ -142,14 +150,14 @@ class AclRoutes:
 
     def bootstrap(self, request: Request) -> Read:
         """Create the first management token. This succeeds only once."""
-        members = acl_requests.read_members(request.body or b"{}", "Bootstrap")
+        members = acl_requests.decode_body(request.body or b"{}", "Bootstrap")
         with acl_requests.decoding("Bootstrap"):
             secret = _chosen_id(members, "BootstrapSecret")
         token = new_token(secret)._replace(
             description="Bootstrap Token (Global Management)", grants=Grants((MANAGEMENT_ID,))
         )
 
-        def plan(engine: Engine) -> Change:
+        def plan(engine: Engine) -> AclChange:
             done = read_acl_row(engine.get, *BOOTSTRAP)
             index = 0 if done is None else done.modify_index
             # A configured management token counts as a bootstrap.
@@ -158,10 +166,12 @@ class AclRoutes:
                 reason = f"ACL bootstrap no longer allowed (reset index: {index})"
                 raise PermissionDenied(f"Permission denied: {reason}")
             self._check_unused(engine, token.row_id, secret)
-            return Change(
+            return AclChange(
                 [*token_rows(token), AclPut(*BOOTSTRAP, b"")],
                 (),
-                lambda index: {"ID": secret} | token_json(engine, at(token, index), secret),
+                lambda index: (
+                    {"ID": secret} | token_json(engine, with_indexes(token, index), secret)
+                ),
             )
 
         return self._rows.change(plan)
@@ -182,7 +192,7 @@ class AclRoutes:
             raise PermissionDenied("ACL not found")
         if _EXPANDED.name in request.options.values:
             problem = "is not supported here; read the token by its AccessorID"
-            raise Refusal(400, f'Bad request: the query parameter "expanded" {problem}')
+            raise ApiError(400, f'Bad request: the query parameter "expanded" {problem}')
         return self._rows.read(
             request,
             lambda _: self._access.token(secret),
@@ -206,7 +216,7 @@ class AclRoutes:
 
     def token(self, request: Request) -> Read:
         """Read a token by its accessor ID. The secret is hidden."""
-        accessor = acl_requests.wanted_id(request, "token")
+        accessor = acl_requests.require_id(request, "token")
 
         def show(engine: Engine, token: Token) -> dict[str, Any]:
             shown = token_json(engine, token)
@@ -224,7 +234,7 @@ class AclRoutes:
 
     def create_token(self, request: Request) -> Read:
         """Create a token. Its secret is in the response, and is never shown again."""
-        members = acl_requests.read_members(request.body, "Token")
+        members = acl_requests.decode_body(request.body, "Token")
         now = datetime.now(UTC)
         with acl_requests.decoding("Token"):
             accessor, secret = _chosen_id(members, "AccessorID"), _chosen_id(members, "SecretID")
@@ -235,13 +245,13 @@ class AclRoutes:
             expires=acl_requests.read_expiry(members, now),
         )
 
-        def plan(engine: Engine) -> Change:
+        def plan(engine: Engine) -> AclChange:
             self._check_unused(engine, accessor, secret)
             token = acl_requests.read_token(members, engine, made)
-            return Change(
+            return AclChange(
                 token_rows(token),
-                ended(engine, now, accessor),
-                lambda index: token_json(engine, at(token, index), secret),
+                expired_token_rows(engine, now, accessor),
+                lambda index: token_json(engine, with_indexes(token, index), secret),
             )
 
         return self._rows.change(plan)
@@ -254,32 +264,34 @@ class AclRoutes:
                 engine.get, SECRET, hashed(value)
             )
             if is_secret or find(engine, Token, value) is not None:
-                raise Refusal(500, f"Invalid Token: {name} is already in use")
+                raise ApiError(500, f"Invalid Token: {name} is already in use")
 
     def update_token(self, request: Request) -> Read:
         """Update a token, or clone it (``…/clone``)."""
         accessor, slash, verb = request.name.partition("/")
-        members = acl_requests.read_members(request.body or b"{}", "Token")
+        members = acl_requests.decode_body(request.body or b"{}", "Token")
         if verb == "clone":
             return self._clone(accessor, acl_requests.read_clone_description(members))
         if slash and verb:
-            raise Refusal(400, "Bad request: only /clone may follow the AccessorID in the path")
+            raise ApiError(400, "Bad request: only /clone may follow the AccessorID in the path")
         with acl_requests.decoding("Token"):
             given, secret = members.text("AccessorID"), members.text("SecretID")
         if given and given != accessor:
-            raise Refusal(400, "Bad request: Token Accessor ID in URL and payload do not match")
+            raise ApiError(400, "Bad request: Token Accessor ID in URL and payload do not match")
 
-        def plan(engine: Engine) -> Change:
+        def plan(engine: Engine) -> AclChange:
             former = self._find_token(engine, accessor)
             if former is None:
-                raise Refusal(500, f"Cannot find token {quote(accessor)}")
+                raise ApiError(500, f"Cannot find token {quote(accessor)}")
             if secret and secret != HIDDEN and hashed(secret) != former.secret:
-                raise Refusal(500, "Changing a tokens SecretID is not permitted")
+                raise ApiError(500, "Changing a tokens SecretID is not permitted")
             acl_requests.check_expiry_unchanged(members, former)
             token = acl_requests.read_token(members, engine, former)
             if token.local != former.local:
-                raise Refusal(500, f"cannot toggle local mode of {accessor}")
-            return Change(token_rows(token), (), lambda index: token_json(engine, at(token, index)))
+                raise ApiError(500, f"cannot toggle local mode of {accessor}")
+            return AclChange(
+                token_rows(token), (), lambda index: token_json(engine, with_indexes(token, index))
+            )
 
         return self._rows.change(plan)
 
@@ -287,7 +299,7 @@ class AclRoutes:
         secret = str(uuid.uuid4())
         made = new_token(secret)
 
-        def plan(engine: Engine) -> Change:
+        def plan(engine: Engine) -> AclChange:
             former = self._find_token(engine, accessor)
             if former is None:
                 raise PermissionDenied("ACL not found")
@@ -298,29 +310,31 @@ class AclRoutes:
                 create_index=0,
                 description=description or former.description,
             )
-            return Change(
-                token_rows(token), (), lambda index: token_json(engine, at(token, index), secret)
+            return AclChange(
+                token_rows(token),
+                (),
+                lambda index: token_json(engine, with_indexes(token, index), secret),
             )
 
         return self._rows.change(plan)
 
     def delete_token(self, request: Request) -> Read:
         """Delete a token, which revokes it immediately."""
-        accessor = acl_requests.wanted_id(request, "token")
+        accessor = acl_requests.require_id(request, "token")
         if accessor == ANONYMOUS_ID:
-            raise Refusal(500, "Delete operation not permitted on the anonymous token")
+            raise ApiError(500, "Delete operation not permitted on the anonymous token")
 
-        def plan(engine: Engine) -> Change:
+        def plan(engine: Engine) -> AclChange:
             former = find(engine, Token, accessor)
             configured = [token.secret for token in self._access.built_in()]
             # Removing the row of a configured secret would leave that secret with all rights.
             if former.secret in configured if former else accessor == MANAGEMENT_ID:
-                raise Refusal(
+                raise ApiError(
                     500,
                     "Delete operation not permitted on the initial management token: remove "
                     "acl_initial_management from the settings of every node and restart them",
                 )
-            return Change((), [] if former is None else rows_of(former), lambda _: True)
+            return AclChange((), [] if former is None else rows_of(former), lambda _: True)
 
         return self._rows.change(plan)
 
@@ -339,43 +353,43 @@ class AclRoutes:
 
     def policy(self, request: Request) -> Read:
         """Read a policy by its ID."""
-        row_id = acl_requests.wanted_id(request, "policy")
+        row_id = acl_requests.require_id(request, "policy")
         return self._read_policy(request, lambda engine: find_policy(engine, row_id))
 
     def policy_named(self, request: Request) -> Read:
         """Read a policy by its name."""
-        name = acl_requests.wanted_name(request, "policy Name")
+        name = acl_requests.require_name(request, "policy Name")
         return self._read_policy(request, lambda engine: find_named(engine, Policy, name))
 
     def _read_policy(self, request: Request, find_it: Callable[[Engine], Policy | None]) -> Read:
         return self._rows.read(
-            request, find_it, lambda _, policy: policy_json(policy), Refusal(404, _NO_POLICY)
+            request, find_it, lambda _, policy: policy_json(policy), ApiError(404, _NO_POLICY)
         )
 
     def write_policy(self, request: Request) -> Coroutine[Any, Any, Response]:
         """Create or update a policy."""
-        members = acl_requests.read_members(request.body, "Policy")
+        members = acl_requests.decode_body(request.body, "Policy")
         row_id, is_new = acl_requests.row_id(members, request, "Policy", "policy")
         if row_id == MANAGEMENT_ID:
             what = "Changing the Rules for the builtin global-management policy"
-            raise Refusal(500, f"{what} is not permitted")
+            raise ApiError(500, f"{what} is not permitted")
 
-        def plan(engine: Engine) -> Change | Steps[Change]:
+        def plan(engine: Engine) -> AclChange | Steps[AclChange]:
             former = find(engine, Policy, row_id)
             if former is None and not is_new:
-                raise Refusal(500, f"cannot find policy {row_id}")
+                raise ApiError(500, f"cannot find policy {row_id}")
             policy = acl_requests.read_policy(members, engine, row_id)
-            return _within_limits(engine, former, policy, replacing(former, policy, policy_json))
+            return _within_limits(engine, former, policy, plan_put(former, policy, policy_json))
 
         return self._rows.change_after(partial(acl_requests.read_ahead, members), request, plan)
 
     def delete_policy(self, request: Request) -> Read:
         """Delete a policy. Tokens and roles that link it lose its rules."""
-        row_id = acl_requests.wanted_id(request, "policy")
+        row_id = acl_requests.require_id(request, "policy")
         if row_id == MANAGEMENT_ID:
             what = "Delete operation not permitted on the builtin global-management policy"
-            raise Refusal(500, what)
-        return self._rows.change(lambda _: Change((), [(KINDS[Policy], row_id)], lambda _: True))
+            raise ApiError(500, what)
+        return self._rows.change(lambda _: AclChange((), [(KINDS[Policy], row_id)], lambda _: True))
 
     # -- roles ----------------------------------------------------------------------------------------
 
@@ -392,51 +406,51 @@ class AclRoutes:
 
     def role(self, request: Request) -> Read:
         """Read a role by its ID."""
-        row_id = acl_requests.wanted_id(request, "role")
+        row_id = acl_requests.require_id(request, "role")
         return self._rows.read(
-            request, lambda engine: find(engine, Role, row_id), role_json, Refusal(404, "")
+            request, lambda engine: find(engine, Role, row_id), role_json, ApiError(404, "")
         )
 
     def role_named(self, request: Request) -> Read:
         """Read a role by its name."""
-        name = acl_requests.wanted_name(request, "role Name")
+        name = acl_requests.require_name(request, "role Name")
         return self._rows.read(
-            request, lambda engine: find_named(engine, Role, name), role_json, Refusal(404, "")
+            request, lambda engine: find_named(engine, Role, name), role_json, ApiError(404, "")
         )
 
     def write_role(self, request: Request) -> Coroutine[Any, Any, Response]:
         """Create or update a role."""
-        members = acl_requests.read_members(request.body, "Role")
+        members = acl_requests.decode_body(request.body, "Role")
         row_id, is_new = acl_requests.row_id(members, request, "Role", "role")
 
-        def plan(engine: Engine) -> Change | Steps[Change]:
+        def plan(engine: Engine) -> AclChange | Steps[AclChange]:
             former = find(engine, Role, row_id)
             if former is None and not is_new:
-                raise Refusal(500, f"cannot find role {row_id}")
+                raise ApiError(500, f"cannot find role {row_id}")
             role = acl_requests.read_role(members, engine, row_id)
-            change = replacing(former, role, partial(role_json, engine))
+            change = plan_put(former, role, partial(role_json, engine))
             return _within_limits(engine, former, role, change)
 
-        return self._rows.change_in_turns(request, plan)
+        return self._rows.change_in_slices(request, plan)
 
     def delete_role(self, request: Request) -> Read:
         """Delete a role. Tokens that link it lose its permissions."""
-        row_id = acl_requests.wanted_id(request, "role")
-        return self._rows.change(lambda _: Change((), [(KINDS[Role], row_id)], lambda _: True))
+        row_id = acl_requests.require_id(request, "role")
+        return self._rows.change(lambda _: AclChange((), [(KINDS[Role], row_id)], lambda _: True))
 
 
 def _replication(_request: Request) -> Response:
     """Read the status of ACL replication between datacenters, which is always disabled."""
-    return json_answer(_NO_REPLICATION)
+    return json_response(_NO_REPLICATION)
 
 
-def _chosen_id(members: Members, name: str) -> str:
+def _chosen_id(members: JsonFields, name: str) -> str:
     """Return the UUID that the client chose for a field, or a random one."""
     value = members.text(name) or str(uuid.uuid4())
     if not acl_requests.is_id(value):
-        raise Refusal(500, f"Invalid Token: {name} is not a valid UUID")
+        raise ApiError(500, f"Invalid Token: {name} is not a valid UUID")
     if value.startswith(RESERVED):
-        raise Refusal(500, f"Invalid Token: UUIDs with the prefix {quote(RESERVED)} are reserved")
+        raise ApiError(500, f"Invalid Token: UUIDs with the prefix {quote(RESERVED)} are reserved")
     return value
 
 
@@ -451,12 +465,12 @@ def _matches(token: Token, policy: str, role: str, method: str, service: str) ->
 
 
 def _within_limits(
-    engine: Engine, former: Policy | Role | None, update: Policy | Role, change: Change
-) -> Steps[Change]:
+    engine: Engine, former: Policy | Role | None, update: Policy | Role, change: AclChange
+) -> Steps[AclChange]:
     """Return ``change`` unless the update takes a token over the limit on its rules."""
     if former is not None:
         try:
             yield from sizes.check_update(engine, former, update)
         except limits.LimitError as error:
-            raise Refusal(400, f"Bad request: {error}") from error
+            raise ApiError(400, f"Bad request: {error}") from error
     return change

@@ -15,8 +15,8 @@ from functools import partial
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple, TypeVar
 
-from kvnode.acl.filtered_store import judge
-from kvnode.acl.lookup import each_logged_in, find_all
+from kvnode.acl.filtered_store import require_permissions
+from kvnode.acl.lookup import each_login_token, find_all
 from kvnode.acl.models import (
     KINDS,
     SECRET,
@@ -30,17 +30,25 @@ from kvnode.acl.models import (
 )
 from kvnode.errors import PermissionDenied
 from kvnode.http.listing.json_stream import Document, Items
-from kvnode.http.messages import Response, dump_json, json_answer
-from kvnode.http.operations import REGISTRY, Found, Listing, Read, Request, Watch, Write
-from kvnode.http.query_options import NO_OPTIONS, Options
+from kvnode.http.messages import Response, dump_json, json_response
+from kvnode.http.operations import (
+    CATALOG_WATCHES,
+    Listing,
+    Read,
+    ReadResult,
+    Request,
+    WatchCondition,
+    Write,
+)
+from kvnode.http.query_options import NO_OPTIONS, QueryOptions
 from kvnode.http.route_permissions import ACL_WRITE
 from kvnode.http.routes.acl_requests import stamp
-from kvnode.net.api_error import Refusal
+from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.replica.futures import catch_up, wait_for
 from kvnode.scheduling import budget_table
-from kvnode.scheduling.budget import Share
-from kvnode.scheduling.steps import Job, Steps, finish, take_share
+from kvnode.scheduling.budget import TimeBudget
+from kvnode.scheduling.steps import Job, Steps, finish, run_slice
 from kvnode.store.commands.acl import ACL_INDEX, AclPut, AclWrite, read_acl_index
 from kvnode.store.engine import Engine
 from kvnode.store.results import Refused, Result
@@ -59,7 +67,7 @@ could prevent an auth method from ever being deleted.
 """
 
 
-class Change(NamedTuple):
+class AclChange(NamedTuple):
     """The rows that a request writes and removes."""
 
     puts: Sequence[AclPut]
@@ -76,13 +84,13 @@ class Change(NamedTuple):
     def answer(self, result: Result) -> Response:
         """Build the response to the applied change."""
         answer = self.document(result.index)
-        return answer if isinstance(answer, Response) else json_answer(answer)
+        return answer if isinstance(answer, Response) else json_response(answer)
 
 
-Plan = Callable[[Engine], Change]
+AclPlan = Callable[[Engine], AclChange]
 """Validates a request against the current rows, and returns its change."""
-LongPlan = Callable[[Engine], Change | Steps[Change]]
-"""A ``Plan`` that may instead return steps, one per row. No scan may stay open between two steps."""
+SlicedAclPlan = Callable[[Engine], AclChange | Steps[AclChange]]
+"""A ``AclPlan`` that may instead return steps, one per row. No scan may stay open between two steps."""
 _ReadIndex = Callable[[Callable[[bytes], bytes | None]], int]
 
 
@@ -103,17 +111,17 @@ class AclRows:
         request: Request,
         find: Callable[[Engine], V | None],
         show: Callable[[Engine, V], Any],
-        missing: Refusal | None = None,
+        missing: ApiError | None = None,
     ) -> Read:
         """Respond with one object as JSON. If it does not exist, raise ``missing``, or else deny access."""
-        options = request.options.judged()
+        options = request.options.validated()
 
-        def answer(*_: object) -> Found:
+        def answer(*_: object) -> ReadResult:
             engine = self._replica.store.engine
             found = find(engine)
             if found is None:
                 raise missing or PermissionDenied("ACL not found")
-            return Found(self._read_index(engine.get), dump_json(show(engine, found)))
+            return ReadResult(self._read_index(engine.get), dump_json(show(engine, found)))
 
         return Read(options, answer, self._watch(options))
 
@@ -121,7 +129,7 @@ class AclRows:
         self, request: Request, question: Hashable, each: Callable[[View], Iterator[Any]]
     ) -> Read:
         """Respond with an array. ``each`` yields the items, and None for a row that is left out."""
-        options = request.options.judged()
+        options = request.options.validated()
         document = Document(
             question, lambda view: (self._read_index(view.get), Items(each(view))), options.pretty
         )
@@ -131,15 +139,15 @@ class AclRows:
 
         return Read(options, answer, self._watch(options))
 
-    def _watch(self, options: Options) -> Watch | None:
+    def _watch(self, options: QueryOptions) -> WatchCondition | None:
         def has_news(*_: object) -> bool:
             return self._read_index(self._replica.store.engine.get) > options.index
 
         # The prefix also matches the index of prepared queries, so a wake-up may be spurious.
-        watch = Watch(REGISTRY, ACL_INDEX.encode(), True, has_news, patient=True)
+        watch = WatchCondition(CATALOG_WATCHES, ACL_INDEX.encode(), True, has_news, patient=True)
         return watch if options.index else None
 
-    def change(self, plan: Plan) -> Read:
+    def change(self, plan: AclPlan) -> Read:
         """Plan a change from the current rows and propose it. It is planned again after a conflict."""
 
         def answer(*_: object) -> Write:
@@ -150,19 +158,19 @@ class AclRows:
 
         return Read(NO_OPTIONS, answer)
 
-    async def change_in_turns(self, request: Request, plan: LongPlan) -> Response:
+    async def change_in_slices(self, request: Request, plan: SlicedAclPlan) -> Response:
         """Like ``change``, but plan in slices. The request must have ``ACL_WRITE``, checked on every
         attempt.
         """
         replica, tries = self._replica, 0
         while True:
             await catch_up(replica)
-            judge(request.store(), ACL_WRITE(request, replica.store))
+            require_permissions(request.store(), ACL_WRITE(request, replica.store))
             as_of = self._read_index(replica.store.engine.get)
             found = plan(replica.store.engine)
             tries += 1
-            change: Change | None
-            if isinstance(found, Change):
+            change: AclChange | None
+            if isinstance(found, AclChange):
                 change = found
             else:
                 change = (
@@ -175,30 +183,30 @@ class AclRows:
                 if not isinstance(result.value, Refused):
                     return change.answer(result)
 
-    async def change_after(self, job: Job, request: Request, plan: LongPlan) -> Response:
-        """Run ``job`` in a thread to do the expensive part of the plan, then call ``change_in_turns``."""
+    async def change_after(self, job: Job, request: Request, plan: SlicedAclPlan) -> Response:
+        """Run ``job`` in a thread to do the expensive part of the plan, then call ``change_in_slices``."""
         async with self._in_thread:
             await asyncio.to_thread(job)
-        return await self.change_in_turns(request, plan)
+        return await self.change_in_slices(request, plan)
 
-    async def _plan_in_slices(self, steps: Steps[Change]) -> Change | None:
+    async def _plan_in_slices(self, steps: Steps[AclChange]) -> AclChange | None:
         """Run a plan to completion. Return None if the rows changed or the engine was replaced
         meanwhile.
         """
-        store, share = self._replica.store, Share(budget_table.ACL_CHANGE_S)
+        store, share = self._replica.store, TimeBudget(budget_table.ACL_CHANGE_S)
         engine, as_of = store.engine, self._read_index(store.engine.get)
         while store.engine is engine and self._read_index(engine.get) == as_of:
             try:
-                take_share(steps, _ROWS_PER_SLICE, share.has_time)
+                run_slice(steps, _ROWS_PER_SLICE, share.has_time)
             except StopIteration as end:
-                change: Change = end.value
+                change: AclChange = end.value
                 await asyncio.sleep(0)  # proposing thousands of rows needs its own iteration
                 return change
             await asyncio.sleep(0)
         return None
 
 
-def without_method(name: str, engine: Engine) -> Steps[Change]:
+def plan_method_removal(name: str, engine: Engine) -> Steps[AclChange]:
     """Plan the removal of an auth method, its binding rules, and the tokens that it issued."""
     rows = [(KINDS[AuthMethod], name)]
     for rule in find_all(engine, BindingRule):
@@ -206,20 +214,20 @@ def without_method(name: str, engine: Engine) -> Steps[Change]:
             rows.append((KINDS[BindingRule], rule.row_id))
         yield
     secrets = []
-    for found in each_logged_in(engine, name):
+    for found in each_login_token(engine, name):
         if found is not None:
             rows.append((KINDS[Token], found[0]))
             secrets.append(found[1])
         yield
     # RocksDB writes all rows in one step, which is faster if they are sorted.
     rows += [(SECRET, secret) for secret in sorted(secrets)]
-    return Change((), rows, lambda _: True)
+    return AclChange((), rows, lambda _: True)
 
 
-def replacing(former: D | None, value: D, show: Callable[[D], Any]) -> Change:
+def plan_put(former: D | None, value: D, show: Callable[[D], Any]) -> AclChange:
     """Plan a write of ``value`` that replaces ``former``, if any, and responds with the stored value."""
     made = value._replace(create_index=former.create_index if former else 0)
-    return Change([put(value)], (), lambda index: show(at(made, index)))
+    return AclChange([put(value)], (), lambda index: show(with_indexes(made, index)))
 
 
 def new_token(secret: str) -> Token:
@@ -227,7 +235,7 @@ def new_token(secret: str) -> Token:
     return Token(str(uuid.uuid4()), hashed(secret), created=stamp(datetime.now(UTC)))
 
 
-def ended(engine: Engine, now: datetime, near: str) -> list[tuple[str, str]]:
+def expired_token_rows(engine: Engine, now: datetime, near: str) -> list[tuple[str, str]]:
     """Return the rows of some expired tokens, to be removed when a new token is created.
 
     Only a few tokens are checked: those whose IDs follow ``near``, the new token's ID. IDs are random,
@@ -246,6 +254,6 @@ def rows_of(token: Token) -> list[tuple[str, str]]:
     return [(KINDS[Token], token.row_id), (SECRET, token.secret)]
 
 
-def at(value: Any, index: int) -> Any:
+def with_indexes(value: Any, index: int) -> Any:
     """Return ``value`` with the create and modify indexes that it has after a write at ``index``."""
     return value._replace(create_index=value.create_index or index, modify_index=index)

@@ -14,10 +14,10 @@ from kvnode.acl import sizes
 from kvnode.acl.lookup import NameIndex, find_named, read_rules
 from kvnode.acl.models import KINDS, MANAGEMENT_ID, Grants, Policy, Role, Token
 from kvnode.acl.templates import ALLOWED_CHARACTERS, is_identity_name, template_variable
-from kvnode.gocompat.go_json import Members, load
+from kvnode.gocompat.go_json import JsonFields, load
 from kvnode.gocompat.go_text import INT64_MAX, format_duration, parse_duration_ns, quote
 from kvnode.http.operations import Request
-from kvnode.net.api_error import Refusal
+from kvnode.net.api_error import ApiError
 from kvnode.store.commands.acl import read_acl_row
 from kvnode.store.engine import Engine
 
@@ -55,7 +55,7 @@ _ANONYMOUS_BODIES: Final = ("Login", "Bootstrap")
 """A client can send these without a token."""
 
 
-def read_members(body: bytes, what: str) -> Members:
+def decode_body(body: bytes, what: str) -> JsonFields:
     """Decode a body of the kind ``what``, such as ``Policy`` or ``Login``.
 
     Raises:
@@ -67,8 +67,8 @@ def read_members(body: bytes, what: str) -> Members:
         return _object(load(body), "", what)
 
 
-def _object(value: Any, where: str, what: str) -> Members:
-    members = Members(value, where, f"structs.ACL{what}")
+def _object(value: Any, where: str, what: str) -> JsonFields:
+    members = JsonFields(value, where, f"structs.ACL{what}")
     for name in value or ():
         if name.lower() not in _FIELDS[what]:
             raise ValueError(f"json: unknown field {quote(name[:256])}")
@@ -79,9 +79,9 @@ def _object(value: Any, where: str, what: str) -> Members:
     return members
 
 
-def failed(what: str, error: ValueError) -> Refusal:
+def failed(what: str, error: ValueError) -> ApiError:
     """Return the error for a body that cannot be decoded or exceeds a limit."""
-    return Refusal(400, f"Bad request: {what} decoding failed: {error}")
+    return ApiError(400, f"Bad request: {what} decoding failed: {error}")
 
 
 @contextmanager
@@ -93,19 +93,19 @@ def decoding(what: str) -> Iterator[None]:
         raise failed(what, error) from error
 
 
-def limited_text(members: Members, name: str, limit: limits.Limit) -> str:
+def limited_text(members: JsonFields, name: str, limit: limits.Limit) -> str:
     """Return a string field after checking its size."""
     text = members.text(name)
     limit.check_text(text)
     return text
 
 
-def description_of(members: Members) -> str:
+def description_of(members: JsonFields) -> str:
     """Return the field ``Description`` after checking its size."""
     return limited_text(members, "Description", limits.ACL_DESCRIPTION)
 
 
-def duration_ns(members: Members, name: str) -> int:
+def duration_ns(members: JsonFields, name: str) -> int:
     """Return a duration, given as a string or as a number of nanoseconds, or 0 if it is missing."""
     value = members.get(name)
     if not isinstance(value, int | float) or isinstance(value, bool):
@@ -115,13 +115,13 @@ def duration_ns(members: Members, name: str) -> int:
     return int(value)
 
 
-def read_ahead(members: Members) -> None:
+def read_ahead(members: JsonFields) -> None:
     """Parse the rules of a policy body into the cache that ``read_policy`` uses. Any thread may call this."""
     with suppress(ValueError):
         read_rules(limited_text(members, "Rules", limits.POLICY_RULES))
 
 
-def read_policy(members: Members, engine: Engine, row_id: str) -> Policy:
+def read_policy(members: JsonFields, engine: Engine, row_id: str) -> Policy:
     """Build a policy from a body.
 
     Raises:
@@ -134,13 +134,13 @@ def read_policy(members: Members, engine: Engine, row_id: str) -> Policy:
     try:
         problems = read_rules(rules).problems
     except ValueError as error:
-        raise Refusal(500, str(error)) from error
+        raise ApiError(500, str(error)) from error
     if problems:
-        raise Refusal(500, problems[0])
+        raise ApiError(500, problems[0])
     return policy
 
 
-def read_role(members: Members, engine: Engine, row_id: str) -> Role:
+def read_role(members: JsonFields, engine: Engine, row_id: str) -> Role:
     """Build a role from a body.
 
     Raises:
@@ -156,12 +156,12 @@ def read_role(members: Members, engine: Engine, row_id: str) -> Role:
 def check_name(what: str, name: str) -> None:
     """Reject an invalid name of a policy, role or auth method."""
     if not name:
-        raise Refusal(500, f"Invalid {what}: no Name is set")
+        raise ApiError(500, f"Invalid {what}: no Name is set")
     if not _is_name(name):
-        raise Refusal(500, f"Invalid {what}: invalid Name. {ALLOWED_CHARACTERS}")
+        raise ApiError(500, f"Invalid {what}: invalid Name. {ALLOWED_CHARACTERS}")
 
 
-def _name(members: Members, engine: Engine, kind: type[D], row_id: str) -> str:
+def _name(members: JsonFields, engine: Engine, kind: type[D], row_id: str) -> str:
     """Return the name of a policy or role after checking that it is valid and unique."""
     what = kind.__name__
     try:
@@ -171,11 +171,11 @@ def _name(members: Members, engine: Engine, kind: type[D], row_id: str) -> str:
     check_name(what, name)
     other = find_named(engine, kind, name)
     if other is not None and other.row_id != row_id:
-        raise Refusal(500, f"Invalid {what}: A {what} with Name {quote(name)} already exists")
+        raise ApiError(500, f"Invalid {what}: A {what} with Name {quote(name)} already exists")
     return name
 
 
-def read_token(members: Members, engine: Engine, former: Token) -> Token:
+def read_token(members: JsonFields, engine: Engine, former: Token) -> Token:
     """Return ``former`` with the description and the permissions from a body.
 
     Raises:
@@ -183,7 +183,7 @@ def read_token(members: Members, engine: Engine, former: Token) -> Token:
     """
     with decoding("Token"):
         if members.text("AuthMethod") not in ("", former.auth_method):
-            raise Refusal(500, "AuthMethod field is disallowed outside of Login")
+            raise ApiError(500, "AuthMethod field is disallowed outside of Login")
         token = former._replace(
             roles=_links(members, "Roles", engine, Role),
             description=description_of(members),
@@ -194,7 +194,7 @@ def read_token(members: Members, engine: Engine, former: Token) -> Token:
     return token
 
 
-def read_expiry(members: Members, now: datetime) -> str:
+def read_expiry(members: JsonFields, now: datetime) -> str:
     """Return the expiration time of a new token as it is stored, or "" if it does not expire.
 
     Raises:
@@ -203,30 +203,30 @@ def read_expiry(members: Members, now: datetime) -> str:
     ttl_ns, at = _expiration(members)
     if at is not None:
         if ttl_ns:
-            raise Refusal(500, "Token Expiration TTL and Expiration Time cannot both be set")
+            raise ApiError(500, "Token Expiration TTL and Expiration Time cannot both be set")
         if at < now:
-            raise Refusal(500, "ExpirationTime cannot be before CreateTime")
+            raise ApiError(500, "ExpirationTime cannot be before CreateTime")
         ttl_ns = (at - now) // timedelta(microseconds=1) * 1000
     elif not ttl_ns:
         return ""
     if ttl_ns < 0:
-        raise Refusal(500, f"Token Expiration TTL '{format_duration(ttl_ns)}' should be > 0")
+        raise ApiError(500, f"Token Expiration TTL '{format_duration(ttl_ns)}' should be > 0")
     if not _TTL_MIN_NS <= ttl_ns <= _TTL_MAX_NS:
         word, limit = ("less", _TTL_MIN_NS) if ttl_ns < _TTL_MIN_NS else ("more", _TTL_MAX_NS)
         problem = f"ExpirationTime cannot be {word} than {format_duration(limit)} in the future"
-        raise Refusal(500, f"{problem} (was {format_duration(ttl_ns)})")
+        raise ApiError(500, f"{problem} (was {format_duration(ttl_ns)})")
     return stamp(now + timedelta(microseconds=ttl_ns // 1000))
 
 
-def check_expiry_unchanged(members: Members, token: Token) -> None:
+def check_expiry_unchanged(members: JsonFields, token: Token) -> None:
     """Reject an update that sets another expiration time, as Consul does. Omitting it keeps it."""
     ttl_ns, at = _expiration(members)
     current = datetime.fromisoformat(token.expires) if token.expires else None
     if ttl_ns or at not in (None, current):
-        raise Refusal(500, f"Cannot change expiration time of {token.row_id}")
+        raise ApiError(500, f"Cannot change expiration time of {token.row_id}")
 
 
-def read_clone_description(members: Members) -> str:
+def read_clone_description(members: JsonFields) -> str:
     """Return the description for a clone.
 
     Raises:
@@ -242,7 +242,7 @@ def read_clone_description(members: Members) -> str:
         return description_of(members)
 
 
-def _expiration(members: Members) -> tuple[int, datetime | None]:
+def _expiration(members: JsonFields) -> tuple[int, datetime | None]:
     """Return ``ExpirationTTL`` in nanoseconds, and ``ExpirationTime`` if it is set."""
     with decoding("Token"):
         text = limited_text(members, "ExpirationTime", limits.ACL_NAME)
@@ -257,13 +257,13 @@ def stamp(at: datetime) -> str:
     return at.astimezone(UTC).isoformat().replace("+00:00", "Z")
 
 
-def _objects(members: Members, name: str, what: str) -> list[Members]:
+def _objects(members: JsonFields, name: str, what: str) -> list[JsonFields]:
     items = members.typed(name, list, f"[]structs.ACL{name}") or ()
     limits.ACL_LINKS.check(len(items))
     return [_object(item, f".{name}", what) for item in items]
 
 
-def _datacenters(members: Members) -> tuple[str, ...]:
+def _datacenters(members: JsonFields) -> tuple[str, ...]:
     limits.ACL_DATACENTERS.check(len(members.typed("Datacenters", list, "[]string") or ()))
     names = members.texts("Datacenters", "string")
     for name in names:
@@ -271,7 +271,7 @@ def _datacenters(members: Members) -> tuple[str, ...]:
     return names
 
 
-def _grants(members: Members, engine: Engine) -> Grants:
+def _grants(members: JsonFields, engine: Engine) -> Grants:
     policies = _links(members, "Policies", engine, Policy)
     services = _objects(members, "ServiceIdentities", "ServiceIdentity")
     nodes = _objects(members, "NodeIdentities", "NodeIdentity")
@@ -286,49 +286,49 @@ def _grants(members: Members, engine: Engine) -> Grants:
     )
 
 
-def _service_identity(item: Members) -> tuple[str, ...]:
+def _service_identity(item: JsonFields) -> tuple[str, ...]:
     name = limited_text(item, "ServiceName", limits.ACL_NAME)
     if not name:
-        raise Refusal(500, "Service identity is missing the service name field on this token")
+        raise ApiError(500, "Service identity is missing the service name field on this token")
     if not is_identity_name(name):
         problem = f"Service identity {quote(name)} has an invalid name"
-        raise Refusal(500, f"{problem}. {ALLOWED_CHARACTERS}")
+        raise ApiError(500, f"{problem}. {ALLOWED_CHARACTERS}")
     return name, *_datacenters(item)
 
 
-def _node_identity(item: Members) -> tuple[str, str]:
+def _node_identity(item: JsonFields) -> tuple[str, str]:
     name = limited_text(item, "NodeName", limits.ACL_NAME)
     datacenter = limited_text(item, "Datacenter", limits.ACL_NAME)
     if not name:
-        raise Refusal(500, "Node identity is missing the node name field on this token")
+        raise ApiError(500, "Node identity is missing the node name field on this token")
     if not is_identity_name(name):
-        raise Refusal(500, f"Node identity has an invalid name. {ALLOWED_CHARACTERS}")
+        raise ApiError(500, f"Node identity has an invalid name. {ALLOWED_CHARACTERS}")
     if not datacenter:
-        raise Refusal(500, "Node identity is missing the datacenter field on this token")
+        raise ApiError(500, "Node identity is missing the datacenter field on this token")
     return name, datacenter
 
 
-def _templated_policy(item: Members) -> tuple[str, ...]:
+def _templated_policy(item: JsonFields) -> tuple[str, ...]:
     template = item.text("TemplateName")
     name = checked_variable(template, variable_of(item, "TemplateVariables"))
     return template, name, *_datacenters(item)
 
 
-def variable_of(members: Members, name: str) -> str:
+def variable_of(members: JsonFields, name: str) -> str:
     """Return the ``Name`` in the object ``TemplateVariables`` or ``BindVars``."""
     variables = _object(members.get(name), f".{name}", "TemplatedPolicyVariables")
     return limited_text(variables, "Name", limits.BIND_NAME)
 
 
 def checked_variable(template: str, name: str) -> str:
-    """Call ``template_variable``, and raise its error as a ``Refusal``."""
+    """Call ``template_variable``, and raise its error as a ``ApiError``."""
     try:
         return template_variable(template, name)
     except ValueError as error:
-        raise Refusal(500, str(error)) from error
+        raise ApiError(500, str(error)) from error
 
 
-def _links(members: Members, field: str, engine: Engine, kind: type[D]) -> tuple[str, ...]:
+def _links(members: JsonFields, field: str, engine: Engine, kind: type[D]) -> tuple[str, ...]:
     """Return the IDs of the policies or roles that a list names by ID or by name."""
     word, names = KINDS[kind], NameIndex(engine, kind)
     ids: dict[str, None] = {}
@@ -338,10 +338,10 @@ def _links(members: Members, field: str, engine: Engine, kind: type[D]) -> tuple
             name = limited_text(link, "Name", limits.ACL_NAME)
             linked = names.find(name)
             if not linked:
-                raise Refusal(500, f"No such ACL {word} with name {quote(name)}")
+                raise ApiError(500, f"No such ACL {word} with name {quote(name)}")
         is_known = linked in ids or (kind is Policy and linked == MANAGEMENT_ID)
         if not is_known and read_acl_row(engine.get, word, linked) is None:
-            raise Refusal(500, f"No such ACL {word} with ID {quote(linked)}")
+            raise ApiError(500, f"No such ACL {word} with ID {quote(linked)}")
         ids[linked] = None
     return tuple(ids)
 
@@ -350,31 +350,31 @@ def reject_parameters(request: Request, *names: str) -> None:
     """Reject query parameters that would narrow or change the response but are not supported."""
     for name in names:
         if request.options.first(name):
-            raise Refusal(400, f"Bad request: the query parameter {quote(name)} is not supported")
+            raise ApiError(400, f"Bad request: the query parameter {quote(name)} is not supported")
 
 
-def wanted_id(request: Request, what: str) -> str:
+def require_id(request: Request, what: str) -> str:
     """Return the UUID in the path after validating it."""
     found = request.name
     if not found:
-        raise Refusal(400, f"Bad request: Missing {what} ID")
+        raise ApiError(400, f"Bad request: Missing {what} ID")
     if not is_id(found):
         if request.method == "DELETE" and what == "token":
-            raise Refusal(500, "Accessor ID is missing or an invalid UUID")
+            raise ApiError(500, "Accessor ID is missing or an invalid UUID")
         problem = "index error: UUID must be 36 characters"
-        raise Refusal(500, f"failed acl {what} lookup: {problem}")
+        raise ApiError(500, f"failed acl {what} lookup: {problem}")
     return found
 
 
-def wanted_name(request: Request, what: str) -> str:
+def require_name(request: Request, what: str) -> str:
     """Return the name in the path."""
     name = request.name
     if not name:
-        raise Refusal(400, f"Bad request: Missing {what}")
+        raise ApiError(400, f"Bad request: Missing {what}")
     return name
 
 
-def row_id(members: Members, request: Request, what: str, word: str) -> tuple[str, bool]:
+def row_id(members: JsonFields, request: Request, what: str, word: str) -> tuple[str, bool]:
     """Return the ID of the object to write, and whether the object is new."""
     try:
         given = members.text("ID")
@@ -383,9 +383,9 @@ def row_id(members: Members, request: Request, what: str, word: str) -> tuple[st
     if not request.rest:
         if given:
             message = f"Bad request: Cannot specify the ID when creating a new {word}"
-            raise Refusal(400, message)
+            raise ApiError(400, message)
         return str(uuid.uuid4()), True
-    found = wanted_id(request, word)
+    found = require_id(request, word)
     if given and given != found:
-        raise Refusal(400, f"Bad request: {what} ID in URL and payload do not match")
+        raise ApiError(400, f"Bad request: {what} ID in URL and payload do not match")
     return found, False

@@ -22,7 +22,7 @@ from kvnode.acl.models import (
 )  # fmt: skip
 from kvnode.acl.templates import NAME, TEMPLATES
 from kvnode.gocompat.go_text import format_duration
-from kvnode.store.engine import Source
+from kvnode.store.engine import RowSource
 
 
 def policy_json(policy: Policy, *, rules: bool = True) -> dict[str, Any]:
@@ -39,13 +39,13 @@ def policy_json(policy: Policy, *, rules: bool = True) -> dict[str, Any]:
     return shown | _hash_and_indexes(policy)
 
 
-def role_json(source: Source, role: Role) -> dict[str, Any]:
+def role_json(source: RowSource, role: Role) -> dict[str, Any]:
     """Return a role as JSON."""
     head = {"ID": role.row_id, "Name": role.name, "Description": role.description}
     return head | _grants(source, role.grants) | _hash_and_indexes(role)
 
 
-def token_json(source: Source, token: Token, secret: str = "") -> dict[str, Any]:
+def token_json(source: RowSource, token: Token, secret: str = "") -> dict[str, Any]:
     """Return a token as JSON. The secret is hidden unless the caller supplies it."""
     shown: dict[str, Any] = {"AccessorID": token.row_id}
     shown["SecretID"] = secret or (ANONYMOUS if token.row_id == ANONYMOUS_ID else HIDDEN)
@@ -60,7 +60,7 @@ def token_json(source: Source, token: Token, secret: str = "") -> dict[str, Any]
     return shown | _hash_and_indexes(token)
 
 
-def expansion_json(source: Source, token: Token) -> dict[str, Any]:
+def expansion_json(source: RowSource, token: Token) -> dict[str, Any]:
     """Return the fields that ``?expanded`` adds to a token: its roles and all its policies in full."""
     roles = roles_of(source, token)
     all_grants = [token.grants, *[role.grants for role in roles]]
@@ -124,7 +124,7 @@ def binding_rule_json(rule: BindingRule) -> dict[str, Any]:
     return shown | {"CreateIndex": rule.create_index, "ModifyIndex": rule.modify_index}
 
 
-def _grants(source: Source, grants: Grants, roles: tuple[str, ...] = ()) -> dict[str, Any]:
+def _grants(source: RowSource, grants: Grants, roles: tuple[str, ...] = ()) -> dict[str, Any]:
     """Return the linked policies, roles and identities. Links to deleted objects are omitted."""
     policies = [find_policy(source, policy_id) for policy_id in grants.policies]
     members = {

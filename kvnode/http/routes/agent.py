@@ -17,8 +17,8 @@ from typing import Any, Final
 from prometheus_client import CollectorRegistry
 
 from kvnode import __version__
-from kvnode.acl.filtered_store import may_see, unfiltered_registry
-from kvnode.acl.permissions import Need
+from kvnode.acl.filtered_store import has_permission, unfiltered_catalog
+from kvnode.acl.permissions import Permission
 from kvnode.acl.rules import Access
 from kvnode.catalog.filter_fields import MEMBER
 from kvnode.catalog.filters import parse_filter
@@ -30,13 +30,13 @@ from kvnode.http.bodies import Stream
 from kvnode.http.context import CONSUL_VERSION, HttpContext
 from kvnode.http.errors import error_code
 from kvnode.http.listing.json_stream import Document, Items
-from kvnode.http.messages import TEXT_TYPE, VARY, Response, json_answer
-from kvnode.http.operations import Ask, Listing, Read, Request
+from kvnode.http.messages import TEXT_TYPE, VARY, Response, json_response
+from kvnode.http.operations import Listing, Read, ReplicaCall, Request
 from kvnode.http.parameters import DC, FILTER, FLAG, Parameter
 from kvnode.http.query_options import LOCAL
 from kvnode.http.router import Route
 from kvnode.http.routes import host
-from kvnode.net.api_error import Refusal
+from kvnode.net.api_error import ApiError
 from kvnode.process.build_info import is_compiled
 from kvnode.raft.types import Index
 from kvnode.replica.facade import MemberStatus, Status
@@ -103,8 +103,16 @@ class AgentRoutes:
             route_permissions.agent(Access.WRITE, node),
         )
         return (
-            Route("GET", "/v1/status/leader", self.leader, (DC,), needs=route_permissions.anybody),
-            Route("GET", "/v1/status/peers", self.peers, (DC,), needs=route_permissions.anybody),
+            Route(
+                "GET",
+                "/v1/status/leader",
+                self.leader,
+                (DC,),
+                needs=route_permissions.no_permission,
+            ),
+            Route(
+                "GET", "/v1/status/peers", self.peers, (DC,), needs=route_permissions.no_permission
+            ),
             Route("GET", agent + "self", self.own, needs=reads),
             Route(
                 "GET",
@@ -112,7 +120,7 @@ class AgentRoutes:
                 self.members,
                 _MEMBERS,
                 namespaced=True,
-                needs=route_permissions.by_data,
+                needs=route_permissions.data_permissions_only,
             ),
             Route("GET", agent + "metrics", self.metrics, _METRICS, needs=reads),
             Route("GET", agent + "host", self.host, needs=route_permissions.OPERATOR_READ),
@@ -140,19 +148,19 @@ class AgentRoutes:
 
     def leader(self, request: Request) -> Response:
         """Read the leader's peer address, which is empty if there is no leader."""
-        request.options.judged()
-        return json_answer(self._replica.status().leader_address)
+        request.options.validated()
+        return json_response(self._replica.status().leader_address)
 
     def peers(self, request: Request) -> Response:
         """List the members' peer addresses."""
-        request.options.judged()
-        return json_answer([member.address for member in self._replica.status().members])
+        request.options.validated()
+        return json_response([member.address for member in self._replica.status().members])
 
     def own(self, request: Request) -> Read:
         """Read this node's configuration, membership and statistics."""
         registered = Document("registered", partial(_count_registered, self._replica.status().name))
         listing = Listing(
-            registered, lambda listed: json_answer(self._describe(json.loads(listed.body)))
+            registered, lambda listed: json_response(self._describe(json.loads(listed.body)))
         )
         return Read(LOCAL, lambda *_: listing)
 
@@ -195,7 +203,7 @@ class AgentRoutes:
         """List the cluster's members."""
         options = request.options
         if (options.first("segment") or "_all") != "_all":
-            raise Refusal(500, "Network segments are not supported in this version of Consul")
+            raise ApiError(500, "Network segments are not supported in this version of Consul")
         expression = options.first("filter")
         wanted = parse_filter(expression, MEMBER) if expression else None
         suffix = f".{self._settings.datacenter}" if "wan" in options.values else ""
@@ -205,10 +213,12 @@ class AgentRoutes:
             for member in self._replica.status().members:
                 shown = self._member(member)
                 shown["Name"] += suffix
-                need = Need("node", Access.READ, member.name.encode("utf-8", "surrogateescape"))
-                if may_see(store, need) and (wanted is None or wanted(shown)):
+                need = Permission(
+                    "node", Access.READ, member.name.encode("utf-8", "surrogateescape")
+                )
+                if has_permission(store, need) and (wanted is None or wanted(shown)):
                     listed.append(shown)
-            return json_answer(listed)
+            return json_response(listed)
 
         return Read(LOCAL, list_members)
 
@@ -218,7 +228,7 @@ class AgentRoutes:
         if format_ == "prometheus" or metrics.is_scraper(request.headers):
             body = metrics.exposition(self._registry)
             return Response(200, VARY + metrics.CONTENT_TYPE, body)
-        return json_answer(metrics.consul_document(self._registry))
+        return json_response(metrics.consul_document(self._registry))
 
     def prometheus(self, request: Request) -> Response:
         """Read the metrics in Prometheus format."""
@@ -227,40 +237,42 @@ class AgentRoutes:
     async def reload(self, request: Request) -> Response:
         """Reload the configuration."""
         if self._reload is None:
-            raise Refusal(500, "this node has no configuration to reload")
+            raise ApiError(500, "this node has no configuration to reload")
         await self._reload()
         return Response(200, VARY)
 
     async def leave(self, request: Request) -> Response:
         """Remove this node from the cluster and shut it down."""
         if self._leave is None:
-            raise Refusal(500, "this node cannot leave on request")
+            raise ApiError(500, "this node cannot leave on request")
         await self._leave()
         return Response(200, VARY)
 
     async def join(self, request: Request) -> Response:
         """Join the cluster at an address, or invite the new node at that address to this cluster."""
         if request.options.first("wan"):
-            raise Refusal(500, "WAN Federation is disabled")
+            raise ApiError(500, "WAN Federation is disabled")
         address = request.name
         try:
             await wait_for(partial(self._replica.join, address))
         except KvnodeError as error:
             message = f"1 error occurred:\n\t* Failed to join {address}: {error}\n\n"
-            raise Refusal(500, message, error_code(error, write=True)) from error
+            raise ApiError(500, message, error_code(error, write=True)) from error
         return Response(200, VARY)
 
-    def force_leave(self, request: Request) -> Ask:
+    def force_leave(self, request: Request) -> ReplicaCall:
         """Remove a failed member. A member that is alive is not removed."""
         name = request.name
         local = name.removesuffix(f".{self._settings.datacenter}")
 
         def answer(is_known: bool) -> Response:
             if not is_known:
-                raise Refusal(500, f"agent: No node found with name '{name}'")
+                raise ApiError(500, f"agent: No node found with name '{name}'")
             return Response(200, VARY)
 
-        return Ask(lambda replica, done: replica.force_leave(local, done), answer, writes=True)
+        return ReplicaCall(
+            lambda replica, done: replica.force_leave(local, done), answer, writes=True
+        )
 
     def version(self, request: Request) -> Response:
         """Read the version and build information."""
@@ -270,11 +282,11 @@ class AgentRoutes:
             "HumanVersion": CONSUL_VERSION,
             "FIPS": "",
         }
-        return json_answer(document)
+        return json_response(document)
 
     def host(self, request: Request) -> Response:
         """Read information about the host."""
-        return json_answer(host.collect())
+        return json_response(host.collect())
 
     async def monitor(self, request: Request) -> Stream:
         """Stream the node's log."""
@@ -282,9 +294,9 @@ class AgentRoutes:
         wanted = options.first("loglevel") or "info"
         level = _LOG_LEVELS.get(wanted.lower())
         if level is None:
-            raise Refusal(400, f"Unknown log level: {wanted}")
+            raise ApiError(400, f"Unknown log level: {wanted}")
         if self._follow_log is None:
-            raise Refusal(500, "log streaming is not available on this node")
+            raise ApiError(500, "log streaming is not available on this node")
         chunks = self._follow_log(level, "logjson" in options.values)
         return Stream(200, VARY + TEXT_TYPE, chunks, endless=True)
 
@@ -402,7 +414,7 @@ class AgentRoutes:
 
 def _count_registered(name: str, view: View) -> tuple[int, Items]:
     """Count the services and checks of a node, excluding the built-in ones."""
-    registry = unfiltered_registry(view)
+    registry = unfiltered_catalog(view)
 
     def counts() -> Iterator[tuple[str, int] | None]:
         monitors = ttls = checks = services = 0

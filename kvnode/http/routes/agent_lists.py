@@ -7,8 +7,8 @@ import zlib
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
-from kvnode.acl.filtered_store import may_see, unfiltered_registry
-from kvnode.acl.permissions import Need, to_read
+from kvnode.acl.filtered_store import has_permission, unfiltered_catalog
+from kvnode.acl.permissions import Permission, read_permission
 from kvnode.acl.rules import Access
 from kvnode.catalog.filters import Filter
 from kvnode.catalog.serializers import agent_check_json, agent_service_json
@@ -20,13 +20,13 @@ from kvnode.http.messages import (
     Response,
     dump_json,
     error_head,
-    json_answer,
+    json_response,
 )
 from kvnode.http.operations import Listing, Request
-from kvnode.net.api_error import Refusal
+from kvnode.net.api_error import ApiError
 from kvnode.net.error_codes import ErrorCode
 from kvnode.scheduling.steps import Steps
-from kvnode.store.catalog_reads import Registry
+from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.encoding.catalog import (
     CRITICAL,
     MEMBER_CHECK,
@@ -37,7 +37,7 @@ from kvnode.store.encoding.catalog import (
     Service,
     fold,
 )
-from kvnode.store.readable import Moment, ReadableStore
+from kvnode.store.readable import DataVersion, ReadableStore
 from kvnode.store.view import View
 
 _MAINTENANCE: Final = "maintenance"
@@ -45,7 +45,7 @@ _STATUS: Final = {PASSING: 200, WARNING: 429, CRITICAL: 503, _MAINTENANCE: 503}
 _WORST: Final = (_MAINTENANCE, CRITICAL, WARNING, PASSING)
 
 
-class Asked(NamedTuple):
+class AgentQuery(NamedTuple):
     """The parameters of a request about this node's services or checks."""
 
     node: str
@@ -63,19 +63,19 @@ def _is_own(service: Service) -> bool:
 
 def service_needs(
     node: str, access: Access, request: Request, store: ReadableStore
-) -> Iterator[Need]:
+) -> Iterator[Permission]:
     """Require access to the service whose ID is in the path, so that it is not reported as missing."""
     found = store.registry().service(node, request.rest.decode("utf-8", "surrogateescape"))
     if found is not None:
-        yield Need("service", access, found.name.encode())
+        yield Permission("service", access, found.name.encode())
 
 
-def name_needs(request: Request, _store: ReadableStore) -> Iterator[Need]:
+def name_needs(request: Request, _store: ReadableStore) -> Iterator[Permission]:
     """Require read on the service whose name is in the path."""
-    yield Need("service", Access.READ, request.rest)
+    yield Permission("service", Access.READ, request.rest)
 
 
-def services(asked: Asked, view: View) -> Iterator[tuple[str, Any] | None]:
+def services(asked: AgentQuery, view: View) -> Iterator[tuple[str, Any] | None]:
     """List this node's services."""
     found = {}
     for service in view.registry().each_service(asked.node):
@@ -86,30 +86,34 @@ def services(asked: Asked, view: View) -> Iterator[tuple[str, Any] | None]:
         yield name, agent_service_json(service) | {"Datacenter": asked.datacenter}
 
 
-def checks(asked: Asked, view: View) -> Iterator[tuple[str, Any] | None]:
+def checks(asked: AgentQuery, view: View) -> Iterator[tuple[str, Any] | None]:
     """List this node's checks."""
     found = {}
     # Unlike in the catalog, reading a service's check here does not require access to the node.
-    for check in unfiltered_registry(view).each_check(asked.node):
-        if check is not None and check.check_id != MEMBER_CHECK and may_see(view, to_read(check)):
+    for check in unfiltered_catalog(view).each_check(asked.node):
+        if (
+            check is not None
+            and check.check_id != MEMBER_CHECK
+            and has_permission(view, read_permission(check))
+        ):
             found[check.check_id] = check
         yield None
     for name, check in sorted(found.items()):
         yield name, agent_check_json(check)
 
 
-def service(asked: Asked, registry: Registry) -> Response:
+def service(asked: AgentQuery, registry: CatalogReader) -> Response:
     """Return one service with its content hash."""
     service = registry.service(asked.node, asked.name)
     if service is None or not _is_own(service):
-        raise Refusal(404, f"unknown service ID: {asked.name}")
+        raise ApiError(404, f"unknown service ID: {asked.name}")
     document = agent_service_json(service)
     digest = service_digest(document)
     head = b"X-Consul-ContentHash: %b\r\n" % digest.encode()
-    return json_answer(document | {"ContentHash": digest}, head=head)
+    return json_response(document | {"ContentHash": digest}, head=head)
 
 
-def is_another(asked: Asked, known: str, registry: Registry) -> bool:
+def hash_differs(asked: AgentQuery, known: str, registry: CatalogReader) -> bool:
     """Whether the service is gone or its content hash differs from ``known``."""
     service = registry.service(asked.node, asked.name)
     return service is None or service_digest(agent_service_json(service)) != known
@@ -120,7 +124,7 @@ def service_digest(document: Any) -> str:
     return f"{zlib.crc32(dump_json(document)):08x}{zlib.adler32(dump_json(document)):08x}"
 
 
-def _node_checks(asked: Asked, registry: Registry) -> list[Check]:
+def _node_checks(asked: AgentQuery, registry: CatalogReader) -> list[Check]:
     return [check for check in registry.checks_of(asked.node, "") if check.check_id != MEMBER_CHECK]
 
 
@@ -138,10 +142,10 @@ def _state(service: Service, checks: list[Check]) -> dict[str, Any]:
     }
 
 
-def health_of_id(asked: Asked, registry: Registry) -> Response:
+def health_of_id(asked: AgentQuery, registry: CatalogReader) -> Response:
     """Read the aggregated health of a local service by ID."""
     if not asked.name:
-        raise Refusal(500, "Bad request: Missing serviceID")
+        raise ApiError(500, "Bad request: Missing serviceID")
     service = registry.service(asked.node, asked.name)
     if service is None:
         missing = dump_json({"AggregatedStatus": CRITICAL, "Service": None, "Checks": None})
@@ -151,10 +155,10 @@ def health_of_id(asked: Asked, registry: Registry) -> Response:
     return _health_response(asked, state["AggregatedStatus"], dump_json(state))
 
 
-def health_of_name(asked: Asked, _registry: Registry) -> Listing:
+def health_of_name(asked: AgentQuery, _registry: CatalogReader) -> Listing:
     """Read the aggregated health of the local services with a name."""
     if not asked.name:
-        raise Refusal(500, "Bad request: Missing service Name")
+        raise ApiError(500, "Bad request: Missing service Name")
     return Listing(
         _HealthOfName(asked), lambda listed: _health_response(asked, listed.summary, listed.body)
     )
@@ -165,9 +169,9 @@ class _HealthOfName(NamedTuple):
     status.
     """
 
-    asked: Asked
+    asked: AgentQuery
 
-    def moment(self, store: ReadableStore) -> Moment:
+    def moment(self, store: ReadableStore) -> DataVersion:
         return store.moment
 
     def begin(self, view: View, _bytes_max: int) -> tuple[Body, Steps[int]]:
@@ -175,7 +179,7 @@ class _HealthOfName(NamedTuple):
         body = Body(sys.maxsize, PRETTY_ARRAY if self.asked.pretty else ARRAY, "")
         return body, self._steps(view.registry(), body)
 
-    def _steps(self, registry: Registry, body: Body) -> Steps[int]:
+    def _steps(self, registry: CatalogReader, body: Body) -> Steps[int]:
         asked = self.asked
         of_node = _node_checks(asked, registry)
         found: set[str] = set()
@@ -191,7 +195,7 @@ class _HealthOfName(NamedTuple):
         return 0
 
 
-def _health_response(asked: Asked, reason: str, document: bytes) -> Response:
+def _health_response(asked: AgentQuery, reason: str, document: bytes) -> Response:
     """Map the worst check status to an HTTP status for load balancers. Any other reason gives 404."""
     status = _STATUS.get(reason, 404)
     head = b"X-Consul-Reason: %b\r\n" % reason.encode("latin-1", "replace").translate(None, b"\r\n")

@@ -24,16 +24,23 @@ from kvnode.catalog.serializers import (
 from kvnode.gocompat.go_text import FALSE, TRUE
 from kvnode.http.context import HttpSettings
 from kvnode.http.listing.json_stream import Document, Items
-from kvnode.http.listing.response_cache import Shared
-from kvnode.http.messages import JSON_TYPE, Response, json_answer
-from kvnode.http.operations import REGISTRY, Found, Listing, Read, Request, Watch
+from kvnode.http.listing.response_cache import ResponseCache
+from kvnode.http.messages import JSON_TYPE, Response, json_response
+from kvnode.http.operations import (
+    CATALOG_WATCHES,
+    Listing,
+    Read,
+    ReadResult,
+    Request,
+    WatchCondition,
+)
 from kvnode.http.parameters import BLOCKING, FILTER, FLAG, PRETTY, Parameter
-from kvnode.http.query_options import Options
-from kvnode.http.route_permissions import anybody, by_data
+from kvnode.http.query_options import QueryOptions
+from kvnode.http.route_permissions import data_permissions_only, no_permission
 from kvnode.http.router import Route
-from kvnode.net.api_error import Refusal
+from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import Consistency, ReadView
-from kvnode.store.catalog_reads import Instance, Registry
+from kvnode.store.catalog_reads import CatalogReader, Instance
 from kvnode.store.encoding.catalog import (
     CHECK_INDEX,
     EXTINCTION_INDEX,
@@ -48,10 +55,10 @@ from kvnode.store.readable import ReadableStore
 from kvnode.store.view import View
 
 
-class Asked(NamedTuple):
+class CatalogQuery(NamedTuple):
     """The parameters of one catalog request."""
 
-    kind: Kind
+    kind: CatalogRead
     name: str
     """The node, service or check state in the path, or empty if the route takes none."""
     datacenter: str
@@ -70,17 +77,17 @@ class Asked(NamedTuple):
         return not self.node_meta or (node is not None and set(self.node_meta) <= set(node.meta))
 
 
-class Kind(NamedTuple):
+class CatalogRead(NamedTuple):
     """The declaration of one catalog read and its route."""
 
     path: str
     """A path with a trailing slash is followed by a name."""
     summary: str
-    answer: Callable[[Registry, Asked], Items]
+    answer: Callable[[CatalogReader, CatalogQuery], Items]
     item: Field
     """The schema that filter expressions are evaluated against."""
-    index_of: Callable[[Registry, Asked], int]
-    watch: Callable[[Asked], bytes]
+    index_of: Callable[[CatalogReader, CatalogQuery], int]
+    watch: Callable[[CatalogQuery], bytes]
     """Returns the name of the index to watch, or an empty name to watch all."""
     parameters: tuple[Parameter, ...]
     """With ``_CACHED``, the response may come from this node's local state. Replication keeps that up
@@ -93,18 +100,18 @@ class Kind(NamedTuple):
 # -- the reads ------------------------------------------------------------------------------------
 
 
-def _nodes(registry: Registry, asked: Asked) -> Items:
+def _nodes(registry: CatalogReader, asked: CatalogQuery) -> Items:
     return Items(
         node_json(node, asked.datacenter) if node is not None and asked.takes(node) else None
         for node in registry.each_node()
     )
 
 
-def _services(registry: Registry, asked: Asked) -> Items:
+def _services(registry: CatalogReader, asked: CatalogQuery) -> Items:
     return Items(_names(registry, asked), named=True)
 
 
-def _names(registry: Registry, asked: Asked) -> Iterator[tuple[str, list[str]] | None]:
+def _names(registry: CatalogReader, asked: CatalogQuery) -> Iterator[tuple[str, list[str]] | None]:
     """Yield each service name with its tags, after collecting all of them."""
     found: dict[str, dict[str, None]] = {}
     matching: dict[bytes, Node] = {}
@@ -130,7 +137,11 @@ def _names(registry: Registry, asked: Asked) -> Iterator[tuple[str, list[str]] |
 
 
 def _instances(
-    registry: Registry, asked: Asked, encode: Callable[[Instance, str], Any], *, checks: bool
+    registry: CatalogReader,
+    asked: CatalogQuery,
+    encode: Callable[[Instance, str], Any],
+    *,
+    checks: bool,
 ) -> Items:
     def matches(instance: Instance) -> bool:
         return (
@@ -147,15 +158,15 @@ def _instances(
     )
 
 
-def _service(registry: Registry, asked: Asked) -> Items:
+def _service(registry: CatalogReader, asked: CatalogQuery) -> Items:
     return _instances(registry, asked, instance_json, checks=False)
 
 
-def _health_service(registry: Registry, asked: Asked) -> Items:
+def _health_service(registry: CatalogReader, asked: CatalogQuery) -> Items:
     return _instances(registry, asked, health_json, checks=True)
 
 
-def _node(registry: Registry, asked: Asked) -> Items:
+def _node(registry: CatalogReader, asked: CatalogQuery) -> Items:
     node = registry.node(asked.name)
     if node is None:
         return Items((), around=lambda _services: None)
@@ -169,7 +180,7 @@ def _node(registry: Registry, asked: Asked) -> Items:
     )
 
 
-def _node_services(registry: Registry, asked: Asked) -> Items:
+def _node_services(registry: CatalogReader, asked: CatalogQuery) -> Items:
     node = registry.node(asked.name)
     if node is None:
         return Items((), around=lambda _services: {"Node": None, "Services": None})
@@ -181,7 +192,7 @@ def _node_services(registry: Registry, asked: Asked) -> Items:
     return Items(services, around=lambda services: {"Node": shown, "Services": services or None})
 
 
-def _checks(registry: Registry, asked: Asked, checks: Iterable[Check | None]) -> Items:
+def _checks(registry: CatalogReader, asked: CatalogQuery, checks: Iterable[Check | None]) -> Items:
     def matches(check: Check) -> bool:
         return not asked.node_meta or asked.takes(registry.node(check.node))
 
@@ -190,60 +201,60 @@ def _checks(registry: Registry, asked: Asked, checks: Iterable[Check | None]) ->
     )
 
 
-def _health_node(registry: Registry, asked: Asked) -> Items:
+def _health_node(registry: CatalogReader, asked: CatalogQuery) -> Items:
     found = registry.each_check(asked.name)
     return Items(None if check is None else check_json(check) for check in found)
 
 
-def _health_checks(registry: Registry, asked: Asked) -> Items:
+def _health_checks(registry: CatalogReader, asked: CatalogQuery) -> Items:
     return _checks(registry, asked, registry.each_check_of_service(asked.name))
 
 
-def _health_state(registry: Registry, asked: Asked) -> Items:
+def _health_state(registry: CatalogReader, asked: CatalogQuery) -> Items:
     found = registry.each_check()
     if asked.name != "any":
         found = (check if check and check.status == asked.name else None for check in found)
     return _checks(registry, asked, found)
 
 
-def _nothing(_registry: Registry, _asked: Asked) -> Items:
+def _nothing(_registry: CatalogReader, _asked: CatalogQuery) -> Items:
     """Return no items, because kvnode has no service mesh."""
     return Items(())
 
 
-def _of(*tables: str) -> Callable[[Registry, Asked], int]:
+def _of(*tables: str) -> Callable[[CatalogReader, CatalogQuery], int]:
     return lambda registry, _asked: registry.index(*tables)
 
 
-def _index_by_meta(*tables: str) -> Callable[[Registry, Asked], int]:
+def _index_by_meta(*tables: str) -> Callable[[CatalogReader, CatalogQuery], int]:
     """Use the index of the last table, or of all tables if the request filters by node metadata."""
 
-    def index(registry: Registry, asked: Asked) -> int:
+    def index(registry: CatalogReader, asked: CatalogQuery) -> int:
         return registry.index(*(tables if asked.node_meta else tables[-1:]))
 
     return index
 
 
-def _service_index(registry: Registry, asked: Asked) -> int:
+def _service_index(registry: CatalogReader, asked: CatalogQuery) -> int:
     return registry.service_index(asked.name)
 
 
-def _health_index(registry: Registry, asked: Asked) -> int:
+def _health_index(registry: CatalogReader, asked: CatalogQuery) -> int:
     return registry.service_index(asked.name, checks=True)
 
 
-def _absent_index(registry: Registry, _asked: Asked) -> int:
+def _absent_index(registry: CatalogReader, _asked: CatalogQuery) -> int:
     """Return the index of a query for a service that does not exist."""
     return registry.index(EXTINCTION_INDEX) or registry.index(NODE_INDEX, SERVICE_INDEX)
 
 
-def _node_index(registry: Registry, asked: Asked) -> int:
+def _node_index(registry: CatalogReader, asked: CatalogQuery) -> int:
     if registry.node(asked.name) is None:
         return 0
     return registry.index(NODE_INDEX, SERVICE_INDEX)
 
 
-def _checks_index(registry: Registry, asked: Asked) -> int:
+def _checks_index(registry: CatalogReader, asked: CatalogQuery) -> int:
     if not asked.node_meta:
         return registry.index(CHECK_INDEX)
     return registry.index(f"service.{asked.name}") or registry.index(
@@ -251,16 +262,16 @@ def _checks_index(registry: Registry, asked: Asked) -> int:
     )
 
 
-def _on(name: str) -> Callable[[Asked], bytes]:
+def _on(name: str) -> Callable[[CatalogQuery], bytes]:
     key = fold(name)
     return lambda asked: b"" if asked.node_meta else key
 
 
-def _on_service(asked: Asked) -> bytes:
+def _on_service(asked: CatalogQuery) -> bytes:
     return fold(f"service.{asked.name}")
 
 
-def _on_any(_asked: Asked) -> bytes:
+def _on_any(_asked: CatalogQuery) -> bytes:
     return b""
 
 
@@ -283,29 +294,29 @@ _NODES: Final = (_META, _NEAR, *_ANY)
 _INSTANCES: Final = (_TAG, *_NODES)
 
 KINDS: Final = (
-    Kind("/v1/catalog/nodes", "List the nodes",
+    CatalogRead("/v1/catalog/nodes", "List the nodes",
          _nodes, NODE, _of(NODE_INDEX), _on(NODE_INDEX), _NODES),
-    Kind("/v1/catalog/services", "List the service names with their tags",
+    CatalogRead("/v1/catalog/services", "List the service names with their tags",
          _services, INSTANCE, _index_by_meta(NODE_INDEX, SERVICE_INDEX), _on(SERVICE_INDEX),
          (_META, *_ANY, _CACHED)),
-    Kind("/v1/catalog/service/", "List a service's instances",
+    CatalogRead("/v1/catalog/service/", "List a service's instances",
          _service, INSTANCE, _service_index, _on_service, (*_INSTANCES, _CACHED), _SERVICE),
-    Kind("/v1/catalog/connect/", "List mesh-capable instances (always empty)",
+    CatalogRead("/v1/catalog/connect/", "List mesh-capable instances (always empty)",
          _nothing, INSTANCE, _absent_index, _on_any, _INSTANCES, _SERVICE),
-    Kind("/v1/catalog/node/", "Read a node with its services",
+    CatalogRead("/v1/catalog/node/", "Read a node with its services",
          _node, SERVICE, _node_index, _on_any, _ANY, _NODE),
-    Kind("/v1/catalog/node-services/", "Read a node with a list of its services",
+    CatalogRead("/v1/catalog/node-services/", "Read a node with a list of its services",
          _node_services, SERVICE, _node_index, _on_any, _ANY, _NODE),
-    Kind("/v1/health/node/", "List a node's checks",
+    CatalogRead("/v1/health/node/", "List a node's checks",
          _health_node, CHECK, _of(CHECK_INDEX), _on(CHECK_INDEX), _ANY, _NODE),
-    Kind("/v1/health/checks/", "List the checks of a service",
+    CatalogRead("/v1/health/checks/", "List the checks of a service",
          _health_checks, CHECK, _checks_index, _on(CHECK_INDEX), _NODES, _SERVICE),
-    Kind("/v1/health/state/", "List the checks in a state",
+    CatalogRead("/v1/health/state/", "List the checks in a state",
          _health_state, CHECK, _of(CHECK_INDEX), _on(CHECK_INDEX), _NODES, "check state"),
-    Kind("/v1/health/service/", "List a service's instances with their checks",
+    CatalogRead("/v1/health/service/", "List a service's instances with their checks",
          _health_service, HEALTH, _health_index, _on_service, (_PASSING, *_INSTANCES, _CACHED),
          _SERVICE),
-    Kind("/v1/health/connect/", "List mesh-capable instances with their checks (always empty)",
+    CatalogRead("/v1/health/connect/", "List mesh-capable instances with their checks (always empty)",
          _nothing, HEALTH, _absent_index, _on_any, (_PASSING, *_INSTANCES), _SERVICE),
 )  # fmt: skip
 
@@ -316,7 +327,7 @@ KINDS: Final = (
 class CatalogRoutes:
     """The handlers for catalog and health reads."""
 
-    def __init__(self, settings: HttpSettings, shared: Shared) -> None:
+    def __init__(self, settings: HttpSettings, shared: ResponseCache) -> None:
         self._datacenter = settings.datacenter
         self._node_name = settings.node_name
         self._shared = shared
@@ -330,7 +341,7 @@ class CatalogRoutes:
                 self.datacenters,
                 (PRETTY,),
                 namespaced=True,
-                needs=anybody,
+                needs=no_permission,
             ),
             *(
                 Route(
@@ -339,7 +350,7 @@ class CatalogRoutes:
                     partial(self.read, kind),
                     kind.parameters,
                     namespaced=True,
-                    needs=by_data,
+                    needs=data_permissions_only,
                     summary=kind.summary,
                 )
                 for kind in KINDS
@@ -348,14 +359,14 @@ class CatalogRoutes:
 
     def datacenters(self, request: Request) -> Response:
         """List the datacenters. There is always exactly one."""
-        request.options.judged()
-        return json_answer([self._datacenter])
+        request.options.validated()
+        return json_response([self._datacenter])
 
-    def read(self, kind: Kind, request: Request) -> Read:
+    def read(self, kind: CatalogRead, request: Request) -> Read:
         """Parse a catalog request and return its read operation."""
-        options, name = request.options.judged(), request.rest
+        options, name = request.options.validated(), request.rest
         if kind.missing and not name:
-            raise Refusal(400, f"Missing {kind.missing}")
+            raise ApiError(400, f"Missing {kind.missing}")
         expression = options.first("filter")
         wanted = parse_filter(expression, kind.item) if expression else None
         if options.first("peer"):  # there is no cluster peering, so nothing is imported
@@ -364,9 +375,9 @@ class CatalogRoutes:
             options = options._replace(consistency=Consistency.STALE, effective=b"stale")
         passing = options.first("passing") if kind.answer is _health_service else None
         if passing and passing not in TRUE | FALSE:
-            raise Refusal(400, "Invalid value for ?passing")
+            raise ApiError(400, "Invalid value for ?passing")
         near = (options.first("near") or "") if _NEAR in kind.parameters else ""
-        asked = Asked(
+        asked = CatalogQuery(
             kind,
             name.decode("utf-8", "surrogateescape"),
             self._datacenter,
@@ -380,13 +391,13 @@ class CatalogRoutes:
         if options.index:
             key = kind.watch(asked)
             has_news = partial(self._has_news, asked, options.index)
-            watch = Watch(REGISTRY, key, not key, has_news, patient=True)
+            watch = WatchCondition(CATALOG_WATCHES, key, not key, has_news, patient=True)
         return Read(options, partial(self._listing, asked), watch)
 
-    def _has_news(self, asked: Asked, index: int, store: ReadableStore, _: object) -> bool:
+    def _has_news(self, asked: CatalogQuery, index: int, store: ReadableStore, _: object) -> bool:
         return self._index(asked, store) > index
 
-    def _index(self, asked: Asked, store: ReadableStore) -> int:
+    def _index(self, asked: CatalogQuery, store: ReadableStore) -> int:
         """Return the read's index. It is computed once per store state and shared by all waiting
         queries.
         """
@@ -398,7 +409,7 @@ class CatalogRoutes:
         return index
 
     def _listing(
-        self, asked: Asked, _store: ReadableStore, view: ReadView, options: Options
+        self, asked: CatalogQuery, _store: ReadableStore, view: ReadView, options: QueryOptions
     ) -> Listing:
         filtered = (options.first("filter"), options.first("peer"))
         cache_key = (asked.kind.answer, asked[1:-1], filtered)
@@ -407,11 +418,11 @@ class CatalogRoutes:
             head += b"X-Cache: HIT\r\nAge: %d\r\n" % (view.last_contact_ms // 1000)
         return Listing(
             Document(cache_key, partial(_read, asked), options.pretty, _moment),
-            lambda listed: Found(listed.index, listed.body, head),
+            lambda listed: ReadResult(listed.index, listed.body, head),
         )
 
 
-def _read(asked: Asked, view: View) -> tuple[int, Items]:
+def _read(asked: CatalogQuery, view: View) -> tuple[int, Items]:
     registry = view.registry()
     items = asked.kind.answer(registry, asked)
     if asked.near:  # two passes, so that a long list is still built in small steps
@@ -432,7 +443,7 @@ def _node_of(item: dict[str, Any]) -> bytes:
 _moment: Final = attrgetter("registry_moment")
 
 
-def _is_cached(kind: Kind, options: Options) -> bool:
+def _is_cached(kind: CatalogRead, options: QueryOptions) -> bool:
     return _CACHED in kind.parameters and "cached" in options.values
 
 

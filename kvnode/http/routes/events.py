@@ -18,21 +18,21 @@ from contextlib import closing
 from dataclasses import dataclass
 from typing import Any, Final
 
-from kvnode.acl.filtered_store import unfiltered_registry
+from kvnode.acl.filtered_store import unfiltered_catalog
 from kvnode.gocompat.regexp import PatternBudget, parse_pattern
 from kvnode.http.context import HttpSettings
 from kvnode.http.listing.json_stream import ARRAY, Body
-from kvnode.http.listing.list_builder import Listed
-from kvnode.http.messages import dump_json, json_answer
-from kvnode.http.operations import EVENTS, Found, Listing, Read, Request, Watch, Write
+from kvnode.http.listing.list_builder import ListResult
+from kvnode.http.messages import dump_json, json_response
+from kvnode.http.operations import EVENTS, Listing, Read, ReadResult, Request, WatchCondition, Write
 from kvnode.http.parameters import DC, INTEGER, STALE, WAIT, Parameter
-from kvnode.http.route_permissions import by_data
+from kvnode.http.route_permissions import data_permissions_only
 from kvnode.http.router import Route
-from kvnode.net.api_error import Refusal
+from kvnode.net.api_error import ApiError
 from kvnode.scheduling.steps import Steps
-from kvnode.store.catalog_reads import Registry
-from kvnode.store.commands.cluster import Event, EventFire
-from kvnode.store.readable import Moment, ReadableStore
+from kvnode.store.catalog_reads import CatalogReader
+from kvnode.store.commands.cluster import EventFire, UserEvent
+from kvnode.store.readable import DataVersion, ReadableStore
 from kvnode.store.view import View
 
 STEPS_AT_ONCE: Final = 1000
@@ -77,10 +77,20 @@ class EventRoutes:
             STALE,
         )
         fire = Route(
-            "PUT", "/v1/event/fire/", self.fire, (*_FILTERS, DC), namespaced=True, needs=by_data
+            "PUT",
+            "/v1/event/fire/",
+            self.fire,
+            (*_FILTERS, DC),
+            namespaced=True,
+            needs=data_permissions_only,
         )
         return fire, Route(
-            "GET", "/v1/event/list", self.recent, lists, namespaced=True, needs=by_data
+            "GET",
+            "/v1/event/list",
+            self.recent,
+            lists,
+            namespaced=True,
+            needs=data_permissions_only,
         )
 
     def fire(self, request: Request) -> Write:
@@ -89,33 +99,33 @@ class EventRoutes:
         event_bytes_max = self._settings.event_bytes_max
         name = request.name
         if not name:
-            raise Refusal(400, "Missing name")
+            raise ApiError(400, "Missing name")
         filters = node, service, tag = [options.first(filter_.name) or "" for filter_ in _FILTERS]
         _validate_filters(node, service, tag)
         size = len(body) + sum(len(part.encode("utf-8", "replace")) for part in (name, *filters))
         if size > event_bytes_max:
-            raise Refusal(
+            raise ApiError(
                 500,
                 f"user event exceeds configured limit of {event_bytes_max} bytes before encoding "
                 "(event_bytes_max)",
             )
         command = EventFire(str(uuid.uuid4()), name, body, node, service, tag)
         document = _document(command[:6], 0)
-        return Write(command, lambda _result: json_answer(document))
+        return Write(command, lambda _result: json_response(document))
 
     def recent(self, request: Request) -> Read:
         """List the recent events that target this node."""
-        options = request.options.judged()
+        options = request.options.validated()
         name = options.first("name") or ""
 
         def read(store: ReadableStore, *_: object) -> Listing:
             query = self._query(name, store)
 
-            def answer(listed: Listed) -> Found:
+            def answer(listed: ListResult) -> ReadResult:
                 if len(self._listed) >= _LISTED_MAX:
                     self._listed.clear()
                 self._listed[store.viewer, name, query.newest] = listed.index
-                return Found(listed.index, listed.body)
+                return ReadResult(listed.index, listed.body)
 
             return Listing(query, answer)
 
@@ -129,7 +139,7 @@ class EventRoutes:
             return index != options.index
 
         # Event indexes are not monotonic, so every change must be checked.
-        watch = Watch(EVENTS, b"", True, has_news, patient=True) if options.index else None
+        watch = WatchCondition(EVENTS, b"", True, has_news, patient=True) if options.index else None
         return Read(options, read, watch)
 
     def _query(self, name: str, store: ReadableStore) -> _EventQuery:
@@ -142,23 +152,23 @@ class _EventQuery:
     """The list query that selects the events that target a node."""
 
     node: str
-    events: tuple[Event, ...]
+    events: tuple[UserEvent, ...]
 
     @property
     def newest(self) -> str:
         """The ID of the newest event, whichever nodes it targets."""
         return self.events[-1].event_id if self.events else ""
 
-    def moment(self, store: ReadableStore) -> Moment:
+    def moment(self, store: ReadableStore) -> DataVersion:
         fired = [event.fired_at for event in store.events()[-1:]]
-        return Moment(max([store.registry().newest_index(), *fired]), store.viewer, "events")
+        return DataVersion(max([store.registry().newest_index(), *fired]), store.viewer, "events")
 
     def begin(self, view: View, _bytes_max: int) -> tuple[Body, Steps[int]]:
         body = Body(sys.maxsize, ARRAY, "")  # the number and size of events are already limited
 
         def steps() -> Steps[int]:
             index = _NO_EVENT
-            for event in _targeting(self.events, self.node, unfiltered_registry(view)):
+            for event in _targeting(self.events, self.node, unfiltered_catalog(view)):
                 if event is not None:
                     body.add(dump_json(_document(event[:6], event.fired_at)))
                     index = _index(event)
@@ -170,7 +180,7 @@ class _EventQuery:
     def index_at_once(self, store: ReadableStore) -> int | None:
         """Return the index of the list, or None if computing it takes too many steps."""
         with closing(store.view()) as view:
-            steps = _targeting(reversed(self.events), self.node, unfiltered_registry(view))
+            steps = _targeting(reversed(self.events), self.node, unfiltered_catalog(view))
             for number, event in enumerate(steps):
                 if event is not None:
                     return _index(event)
@@ -182,13 +192,13 @@ class _EventQuery:
 def _validate_filters(node: str, service: str, tag: str) -> None:
     """Reject filters that are not valid RE2 regular expressions, or that are too expensive."""
     if tag and not service:
-        raise Refusal(500, "Cannot provide tag filter without service filter")
+        raise ApiError(500, "Cannot provide tag filter without service filter")
     budget = PatternBudget()
     for what, pattern in (("node", node), ("service", service), ("tag", tag)):
         try:
             budget.compile(pattern)
         except ValueError as error:
-            raise Refusal(500, f"Invalid {what} filter: {error}") from error
+            raise ApiError(500, f"Invalid {what} filter: {error}") from error
 
 
 def _document(parts: tuple[str, str, bytes, str, str, str], fired_at: int) -> dict[str, Any]:
@@ -205,7 +215,9 @@ def _document(parts: tuple[str, str, bytes, str, str, str], fired_at: int) -> di
     }
 
 
-def _targeting(events: Iterable[Event], node: str, registry: Registry) -> Iterator[Event | None]:
+def _targeting(
+    events: Iterable[UserEvent], node: str, registry: CatalogReader
+) -> Iterator[UserEvent | None]:
     """Yield the events whose filters match a node, and None at points where the work may pause."""
     services: dict[str, set[str]] | None = None
     matches = {("", ""): True}
@@ -221,7 +233,7 @@ def _targeting(events: Iterable[Event], node: str, registry: Registry) -> Iterat
         yield event if matches[filters] else None
 
 
-def _services(node: str, registry: Registry) -> Steps[dict[str, set[str]]]:
+def _services(node: str, registry: CatalogReader) -> Steps[dict[str, set[str]]]:
     """Return the names of a node's services, with their tags."""
     found: dict[str, set[str]] = {}
     for service in registry.each_service(node):
@@ -256,7 +268,7 @@ def _search(source: str, value: str) -> Steps[bool]:
     return found
 
 
-def _index(event: Event) -> int:
+def _index(event: UserEvent) -> int:
     """Return Consul's ``X-Consul-Index`` for a list that ends with ``event``."""
     digits = uuid.UUID(event.event_id).hex
     return (int(digits[:16], 16) ^ int(digits[16:], 16)) or 1

@@ -36,8 +36,8 @@ from contextlib import aclosing
 from functools import partial
 from typing import Final, NamedTuple
 
-from kvnode.acl.filtered_store import judge, reads_any_below, unreadable_prefix
-from kvnode.acl.permissions import Need
+from kvnode.acl.filtered_store import reads_any_below, require_permissions, unreadable_prefix
+from kvnode.acl.permissions import Permission
 from kvnode.acl.rules import Access
 from kvnode.errors import Compacted, InvariantBroken, NotNow, PermissionDenied
 from kvnode.http import errors
@@ -47,15 +47,15 @@ from kvnode.http.kv_serializers import cause_json, entry_json, pair_json
 from kvnode.http.messages import dump_json, json_string
 from kvnode.http.operations import Request
 from kvnode.http.parameters import DC, FLAG, NUMBER, Parameter
-from kvnode.http.query_options import Options
-from kvnode.http.route_permissions import by_data
+from kvnode.http.query_options import QueryOptions
+from kvnode.http.route_permissions import data_permissions_only
 from kvnode.http.router import Route
-from kvnode.net.api_error import Refusal
+from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
 from kvnode.replica.futures import wait_for
 from kvnode.scheduling import budget_table
-from kvnode.scheduling.budget import Share
-from kvnode.store.commands.history import Change, Position, check_known
+from kvnode.scheduling.budget import TimeBudget
+from kvnode.store.commands.history import HistoryChange, Position, check_known
 from kvnode.store.encoding.records import decode_key
 from kvnode.store.readable import ReadableStore
 
@@ -92,7 +92,7 @@ _ID: Final = re.compile(r"([0-9]{1,20})(?:\.([0-9]{1,9}))?", re.ASCII)
 _INDEX_MAX: Final = (1 << 64) - 1
 
 
-class Point(NamedTuple):
+class ResumePoint(NamedTuple):
     """The point at which a client resumes, parsed from an event ID."""
 
     index: int  # type: ignore[assignment]  # a field, not tuple.index
@@ -111,7 +111,7 @@ class EncodedChange(NamedTuple):
     event: bytes
 
 
-class Part(NamedTuple):
+class HistoryPart(NamedTuple):
     """An encoded part of the history."""
 
     told: tuple[EncodedChange, ...]
@@ -128,14 +128,14 @@ class Feeds:
         self.settings = settings
         self.initials = asyncio.Semaphore(settings.feed_initials_max)
         """Limits concurrent initial states, because each one pins old files of the storage engine."""
-        self._shared: dict[tuple[Position, bytes, str], Part] = {}
+        self._shared: dict[tuple[Position, bytes, str], HistoryPart] = {}
         self._shared_at = -1
         self._woken: deque[tuple[asyncio.Future[bool], bool]] = deque()
         """The feeds that are ready to resume, in order."""
         self._deferred: deque[tuple[asyncio.Future[bool], bool]] = deque()
         """The feeds that resumed after the time budget was used up. They go first."""
         self._is_resuming = False
-        self._share = Share(budget_table.FEED_S)
+        self._share = TimeBudget(budget_table.FEED_S)
         self._confirming: asyncio.Future[bool] | None = None
         self._confirmed_s = float("-inf")
         self.parked: dict[Callable[[bool], None], None] = {}
@@ -144,14 +144,21 @@ class Feeds:
     def routes(self) -> tuple[Route, ...]:
         """Return the change-feed route."""
         return (
-            Route("GET", "/v1/watch/", self.handle, _PARAMETERS, namespaced=True, needs=by_data),
+            Route(
+                "GET",
+                "/v1/watch/",
+                self.handle,
+                _PARAMETERS,
+                namespaced=True,
+                needs=data_permissions_only,
+            ),
         )
 
     async def handle(self, request: Request) -> Stream:
         """Stream every change under a prefix, in order, as server-sent events."""
-        prefix, options = request.rest, request.options.judged()
+        prefix, options = request.rest, request.options.validated()
         if len(prefix) > self.settings.key_bytes_max:
-            raise Refusal(400, errors.key_too_long(len(prefix), self.settings))
+            raise ApiError(400, errors.key_too_long(len(prefix), self.settings))
         store = partial(_authorized_store, request.store, prefix)
         # Not in the constructor: routes are also built without a replica, to document them.
         self.replica.isolation.subscribe(self._isolated)
@@ -160,7 +167,7 @@ class Feeds:
         head = EVENT_STREAM_HEAD + b"X-Kvnode-Index: %d\r\n" % feed.position.index
         return Stream(200, head, feed.chunks(), endless=True)
 
-    def read(self, store: ReadableStore, since: Position, prefix: bytes) -> Part:
+    def read(self, store: ReadableStore, since: Position, prefix: bytes) -> HistoryPart:
         """Return the changes after a position, from the cache if another feed has just read them.
 
         Raises:
@@ -175,7 +182,7 @@ class Feeds:
             told = tuple(
                 [EncodedChange(change.index, _change_event(change)) for change in changes.found]
             )
-            known = Part(told, changes.position, changes.complete, changes.whole)
+            known = HistoryPart(told, changes.position, changes.complete, changes.whole)
             self._shared[since, prefix, store.viewer] = known
         return known
 
@@ -253,24 +260,24 @@ def _authorized_store(current: Callable[[], ReadableStore], prefix: bytes) -> Re
         PermissionDenied: The token may not list the prefix, or may read no key under it.
     """
     store = current()
-    judge(store, [Need("key", Access.LIST, prefix)])
+    require_permissions(store, [Permission("key", Access.LIST, prefix)])
     if not reads_any_below(store, prefix):
         raise unreadable_prefix(prefix)
     return store
 
 
-def _parse_point(request: Request, options: Options) -> Point | None:
+def _parse_point(request: Request, options: QueryOptions) -> ResumePoint | None:
     """Return the point at which the client wants to resume, or None to start now."""
     last_event_id = request.headers.get("Last-Event-ID", "")
     if last_event_id:
         point = parse_event_id(last_event_id)
         if point is None:
-            raise Refusal(400, "Invalid Last-Event-ID: expected INDEX or INDEX.N")
+            raise ApiError(400, "Invalid Last-Event-ID: expected INDEX or INDEX.N")
         return point
-    return None if options.first("index") is None else Point(options.index, -1)
+    return None if options.first("index") is None else ResumePoint(options.index, -1)
 
 
-def parse_event_id(raw: str) -> Point | None:
+def parse_event_id(raw: str) -> ResumePoint | None:
     """Parse an event ID. Return None if it is malformed."""
     match = _ID.fullmatch(raw)
     if match is None or int(match[1]) > _INDEX_MAX:
@@ -278,14 +285,18 @@ def parse_event_id(raw: str) -> Point | None:
     index, told = int(match[1]), match[2]
     if told is not None and not index:
         return None
-    return Point(index, -1 if told is None else int(told))
+    return ResumePoint(index, -1 if told is None else int(told))
 
 
 class _Feed:
     """One client's change feed."""
 
     def __init__(
-        self, feeds: Feeds, store: Callable[[], ReadableStore], prefix: bytes, point: Point | None
+        self,
+        feeds: Feeds,
+        store: Callable[[], ReadableStore],
+        prefix: bytes,
+        point: ResumePoint | None,
     ) -> None:
         self._feeds = feeds
         self._store = store
@@ -298,7 +309,7 @@ class _Feed:
         """The last change read, which is held back until it is known whether its log entry has more."""
         self._wants_state = False
 
-    async def open(self, options: Options) -> None:
+    async def open(self, options: QueryOptions) -> None:
         """Determine the feed's starting position.
 
         Raises:
@@ -377,7 +388,7 @@ class _Feed:
         """Whether the start event has an ID. It must not replace an ID from the middle of a log entry."""
         return self._point is None or self._point.told < 0
 
-    def _read(self) -> Part | None:
+    def _read(self) -> HistoryPart | None:
         """Read the next changes, or return None if this node has not reached the feed's position."""
         store = self._store()
         if self.position.index > store.data_index:
@@ -394,7 +405,7 @@ class _Feed:
         head = b"id: %d\n" % index if with_id else b""
         return b"event: %b\n%bdata: %b\n\n" % (name, head, dump_json(document))
 
-    def _events(self, part: Part) -> Iterator[bytes]:
+    def _events(self, part: HistoryPart) -> Iterator[bytes]:
         """Yield each change with its ID, skipping those that the client has already received.
 
         An ID must not reveal that the log entry has more changes, because ACLs may hide those from the
@@ -502,7 +513,7 @@ class _Feed:
         return b"up to date" if is_confirmed else _NO_LEADER
 
 
-def _change_event(change: Change) -> bytes:
+def _change_event(change: HistoryChange) -> bytes:
     """Encode a change without its id."""
     index, key, cause, old, new = change
     return b'event: %b\ndata: {"Index":%d,"By":%b,"Key":%b,"New":%b,"Old":%b}\n\n' % (

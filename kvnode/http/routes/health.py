@@ -20,7 +20,7 @@ from kvnode.errors import KvnodeError
 from kvnode.http.context import HttpContext
 from kvnode.http.messages import TEXT_TYPE, Response, error_head
 from kvnode.http.operations import Request
-from kvnode.http.route_permissions import anybody
+from kvnode.http.route_permissions import no_permission
 from kvnode.http.router import Route
 from kvnode.net.error_codes import ErrorCode
 from kvnode.raft.types import Role
@@ -34,7 +34,7 @@ CONFIRM_S = 2.0
 _LABELS = {True: "ok  ", False: "FAIL", None: "note"}
 
 
-class Check(NamedTuple):
+class ProbeCheck(NamedTuple):
     """One check of a probe."""
 
     name: str
@@ -54,11 +54,11 @@ class HealthRoutes:
     def routes(self) -> tuple[Route, ...]:
         """Return the health routes."""
         return (
-            Route("GET", "/health", self.ready, needs=anybody),
-            Route("GET", "/health/live", self.live, needs=anybody),
-            Route("GET", "/health/ready", self.ready, needs=anybody),
-            Route("GET", "/health/leader", self.leader, needs=anybody),
-            Route("GET", "/health/startup", self.startup, needs=anybody),
+            Route("GET", "/health", self.ready, needs=no_permission),
+            Route("GET", "/health/live", self.live, needs=no_permission),
+            Route("GET", "/health/ready", self.ready, needs=no_permission),
+            Route("GET", "/health/leader", self.leader, needs=no_permission),
+            Route("GET", "/health/startup", self.startup, needs=no_permission),
         )
 
     def live(self, request: Request) -> Response:
@@ -75,7 +75,7 @@ class HealthRoutes:
         """Readiness probe: check that the node can serve requests."""
         status = self._replica.status()
         checks = [_running(status), self._leader(status), _caught_up(status)]
-        checks += [Check(name, None, detail) for name, detail in self._notes().items()]
+        checks += [ProbeCheck(name, None, detail) for name, detail in self._notes().items()]
         return _report("ready", checks)
 
     async def leader(self, request: Request) -> Response:
@@ -86,47 +86,51 @@ class HealthRoutes:
                 async with asyncio.timeout(CONFIRM_S):
                     await catch_up(self._replica)
             except TimeoutError:
-                check = Check(
+                check = ProbeCheck(
                     "leader", False, f"no quorum confirmed the leadership within {CONFIRM_S:g} s"
                 )
             except KvnodeError as error:
-                check = Check("leader", False, f"no quorum confirmed the leadership: {error}")
+                check = ProbeCheck("leader", False, f"no quorum confirmed the leadership: {error}")
             else:
                 check = self._leads()
         return _report("leading", [check])
 
-    def _leads(self) -> Check:
+    def _leads(self) -> ProbeCheck:
         status = self._replica.status()
         if status.state != "running":
             return _running(status)
         if status.role is Role.LEADER:
-            return Check("leader", True, f"{status.name} is the leader of term {status.term}")
+            return ProbeCheck("leader", True, f"{status.name} is the leader of term {status.term}")
         name = status.leader_name or status.leader_id
-        return Check("leader", False, f"{name} is the leader" if name else "no leader is known")
+        return ProbeCheck(
+            "leader", False, f"{name} is the leader" if name else "no leader is known"
+        )
 
-    def _leader(self, status: Status) -> Check:
+    def _leader(self, status: Status) -> ProbeCheck:
         if status.leader_id is not None:
-            return Check("leader", True, f"{status.leader_name or status.leader_id} is the leader")
+            return ProbeCheck(
+                "leader", True, f"{status.leader_name or status.leader_id} is the leader"
+            )
         lost = f"no leader known for {status.leader_lost_ms / 1000:.1f} s"
         recent = status.leader_lost_ms < self._leader_grace_ms and status.catch_up_index > 0
-        return Check("leader", recent, lost)
+        return ProbeCheck("leader", recent, lost)
 
 
-def _running(status: Status) -> Check:
+def _running(status: Status) -> ProbeCheck:
     detail = status.state + (f": {status.reason}" if status.reason else "")
-    return Check("state", status.state == "running", detail)
+    return ProbeCheck("state", status.state == "running", detail)
 
 
-def _caught_up(status: Status) -> Check:
+def _caught_up(status: Status) -> ProbeCheck:
     if not status.catch_up_index:
-        return Check("applied", False, "no contact with a leader since startup")
+        return ProbeCheck("applied", False, "no contact with a leader since startup")
     if status.behind:
-        return Check("applied", False, status.behind)
+        return ProbeCheck("applied", False, status.behind)
     detail = f"at index {status.applied_index}; readiness requires index {status.catch_up_index}"
-    return Check("applied", status.applied_index >= status.catch_up_index, detail)
+    return ProbeCheck("applied", status.applied_index >= status.catch_up_index, detail)
 
 
-def _report(word: str, checks: list[Check]) -> Response:
+def _report(word: str, checks: list[ProbeCheck]) -> Response:
     """Build a probe's response: ``word`` or ``not word``, followed by one line per check."""
     failed = [check for check in checks if check.passed is False]
     first = f"not {word}: {', '.join(check.name for check in failed)}" if failed else word
@@ -139,4 +143,4 @@ def _report(word: str, checks: list[Check]) -> Response:
     return Response(200, head, body.encode())
 
 
-LIVE: Final = _report("live", [Check("loop", True, "the event loop is running")])
+LIVE: Final = _report("live", [ProbeCheck("loop", True, "the event loop is running")])

@@ -18,18 +18,18 @@ from kvnode.gocompat.go_text import format_duration, quote
 from kvnode.http import errors
 from kvnode.http.context import HttpSettings
 from kvnode.http.kv_serializers import entry_json, revisions_json, timed_entry_json
-from kvnode.http.listing.key_lists import UNREADABLE, IndexOf, Wanted
-from kvnode.http.listing.list_builder import Listed
+from kvnode.http.listing.key_lists import UNREADABLE, KeyListQuery, PrefixIndexQuery
+from kvnode.http.listing.list_builder import ListResult
 from kvnode.http.messages import JSON_TYPE, TEXT_TYPE, VARY, Response
 from kvnode.http.operations import (
     KEYS,
     ChangedSince,
-    Found,
     Listing,
     Operation,
     Read,
+    ReadResult,
     Request,
-    Watch,
+    WatchCondition,
     Write,
 )
 from kvnode.http.parameters import (
@@ -45,19 +45,19 @@ from kvnode.http.parameters import (
     Parameter,
 )
 from kvnode.http.paths import resolve
-from kvnode.http.query_options import Options, parse_options, refuse_namespace
+from kvnode.http.query_options import QueryOptions, parse_options, reject_namespace
 from kvnode.http.query_string import encode_query
-from kvnode.http.route_permissions import by_data
+from kvnode.http.route_permissions import data_permissions_only
 from kvnode.http.router import Route
 from kvnode.http.routes import kv_extra, session_ids
-from kvnode.net.api_error import Refusal
+from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import ReadView
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.commands.kv_extra import KvCopy
 from kvnode.store.commands.sessions import KvLock, KvPut, KvUnlock, PutMode
 from kvnode.store.encoding.records import named
-from kvnode.store.paging import Page
+from kvnode.store.paging import PageRequest
 from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Result
 
@@ -146,12 +146,12 @@ class KeyRoutes:
             Route("POST", own, parse, _WRITES, large_body=True, summary=write),
             Route("DELETE", own, parse, _DELETES, summary=delete),
         )
-        return tuple([route._replace(needs=by_data) for route in declared])
+        return tuple([route._replace(needs=data_permissions_only) for route in declared])
 
     def _parse(self, request: Request) -> Operation | Response:
         method, path, query, headers, body = request[:5]
         if path.startswith(V1_PREFIX):
-            refuse_namespace(headers)
+            reject_namespace(headers)
         return parse_decoded(method, path, query, body, self._settings)
 
 
@@ -171,8 +171,8 @@ def parse(
         return path
     try:
         return parse_decoded(method, path, raw_query, body, settings)
-    except Refusal as refusal:
-        return errors.refuse(refusal, v1=path.startswith(V1_PREFIX), write=False)
+    except ApiError as refusal:
+        return errors.error_response(refusal, v1=path.startswith(V1_PREFIX), write=False)
 
 
 def parse_decoded(
@@ -191,11 +191,11 @@ def parse_decoded(
             return Read(plain, _reader(key, v1, not v1, None), None, v1)
         if method == "PUT" and not raw_query:
             return _write(named(KvSet, (key, body, 0, None)), v1)
-    options = parse_options(raw_query).judged()
+    options = parse_options(raw_query).validated()
     values = options.values
     reads = method in {"GET", "HEAD"}
     if options.enterprise and (key or not reads or "recurse" in values or "keys" in values):
-        raise Refusal(400, options.enterprise)
+        raise ApiError(400, options.enterprise)
     parsed: Operation | Response
     if reads:
         parsed = _parse_get(v1, key, options)
@@ -205,26 +205,26 @@ def parse_decoded(
         assert method == "DELETE", "the servers pass no other method"
         parsed = _write(_parse_delete(key, options), v1)
     if len(key) > settings.key_bytes_max:
-        raise Refusal(400, errors.key_too_long(len(key), settings))
+        raise ApiError(400, errors.key_too_long(len(key), settings))
     if values and v1:
-        options.refuse_datacenter(settings.datacenter)
+        options.check_datacenter(settings.datacenter)
     return parsed
 
 
-def _parse_get(v1: bool, key: bytes, options: Options) -> Read:
+def _parse_get(v1: bool, key: bytes, options: QueryOptions) -> Read:
     values = options.values
     past = "history" in values or "as_of" in values
     if not past and ("keys" in values or ("recurse" in values and v1)):
         return _parse_list(v1, key, options)
     if past:
         if sum(name in values for name in ("history", "as_of", "keys", "recurse")) > 1:
-            raise Refusal(400, "history, as_of, keys and recurse are mutually exclusive")
+            raise ApiError(400, "history, as_of, keys and recurse are mutually exclusive")
         if options.index:
             message = "index (a blocking query) cannot be combined with history or as_of"
-            raise Refusal(400, message)
+            raise ApiError(400, message)
     if not key:
         hint = "" if v1 or past else "; add ?keys to list all keys"
-        raise Refusal(400, _MISSING_KEY + hint)
+        raise ApiError(400, _MISSING_KEY + hint)
     if "history" in values:
         return Read(options, partial(_read_history, key, v1, kv_extra.parse_limit(options)), v1=v1)
     raw = not v1 or "raw" in values
@@ -236,7 +236,7 @@ def _parse_get(v1: bool, key: bytes, options: Options) -> Read:
     )
 
 
-def _parse_list(v1: bool, key: bytes, options: Options) -> Read:
+def _parse_list(v1: bool, key: bytes, options: QueryOptions) -> Read:
     names = "keys" in options.values
     # Consul also accepts the misspelling, but the correct spelling takes precedence.
     separator = options.first("separator")
@@ -253,55 +253,55 @@ def _parse_list(v1: bool, key: bytes, options: Options) -> Read:
 
 
 def _parse_put(
-    v1: bool, key: bytes, options: Options, body: bytes, settings: HttpSettings
+    v1: bool, key: bytes, options: QueryOptions, body: bytes, settings: HttpSettings
 ) -> Write | Response:
     values = options.values
     if not kv_extra.WRITES.isdisjoint(values):
         return _write(kv_extra.parse_put(key, options, body, settings), v1)
     if not key:
-        raise Refusal(400, _MISSING_KEY)
+        raise ApiError(400, _MISSING_KEY)
     if not values:
         return _write(KvSet(key, body), v1)
     _reject_conflict(options, ("cas", "acquire", "release"))
     flags, cas = options.number("flags") or 0, options.number("cas")
     if "acquire" in values:
-        session = session_ids.wanted(options, "acquire")
+        session = session_ids.session_in_query(options, "acquire")
         return _write(KvLock(key, body, session, flags), v1)
     if "release" in values:
         try:
-            session = session_ids.wanted(options, "release")
-        except Refusal:
+            session = session_ids.session_in_query(options, "release")
+        except ApiError:
             if not options.first("release"):
                 raise
             # An invalid session ID cannot hold the lock, so Consul returns false instead of an error.
             if not v1:
-                raise Refusal(409, _NOT_HELD) from None
+                raise ApiError(409, _NOT_HELD) from None
             return Response(200, VARY + JSON_TYPE, b"false\n" if options.pretty else b"false")
         return _write(KvUnlock(key, body, session, flags), v1)
     return _write(KvSet(key, body, flags, cas), v1)
 
 
-def _parse_delete(key: bytes, options: Options) -> Command:
+def _parse_delete(key: bytes, options: QueryOptions) -> Command:
     _reject_conflict(options, ("recurse", "cas"))
     if "recurse" in options.values:
         return KvDeleteTree(key)
     if not key:
-        raise Refusal(400, _MISSING_KEY)
+        raise ApiError(400, _MISSING_KEY)
     return KvDelete(key, options.number("cas"))
 
 
-def _reject_conflict(options: Options, names: tuple[str, ...]) -> None:
+def _reject_conflict(options: QueryOptions, names: tuple[str, ...]) -> None:
     """Reject a request that has more than one of ``names``. Consul ends this message with a newline."""
     if sum(name in options.values for name in names) > 1:
-        raise Refusal(400, f"Conflicting flags: {encode_query(options.values)}\n")
+        raise ApiError(400, f"Conflicting flags: {encode_query(options.values)}\n")
 
 
 # -- reads: called inside the replica's read callback ---------------------------------------------
 
 
-def _watch(key: bytes, options: Options, *, is_list: bool) -> Watch:
+def _watch(key: bytes, options: QueryOptions, *, is_list: bool) -> WatchCondition:
     """Return a watch that waits until the read's index exceeds the client's."""
-    return Watch(KEYS, key, is_list, partial(_has_news, key, options.index, is_list))
+    return WatchCondition(KEYS, key, is_list, partial(_has_news, key, options.index, is_list))
 
 
 def _has_news(
@@ -315,12 +315,12 @@ def _has_news(
     if not key:
         return True
     changed = changed_since(index, key)
-    return Listing(IndexOf(key), store=store) if changed is None else changed
+    return Listing(PrefixIndexQuery(key), store=store) if changed is None else changed
 
 
 def _reader(
     key: bytes, v1: bool, raw: bool, as_of: int | None
-) -> Callable[[ReadableStore, ReadView, Options], Found]:
+) -> Callable[[ReadableStore, ReadView, QueryOptions], ReadResult]:
     """Return the read function. Like ``_write``, it uses a lambda: compiled, ``partial`` is 3 times
     slower.
     """
@@ -328,15 +328,15 @@ def _reader(
 
 
 def _read_key(
-    key: bytes, v1: bool, raw: bool, as_of: int | None, store: ReadableStore, options: Options
-) -> Found:
+    key: bytes, v1: bool, raw: bool, as_of: int | None, store: ReadableStore, options: QueryOptions
+) -> ReadResult:
     """Read one key. With ``raw``, return only its value."""
     pair = store.get(key) if as_of is None else store.as_of(key, as_of)
     if pair is None:
-        return Found(store.kv_index(), b"", b"", 404)
+        return ReadResult(store.kv_index(), b"", b"", 404)
     index = store.key_index(pair)
     if not (raw or options.values):
-        return Found(index, b"[%b]" % entry_json(pair))
+        return ReadResult(index, b"[%b]" % entry_json(pair))
     head, ttl = b"", None
     if "ttl" in options.values:
         ttl = store.ttl(key)
@@ -346,32 +346,32 @@ def _read_key(
         if not v1:
             head += b"X-Kvnode-Index: %d\r\n" % pair.modify_index
             head += b"X-Kvnode-Flags: %d\r\n" % pair.flags
-        return Found(index, pair.value, _RAW_TYPE + head)
+        return ReadResult(index, pair.value, _RAW_TYPE + head)
     body = b"[%b]" % (entry_json(pair) if ttl is None else timed_entry_json(pair, ttl))
-    return Found(index, body, JSON_TYPE + head)
+    return ReadResult(index, body, JSON_TYPE + head)
 
 
 def _read_history(
-    key: bytes, v1: bool, limit: int, store: ReadableStore, _: ReadView, _options: Options
-) -> Found:
+    key: bytes, v1: bool, limit: int, store: ReadableStore, _: ReadView, _options: QueryOptions
+) -> ReadResult:
     """Return a key's newest revisions, or 404 if the history has none."""
     revisions = store.history(key, limit=limit, bytes_max=kv_extra.HISTORY_BYTES_MAX)
     head = b"X-Kvnode-Oldest-Index: %d\r\n" % store.history_floor()
     if not revisions.complete:
         head += b"X-Kvnode-More: true\r\n"
     if not revisions.found:
-        return Found(store.kv_index(), b"", head, 404)
+        return ReadResult(store.kv_index(), b"", head, 404)
     body = revisions_json(revisions)
-    return Found(store.kv_index(), body if v1 else body + b"\n", head + JSON_TYPE)
+    return ReadResult(store.kv_index(), body if v1 else body + b"\n", head + JSON_TYPE)
 
 
 def _list(
-    key: bytes, v1: bool, cut: bytes | None, page: Page | None,
-    _store: ReadableStore, _view: ReadView, options: Options,
+    key: bytes, v1: bool, cut: bytes | None, page: PageRequest | None,
+    _store: ReadableStore, _view: ReadView, options: QueryOptions,
 ) -> Listing:  # fmt: skip
     """List the entries under a prefix if ``cut`` is None, otherwise the names truncated after ``cut``."""
     values = options.values
-    wanted = Wanted(
+    wanted = KeyListQuery(
         key,
         cut is None,
         cut or b"",
@@ -383,7 +383,7 @@ def _list(
     return Listing(wanted, partial(_listed, v1, wanted))
 
 
-def _listed(v1: bool, wanted: Wanted, listed: Listed) -> Found:
+def _listed(v1: bool, wanted: KeyListQuery, listed: ListResult) -> ReadResult:
     denied = _DENIED_HEAD if listed.summary == UNREADABLE else b""
     if denied and not v1:
         raise unreadable_prefix(wanted.prefix)
@@ -394,8 +394,8 @@ def _listed(v1: bool, wanted: Wanted, listed: Listed) -> Found:
             head += b"X-Kvnode-Index: %d\r\n" % (index or 1)
     elif v1 and not listed.count and (wanted.entries or wanted.prefix):
         # Listing the names under the empty prefix returns an empty array instead of 404, as in Consul.
-        return Found(index, b"", denied, 404)
-    return Found(index, body if v1 or body.endswith(b"\n") else body + b"\n", head)
+        return ReadResult(index, b"", denied, 404)
+    return ReadResult(index, body if v1 or body.endswith(b"\n") else body + b"\n", head)
 
 
 # -- writes ---------------------------------------------------------------------------------------
@@ -413,7 +413,7 @@ def _written(command: Command, v1: bool, result: Result) -> Response:
         return Response(200, _WRITE_HEAD % index, b"true")
     if value is None:
         assert isinstance(command, (KvLock, KvPut)), "nothing else needs a session"
-        raise Refusal(500, f"invalid session {quote(command.session)}")
+        raise ApiError(500, f"invalid session {quote(command.session)}")
     if value is True or value is False:
         if not v1:
             status, text = (

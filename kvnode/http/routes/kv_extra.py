@@ -14,15 +14,15 @@ from urllib.parse import quote_from_bytes
 from kvnode.gocompat.go_text import INT64_MAX, format_duration, parse_duration_ns, parse_uint, quote
 from kvnode.http.context import HttpSettings
 from kvnode.http.parameters import FLAG, INTEGER, NUMBER, Parameter
-from kvnode.http.query_options import Options
+from kvnode.http.query_options import QueryOptions
 from kvnode.http.query_string import encode_query
-from kvnode.http.routes.session_ids import wanted
-from kvnode.net.api_error import Refusal
+from kvnode.http.routes.session_ids import session_in_query
+from kvnode.net.api_error import ApiError
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv_extra import KvAdd, KvCopy
 from kvnode.store.commands.sessions import KvPut, PutMode
 from kvnode.store.encoding.validation import INT64_MIN
-from kvnode.store.paging import Page
+from kvnode.store.paging import PageRequest
 
 WRITE_PARAMETERS: Final = (
     Parameter("if-index", "Like cas, but for acquire and release."),
@@ -107,7 +107,7 @@ _NOT_WITH: Final = {
 _INTEGER: Final = re.compile(r"[-+]?[0-9]{1,25}").fullmatch
 
 
-def parse_page(options: Options) -> Page | None:
+def parse_page(options: QueryOptions) -> PageRequest | None:
     """Parse the pagination and range parameters. Return None if there are none.
 
     Raises:
@@ -123,15 +123,15 @@ def parse_page(options: Options) -> Page | None:
         except ValueError:
             limit = 0
         if not limit:
-            raise Refusal(400, "Invalid limit: must be a positive integer")
+            raise ApiError(400, "Invalid limit: must be a positive integer")
     after = _bytes(options, "after")
     if after is not None and after.startswith(_BASE64_CURSOR):
         try:
             after = b64decode(after[len(_BASE64_CURSOR) :], validate=True)
         except Base64Error as error:
             message = "Invalid after: pass the unchanged value of X-Kvnode-Next-After"
-            raise Refusal(400, message) from error
-    return Page(
+            raise ApiError(400, message) from error
+    return PageRequest(
         limit,
         after,
         "reverse" in values,
@@ -140,7 +140,7 @@ def parse_page(options: Options) -> Page | None:
     )
 
 
-def _bytes(options: Options, name: str) -> bytes | None:
+def _bytes(options: QueryOptions, name: str) -> bytes | None:
     value = options.first(name)
     return None if value is None else value.encode("utf-8", "surrogateescape")
 
@@ -155,7 +155,7 @@ def next_after(name: bytes | None) -> bytes:
     return NEXT_AFTER % quoted.encode()
 
 
-def parse_put(key: bytes, options: Options, body: bytes, settings: HttpSettings) -> Command:
+def parse_put(key: bytes, options: QueryOptions, body: bytes, settings: HttpSettings) -> Command:
     """Parse a PUT that has one of ``WRITE_PARAMETERS``.
 
     Raises:
@@ -169,26 +169,26 @@ def parse_put(key: bytes, options: Options, body: bytes, settings: HttpSettings)
         if name in values:
             clash = clash or any(other in values for other in _NOT_WITH.get(name, ()))
     if clash:
-        raise Refusal(400, f"Conflicting flags: {encode_query(values)}\n")
+        raise ApiError(400, f"Conflicting flags: {encode_query(values)}\n")
     verb = verbs[0] if verbs else ""
     if verb in ("copy", "move"):
         return _parse_copy(key, verb, options, body, settings)
     if not key:
-        raise Refusal(400, "Missing key name")
+        raise ApiError(400, "Missing key name")
     if verb == "add":
         return _parse_add(key, options, body, settings)
     return _parse_general(key, verb, options, body, settings)
 
 
 def _parse_general(
-    key: bytes, verb: str, options: Options, body: bytes, settings: HttpSettings
+    key: bytes, verb: str, options: QueryOptions, body: bytes, settings: HttpSettings
 ) -> KvPut:
     values = options.values
     keep = "keep" in values
     if keep and not verb:
-        raise Refusal(400, "?keep requires ?acquire or ?release")
+        raise ApiError(400, "?keep requires ?acquire or ?release")
     if keep and body:
-        raise Refusal(400, "?keep preserves the stored value, so the request takes no body")
+        raise ApiError(400, "?keep preserves the stored value, so the request takes no body")
     condition = "if-index" if "if-index" in values else "cas"
     put = KvPut(
         key,
@@ -201,56 +201,59 @@ def _parse_general(
     if not verb:
         return put
     return put._replace(
-        session=wanted(options, verb), mode=PutMode.LOCK if verb == "acquire" else PutMode.UNLOCK
+        session=session_in_query(options, verb),
+        mode=PutMode.LOCK if verb == "acquire" else PutMode.UNLOCK,
     )
 
 
-def _ttl_ns(options: Options, settings: HttpSettings) -> int:
+def _ttl_ns(options: QueryOptions, settings: HttpSettings) -> int:
     shown = options.first("ttl")
     if shown is None:
         return 0
     try:
         ttl_ns = parse_duration_ns(shown)
     except ValueError as error:
-        raise Refusal(400, f"Invalid ttl: {error}") from error
+        raise ApiError(400, f"Invalid ttl: {error}") from error
     least = max(1, round(settings.key_ttl_min_s * 10**9))
     if ttl_ns < least:
         shortest = f"the minimum is {format_duration(least)} (setting key_ttl_min_s)"
-        raise Refusal(400, f"Invalid ttl {quote(shown)}: {shortest}")
+        raise ApiError(400, f"Invalid ttl {quote(shown)}: {shortest}")
     if ttl_ns > TTL_MAX_NS:
         longest = f"the maximum is {format_duration(TTL_MAX_NS)}"
-        raise Refusal(400, f"Invalid ttl {quote(shown)}: {longest}")
+        raise ApiError(400, f"Invalid ttl {quote(shown)}: {longest}")
     return ttl_ns
 
 
-def _parse_add(key: bytes, options: Options, body: bytes, settings: HttpSettings) -> KvAdd:
+def _parse_add(key: bytes, options: QueryOptions, body: bytes, settings: HttpSettings) -> KvAdd:
     shown = options.values["add"][0]
     if body:
-        raise Refusal(400, "?add changes the stored number, so the request takes no body")
+        raise ApiError(400, "?add changes the stored number, so the request takes no body")
     # A plus sign in a query string is decoded as a space.
     found = _INTEGER(shown.strip(" "))
     delta = int(found[0]) if found else INT64_MAX + 1
     if not INT64_MIN <= delta <= INT64_MAX:
-        raise Refusal(400, f"Invalid add {quote(shown)}: must be an integer from -2^63 to 2^63-1")
+        raise ApiError(400, f"Invalid add {quote(shown)}: must be an integer from -2^63 to 2^63-1")
     return KvAdd(key, delta, options.number("cas"), _ttl_ns(options, settings))
 
 
 def _parse_copy(
-    key: bytes, verb: str, options: Options, body: bytes, settings: HttpSettings
+    key: bytes, verb: str, options: QueryOptions, body: bytes, settings: HttpSettings
 ) -> KvCopy:
     values = options.values
     tree = "recurse" in values
     source = _bytes(options, verb)
     if not source:
-        raise Refusal(400, f"Missing key name: ?{verb}=<source>")
+        raise ApiError(400, f"Missing key name: ?{verb}=<source>")
     if source == key:
-        raise Refusal(400, f"source and target of ?{verb} are the same")
+        raise ApiError(400, f"source and target of ?{verb} are the same")
     if not key and not tree:
-        raise Refusal(400, "Missing key name")
+        raise ApiError(400, "Missing key name")
     if body:
-        raise Refusal(400, f"?{verb} takes the value from the source, so the request takes no body")
+        raise ApiError(
+            400, f"?{verb} takes the value from the source, so the request takes no body"
+        )
     if tree and "cas" in values:
-        raise Refusal(400, f"Conflicting flags: {encode_query(values)}\n")
+        raise ApiError(400, f"Conflicting flags: {encode_query(values)}\n")
     return KvCopy(
         source,
         key,
@@ -264,7 +267,7 @@ def _parse_copy(
     )
 
 
-def parse_as_of(options: Options) -> int | None:
+def parse_as_of(options: QueryOptions) -> int | None:
     """Return the ``as_of`` index, or None if it is absent.
 
     Raises:
@@ -276,10 +279,10 @@ def parse_as_of(options: Options) -> int | None:
     try:
         return parse_uint(raw)
     except ValueError as error:
-        raise Refusal(400, "Invalid as_of index") from error
+        raise ApiError(400, "Invalid as_of index") from error
 
 
-def parse_limit(options: Options) -> int:
+def parse_limit(options: QueryOptions) -> int:
     """Return the requested number of revisions.
 
     Raises:
@@ -291,5 +294,5 @@ def parse_limit(options: Options) -> int:
     except ValueError:
         limit = 0
     if not 1 <= limit <= LIMIT_MAX:
-        raise Refusal(400, f"Invalid limit: must be an integer from 1 to {LIMIT_MAX}")
+        raise ApiError(400, f"Invalid limit: must be an integer from 1 to {LIMIT_MAX}")
     return limit

@@ -34,26 +34,26 @@ from kvnode.auth.method_config import METHOD_TYPES, validate_config, without_cre
 from kvnode.auth.selectors import parse_selector
 from kvnode.errors import BadRequest, LevelTooLow, PermissionDenied
 from kvnode.feature_levels import release_of
-from kvnode.gocompat.go_json import Members
+from kvnode.gocompat.go_json import JsonFields
 from kvnode.gocompat.go_text import format_duration, quote
 from kvnode.http.context import HttpSettings
-from kvnode.http.messages import Response, json_answer
+from kvnode.http.messages import Response, json_response
 from kvnode.http.operations import Read, Request
 from kvnode.http.parameters import BLOCKING, DC, PRETTY, Parameter
-from kvnode.http.route_permissions import ACL_READ, ACL_WRITE, anybody
+from kvnode.http.route_permissions import ACL_READ, ACL_WRITE, no_permission
 from kvnode.http.router import Route
 from kvnode.http.routes import acl_requests
 from kvnode.http.routes.acl_crud import (
+    AclChange,
     AclRows,
-    Change,
     new_token,
-    replacing,
+    plan_method_removal,
+    plan_put,
     rows_of,
-    without_method,
 )
 from kvnode.http.routes.acl_serializers import binding_rule_json, method_json, token_json
 from kvnode.http.routes.token_writer import TokenWriter
-from kvnode.net.api_error import Refusal
+from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.replica.futures import catch_up
 from kvnode.store.commands.acl import AclRow
@@ -93,8 +93,8 @@ class LoginRoutes:
         """Return the routes that this class handles."""
         method, rule = "/v1/acl/auth-method", "/v1/acl/binding-rule"
         return (
-            Route("POST", "/v1/acl/login", self.login, _WRITE, needs=anybody),
-            Route("POST", "/v1/acl/logout", self.logout, _WRITE, needs=anybody),
+            Route("POST", "/v1/acl/login", self.login, _WRITE, needs=no_permission),
+            Route("POST", "/v1/acl/logout", self.logout, _WRITE, needs=no_permission),
             Route("GET", method + "s", self.methods, BLOCKING, needs=ACL_READ),
             Route("PUT", method, self.write_method, _WRITE, needs=ACL_WRITE),
             Route("GET", method + "/", self.method, BLOCKING, needs=ACL_READ),
@@ -111,7 +111,7 @@ class LoginRoutes:
 
     async def login(self, request: Request) -> Response:
         """Exchange a bearer token for an ACL token."""
-        members = acl_requests.read_members(request.body, "Login")
+        members = acl_requests.decode_body(request.body, "Login")
         with acl_requests.decoding("Login"):
             name = acl_requests.limited_text(members, "AuthMethod", limits.ACL_NAME)
             bearer = acl_requests.limited_text(members, "BearerToken", limits.BEARER_TOKEN)
@@ -125,13 +125,13 @@ class LoginRoutes:
                 if token is not None:
                     variables = login.identity.variables
                     self._access.audit.logged_in(request.caller, token.row_id, name, variables)
-                    return json_answer(token_json(self._replica.store.engine, token, secret))
+                    return json_response(token_json(self._replica.store.engine, token, secret))
         except PermissionDenied as denied:
             self._access.audit.login_failed(request.caller, name, denied)
             raise
         except (LoginError, limits.LimitError) as error:
             self._access.audit.login_failed(request.caller, name, error)
-            raise Refusal(500, str(error)) from error
+            raise ApiError(500, str(error)) from error
 
     async def _verify(self, name: str, bearer: str) -> _VerifiedLogin:
         """Verify a bearer token and evaluate the method's binding rules."""
@@ -176,11 +176,11 @@ class LoginRoutes:
         if not request.secret:
             raise PermissionDenied("ACL not found")
 
-        def plan(_: Engine) -> Change:
+        def plan(_: Engine) -> AclChange:
             token = self._access.token(request.secret)
             if not token.auth_method:
                 raise PermissionDenied(lacks="a token from a login")
-            return Change((), rows_of(token), lambda _: True)
+            return AclChange((), rows_of(token), lambda _: True)
 
         return self._rows.change(plan)
 
@@ -196,7 +196,7 @@ class LoginRoutes:
 
     def method(self, request: Request) -> Read:
         """Read an auth method. Its credentials are shown only to a token that may write ACLs."""
-        name = acl_requests.wanted_name(request, "auth method name")
+        name = acl_requests.require_name(request, "auth method name")
 
         def show(_: Engine, method: AuthMethod) -> dict[str, Any]:
             shown = method_json(method)
@@ -206,36 +206,36 @@ class LoginRoutes:
             return shown
 
         return self._rows.read(
-            request, lambda engine: find(engine, AuthMethod, name), show, Refusal(404, "")
+            request, lambda engine: find(engine, AuthMethod, name), show, ApiError(404, "")
         )
 
     def write_method(self, request: Request) -> Read:
         """Create or update an auth method."""
-        members = acl_requests.read_members(request.body, "AuthMethod")
+        members = acl_requests.decode_body(request.body, "AuthMethod")
         given, config = _read_method(members, request.name), members.get("Config") or {}
 
-        def plan(engine: Engine) -> Change:
+        def plan(engine: Engine) -> AclChange:
             former = find(engine, AuthMethod, given.row_id)
             kind = given.type or (former.type if former else "")
             if kind not in METHOD_TYPES:
-                raise Refusal(500, "Invalid Auth Method: Type should be one of: [jwt kubernetes]")
+                raise ApiError(500, "Invalid Auth Method: Type should be one of: [jwt kubernetes]")
             if former is not None and former.type != kind:
-                raise Refusal(500, "the Type field of an Auth Method is immutable")
+                raise ApiError(500, "the Type field of an Auth Method is immutable")
             try:
                 validate_config(kind, config)
             except limits.LimitError as error:
                 raise acl_requests.failed("AuthMethod", error) from error
             except ValueError as error:
-                raise Refusal(500, f"Invalid Auth Method: {error}") from error
+                raise ApiError(500, f"Invalid Auth Method: {error}") from error
             method = given._replace(type=kind, config=json.dumps(config, sort_keys=True))
-            return replacing(former, method, method_json)
+            return plan_put(former, method, method_json)
 
         return self._rows.change(plan)
 
     def delete_method(self, request: Request) -> Coroutine[Any, Any, Response]:
         """Delete an auth method, its binding rules, and the tokens that it issued."""
-        name = acl_requests.wanted_name(request, "auth method name")
-        return self._rows.change_in_turns(request, partial(without_method, name))
+        name = acl_requests.require_name(request, "auth method name")
+        return self._rows.change_in_slices(request, partial(plan_method_removal, name))
 
     # -- binding rules --------------------------------------------------------------------------------
 
@@ -253,17 +253,17 @@ class LoginRoutes:
 
     def rule(self, request: Request) -> Read:
         """Read a binding rule."""
-        row_id = acl_requests.wanted_id(request, "binding rule")
+        row_id = acl_requests.require_id(request, "binding rule")
         return self._rows.read(
             request,
             lambda engine: find(engine, BindingRule, row_id),
             lambda _, rule: binding_rule_json(rule),
-            Refusal(404, ""),
+            ApiError(404, ""),
         )
 
     def write_rule(self, request: Request) -> Read:
         """Create or update a binding rule."""
-        members = acl_requests.read_members(request.body, "BindingRule")
+        members = acl_requests.decode_body(request.body, "BindingRule")
         row_id, is_new = acl_requests.row_id(members, request, "BindingRule", "binding rule")
         with acl_requests.decoding("BindingRule"):
             given = BindingRule(
@@ -276,28 +276,28 @@ class LoginRoutes:
                 acl_requests.variable_of(members, "BindVars"),
             )
 
-        def plan(engine: Engine) -> Change:
+        def plan(engine: Engine) -> AclChange:
             former = find(engine, BindingRule, row_id)
             if former is None and not is_new:
-                raise Refusal(500, f"cannot find binding rule {row_id}")
+                raise ApiError(500, f"cannot find binding rule {row_id}")
             rule = given._replace(method=given.method or (former.method if former else ""))
             _check_rule(engine, rule, self._replica.store.level())
             if former is None or former.method != rule.method:
                 with acl_requests.decoding("BindingRule"):
                     limits.BINDING_RULES.check(len(binding_rule_rows(engine, rule.method)) + 1)
-            return replacing(former, rule, binding_rule_json)
+            return plan_put(former, rule, binding_rule_json)
 
         return self._rows.change(plan)
 
     def delete_rule(self, request: Request) -> Read:
         """Delete a binding rule. Existing tokens keep their permissions."""
-        row_id = acl_requests.wanted_id(request, "binding rule")
+        row_id = acl_requests.require_id(request, "binding rule")
         return self._rows.change(
-            lambda _: Change((), [(KINDS[BindingRule], row_id)], lambda _: True)
+            lambda _: AclChange((), [(KINDS[BindingRule], row_id)], lambda _: True)
         )
 
 
-def _login_description(members: Members) -> str:
+def _login_description(members: JsonFields) -> str:
     """Return the description of a login's token, which includes the ``Meta`` of the request."""
     meta = members.typed("Meta", dict, "map[string]string")
     if not meta:
@@ -322,7 +322,7 @@ def _evaluate(method: AuthMethod, rows: list[AclRow], identity: Identity) -> lis
     return bindings.bind(selected, identity.variables)
 
 
-def _read_method(members: Members, name_in_path: str) -> AuthMethod:
+def _read_method(members: JsonFields, name_in_path: str) -> AuthMethod:
     """Build an auth method from a body, without its configuration."""
     with acl_requests.decoding("AuthMethod"):
         name = members.text("Name") or name_in_path
@@ -335,42 +335,42 @@ def _read_method(members: Members, name_in_path: str) -> AuthMethod:
             display_name=acl_requests.limited_text(members, "DisplayName", limits.ACL_DESCRIPTION),
         )
     if name_in_path not in ("", name):
-        raise Refusal(400, "Bad request: AuthMethod Name in URL and payload do not match")
+        raise ApiError(400, "Bad request: AuthMethod Name in URL and payload do not match")
     acl_requests.check_name("Auth Method", name)
     if method.token_ttl_ns and method.token_ttl_ns < _TOKEN_TTL_MIN_NS:
         ttl, least = format_duration(method.token_ttl_ns), format_duration(_TOKEN_TTL_MIN_NS)
-        raise Refusal(500, f"MaxTokenTTL {ttl} cannot be less than {least}")
+        raise ApiError(500, f"MaxTokenTTL {ttl} cannot be less than {least}")
     if method.locality not in ("", "local", "global"):
         problem = "TokenLocality should be one of 'local' or 'global'"
-        raise Refusal(500, f"Invalid Auth Method: {problem}")
+        raise ApiError(500, f"Invalid Auth Method: {problem}")
     return method
 
 
 def _check_rule(engine: Engine, rule: BindingRule, level: int) -> None:
     """Reject a binding rule that could never work, or that needs more than the feature level ``level``."""
     if not rule.method:
-        raise Refusal(500, "Invalid Binding Rule: no AuthMethod is set")
+        raise ApiError(500, "Invalid Binding Rule: no AuthMethod is set")
     method = find(engine, AuthMethod, rule.method)
     if method is None:
-        raise Refusal(500, f"cannot find auth method with name {quote(rule.method)}")
+        raise ApiError(500, f"cannot find auth method with name {quote(rule.method)}")
     try:
         parse_selector(rule.selector, method.type)
     except BadRequest as error:
-        raise Refusal(500, f"invalid Binding Rule: Selector is invalid: {error}") from error
+        raise ApiError(500, f"invalid Binding Rule: Selector is invalid: {error}") from error
     if rule.bind_type not in BIND_TYPES:
-        raise Refusal(500, f"Invalid Binding Rule: unknown BindType {quote(rule.bind_type)}")
+        raise ApiError(500, f"Invalid Binding Rule: unknown BindType {quote(rule.bind_type)}")
     if rule.bind_type == "policy" and level < _POLICY_BINDING_LEVEL:
         raise LevelTooLow(
             f'BindType "policy" needs kvnode {release_of(_POLICY_BINDING_LEVEL)} on all members '
             "and a finalized upgrade (kvnode operator upgrade status)"
         )
     if not rule.bind_name:
-        raise Refusal(500, "Invalid Binding Rule: no BindName is set")
+        raise ApiError(500, "Invalid Binding Rule: no BindName is set")
     if rule.bind_variable and rule.bind_type != TEMPLATED:
-        raise Refusal(500, f"Invalid Binding Rule: BindVars needs the BindType {TEMPLATED}")
+        raise ApiError(500, f"Invalid Binding Rule: BindVars needs the BindType {TEMPLATED}")
     try:
         bindings.check_rule(rule, config_of(method))
     except ValueError as error:
-        raise Refusal(500, f"Invalid Binding Rule: invalid BindName: {error}") from error
+        raise ApiError(500, f"Invalid Binding Rule: invalid BindName: {error}") from error
     except LoginError as error:
-        raise Refusal(500, str(error)) from error
+        raise ApiError(500, str(error)) from error

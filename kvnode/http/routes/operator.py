@@ -10,21 +10,21 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Any, Final
 
-from kvnode.acl.filtered_store import unfiltered_registry
+from kvnode.acl.filtered_store import unfiltered_catalog
 from kvnode.acl.rules import Access
 from kvnode.errors import BadRequest
-from kvnode.gocompat.go_json import Members, load
+from kvnode.gocompat.go_json import JsonFields, load
 from kvnode.gocompat.go_text import INT64_MAX, format_duration, parse_duration_ns, parse_uint, quote
 from kvnode.http.context import CONSUL_VERSION, HttpSettings
 from kvnode.http.listing.json_stream import Document, Items
-from kvnode.http.listing.list_builder import Listed
-from kvnode.http.messages import JSON_TYPE, VARY, Response, dump_json, error_head, json_answer
-from kvnode.http.operations import Ask, Listing, Read, Request, Write
+from kvnode.http.listing.list_builder import ListResult
+from kvnode.http.messages import JSON_TYPE, VARY, Response, dump_json, error_head, json_response
+from kvnode.http.operations import Listing, Read, ReplicaCall, Request, Write
 from kvnode.http.parameters import DC, FLAG, INTEGER, Parameter
-from kvnode.http.query_options import Options
+from kvnode.http.query_options import QueryOptions
 from kvnode.http.route_permissions import OPERATOR_READ, OPERATOR_WRITE, whole
 from kvnode.http.router import Route
-from kvnode.net.api_error import Refusal
+from kvnode.net.api_error import ApiError
 from kvnode.net.error_codes import ErrorCode
 from kvnode.raft.types import NodeId
 from kvnode.replica.facade import (
@@ -143,31 +143,31 @@ class OperatorRoutes:
                 }
                 for member in status.members
             ]
-            return json_answer({"Servers": servers, "Index": 0})
+            return json_response({"Servers": servers, "Index": 0})
 
-        return Read(request.options.judged(), answer)
+        return Read(request.options.validated(), answer)
 
-    def remove_peer(self, request: Request) -> Ask:
+    def remove_peer(self, request: Request) -> ReplicaCall:
         """Remove a member from the Raft configuration."""
-        options = request.options.judged()
+        options = request.options.validated()
         given = [(what, options.first(what) or "") for what in ("id", "address", "name")]
         given = [pair for pair in given if pair[1]]
         if not given:
-            raise Refusal(
+            raise ApiError(
                 400,
                 "Must specify either ?id with the server's ID or ?address with IP:port of peer "
                 "to remove",
             )
         if len(given) > 1:
-            raise Refusal(400, "Must specify only one of ?id or ?address")
+            raise ApiError(400, "Must specify only one of ?id or ?address")
         node_id = self._find(*given[0]).node_id
         try:
             readmit_s = parse_duration_ns(options.first("readmit-after") or "0") / 1e9
         except ValueError as error:
-            raise Refusal(400, f"Invalid readmit-after: {error}") from error
+            raise ApiError(400, f"Invalid readmit-after: {error}") from error
         if not 0 <= readmit_s <= READMIT_S_MAX:
-            raise Refusal(400, f"readmit-after must be between 0s and {READMIT_S_MAX}s")
-        return Ask(
+            raise ApiError(400, f"readmit-after must be between 0s and {READMIT_S_MAX}s")
+        return ReplicaCall(
             lambda replica, done: replica.remove_member(node_id, done, readmit_s=readmit_s),
             lambda _: Response(200, VARY),
             writes=True,
@@ -175,13 +175,13 @@ class OperatorRoutes:
 
     async def transfer_leader(self, request: Request) -> Response:
         """Transfer leadership to another voter."""
-        node_id = request.options.judged().first("id")
+        node_id = request.options.validated().first("id")
         target = self._find("id", node_id).node_id if node_id else None
         try:
             await wait_for(partial(self._replica.transfer_leadership, target))
         except BadRequest as error:  # there is no other voter, which Consul reports with 500
-            raise Refusal(500, str(error)) from error
-        return json_answer({"Success": True})
+            raise ApiError(500, str(error)) from error
+        return json_response({"Success": True})
 
     def _find(self, what: str, wanted: str) -> MemberStatus:
         members = self._replica.status().members
@@ -191,36 +191,36 @@ class OperatorRoutes:
             return found[0]
         if found:  # an old and a new incarnation of the same node
             ids = ", ".join(member.node_id for member in found)
-            raise Refusal(500, f'{what} "{wanted}" matches several members ({ids}); specify ?id')
-        raise Refusal(500, f'{what} "{wanted}" was not found in the Raft configuration')
+            raise ApiError(500, f'{what} "{wanted}" matches several members ({ids}); specify ?id')
+        raise ApiError(500, f'{what} "{wanted}" was not found in the Raft configuration')
 
     # -- autopilot ----------------------------------------------------------------------------------
 
     def autopilot(self, request: Request) -> Read:
         """Read the autopilot configuration."""
 
-        def answer(_store: ReadableStore, _view: ReadView, options: Options) -> Response:
+        def answer(_store: ReadableStore, _view: ReadView, options: QueryOptions) -> Response:
             found = self._replica.autopilot_configuration()
             document: dict[str, Any] = dict(zip(_AUTOPILOT_FIELDS, found, strict=True))
             for name in ("LastContactThreshold", "ServerStabilizationTime"):
                 document[name] = format_duration(document[name])
-            return json_answer(document)
+            return json_response(document)
 
-        return Read(request.options.judged(), answer)
+        return Read(request.options.validated(), answer)
 
     def set_autopilot(self, request: Request) -> Write:
         """Update the autopilot configuration."""
-        cas = request.options.judged().first("cas")
+        cas = request.options.validated().first("cas")
         try:
             command = _parse_autopilot(request.body)
         except ValueError as error:
-            raise Refusal(400, f"Error parsing autopilot config: {error}") from error
+            raise ApiError(400, f"Error parsing autopilot config: {error}") from error
         if cas is not None:
             try:
                 command = command._replace(cas=parse_uint(cas))
             except ValueError as error:
-                raise Refusal(400, f"Error parsing cas value: {error}") from error
-        return Write(command, lambda result: json_answer(bool(result.value)))
+                raise ApiError(400, f"Error parsing cas value: {error}") from error
+        return Write(command, lambda result: json_response(bool(result.value)))
 
     def health(self, request: Request) -> Read:
         """Read the health of the members as the leader sees it. Returns 429 if any is unhealthy."""
@@ -249,8 +249,8 @@ class OperatorRoutes:
                 "Servers": servers,
             }
             if found.healthy:
-                return json_answer(document)
-            return json_answer(document, status=429, head=error_head(ErrorCode.UNHEALTHY))
+                return json_response(document)
+            return json_response(document, status=429, head=error_head(ErrorCode.UNHEALTHY))
 
         return _read_health(request, answer)
 
@@ -287,7 +287,7 @@ class OperatorRoutes:
             }
             if replicas:  # Consul omits the field if it is empty
                 document["ReadReplicas"] = sorted(replicas)
-            return json_answer(document)
+            return json_response(document)
 
         return _read_health(request, answer)
 
@@ -296,7 +296,7 @@ class OperatorRoutes:
     def usage(self, request: Request) -> Read:
         """Count the registered nodes and services."""
 
-        def answer(options: Options, listed: Listed) -> Response:
+        def answer(options: QueryOptions, listed: ListResult) -> Response:
             status = self._replica.status()
             document = {
                 "Usage": {self._settings.datacenter: json.loads(listed.body)},
@@ -308,14 +308,14 @@ class OperatorRoutes:
                 "Backend": 0,
                 "ResultsFilteredByACLs": False,
             }
-            return json_answer(document)
+            return json_response(document)
 
-        def read(_store: ReadableStore, _view: ReadView, options: Options) -> Listing:
+        def read(_store: ReadableStore, _view: ReadView, options: QueryOptions) -> Listing:
             return Listing(Document("usage", _count_usage), partial(answer, options))
 
-        return Read(request.options.judged(), read)
+        return Read(request.options.validated(), read)
 
-    def upgrade(self, request: Request) -> Ask:
+    def upgrade(self, request: Request) -> ReplicaCall:
         """Read the upgrade status and each member's version."""
 
         def answer(found: UpgradeStatus) -> Response:
@@ -338,11 +338,11 @@ class OperatorRoutes:
             }
             return _own_json(document)
 
-        return Ask(lambda replica, done: replica.ask_upgrade(done), answer, v1=False)
+        return ReplicaCall(lambda replica, done: replica.ask_upgrade(done), answer, v1=False)
 
-    def finalize_upgrade(self, request: Request) -> Ask:
+    def finalize_upgrade(self, request: Request) -> ReplicaCall:
         """Finalize the upgrade. Rollback is no longer possible afterwards."""
-        return Ask(
+        return ReplicaCall(
             lambda replica, done: replica.finalize_upgrade(done),
             lambda level: _own_json({"level": level}),
             writes=True,
@@ -353,7 +353,7 @@ class OperatorRoutes:
         """Return an error, because kvnode has no gossip keyring."""
         what = "Keyring is empty" if request.method == "GET" else "No keyring to modify"
         name = self._settings.node_name
-        raise Refusal(500, f"1 error occurred:\n\t* {name}: {what} (encryption not enabled)\n\n")
+        raise ApiError(500, f"1 error occurred:\n\t* {name}: {what} (encryption not enabled)\n\n")
 
 
 def _own_json(document: object) -> Response:
@@ -364,8 +364,8 @@ def _read_health(request: Request, answer: Callable[[ClusterHealth], Response]) 
     """Fetch the cluster's health from the leader. ``?stale`` is ignored, because only the leader tracks
     it.
     """
-    ask = Ask(lambda replica, done: replica.health(done), answer)
-    return Read(request.options.judged().fresh(), lambda *_: ask)
+    ask = ReplicaCall(lambda replica, done: replica.health(done), answer)
+    return Read(request.options.validated().fresh(), lambda *_: ask)
 
 
 def _parse_autopilot(body: bytes) -> AutopilotSet:
@@ -375,7 +375,7 @@ def _parse_autopilot(body: bytes) -> AutopilotSet:
         ValueError: The body is invalid. The message is Go's.
     """
     document = load(body)
-    members = Members(document, "", _TYPE, _TYPE)
+    members = JsonFields(document, "", _TYPE, _TYPE)
     for name in document or ():
         if name.lower() not in _KNOWN:
             raise ValueError(f"json: unknown field {quote(name)}")
@@ -393,7 +393,7 @@ def _parse_autopilot(body: bytes) -> AutopilotSet:
     )
 
 
-def _duration(members: Members, name: str) -> int:
+def _duration(members: JsonFields, name: str) -> int:
     """Return a duration in nanoseconds, given as a Go duration string or as a number."""
     value = members.get(name)
     if value is None:
@@ -427,7 +427,7 @@ def _last_index(member: MemberStatus, status: Status) -> int:
 
 
 def _count_usage(view: View) -> tuple[int, Items]:
-    registry = unfiltered_registry(view)
+    registry = unfiltered_catalog(view)
     connect = ("connect-native", "connect-proxy", "ingress-gateway", "mesh-gateway",
                "terminating-gateway", "api-gateway")  # fmt: skip
 

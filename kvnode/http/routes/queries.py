@@ -9,20 +9,20 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final
 
-from kvnode.acl.permissions import Need
+from kvnode.acl.permissions import Permission
 from kvnode.acl.rules import Access
 from kvnode.auth.enforcer import AccessControl
 from kvnode.catalog.prepared_queries import (
     Get,
-    Query,
+    PreparedQuery,
     find_all,
-    find_ended,
+    find_expired,
     find_named,
     find_query,
     is_alive,
     resolve,
-    rows_with,
-    rows_without,
+    rows_to_remove,
+    rows_to_write,
     session_of,
 )
 from kvnode.catalog.query_definitions import check_query, check_template, read_query
@@ -35,11 +35,11 @@ from kvnode.http.listing.json_stream import Document, Items
 from kvnode.http.messages import VARY, Response
 from kvnode.http.operations import Listing, Read, Request
 from kvnode.http.parameters import BLOCKING, DC, INTEGER, PRETTY, Parameter
-from kvnode.http.route_permissions import by_data
+from kvnode.http.route_permissions import data_permissions_only
 from kvnode.http.router import Route
-from kvnode.http.routes.acl_crud import AclRows, Change
+from kvnode.http.routes.acl_crud import AclChange, AclRows
 from kvnode.http.routes.acl_requests import is_id
-from kvnode.net.api_error import Refusal
+from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.catalog_reads import Instance
 from kvnode.store.commands.acl import read_query_index
@@ -81,7 +81,7 @@ class QueryRoutes:
         """Return the prepared-query routes."""
         one = "/v1/query/"
         return (
-            Route("GET", "/v1/query", self.list, BLOCKING, needs=by_data),
+            Route("GET", "/v1/query", self.list, BLOCKING, needs=data_permissions_only),
             Route("POST", "/v1/query", self.create, _WRITE, needs=_to_write),
             Route("GET", one, self.read, (_LIMIT, _NEAR, *BLOCKING), needs=_to_read),
             Route("PUT", one, self.update, _WRITE, needs=_to_write),
@@ -94,35 +94,35 @@ class QueryRoutes:
         """Create a prepared query."""
         query = read_query(request.body)
         if query.query_id:
-            raise Refusal(500, "ID must be empty when creating a new prepared query")
+            raise ApiError(500, "ID must be empty when creating a new prepared query")
         return self._write(query._replace(query_id=str(uuid.uuid4())), is_new=True)
 
     def update(self, request: Request) -> Read:
         """Replace a prepared query."""
         return self._write(read_query(request.body)._replace(query_id=request.name), is_new=False)
 
-    def _write(self, query: Query, *, is_new: bool) -> Read:
-        def plan(engine: Engine) -> Change:
+    def _write(self, query: PreparedQuery, *, is_new: bool) -> Read:
+        def plan(engine: Engine) -> AclChange:
             query_id = query.query_id
-            gone = find_ended(engine, query_id) if is_new else [_existing(engine, query_id)]
+            gone = find_expired(engine, query_id) if is_new else [_existing(engine, query_id)]
             check_query(query)
             _check_others(engine, query)
             check_template(query)
-            puts = rows_with(query)
+            puts = rows_to_write(query)
             answer = {"ID": query.query_id} if is_new else _DONE
-            return Change(puts, rows_without(engine.get, gone, puts), lambda _: answer)
+            return AclChange(puts, rows_to_remove(engine.get, gone, puts), lambda _: answer)
 
         if self._access is not None and query.definition["Token"]:
             reason = "Token is not supported, because a query runs with the caller's permissions"
-            raise Refusal(400, f"Invalid prepared query: {reason}")
+            raise ApiError(400, f"Invalid prepared query: {reason}")
         return self._rows.change(plan)
 
     def delete(self, request: Request) -> Read:
         """Delete a prepared query."""
 
-        def plan(engine: Engine) -> Change:
+        def plan(engine: Engine) -> AclChange:
             gone = [_existing(engine, request.name)]
-            return Change((), rows_without(engine.get, gone), lambda _: _DONE)
+            return AclChange((), rows_to_remove(engine.get, gone), lambda _: _DONE)
 
         return self._rows.change(plan)
 
@@ -151,26 +151,26 @@ class QueryRoutes:
         if verb == "execute":
             return self._execute(request, text)
 
-        def find(engine: Engine) -> Query | None:
+        def find(engine: Engine) -> PreparedQuery | None:
             query = _find(engine, text, verb)
             if not verb and not is_id(text):
-                raise Refusal(500, _NO_ID)
+                raise ApiError(500, _NO_ID)
             return query
 
-        def show(_: Engine, query: Query) -> Any:
+        def show(_: Engine, query: PreparedQuery) -> Any:
             return {"Query": query.shown()} if verb else [query.shown()]
 
-        return self._rows.read(request, find, show, Refusal(404, _NOT_FOUND))
+        return self._rows.read(request, find, show, ApiError(404, _NOT_FOUND))
 
     def _execute(self, request: Request, text: str) -> Read:
-        options = request.options.judged()
+        options = request.options.validated()
         limit, near = _limit_of(options.first("limit") or ""), options.first("near")
         order = random.randrange(_ORDERS)
 
         def answer(*_: object) -> Listing:
             query = _find(self._replica.store.engine, text, "execute")
             if query is None:
-                raise Refusal(404, _NOT_FOUND)
+                raise ApiError(404, _NOT_FOUND)
             first = near or query.near
             if first == "_agent":
                 first = self._settings.node_name
@@ -179,7 +179,7 @@ class QueryRoutes:
 
         return Read(options, answer)
 
-    def _begin(self, query: Query, first: str, limit: int, view: View) -> tuple[int, Items]:
+    def _begin(self, query: PreparedQuery, first: str, limit: int, view: View) -> tuple[int, Items]:
         """Start reading the instances. ``Items.around`` makes ``Nodes`` the last field; in Consul it is
         second.
         """
@@ -222,51 +222,51 @@ def _split_path(request: Request) -> tuple[str, str]:
 
 def _limit_of(text: str) -> int:
     if not re.fullmatch(r"([+-]?[0-9]{1,18})?", text):
-        raise Refusal(500, f"Bad limit: strconv.Atoi: parsing {quote(text)}: invalid syntax")
+        raise ApiError(500, f"Bad limit: strconv.Atoi: parsing {quote(text)}: invalid syntax")
     return int(text or 0)
 
 
-def _find(engine: ReadableEngine, text: str, verb: str) -> Query | None:
+def _find(engine: ReadableEngine, text: str, verb: str) -> PreparedQuery | None:
     try:
         return resolve(engine.get, text) if verb else find_query(engine.get, text)
     except BadRequest as error:
-        raise Refusal(500, str(error)) from error
+        raise ApiError(500, str(error)) from error
 
 
-def _existing(engine: Engine, query_id: str) -> Query:
+def _existing(engine: Engine, query_id: str) -> PreparedQuery:
     if not is_id(query_id):
-        raise Refusal(500, f"Prepared Query lookup failed: {_NO_ID}")
+        raise ApiError(500, f"Prepared Query lookup failed: {_NO_ID}")
     found = find_query(engine.get, query_id)
     if found is None:
-        raise Refusal(500, f"Cannot modify non-existent prepared query: '{query_id}'")
+        raise ApiError(500, f"Cannot modify non-existent prepared query: '{query_id}'")
     return found
 
 
-def _check_others(engine: Engine, query: Query) -> None:
+def _check_others(engine: Engine, query: PreparedQuery) -> None:
     """Reject a query whose name collides with another query, or whose session does not exist."""
     other = find_named(engine.get, query.name) if query.has_name else None
     if other is not None and other.query_id != query.query_id:
         if not query.name:
-            raise Refusal(500, "a query template with an empty name already exists")
-        raise Refusal(500, f"name '{query.name}' aliases an existing query name")
+            raise ApiError(500, "a query template with an empty name already exists")
+        raise ApiError(500, f"name '{query.name}' aliases an existing query name")
     if find_query(engine.get, query.name) is not None:
-        raise Refusal(500, f"name '{query.name}' aliases an existing query ID")
+        raise ApiError(500, f"name '{query.name}' aliases an existing query ID")
     if not is_alive(engine.get, query):
-        raise Refusal(500, "invalid session")
+        raise ApiError(500, "invalid session")
 
 
 # -- permissions ----------------------------------------------------------------------------------
 
 
-def _need(get: Get, query: Query, access: Access) -> Need:
+def _need(get: Get, query: PreparedQuery, access: Access) -> Permission:
     """Return the permission for a query: by its name, or for an unnamed one by its session's node."""
     if query.has_name:
-        return Need("query", access, query.name.encode())
+        return Permission("query", access, query.name.encode())
     session = session_of(get, query)
-    return Need("session", access, b"" if session is None else session.node.encode())
+    return Permission("session", access, b"" if session is None else session.node.encode())
 
 
-def _to_write(request: Request, store: ReadableStore) -> Iterator[Need]:
+def _to_write(request: Request, store: ReadableStore) -> Iterator[Permission]:
     """Require write access to the stored query and to the one in the body."""
     yield from _TO_PARSE(request, store)
     get = store.engine.get
@@ -277,7 +277,7 @@ def _to_write(request: Request, store: ReadableStore) -> Iterator[Need]:
         yield _need(get, read_query(request.body), Access.WRITE)
 
 
-def _to_read(request: Request, store: ReadableStore) -> Iterator[Need]:
+def _to_read(request: Request, store: ReadableStore) -> Iterator[Permission]:
     """Require read access to the query. Executing needs none, because the results are filtered by ACLs."""
     text, verb = _split_path(request)
     query = None if verb == "execute" else _find(store.engine, text, verb)

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final
 
-from kvnode.acl.filtered_store import unfiltered_registry
+from kvnode.acl.filtered_store import unfiltered_catalog
 from kvnode.acl.rules import Access
 from kvnode.catalog import definitions as bodies
 from kvnode.catalog.filter_fields import CHECK, SERVICE, Field
@@ -24,17 +24,17 @@ from kvnode.gocompat.go_text import FALSE, TRUE, quote
 from kvnode.http.context import HttpSettings
 from kvnode.http.large_bodies import if_large
 from kvnode.http.listing.json_stream import Document, Items
-from kvnode.http.messages import JSON_TYPE, VARY, Response, json_answer
-from kvnode.http.operations import REGISTRY, Listing, Read, Request, Watch, Write
+from kvnode.http.messages import JSON_TYPE, VARY, Response, json_response
+from kvnode.http.operations import CATALOG_WATCHES, Listing, Read, Request, WatchCondition, Write
 from kvnode.http.parameters import DC, FILTER, FLAG, PRETTY, WAIT, Parameter
-from kvnode.http.query_options import Options
-from kvnode.http.route_permissions import Needs, by_data, named
+from kvnode.http.query_options import QueryOptions
+from kvnode.http.route_permissions import RoutePermissions, data_permissions_only, named
 from kvnode.http.router import Route
 from kvnode.http.routes import agent_lists
-from kvnode.http.routes.agent_lists import Asked
-from kvnode.net.api_error import Refusal
+from kvnode.http.routes.agent_lists import AgentQuery
+from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import Consistency, ReadView
-from kvnode.store.catalog_reads import Registry
+from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.commands.base import Command, check_command
 from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
 from kvnode.store.encoding.catalog import CRITICAL, PASSING, WARNING, Check
@@ -42,8 +42,8 @@ from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Result
 from kvnode.store.view import View
 
-Shown = Callable[[Asked, Registry], Response | Listing]
-Members = Callable[[Asked, View], Iterator[Any]]
+DocumentBuilder = Callable[[AgentQuery, CatalogReader], Response | Listing]
+FieldSource = Callable[[AgentQuery, View], Iterator[Any]]
 """Yields pairs of name and value, and None at points where the work may pause."""
 
 _DONE: Final = Response(200, VARY)
@@ -101,7 +101,7 @@ class RegistrationRoutes:
             "/v1/catalog/register", "/v1/catalog/deregister", service + "register",
             check + "register", check + "update/",
         )  # fmt: skip
-        needs: dict[str, Needs] = {
+        needs: dict[str, RoutePermissions] = {
             **dict.fromkeys(with_body, if_large(Access.WRITE, "service", "node")),
             service: partial(by_id, Access.READ),
             service + "maintenance/": partial(by_id, Access.WRITE),
@@ -111,7 +111,7 @@ class RegistrationRoutes:
         }
         return tuple(
             [
-                each._replace(namespaced=True, needs=needs.get(each.path, by_data))
+                each._replace(namespaced=True, needs=needs.get(each.path, data_permissions_only))
                 for each in declared
             ]
         )
@@ -120,9 +120,9 @@ class RegistrationRoutes:
 
     def _local(
         self,
-        options: Options,
+        options: QueryOptions,
         answer: Callable[[ReadableStore], Response | Write | Listing],
-        watch: Watch | None = None,
+        watch: WatchCondition | None = None,
     ) -> Read:
         """Read the local state, without a leader, once it includes all writes through this node."""
         local = options._replace(consistency=Consistency.STALE, max_stale_ms=0)
@@ -130,13 +130,15 @@ class RegistrationRoutes:
 
     def _read_when_current(
         self, answer: Callable[[ReadableStore], Response | Write | Listing],
-        store: ReadableStore, _view: ReadView, options: Options,
+        store: ReadableStore, _view: ReadView, options: QueryOptions,
     ) -> Response | Write | Read | Listing:  # fmt: skip
         if store.data_index < self._written and options.consistency is Consistency.STALE:
             return Read(options.fresh(), partial(self._read_when_current, answer))
         return answer(store)
 
-    def _list(self, path: str, document: Shown, item: Field, parameter: Parameter) -> Route:
+    def _list(
+        self, path: str, document: DocumentBuilder, item: Field, parameter: Parameter
+    ) -> Route:
         """Declare a route that returns the result of ``document``, whose docstring is the route's
         summary.
         """
@@ -144,17 +146,17 @@ class RegistrationRoutes:
         summary = document.__doc__ or ""
         return Route("GET", f"/v1/agent/{path}", handler, (parameter, PRETTY), summary=summary)
 
-    def _show(self, document: Shown, item: Field, request: Request) -> Read:
+    def _show(self, document: DocumentBuilder, item: Field, request: Request) -> Read:
         asked = self._parse(item, request)
         return self._local(request.options, lambda store: document(asked, store.registry()))
 
-    def _long_list(self, path: str, members: Members, item: Field) -> Route:
+    def _long_list(self, path: str, members: FieldSource, item: Field) -> Route:
         """Declare a route that returns a JSON object with possibly thousands of fields."""
         handler = partial(self._show_members, members, item)
         summary = members.__doc__ or ""
         return Route("GET", f"/v1/agent/{path}", handler, (FILTER, PRETTY), summary=summary)
 
-    def _show_members(self, members: Members, item: Field, request: Request) -> Read:
+    def _show_members(self, members: FieldSource, item: Field, request: Request) -> Read:
         asked, options = self._parse(item, request), request.options
 
         def read(view: View) -> tuple[int, Items]:
@@ -167,10 +169,10 @@ class RegistrationRoutes:
         )
         return self._local(options, lambda _store: listing)
 
-    def _parse(self, item: Field, request: Request) -> Asked:
+    def _parse(self, item: Field, request: Request) -> AgentQuery:
         options = request.options
         expression = options.first("filter")
-        return Asked(
+        return AgentQuery(
             self._node,
             self._datacenter,
             _name(request),
@@ -188,9 +190,9 @@ class RegistrationRoutes:
         if known:
 
             def has_news(store: ReadableStore, _: object) -> bool:
-                return agent_lists.is_another(asked, known, store.registry())
+                return agent_lists.hash_differs(asked, known, store.registry())
 
-            watch = Watch(REGISTRY, b"", True, has_news, patient=True)
+            watch = WatchCondition(CATALOG_WATCHES, b"", True, has_news, patient=True)
         return self._local(
             options, lambda store: agent_lists.service(asked, store.registry()), watch
         )
@@ -206,7 +208,7 @@ class RegistrationRoutes:
         try:
             check_command(command)
         except BadRequest as error:
-            raise Refusal(400, "Invalid name or number in the registration") from error
+            raise ApiError(400, "Invalid name or number in the registration") from error
 
         def written(result: Result) -> Response:
             self._written = max(self._written, result.index)
@@ -219,12 +221,12 @@ class RegistrationRoutes:
     def register(self, request: Request) -> Write:
         """Register an external node, service or check in the catalog."""
         command = bodies.catalog_registration(request.body, self._datacenter)
-        return self._write(command, json_answer(True))
+        return self._write(command, json_response(True))
 
     def deregister(self, request: Request) -> Write:
         """Deregister a node, a service or a check."""
         command = bodies.catalog_deregistration(request.body, self._datacenter)
-        return self._write(command, json_answer(True))
+        return self._write(command, json_response(True))
 
     def register_service(self, request: Request) -> Write:
         """Register a service on this node, with its checks."""
@@ -246,12 +248,14 @@ class RegistrationRoutes:
 
     def _deregister(self, what: str, command: Deregister) -> Write | Response:
         if not (command.service_id or command.check_id):
-            raise Refusal(500, f"{what} missing")
-        return _DONE if bodies.is_members_own(command) else self._write(command)
+            raise ApiError(500, f"{what} missing")
+        return _DONE if bodies.targets_member_record(command) else self._write(command)
 
     def report(self, status: str, request: Request) -> Write:
         """Set the status of a TTL check and restart its TTL."""
-        return self._report(request, status, bodies.shortened(request.options.first("note") or ""))
+        return self._report(
+            request, status, bodies.truncate_output(request.options.first("note") or "")
+        )
 
     def update_check(self, request: Request) -> Write:
         """Set the status and output of a TTL check and restart its TTL."""
@@ -268,20 +272,20 @@ class RegistrationRoutes:
     def service_maintenance(self, request: Request) -> Read:
         """Enable or disable maintenance mode for a service."""
         if not request.rest:
-            raise Refusal(400, "Missing service ID")
+            raise ApiError(400, "Missing service ID")
         return self._maintain(request.options, _name(request))
 
     def maintenance(self, request: Request) -> Read:
         """Enable or disable maintenance mode for this node."""
         return self._maintain(request.options, "")
 
-    def _maintain(self, options: Options, service_id: str) -> Read:
+    def _maintain(self, options: QueryOptions, service_id: str) -> Read:
         """Add or remove the critical check that puts a node or a service into maintenance mode."""
         enable = options.first("enable")
         if not enable:
-            raise Refusal(400, "Missing value for enable")
+            raise ApiError(400, "Missing value for enable")
         if enable not in TRUE | FALSE:
-            raise Refusal(400, f"Invalid value for enable: {quote(enable)}")
+            raise ApiError(400, f"Invalid value for enable: {quote(enable)}")
         what = "service" if service_id else "node"
         check_id = SERVICE_MAINTENANCE + service_id if service_id else NODE_MAINTENANCE
         write = self._write(Deregister(self._node, check_id=check_id))
@@ -299,9 +303,9 @@ class RegistrationRoutes:
             write = self._write(Register(self._node, checks=(check,)))
 
         def plan(store: ReadableStore) -> Response | Write:
-            registry = unfiltered_registry(store)  # the route requires write access
+            registry = unfiltered_catalog(store)  # the route requires write access
             if service_id and registry.service(self._node, service_id) is None:
-                raise Refusal(404, f"No service registered with ID {quote(service_id)}")
+                raise ApiError(404, f"No service registered with ID {quote(service_id)}")
             is_enabled = registry.check(self._node, check_id) is not None
             return _DONE if is_enabled == (enable in TRUE) else write
 
@@ -312,5 +316,5 @@ def _name(request: Request) -> str:
     return request.rest.decode("utf-8", "surrogateescape")
 
 
-def _no_ttl(check_id: str) -> Refusal:
-    return Refusal(500, f"CheckID {quote(check_id)} does not have associated TTL")
+def _no_ttl(check_id: str) -> ApiError:
+    return ApiError(500, f"CheckID {quote(check_id)} does not have associated TTL")

@@ -10,14 +10,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 from functools import partial
 
-from kvnode.acl.permissions import Need
+from kvnode.acl.permissions import Permission
 from kvnode.acl.rules import Access
 from kvnode.http.context import HttpContext
 from kvnode.http.messages import TEXT_TYPE, Response
-from kvnode.http.operations import Found, Operation, Read, Request, Write
+from kvnode.http.operations import Operation, Read, ReadResult, Request, Write
 from kvnode.http.parameters import CONSISTENT, MAX_STALE, STALE
-from kvnode.http.query_options import Options
-from kvnode.http.route_permissions import by_data
+from kvnode.http.query_options import QueryOptions
+from kvnode.http.route_permissions import data_permissions_only
 from kvnode.http.router import Route
 from kvnode.http.routes import kv
 from kvnode.http.routes.pods import find_pods
@@ -43,8 +43,10 @@ class RootKeyRoutes:
         if self._context.settings.root_pods:
             get = Route("GET", "/", self.show_pods, needs=self._may_read)
         else:
-            get = Route("GET", "/", self.show, (CONSISTENT, STALE, MAX_STALE), needs=by_data)
-        return get, Route("POST", "/", self.store, large_body=True, needs=by_data)
+            get = Route(
+                "GET", "/", self.show, (CONSISTENT, STALE, MAX_STALE), needs=data_permissions_only
+            )
+        return get, Route("POST", "/", self.store, large_body=True, needs=data_permissions_only)
 
     def store(self, request: Request) -> Operation | Response:
         """Store the request body in the root key."""
@@ -58,13 +60,13 @@ class RootKeyRoutes:
 
     def show(self, request: Request) -> Operation:
         """Show this node's name and the value of the root key."""
-        return Read(request.options.judged(), self._found, v1=False)
+        return Read(request.options.validated(), self._found, v1=False)
 
-    def _found(self, store: ReadableStore, _view: ReadView, _options: Options) -> Found:
+    def _found(self, store: ReadableStore, _view: ReadView, _options: QueryOptions) -> ReadResult:
         pair = store.get(self._key)
         value = _NOTHING if pair is None else pair.value
         body = b"You've hit %b\nData stored on this pod: %b\n" % (self._name, value)
-        return Found(store.kv_index(), body, _HEAD)
+        return ReadResult(store.kv_index(), body, _HEAD)
 
     async def show_pods(self, _request: Request) -> Response:
         """Discover all pods, and show the value of the root key on each."""
@@ -81,5 +83,5 @@ class RootKeyRoutes:
             lines.append(note.encode())
         return Response(200, _HEAD, b"\n".join(lines) + b"\n")
 
-    def _may_read(self, _request: Request, _store: ReadableStore) -> Iterable[Need]:
-        return (Need("key", Access.READ, self._key),)
+    def _may_read(self, _request: Request, _store: ReadableStore) -> Iterable[Permission]:
+        return (Permission("key", Access.READ, self._key),)

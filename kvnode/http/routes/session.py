@@ -8,24 +8,33 @@ from operator import attrgetter
 from typing import Any, Final
 
 from kvnode import limits
-from kvnode.acl.permissions import Need
+from kvnode.acl.permissions import Permission
 from kvnode.acl.rules import Access
 from kvnode.catalog.field_rules import SESSION, FieldChecker
 from kvnode.errors import PermissionDenied
-from kvnode.gocompat.go_json import Members, load
+from kvnode.gocompat.go_json import JsonFields, load
 from kvnode.gocompat.go_text import INT64_MAX, format_duration, parse_duration_ns
 from kvnode.http.context import HttpSettings
 from kvnode.http.kv_serializers import session_json
 from kvnode.http.large_bodies import if_large
 from kvnode.http.listing.json_stream import Document, Items
-from kvnode.http.messages import JSON_TYPE, VARY, Response, json_answer, json_string
-from kvnode.http.operations import SESSIONS, Ask, Found, Listing, Read, Request, Watch, Write
+from kvnode.http.messages import JSON_TYPE, VARY, Response, json_response, json_string
+from kvnode.http.operations import (
+    SESSIONS,
+    Listing,
+    Read,
+    ReadResult,
+    ReplicaCall,
+    Request,
+    WatchCondition,
+    Write,
+)
 from kvnode.http.parameters import BLOCKING, DC, IDEMPOTENCY_KEY, PRETTY, READING
-from kvnode.http.query_options import NO_OPTIONS, Options
-from kvnode.http.route_permissions import by_data
+from kvnode.http.query_options import NO_OPTIONS, QueryOptions
+from kvnode.http.route_permissions import data_permissions_only
 from kvnode.http.router import Route
 from kvnode.http.routes.session_ids import canonical
-from kvnode.net.api_error import Refusal
+from kvnode.net.api_error import ApiError
 from kvnode.store.commands.sessions import SessionCreate, SessionDestroy
 from kvnode.store.encoding.records import DELETE, RELEASE, Session
 from kvnode.store.encoding.validation import is_session_id
@@ -61,12 +70,47 @@ class SessionRoutes:
         once, path = (*_WRITE, IDEMPOTENCY_KEY), "/v1/session/"
         return (
             Route("PUT", path + "create", self.create, once, namespaced=True, needs=_TO_CREATE),
-            Route("PUT", path + "destroy/", self.destroy, once, namespaced=True, needs=by_data),
+            Route(
+                "PUT",
+                path + "destroy/",
+                self.destroy,
+                once,
+                namespaced=True,
+                needs=data_permissions_only,
+            ),
             Route("PUT", path + "renew/", self.renew, _WRITE, namespaced=True, needs=_owner),
-            Route("GET", path + "info/", self.info, BLOCKING, namespaced=True, needs=by_data),
-            Route("GET", path + "locks", self.locks, READING, namespaced=True, needs=by_data),
-            Route("GET", path + "node/", self.of_node, BLOCKING, namespaced=True, needs=by_data),
-            Route("GET", path + "list", self.all, BLOCKING, namespaced=True, needs=by_data),
+            Route(
+                "GET",
+                path + "info/",
+                self.info,
+                BLOCKING,
+                namespaced=True,
+                needs=data_permissions_only,
+            ),
+            Route(
+                "GET",
+                path + "locks",
+                self.locks,
+                READING,
+                namespaced=True,
+                needs=data_permissions_only,
+            ),
+            Route(
+                "GET",
+                path + "node/",
+                self.of_node,
+                BLOCKING,
+                namespaced=True,
+                needs=data_permissions_only,
+            ),
+            Route(
+                "GET",
+                path + "list",
+                self.all,
+                BLOCKING,
+                namespaced=True,
+                needs=data_permissions_only,
+            ),
         )
 
     def create(self, request: Request) -> Write:
@@ -77,7 +121,7 @@ class SessionRoutes:
         def created(result: Result) -> Response:
             # An idempotent retry gets the ID that the first request generated.
             session_id = result.value if isinstance(result.value, str) else command.session_id
-            return json_answer({"ID": session_id}, head=_INDEX_HEAD % result.index)
+            return json_response({"ID": session_id}, head=_INDEX_HEAD % result.index)
 
         return Write(command, created)
 
@@ -86,19 +130,21 @@ class SessionRoutes:
         session_id, _ = _id_in_path(request)
         return Write(
             SessionDestroy(session_id),
-            lambda result: json_answer(True, head=_INDEX_HEAD % result.index),
+            lambda result: json_response(True, head=_INDEX_HEAD % result.index),
         )
 
-    def renew(self, request: Request) -> Ask | Read:
+    def renew(self, request: Request) -> ReplicaCall | Read:
         """Renew a session's TTL. Returns 404 if the session no longer exists."""
         session_id, shown = _id_in_path(request)
 
         def renewed(session: Session | None) -> Response:
             if session is None:
-                raise Refusal(404, f"Session id '{shown}' not found")
+                raise ApiError(404, f"Session id '{shown}' not found")
             return Response(200, VARY + JSON_TYPE, b"[%b]" % session_json(session))
 
-        renewal = Ask(lambda replica, done: replica.renew_session(session_id, done), renewed)
+        renewal = ReplicaCall(
+            lambda replica, done: replica.renew_session(session_id, done), renewed
+        )
         if self._settings.acl_enabled and not _is_known(request, session_id):
             # The leader may know a session that this node does not, so authorize again after catching up.
             return Read(NO_OPTIONS, lambda *_: renewal)
@@ -106,19 +152,19 @@ class SessionRoutes:
 
     def info(self, request: Request) -> Read:
         """Read a session. The array is empty if the session does not exist."""
-        options = request.options.judged()
+        options = request.options.validated()
         session_id, _ = _id_in_path(request)
 
-        def look(store: ReadableStore, *_: object) -> Found:
+        def look(store: ReadableStore, *_: object) -> ReadResult:
             found = store.session(session_id) if is_session_id(session_id) else None
             body = session_json(found) if found is not None else b""
-            return Found(store.session_index(), b"[%b]" % body)
+            return ReadResult(store.session_index(), b"[%b]" % body)
 
         return Read(options, look, _watch(session_id, options))
 
     def locks(self, request: Request) -> Read:
         """List the first 1000 locked keys with their sessions."""
-        options = request.options.judged()
+        options = request.options.validated()
         listing = Listing(Document("locks", _read_locks, options.pretty))
         return Read(options, lambda *_: listing)
 
@@ -126,7 +172,7 @@ class SessionRoutes:
         """List a node's sessions."""
         node = request.name
         if not node:
-            raise Refusal(400, "Missing node name")
+            raise ApiError(400, "Missing node name")
         return _list(request, node)
 
     def all(self, request: Request) -> Read:
@@ -135,7 +181,7 @@ class SessionRoutes:
 
 
 def _list(request: Request, node: str) -> Read:
-    options = request.options.judged()
+    options = request.options.validated()
 
     def read(view: View) -> tuple[int, Items]:
         shown = (
@@ -168,7 +214,7 @@ def _id_in_path(request: Request) -> tuple[str, str]:
     """Return the session ID in the path, both normalized and as the client wrote it."""
     shown = request.name
     if not shown:
-        raise Refusal(400, "Missing session")
+        raise ApiError(400, "Missing session")
     return canonical(shown), shown
 
 
@@ -180,18 +226,18 @@ def _is_known(request: Request, session_id: str) -> bool:
         return False
 
 
-def _owner(request: Request, store: ReadableStore) -> Iterator[Need]:
+def _owner(request: Request, store: ReadableStore) -> Iterator[Permission]:
     """Require ``session`` write access to the session's node."""
     session = store.session(request.name.lower())
     if session is not None:
-        yield Need("session", Access.WRITE, session.node.encode())
+        yield Permission("session", Access.WRITE, session.node.encode())
 
 
-def _watch(session_id: str, options: Options) -> Watch | None:
+def _watch(session_id: str, options: QueryOptions) -> WatchCondition | None:
     """Return a watch on one session, or on all sessions if ``session_id`` is empty."""
     if not options.index:
         return None
-    return Watch(
+    return WatchCondition(
         SESSIONS,
         session_id.encode(),
         not session_id,
@@ -212,18 +258,18 @@ def _parse_create(body: bytes, settings: HttpSettings) -> SessionCreate:
         lock_delay_ns = _lock_delay_ns(members.get("LockDelay"))
         behavior, ttl = members.text("Behavior"), members.text("TTL")
     except ValueError as error:
-        raise Refusal(400, f"Request decode failed: {error}") from error
+        raise ApiError(400, f"Request decode failed: {error}") from error
     if not node:
-        raise Refusal(500, "Must provide Node")
+        raise ApiError(500, "Must provide Node")
     if behavior not in _BEHAVIORS:
-        raise Refusal(500, f"Invalid Behavior setting '{behavior}'")
+        raise ApiError(500, f"Invalid Behavior setting '{behavior}'")
     try:
         ttl_ns = parse_duration_ns(ttl) if ttl else 0
     except ValueError as error:
-        raise Refusal(500, f"Session TTL '{ttl}' invalid: {error}") from error
+        raise ApiError(500, f"Session TTL '{ttl}' invalid: {error}") from error
     if ttl_ns and not settings.session_ttl_min_ns <= ttl_ns <= TTL_MAX_NS:
         bounds = f"{format_duration(settings.session_ttl_min_ns)}={format_duration(TTL_MAX_NS)}"
-        raise Refusal(500, f"Invalid Session TTL '{ttl_ns}', must be between [{bounds}]")
+        raise ApiError(500, f"Invalid Session TTL '{ttl_ns}', must be between [{bounds}]")
     return SessionCreate(
         str(uuid.uuid4()),
         name,
@@ -238,12 +284,12 @@ def _parse_create(body: bytes, settings: HttpSettings) -> SessionCreate:
     )
 
 
-def _members(value: Any, where: str, kind: str) -> Members:
+def _members(value: Any, where: str, kind: str) -> JsonFields:
     FieldChecker().check(value, SESSION)
-    return Members(value, where, kind)
+    return JsonFields(value, where, kind)
 
 
-def _checks(members: Members) -> tuple[tuple[str, ...], tuple[tuple[str, str], ...]]:
+def _checks(members: JsonFields) -> tuple[tuple[str, ...], tuple[tuple[str, str], ...]]:
     """Return the IDs of a session's node checks, and the ID and namespace of its service checks.
 
     ``Checks`` is the older name of ``NodeChecks``. As in Consul, a session depends on both lists, unless

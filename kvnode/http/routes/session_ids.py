@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 
-from kvnode.http.query_options import Options
-from kvnode.net.api_error import Refusal
+from kvnode.http.query_options import QueryOptions
+from kvnode.net.api_error import ApiError
 from kvnode.store.encoding.records import SESSION_ID_CHARACTERS
 
 _NOT_HEX = re.compile("[^0-9a-fA-F]")
@@ -19,23 +19,23 @@ def canonical(shown: str) -> str:
         Refusal: The string is not a UUID.
     """
     if len(shown.encode("utf-8", "surrogateescape")) != SESSION_ID_CHARACTERS:
-        raise Refusal(500, _LOOKUP_ERROR + "UUID must be 36 characters")
+        raise ApiError(500, _LOOKUP_ERROR + "UUID must be 36 characters")
     hyphens = shown.count("-")
     if hyphens > 4:
-        raise Refusal(500, f'{_LOOKUP_ERROR}UUID should have maximum of 4 "-"; got {hyphens}')
+        raise ApiError(500, f'{_LOOKUP_ERROR}UUID should have maximum of 4 "-"; got {hyphens}')
     digits = shown.replace("-", "")
     if len(digits) % 2:
-        raise Refusal(500, _LOOKUP_ERROR + "Input (without hyphens) must be even length")
+        raise ApiError(500, _LOOKUP_ERROR + "Input (without hyphens) must be even length")
     bad = _NOT_HEX.search(digits)
     if bad is not None:
         shown_bad = f"U+{ord(bad.group()):04X}"
         if bad.group().isprintable():
             shown_bad += f" '{bad.group()}'"
-        raise Refusal(500, f"{_LOOKUP_ERROR}Invalid UUID: encoding/hex: invalid byte: {shown_bad}")
+        raise ApiError(500, f"{_LOOKUP_ERROR}Invalid UUID: encoding/hex: invalid byte: {shown_bad}")
     return shown.lower()
 
 
-def wanted(options: Options, name: str) -> str:
+def session_in_query(options: QueryOptions, name: str) -> str:
     """Return the session ID in the query parameter ``name``.
 
     Raises:
@@ -43,5 +43,5 @@ def wanted(options: Options, name: str) -> str:
     """
     shown = options.first(name)
     if not shown:
-        raise Refusal(500, "missing session")
+        raise ApiError(500, "missing session")
     return canonical(shown)

@@ -20,10 +20,10 @@ from typing import IO, Final, TypeVar, cast
 import structlog
 from prometheus_client import CollectorRegistry
 
-from kvnode.acl.filtered_store import judge
+from kvnode.acl.filtered_store import require_permissions
 from kvnode.backup.archive import (
-    Loaded,
-    Meta,
+    ArchiveMeta,
+    LoadedArchive,
     load,
     open_container,
     state_chunks,
@@ -43,15 +43,15 @@ from kvnode.errors import (
 from kvnode.http.backup_time import BackupTime
 from kvnode.http.bodies import NO_SPACE_ADVICE, Stream, Upload, close_spool, leave_room, open_spool
 from kvnode.http.context import HttpContext
-from kvnode.http.messages import VARY, Response, json_answer
+from kvnode.http.messages import VARY, Response, json_response
 from kvnode.http.operations import Request
 from kvnode.http.parameters import CONSISTENT, DC, FLAG, NUMBER, Parameter
-from kvnode.http.query_options import Options
+from kvnode.http.query_options import QueryOptions
 from kvnode.http.route_permissions import ACL_WRITE
 from kvnode.http.router import Route
 from kvnode.http.runner import read_head
 from kvnode.limits import RESTORE_INDEX_BUMP, LimitError
-from kvnode.net.api_error import Refusal
+from kvnode.net.api_error import ApiError
 from kvnode.net.error_codes import ErrorCode
 from kvnode.replica.facade import Consistency, ReadView
 from kvnode.replica.futures import catch_up, wait_for
@@ -120,13 +120,13 @@ class SnapshotRoutes:
     def _require_leader(self) -> None:
         if self._replica.status().leader_id is None:
             # Other routes wait for a leader.
-            raise Refusal(500, "No cluster leader", ErrorCode.NO_LEADER)
+            raise ApiError(500, "No cluster leader", ErrorCode.NO_LEADER)
 
     # -- saving ---------------------------------------------------------------------------------
 
     async def save(self, request: Request) -> Stream:
         """Save the whole state as an archive in Consul's format."""
-        options = request.options.judged()
+        options = request.options.validated()
         if options.consistency is not Consistency.STALE:
             self._require_leader()
         chunks = self._archive(request, options)
@@ -134,7 +134,9 @@ class SnapshotRoutes:
         head = await anext(chunks)
         return Stream(200, head, chunks)
 
-    async def _archive(self, request: Request, options: Options) -> AsyncGenerator[bytes, None]:
+    async def _archive(
+        self, request: Request, options: QueryOptions
+    ) -> AsyncGenerator[bytes, None]:
         """Yield the response headers, and then the chunks of the archive."""
         if self._saving >= self._settings.uploads_max:
             raise Overloaded(f"{self._saving} snapshots are being saved")
@@ -159,7 +161,7 @@ class SnapshotRoutes:
 
     async def confirm(self, request: Request) -> Response:
         """Record that an archive was stored, for the metric of the last successful backup."""
-        request.options.judged()
+        request.options.validated()
         await wait_for(self._backup_time.record)
         return Response(200, VARY)
 
@@ -169,7 +171,7 @@ class SnapshotRoutes:
         Raises:
             PermissionDenied: The current ACLs deny the request.
         """
-        judge(request.store(), ACL_WRITE(request, self._replica.store))
+        require_permissions(request.store(), ACL_WRITE(request, self._replica.store))
 
     async def _open_view(
         self, request: Request, consistency: Consistency
@@ -214,17 +216,17 @@ class SnapshotRoutes:
                 raise
             raise NotNow(_REPLACED) from error
 
-    def _meta(self, index: int, size: int) -> Meta:
+    def _meta(self, index: int, size: int) -> ArchiveMeta:
         status = self._replica.status()
         now_ms = int(time.time() * 1000)
         servers = tuple((member.node_id, member.address, member.voter) for member in status.members)
-        return Meta(f"{status.term}-{index}-{now_ms}", index, status.term, servers, size)
+        return ArchiveMeta(f"{status.term}-{index}-{now_ms}", index, status.term, servers, size)
 
     # -- restoring ------------------------------------------------------------------------------
 
     async def restore(self, request: Request) -> Response:
         """Replace the state of the cluster with the content of an archive."""
-        options = _restore_options(request.options.judged())
+        options = _restore_options(request.options.validated())
         self._require_leader()
         upload = request.upload
         assert upload is not None, "the route has upload=True"
@@ -244,17 +246,17 @@ class SnapshotRoutes:
                 await close_spool(state)
         except BadArchive as problem:
             _LOG.warning("snapshot_refused", reason=str(problem), size=upload.size)
-            raise Refusal(500, str(problem)) from problem
+            raise ApiError(500, str(problem)) from problem
         except DiskNearlyFull as error:
             raise DiskNearlyFull(f"{error}. {NO_SPACE_ADVICE}") from error
         except RestoreFailed as failure:
             status = 409 if isinstance(failure, ClusterHasKeys) else 500
             code = ErrorCode.OUTCOME_UNKNOWN if failure.is_partial else ErrorCode.CONFLICT
-            raise Refusal(status, str(failure), code) from failure
+            raise ApiError(status, str(failure), code) from failure
         finally:
             self._restoring = False
 
-    async def _load_archive(self, upload: Upload, state: IO[bytes]) -> Loaded:
+    async def _load_archive(self, upload: Upload, state: IO[bytes]) -> LoadedArchive:
         limit = self._settings.upload_bytes_max * UNPACKED_FACTOR
         is_stored_once = self._replica.store.level() >= COMPLETE_LEVEL
         stop = threading.Event()
@@ -265,7 +267,7 @@ class SnapshotRoutes:
             if size:
                 leave_room(self._settings, size, "unpacked snapshot")
 
-        def work() -> Loaded:
+        def work() -> LoadedArchive:
             if not is_stored_once:
                 # The data is stored twice more: as staged pieces, and as the new state. Neither copy is
                 # compressed better than the archive, so a restore that fails this check cannot fit.
@@ -279,15 +281,15 @@ class SnapshotRoutes:
         return await _in_thread(work, stop)
 
 
-def _restore_options(options: Options) -> RestoreOptions:
+def _restore_options(options: QueryOptions) -> RestoreOptions:
     acls = options.first("acls")
     if acls not in (None, "replace"):
-        raise Refusal(400, 'Invalid acls: the only value is "replace"')
+        raise ApiError(400, 'Invalid acls: the only value is "replace"')
     bump = options.number("bump-index") or 0
     try:
         RESTORE_INDEX_BUMP.check(bump)
     except LimitError as error:
-        raise Refusal(400, str(error)) from error
+        raise ApiError(400, str(error)) from error
     return RestoreOptions(options.first("once"), acls == "replace", bump)
 
 
@@ -307,7 +309,7 @@ def _restored(report: RestoreReport, *, with_body: bool) -> Response:
         ],
         "Warnings": list(report.warnings),
     }
-    return json_answer(document, head=head)
+    return json_response(document, head=head)
 
 
 async def _in_thread(work: Callable[[], T], stop: threading.Event) -> T:

@@ -7,7 +7,7 @@ from prometheus_client import CollectorRegistry
 from kvnode.auth.enforcer import AccessControl
 from kvnode.http import openapi
 from kvnode.http.context import HttpContext
-from kvnode.http.listing.response_cache import Shared
+from kvnode.http.listing.response_cache import ResponseCache
 from kvnode.http.router import Route
 from kvnode.http.routes import unsupported
 from kvnode.http.routes.acl import AclRoutes
@@ -26,12 +26,12 @@ from kvnode.http.routes.session import SessionRoutes
 from kvnode.http.routes.snapshot import SnapshotRoutes
 from kvnode.http.routes.times import TimesRoute
 from kvnode.http.routes.txn import TxnRoute
-from kvnode.http.routes.ui import PageRoutes
+from kvnode.http.routes.ui import UiRoutes
 
 
 def build_routes(
     context: HttpContext,
-    shared: Shared,
+    shared: ResponseCache,
     registry: CollectorRegistry,
     access: AccessControl | None = None,
 ) -> tuple[Route, ...]:
@@ -54,7 +54,7 @@ def build_routes(
         *HealthRoutes(context).routes(),
         *AclRoutes(replica, access, settings).routes(),
         *unsupported.routes(),
-        *PageRoutes(ui=settings.ui, root=not settings.root_key).routes(),
+        *UiRoutes(ui=settings.ui, root=not settings.root_key).routes(),
         *(RootKeyRoutes(context).routes() if settings.root_key else ()),
     )
     return openapi.with_description(routes)

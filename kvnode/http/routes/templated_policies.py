@@ -6,14 +6,14 @@ from typing import Any, Final
 
 from kvnode.acl.templates import TEMPLATES
 from kvnode.gocompat.go_text import quote
-from kvnode.http.messages import Response, json_answer
+from kvnode.http.messages import Response, json_response
 from kvnode.http.operations import Request
 from kvnode.http.parameters import DC, PRETTY
 from kvnode.http.route_permissions import ACL_READ
 from kvnode.http.router import Route
 from kvnode.http.routes import acl_requests
 from kvnode.http.routes.acl_serializers import policy_json, synthetic_policy
-from kvnode.net.api_error import Refusal
+from kvnode.net.api_error import ApiError
 
 _SCHEMA: Final = (
     '{"type":"object","properties":{"name":{"type":"string","minLength":1}},"required":["name"]}'
@@ -42,27 +42,27 @@ def _template_json(name: str) -> dict[str, Any]:
 
 def _list(_request: Request) -> Response:
     """List the templated policies."""
-    return json_answer({name: _template_json(name) for name in TEMPLATES})
+    return json_response({name: _template_json(name) for name in TEMPLATES})
 
 
 def _name(request: Request) -> str:
     name = request.name
     if name not in TEMPLATES:
-        raise Refusal(400, f"Invalid templated policy Name: {quote(name)}")
+        raise ApiError(400, f"Invalid templated policy Name: {quote(name)}")
     return name
 
 
 def _read(request: Request) -> Response:
     """Read a templated policy."""
-    return json_answer(_template_json(_name(request)))
+    return json_response(_template_json(_name(request)))
 
 
 def _preview(request: Request) -> Response:
     """Preview the policy that a template generates for a name."""
     template = _name(request)
-    members = acl_requests.read_members(request.body or b"{}", "TemplatedPolicyVariables")
+    members = acl_requests.decode_body(request.body or b"{}", "TemplatedPolicyVariables")
     try:
         name = acl_requests.checked_variable(template, members.text("Name"))
     except ValueError as error:
         raise acl_requests.failed("TemplatedPolicyVariables", error) from error
-    return json_answer(policy_json(synthetic_policy(template, name)))
+    return json_response(policy_json(synthetic_policy(template, name)))

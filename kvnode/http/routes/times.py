@@ -10,9 +10,9 @@ from kvnode.gocompat.go_text import parse_uint
 from kvnode.http.messages import JSON_TYPE, Response, dump_json
 from kvnode.http.operations import Request
 from kvnode.http.parameters import Parameter
-from kvnode.http.route_permissions import anybody
+from kvnode.http.route_permissions import no_permission
 from kvnode.http.router import Route
-from kvnode.net.api_error import Refusal
+from kvnode.net.api_error import ApiError
 
 INDEXES_MAX: Final = 1000
 
@@ -29,17 +29,17 @@ class TimesRoute:
         indexes = Parameter(
             "indexes", f"Up to {INDEXES_MAX:,} comma-separated indexes, such as 7,12."
         )
-        return (Route("GET", "/times", self.times, (indexes,), needs=anybody),)
+        return (Route("GET", "/times", self.times, (indexes,), needs=no_permission),)
 
     def times(self, request: Request) -> Response:
         """Read the approximate commit times of indexes, as far as this node knows them."""
         asked = (request.options.first("indexes") or "").split(",")
         if len(asked) > INDEXES_MAX:
-            raise Refusal(400, f"at most {INDEXES_MAX} indexes are allowed per request")
+            raise ApiError(400, f"at most {INDEXES_MAX} indexes are allowed per request")
         try:
             found = {index: self._changed_at(parse_uint(index)) for index in asked}
         except ValueError:
-            raise Refusal(400, "indexes must be numbers, such as indexes=7,12") from None
+            raise ApiError(400, "indexes must be numbers, such as indexes=7,12") from None
         return Response(200, JSON_TYPE, dump_json({
             index: datetime.fromtimestamp(time, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
             for index, time in found.items() if time is not None

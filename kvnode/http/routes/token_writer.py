@@ -15,7 +15,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from kvnode.acl.models import Token, token_rows
-from kvnode.http.routes.acl_crud import at, ended
+from kvnode.http.routes.acl_crud import expired_token_rows, with_indexes
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.replica.futures import catch_up, wait_for
 from kvnode.store.commands.acl import AclPut, AclWrite, read_acl_index
@@ -23,7 +23,7 @@ from kvnode.store.engine import Engine
 from kvnode.store.results import Refused, Result
 
 _BATCH_TOKENS_MAX: Final = 50
-"""Fewer than ``ended`` examines, so that the removal of expired tokens keeps up."""
+"""Fewer than ``expired_token_rows`` examines, so that the removal of expired tokens keeps up."""
 _BATCH_BYTES: Final = 128 * 1024
 _BATCH_CPU_S: Final = 0.005
 """A batch is closed once it has reached this size, or has taken this long to build."""
@@ -74,7 +74,7 @@ class TokenWriter:
                 continue
             for waiting, token in batch:
                 if not waiting.result.done():
-                    waiting.result.set_result(at(token, index))
+                    waiting.result.set_result(with_indexes(token, index))
 
     def _next_batch(self) -> tuple[list[tuple[_Waiting, Token]], list[AclPut]]:
         """Build tokens from the front of the queue, without yielding to the event loop."""
@@ -108,7 +108,7 @@ class TokenWriter:
     async def _propose(self, batch: list[tuple[_Waiting, Token]], rows: list[AclPut]) -> int | None:
         """Return the index of the write, or None if the ACLs had changed and the batch must be rebuilt."""
         engine = self._replica.store.engine
-        removals = ended(engine, datetime.now(UTC), batch[0][1].row_id)
+        removals = expired_token_rows(engine, datetime.now(UTC), batch[0][1].row_id)
         command = AclWrite(read_acl_index(engine.get), tuple(rows), tuple(removals))
         result: Result = await wait_for(partial(self._replica.write, command))
         if isinstance(result.value, Refused):

@@ -13,12 +13,12 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from kvnode.acl.filtered_store import judge_transaction
+from kvnode.acl.filtered_store import authorize_transaction
 from kvnode.acl.rules import Access
 from kvnode.catalog import definitions as bodies
 from kvnode.catalog.field_rules import TXN, TXN_KV, TXN_RECORD, FieldChecker
 from kvnode.catalog.serializers import Json, check_json, node_json, service_json
-from kvnode.gocompat.go_json import Members, kind_of, load
+from kvnode.gocompat.go_json import JsonFields, kind_of, load
 from kvnode.gocompat.go_text import quote
 from kvnode.http import errors
 from kvnode.http.context import HttpSettings
@@ -28,17 +28,17 @@ from kvnode.http.listing.json_stream import ARRAY, Body, Layout
 from kvnode.http.messages import JSON_TYPE, VARY, Response, dump_json, prettify
 from kvnode.http.operations import Listing, Read, Request, Write
 from kvnode.http.parameters import IDEMPOTENCY_KEY, READING
-from kvnode.http.query_options import Options
+from kvnode.http.query_options import QueryOptions
 from kvnode.http.router import Route
 from kvnode.http.routes.session_ids import canonical
-from kvnode.net.api_error import Refusal
+from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import ReadView
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.txn import ADDING_VERBS, WRITING_VERBS, Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import AnyRecord, Check, Node, Service
 from kvnode.store.encoding.records import KVPair
 from kvnode.store.encoding.validation import checker
-from kvnode.store.readable import Moment, ReadableStore
+from kvnode.store.readable import DataVersion, ReadableStore
 from kvnode.store.results import Result, TxnError, TxnErrorReason, TxnOutcome
 from kvnode.store.view import View
 
@@ -85,14 +85,14 @@ class TxnRoute:
             items = _items(load(request.body))
             if len(items) > settings.txn_ops_max:
                 bound = f"{len(items)} > {settings.txn_ops_max}"
-                raise Refusal(
+                raise ApiError(
                     413,
                     f"Transaction contains too many operations ({bound}). The setting is txn_ops_max.",
                 )
             for item in items:
                 builder.add(item)
         except ValueError as error:
-            raise Refusal(400, f"Failed to parse body: {error}") from error
+            raise ApiError(400, f"Failed to parse body: {error}") from error
         return builder.operation(request.options)
 
 
@@ -125,21 +125,21 @@ class _TxnBuilder:
             ValueError, Refusal: The operation is malformed or exceeds a limit.
         """
         self._fields.check(item, TXN)
-        members = Members(item, "", "api.TxnOp")
+        members = JsonFields(item, "", "api.TxnOp")
         value = members.get("KV")
         if value is not None:
             self._fields.check(value, TXN_KV)
-            self._add_kv(Members(value, "TxnOp.KV", "api.KVTxnOp", "KVTxnOp.KV"))
+            self._add_kv(JsonFields(value, "TxnOp.KV", "api.KVTxnOp", "KVTxnOp.KV"))
             return
         for kind in _RECORDS:
             value = members.get(kind)
             if value is not None:
                 self._fields.check(value, TXN_RECORD)
                 name = f"{kind}TxnOp"
-                self._add_record(kind, Members(value, f"TxnOp.{kind}", f"api.{name}", name))
+                self._add_record(kind, JsonFields(value, f"TxnOp.{kind}", f"api.{name}", name))
                 return
 
-    def _add_record(self, kind: str, members: Members) -> None:
+    def _add_record(self, kind: str, members: JsonFields) -> None:
         shown = members.text("Verb", "", f"api.{kind}Op")
         verb = _VERBS.get(shown, Verb.UNKNOWN)
         record, index = bodies.txn_record(self._fields, kind, members)
@@ -148,7 +148,7 @@ class _TxnBuilder:
                 record = bodies.check_txn_record(record)
                 if verb in ADDING_VERBS:  # a record above the limits can still be deleted
                     bodies.check_limits(record)
-            except Refusal as refusal:
+            except ApiError as refusal:
                 self._mark_invalid(str(refusal))
         # A lookup needs only the ID, but a record must have a name.
         elif isinstance(record, Node):
@@ -169,7 +169,7 @@ class _TxnBuilder:
         self._failing[len(self._ops)] = what
         self._append(TxnOp(Verb.UNKNOWN, b""), writes=writes)
 
-    def _add_kv(self, members: Members) -> None:
+    def _add_kv(self, members: JsonFields) -> None:
         shown = members.text("Verb", "", "api.KVOp")
         verb = _VERBS.get(shown, Verb.UNKNOWN)
         key, value = members.text("Key").encode(), members.base64("Value")
@@ -180,23 +180,23 @@ class _TxnBuilder:
         )
         settings = self._settings
         if len(value) > settings.value_bytes_max:
-            raise Refusal(
+            raise ApiError(
                 413,
                 f"Value for key {quote(key.decode())} is too large "
                 f"({len(value)} > {settings.value_bytes_max} bytes). The setting is value_bytes_max.",
             )
         if key.startswith(b"/"):
-            raise Refusal(
+            raise ApiError(
                 400,
                 "Invalid key in transaction: invalid key name, must not begin with a '/': "
                 + quote(key.decode()),
             )
         if len(key) > settings.key_bytes_max:
-            raise Refusal(400, errors.key_too_long(len(key), settings))
+            raise ApiError(400, errors.key_too_long(len(key), settings))
         if not key and verb is not Verb.DELETE_TREE:
             self._mark_invalid("Must provide key")
         if session:
-            with suppress(Refusal):  # an invalid ID is reported when the operation runs
+            with suppress(ApiError):  # an invalid ID is reported when the operation runs
                 session = canonical(session)
         if verb is Verb.UNKNOWN:
             self._failing[len(self._ops)] = f"unknown KV verb {quote(shown)}"
@@ -210,7 +210,7 @@ class _TxnBuilder:
         self._ops.append(op)
         self._writes |= writes
 
-    def operation(self, options: Options) -> Read | Write:
+    def operation(self, options: QueryOptions) -> Read | Write:
         """Return the read or write that executes the transaction.
 
         Raises:
@@ -225,10 +225,10 @@ class _TxnBuilder:
         if self._writes and not invalid and not self._failing:
             return Write(command, partial(_written, encoder))
         evaluate = partial(self._evaluate, encoder)
-        return Read(options.fresh() if self._writes else options.judged(), evaluate)
+        return Read(options.fresh() if self._writes else options.validated(), evaluate)
 
     def _evaluate(
-        self, encoder: _TxnEncoder, store: ReadableStore, view: ReadView, options: Options
+        self, encoder: _TxnEncoder, store: ReadableStore, view: ReadView, options: QueryOptions
     ) -> Response | Listing:
         command = encoder.command
         head, tail = VARY + JSON_TYPE, b""
@@ -238,7 +238,7 @@ class _TxnBuilder:
             tail = _READ_TAIL % (view.last_contact_ms * 1_000_000, known)
         if encoder.invalid:
             return _response(head, encoder.body(TxnOutcome((), ()), tail))
-        judge_transaction(store, command)
+        authorize_transaction(store, command)
         if any(map(_may_be_long, command.ops)):
             return Listing(_Evaluation(encoder, tail), lambda made: _response(head, made.body))
         return _response(head, encoder.body(store.evaluate(command), tail))
@@ -327,7 +327,7 @@ class _Evaluation:
     def __hash__(self) -> int:
         return id(self)
 
-    def moment(self, store: ReadableStore) -> Moment:
+    def moment(self, store: ReadableStore) -> DataVersion:
         """Return the store state that the result depends on."""
         return store.moment
 
@@ -428,6 +428,6 @@ _CHECKS: Final[dict[int, str]] = {
 def _invalid_session(session: str) -> str:
     try:
         canonical(session)
-    except Refusal as refusal:
+    except ApiError as refusal:
         return str(refusal)
     return f"invalid session {quote(session)}"

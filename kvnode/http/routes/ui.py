@@ -9,7 +9,7 @@ from importlib import resources
 from kvnode.http.messages import HTML_TYPE, TEXT_TYPE, Response, own_text
 from kvnode.http.operations import Request
 from kvnode.http.paths import redirect
-from kvnode.http.route_permissions import anybody
+from kvnode.http.route_permissions import no_permission
 from kvnode.http.router import Route
 
 _TYPES = {
@@ -41,7 +41,7 @@ def ui_files() -> dict[bytes, tuple[bytes, bytes]]:
     return files
 
 
-class PageRoutes:
+class UiRoutes:
     """The handlers for the web UI."""
 
     def __init__(self, *, ui: bool, root: bool = True) -> None:
@@ -51,8 +51,8 @@ class PageRoutes:
 
     def routes(self) -> tuple[Route, ...]:
         """Return the routes of the web UI."""
-        page = Route("GET", "/ui/", self.page, needs=anybody)
-        return (page, Route("GET", "/", self.root, needs=anybody)) if self._root else (page,)
+        page = Route("GET", "/ui/", self.page, needs=no_permission)
+        return (page, Route("GET", "/", self.root, needs=no_permission)) if self._root else (page,)
 
     def root(self, request: Request) -> Response:
         """Redirect to the web UI, or return "Consul Agent" if the UI is disabled."""

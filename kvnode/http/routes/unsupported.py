@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvnode.http.messages import VARY, Response, json_answer
+from kvnode.http.messages import VARY, Response, json_response
 from kvnode.http.operations import Request
 from kvnode.http.parameters import DC, Parameter
-from kvnode.http.route_permissions import anybody
+from kvnode.http.route_permissions import no_permission
 from kvnode.http.router import Route
-from kvnode.net.api_error import Refusal
+from kvnode.net.api_error import ApiError
 
 _ACL_PARTS: Final = frozenset(
     b"auth-method auth-methods authorize binding-rule binding-rules bootstrap clone create destroy info "
@@ -21,7 +21,7 @@ _ACL_PARTS: Final = frozenset(
     b"token tokens update".split()
 )
 _COORDINATES: Final = (Parameter("segment", "Only coordinates in this network segment."), DC)
-_NO_COORDINATES: Final = json_answer(
+_NO_COORDINATES: Final = json_response(
     [], head=b"X-Consul-Index: 1\r\nX-Consul-KnownLeader: true\r\nX-Consul-LastContact: 0\r\n"
 )
 
@@ -30,17 +30,17 @@ def routes() -> tuple[Route, ...]:
     """Return the stub routes."""
     acl, coordinate = ("GET", "PUT", "POST", "DELETE"), "/v1/coordinate/"
     return (
-        Route("PUT", "/v1/agent/token/", disabled, needs=anybody),
-        *(Route(method, "/v1/acl/", _acl, needs=anybody) for method in acl),
-        Route("GET", coordinate + "datacenters", _no_datacenters, needs=anybody),
-        Route("GET", coordinate + "nodes", _no_nodes, _COORDINATES, needs=anybody),
-        Route("GET", coordinate + "node/", _no_node, _COORDINATES, needs=anybody),
+        Route("PUT", "/v1/agent/token/", disabled, needs=no_permission),
+        *(Route(method, "/v1/acl/", _acl, needs=no_permission) for method in acl),
+        Route("GET", coordinate + "datacenters", _no_datacenters, needs=no_permission),
+        Route("GET", coordinate + "nodes", _no_nodes, _COORDINATES, needs=no_permission),
+        Route("GET", coordinate + "node/", _no_node, _COORDINATES, needs=no_permission),
     )
 
 
 def _no_datacenters(_request: Request) -> Response:
     """List the network coordinates of datacenters (always empty)."""
-    return json_answer([])
+    return json_response([])
 
 
 def _no_nodes(_request: Request) -> Response:
@@ -55,7 +55,7 @@ def _no_node(_request: Request) -> Response:
 
 def disabled(_request: Request) -> Response:
     """Return Consul's "ACL support disabled" error."""
-    raise Refusal(401, "ACL support disabled")
+    raise ApiError(401, "ACL support disabled")
 
 
 def _acl(request: Request) -> Response:

@@ -17,33 +17,33 @@ from multidict import CIMultiDict
 
 from kvnode.errors import KvnodeError, LimitExceeded
 from kvnode.http import errors
-from kvnode.http.admission import LARGE_ANSWER_BYTES, LINGER_S, Gate
+from kvnode.http.admission import LARGE_RESPONSE_BYTES, LINGER_S, AdmissionControl
 from kvnode.http.bodies import Stream, Upload
 from kvnode.http.context import HttpSettings
-from kvnode.http.messages import TEXT_TYPE, Response, denying, encode, header_pairs
+from kvnode.http.messages import TEXT_TYPE, Response, encode, header_pairs, with_deny_policy
 from kvnode.http.operations import Request
 from kvnode.http.query_options import secret_of
-from kvnode.http.request_counters import Recorder
-from kvnode.http.router import Match, Router
+from kvnode.http.request_counters import RequestCounters
+from kvnode.http.router import RouteMatch, Router
 from kvnode.http.runner import Runner
 from kvnode.http.server.headers import (
+    HEADERS_TOO_LARGE,
     LINES_MAX,
-    LONG_HEAD,
-    LONG_URL,
     PART_OF_END,
     SLOW,
     UNKNOWN,
+    URL_TOO_LONG,
     bearer_of,
     configured_head,
     missing_after,
 )
-from kvnode.http.server.io_batching import Batches, may_wait
+from kvnode.http.server.io_batching import IoBatcher, is_batchable
 from kvnode.http.server.perimeter import Perimeter
 from kvnode.http.server.rate_limit import ClientLimits
 from kvnode.http.server.streams import Streams
-from kvnode.http.server.uploads import Uploads, go_on, receiving
-from kvnode.net.api_error import Refusal
-from kvnode.scheduling.budget import Share
+from kvnode.http.server.uploads import Uploads, send_continue, translate_body_errors
+from kvnode.net.api_error import ApiError
+from kvnode.scheduling.budget import TimeBudget
 
 SERVER = "kvnode"
 """The value of the ``Server`` header."""
@@ -73,10 +73,10 @@ _REQUEST_S = 0.00015
 """The estimated CPU time that a request's task uses in later event-loop iterations."""
 
 GiveBack = Callable[[asyncio.Transport, str, bytes], bool]
-"""See ``fast_path.Hub.take_back``."""
+"""See ``fast_path.FastPathServer.take_back``."""
 
 
-class App:
+class AiohttpHandler:
     """The request handler of the aiohttp server."""
 
     def __init__(
@@ -84,8 +84,8 @@ class App:
         settings: HttpSettings,
         router: Router,
         runner: Runner,
-        recorder: Recorder,
-        gate: Gate,
+        recorder: RequestCounters,
+        gate: AdmissionControl,
         clients: ClientLimits | None,
     ) -> None:
         self.settings = settings
@@ -99,12 +99,12 @@ class App:
         self._loop = asyncio.get_running_loop()
         self._streams = Streams(settings, gate)
         self._uploads = Uploads(settings, gate)
-        self._share = Share(settings.list_turn_s)
-        self.endings = Batches(self._loop, ENDINGS_MAX)
+        self._share = TimeBudget(settings.list_turn_s)
+        self.endings = IoBatcher(self._loop, ENDINGS_MAX)
         """Closes connections in batches, because thousands of clients may disconnect at the same moment."""
-        self.arrivals = Batches(self._loop, ARRIVALS_MAX)
+        self.arrivals = IoBatcher(self._loop, ARRIVALS_MAX)
         """Starts requests in batches when many arrive at the same moment."""
-        self._arriving = Share(settings.list_turn_s)
+        self._arriving = TimeBudget(settings.list_turn_s)
         self.closing = False
         """True during shutdown, when every response closes its connection."""
 
@@ -143,31 +143,34 @@ class App:
         v1 = not raw_path.startswith(b"/kv/") and raw_path.startswith(b"/v1")
         refusal = gate.refusal() if not raw_path.startswith(_OVERLOAD_EXEMPT) else None
         handler = request.protocol
-        assert isinstance(handler, FullConnection), "made by this server"
+        assert isinstance(handler, AiohttpConnection), "made by this server"
         close |= handler.once
         handler.begin(waits=b"index=" in raw_query or b"hash=" in raw_query)
         gate.enter()
         try:
             if refusal is not None:
                 close = True
-                response = errors.refuse(refusal, v1=v1, write=method in WRITES)
+                response = errors.error_response(refusal, v1=v1, write=method in WRITES)
             elif self._lacks_certificate(request, raw_path):
                 label, response, close = "no_certificate", _NO_CERTIFICATE, True
             elif request.version < (1, 0) or not raw_path.startswith(b"/"):
                 label, response, close = "bad_request", _BAD_TARGET, True
             else:
                 found = self._router.find(method, raw_path, raw_query)
-                if isinstance(found, Match):
+                if isinstance(found, RouteMatch):
                     label = found.route.path
                     try:
                         self._admit(handler, request, found)
                         response = await self._answer(handler, request, found)
                     except LimitExceeded as error:
-                        response = errors.refuse(error, v1=v1, write=method in WRITES)
+                        response = errors.error_response(error, v1=v1, write=method in WRITES)
                         close |= request.can_read_body
-                    except (Refusal, KvnodeError) as error:
+                    except (ApiError, KvnodeError) as error:
                         # The body was not read, so the connection cannot be reused.
-                        response, close = errors.refuse(error, v1=v1, write=method in WRITES), True
+                        response, close = (
+                            errors.error_response(error, v1=v1, write=method in WRITES),
+                            True,
+                        )
                 else:
                     label, response = found
             if isinstance(response, Stream):
@@ -176,14 +179,16 @@ class App:
                 return await self._stream(handler, request, response, label, started, close)
         finally:
             gate.leave()
-        if len(response.body) > LARGE_ANSWER_BYTES:
-            # ``FullConnection`` releases these bytes after sending the response.
+        if len(response.body) > LARGE_RESPONSE_BYTES:
+            # ``AiohttpConnection`` releases these bytes after sending the response.
             response = errors.admit(response, gate, v1=v1)
         counted = method if method in _METHODS else "OTHER"  # limit the metric's label cardinality
         self._recorder.observe(label, counted, response.status, self._loop.time() - started)
         return self._reply(response, close=close or self.closing)
 
-    def _admit(self, handler: FullConnection, request: web.BaseRequest, found: Match) -> None:
+    def _admit(
+        self, handler: AiohttpConnection, request: web.BaseRequest, found: RouteMatch
+    ) -> None:
         """Apply the checks that precede reading the body.
 
         Raises:
@@ -202,14 +207,14 @@ class App:
 
     async def _open(self, stream: Stream, *, v1: bool) -> Response | Stream:
         """Return the stream, or an overload error if it is endless and ``streams_max`` is reached."""
-        refusal = self._gate.stream_refusal() if stream.endless else None
+        refusal = self._gate.check_stream_limit() if stream.endless else None
         if refusal is None:
             return stream
         await stream.chunks.aclose()
-        return errors.refuse(refusal, v1=v1, write=False)
+        return errors.error_response(refusal, v1=v1, write=False)
 
     async def _stream(
-        self, handler: FullConnection, request: web.BaseRequest, stream: Stream,
+        self, handler: AiohttpConnection, request: web.BaseRequest, stream: Stream,
         label: str, started: float, close: bool,
     ) -> web.StreamResponse:  # fmt: skip
         """Send a chunked response. The metrics record an endless stream at its start, others at their
@@ -230,7 +235,7 @@ class App:
         return reply
 
     async def _answer(
-        self, handler: FullConnection, request: web.BaseRequest, found: Match
+        self, handler: AiohttpConnection, request: web.BaseRequest, found: RouteMatch
     ) -> Response | Stream:
         """Receive the body, then run the handler.
 
@@ -255,7 +260,7 @@ class App:
     async def _run(
         self,
         request: web.BaseRequest,
-        found: Match,
+        found: RouteMatch,
         body: bytes,
         upload: Upload | None = None,
     ) -> Response | Stream:
@@ -263,9 +268,9 @@ class App:
         try:
             return await self._runner.run(route, _to_request(request, found, body, upload))
         except Exception as error:  # noqa: BLE001  # becomes the response; logged if unexpected
-            return errors.refuse(error, v1=route.v1, write=request.method in WRITES)
+            return errors.error_response(error, v1=route.v1, write=request.method in WRITES)
 
-    async def _read_body(self, request: web.BaseRequest, found: Match) -> bytes:
+    async def _read_body(self, request: web.BaseRequest, found: RouteMatch) -> bytes:
         """Read the whole body, enforcing the size limit with or without a Content-Length."""
         if not request.can_read_body:
             return b""
@@ -275,12 +280,12 @@ class App:
         length = request.content_length
         if length is not None and length > limit:
             raise self._oversize(request, found, length, limit)
-        await go_on(request)
+        await send_continue(request)
         chunks: list[bytes] = []
         total = 0
         gate = self._gate
         try:
-            with receiving("stored"):
+            with translate_body_errors("stored"):
                 async with asyncio.timeout(settings.receive_timeout_s):
                     while chunk := await request.content.readany():
                         total += len(chunk)
@@ -293,14 +298,14 @@ class App:
         return chunks[0] if len(chunks) == 1 else b"".join(chunks)
 
     def _oversize(
-        self, request: web.BaseRequest, found: Match, length: int | None, limit: int
-    ) -> Refusal:
+        self, request: web.BaseRequest, found: RouteMatch, length: int | None, limit: int
+    ) -> ApiError:
         """Return the error for an oversized body. An invalid parameter takes precedence, as in Consul."""
         route = found.route
         if route.large_body:
             try:
                 route.handler(_to_request(request, found, b""))
-            except Refusal as refusal:
+            except ApiError as refusal:
                 return refusal
         setting = "kv_max_value_size" if route.large_body else "txn_max_req_len"
         return errors.too_large(length, limit, setting)
@@ -310,11 +315,11 @@ class App:
         first_line = reason.strip().partition("\n")[0]
         response = Response(400, TEXT_TYPE, f"400 Bad Request: {first_line}".encode())
         if first_line.startswith(f"Got more than {self.settings.url_bytes_max} bytes"):
-            response = LONG_URL
+            response = URL_TOO_LONG
         elif first_line.startswith(
             (f"Got more than {self.settings.header_bytes_max} bytes", "Too many headers")
         ):
-            response = LONG_HEAD
+            response = HEADERS_TOO_LARGE
         self._recorder.observe("bad_request", "OTHER", response.status, 0.0)
         reply = self._reply(response, close=True)
         reply.headers["Connection"] = "close"  # aiohttp treats such a request as HTTP/1.0
@@ -328,17 +333,21 @@ class App:
         return reply
 
     def _headers(self, head: bytes) -> CIMultiDict[str]:
-        headers = CIMultiDict(header_pairs(denying(head) if self.settings.denies else head))
+        headers = CIMultiDict(
+            header_pairs(with_deny_policy(head) if self.settings.denies else head)
+        )
         headers["X-Kvnode-Node"] = self.settings.node_header
         headers["Server"] = SERVER
         headers.extend(self._configured_headers)
         return headers
 
 
-class FullConnection(web.RequestHandler):
+class AiohttpConnection(web.RequestHandler):
     """A client connection that the aiohttp server handles."""
 
-    def __init__(self, app: App, gate: Gate, server: web.Server, **settings: Any) -> None:
+    def __init__(
+        self, app: AiohttpHandler, gate: AdmissionControl, server: web.Server, **settings: Any
+    ) -> None:
         super().__init__(server, **settings)
         self._app = app
         self._gate = gate
@@ -364,7 +373,7 @@ class FullConnection(web.RequestHandler):
 
     def data_received(self, data: bytes) -> None:
         """Process received bytes, or defer a small request if the server is busy."""
-        if not self._received and may_wait(data) and self._app.is_crowded():
+        if not self._received and is_batchable(data) and self._app.is_crowded():
             self._received = data
             self._app.arrivals.add(self._read, self.cut)
         else:
@@ -395,7 +404,7 @@ class FullConnection(web.RequestHandler):
         self._head_bytes += len(data)
         limits = self._limits
         if self._head_bytes > limits.url_bytes_max + limits.header_bytes_max + PART_OF_END:
-            self._give_up(LONG_HEAD)
+            self._give_up(HEADERS_TOO_LARGE)
         elif self._head_timer is None:
             self._head_timer = asyncio.get_running_loop().call_later(
                 limits.receive_timeout_s, self._give_up, SLOW
@@ -479,7 +488,7 @@ class FullConnection(web.RequestHandler):
     def _forget(self, exc: BaseException | None) -> None:
         if self._linger_timer is not None:
             self._linger_timer.cancel()
-        self._gate.mark_quick(self)
+        self._gate.clear_slow(self)
         super().connection_lost(exc)
 
     def _head_is_complete(self) -> None:
@@ -517,7 +526,7 @@ class FullConnection(web.RequestHandler):
         """
         self._close_after_last()
         size = len(resp.body) if isinstance(resp, web.Response) and resp.body else 0  # type: ignore[arg-type]
-        if size <= LARGE_ANSWER_BYTES:
+        if size <= LARGE_RESPONSE_BYTES:
             return await super().finish_response(request, resp, start_time)
         loop = asyncio.get_running_loop()
         self._gate.mark_slow(self, loop.time(), self.cut)
@@ -528,7 +537,7 @@ class FullConnection(web.RequestHandler):
             self.cut()
             return resp, True
         finally:
-            self._gate.mark_quick(self)
+            self._gate.clear_slow(self)
             self._gate.answer_bytes -= size
 
     def handle_error(
@@ -548,30 +557,32 @@ class FullConnection(web.RequestHandler):
 
 
 class _Server(web.Server):
-    """Releases closed connections from the ``Gate``, where ``fast_path.Connection`` counted them."""
+    """Releases closed connections from the ``AdmissionControl``, where ``fast_path.FastPathConnection``
+    counted them.
+    """
 
-    def __init__(self, app: App, gate: Gate, **settings: Any) -> None:
+    def __init__(self, app: AiohttpHandler, gate: AdmissionControl, **settings: Any) -> None:
         # A disconnect cancels the handler, which ends a blocking query.
         super().__init__(app.handle, handler_cancellation=True, **settings)
         self._app = app
         self._gate = gate
         self._settings = settings
 
-    def __call__(self) -> FullConnection:
-        return FullConnection(self._app, self._gate, self, loop=self._loop, **self._settings)
+    def __call__(self) -> AiohttpConnection:
+        return AiohttpConnection(self._app, self._gate, self, loop=self._loop, **self._settings)
 
     def connection_lost(
         self, handler: web.RequestHandler, exc: BaseException | None = None
     ) -> None:
         super().connection_lost(handler, exc)
         self._gate.connections -= 1
-        assert isinstance(handler, FullConnection), "made by this server"
+        assert isinstance(handler, AiohttpConnection), "made by this server"
         if handler.client and self._app.clients is not None:
             self._app.clients.disconnect(handler.client)
 
 
 def _to_request(
-    request: web.BaseRequest, found: Match, body: bytes, upload: Upload | None = None
+    request: web.BaseRequest, found: RouteMatch, body: bytes, upload: Upload | None = None
 ) -> Request:
     """Convert an aiohttp request into the ``Request`` that handlers receive."""
     _, path, query = found

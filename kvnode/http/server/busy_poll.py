@@ -14,7 +14,7 @@ from typing import Final
 POLL_S: Final = 0.0001
 
 
-class Polling:
+class BusyPoller:
     """The busy-polling state of one server."""
 
     def __init__(

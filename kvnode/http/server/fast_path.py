@@ -20,28 +20,28 @@ from typing import Final, cast
 from kvnode.auth.audit import ANONYMOUS_CALLER, Caller
 from kvnode.errors import Overloaded
 from kvnode.http import errors, idempotency
-from kvnode.http.admission import LARGE_ANSWER_BYTES, LINGER_S, Gate
-from kvnode.http.blocking import Parked
+from kvnode.http.admission import LARGE_RESPONSE_BYTES, LINGER_S, AdmissionControl
+from kvnode.http.blocking import BlockingQuery
 from kvnode.http.context import HttpSettings
-from kvnode.http.messages import Response, denying, encode, encode_head, prettified
+from kvnode.http.messages import Response, encode, encode_head, prettified, with_deny_policy
 from kvnode.http.paths import resolve
 from kvnode.http.query_options import parse_options, secret_of
-from kvnode.http.request_counters import Recorder
+from kvnode.http.request_counters import RequestCounters
 from kvnode.http.router import Router
 from kvnode.http.routes import health, kv
 from kvnode.http.runner import Runner
-from kvnode.http.server.aiohttp_server import FullConnection
-from kvnode.http.server.busy_poll import Polling
+from kvnode.http.server.aiohttp_server import AiohttpConnection
+from kvnode.http.server.busy_poll import BusyPoller
 from kvnode.http.server.headers import (
-    LONG_HEAD,
-    LONG_URL,
+    HEADERS_TOO_LARGE,
     PART_OF_END,
     SLOW,
-    Facts,
+    URL_TOO_LONG,
+    ParsedHeaders,
     configured_head,
-    read_block,
+    parse_header_block,
 )
-from kvnode.http.server.io_batching import PROBE, SMALL_BYTES, Batches, may_wait
+from kvnode.http.server.io_batching import PROBE, SMALL_BYTES, IoBatcher, is_batchable
 from kvnode.http.server.perimeter import Perimeter
 from kvnode.http.server.rate_limit import ClientLimits, address_of
 
@@ -70,7 +70,7 @@ def _piece(data: bytes | bytearray, start: int, stop: int) -> bytes:
     return data[start:stop] if isinstance(data, bytes) else bytes(data[start:stop])
 
 
-class Hub:
+class FastPathServer:
     """The state that all fast-path connections of a server share, and the timer that checks their
     deadlines.
     """
@@ -80,10 +80,10 @@ class Hub:
         settings: HttpSettings,
         router: Router,
         runner: Runner,
-        recorder: Recorder,
-        gate: Gate,
+        recorder: RequestCounters,
+        gate: AdmissionControl,
         clients: ClientLimits | None,
-        hand_over_to: Callable[[], FullConnection],
+        hand_over_to: Callable[[], AiohttpConnection],
     ) -> None:
         """``hand_over_to`` creates the aiohttp server's protocol, which takes over counting the
         connection.
@@ -95,15 +95,15 @@ class Hub:
         self.gate = gate
         self.clients = clients
         self.hand_over_to = hand_over_to
-        self.connections: set[Connection] = set()
+        self.connections: set[FastPathConnection] = set()
         self.closing = False
         self.perimeter = Perimeter(settings)
         self._configured_head = configured_head(settings.http_response_headers)
         self._denies = settings.denies
         self._loop = asyncio.get_running_loop()
         self.time = self._loop.time
-        self.batches = Batches(self._loop)
-        self.polling = Polling(self._loop.call_soon)
+        self.batches = IoBatcher(self._loop)
+        self.polling = BusyPoller(self._loop.call_soon)
         self._node = settings.node_header.encode("latin-1", "replace")
         self._common = b""
         """The header lines of every response. The sweep refreshes their date."""
@@ -131,13 +131,13 @@ class Hub:
         """Serialize a response. ``last`` adds ``Connection: close``."""
         common = self._common
         if self._denies:
-            response = Response(response.status, denying(response.head), response.body)
+            response = Response(response.status, with_deny_policy(response.head), response.body)
         form = encode if with_body else encode_head
         return form(response, common + b"Connection: close\r\n" if last else common)
 
     def make_connection(self) -> asyncio.Protocol:
         """Create the protocol for a new connection."""
-        return Connection(self)
+        return FastPathConnection(self)
 
     def take_back(self, transport: asyncio.Transport, client: str, data: bytes) -> bool:
         """Take a connection back from the aiohttp server if ``data`` begins a KV request.
@@ -146,7 +146,7 @@ class Hub:
         """
         if self.closing or not data.startswith(_STARTS):
             return False
-        connection = Connection(self)
+        connection = FastPathConnection(self)
         connection.client = client
         transport.set_protocol(connection)
         connection.attach(transport)
@@ -172,13 +172,13 @@ class Hub:
             connection.abort()
 
 
-class Exchange:
+class FastPathExchange:
     """A request in progress on a connection, and its response once that is ready."""
 
     __slots__ = ("connection", "label", "method", "parked", "response", "size", "started")
 
     def __init__(
-        self, connection: Connection, method: str, label: str, size: int, now: float
+        self, connection: FastPathConnection, method: str, label: str, size: int, now: float
     ) -> None:
         self.connection = connection
         self.method = method
@@ -186,7 +186,7 @@ class Exchange:
         self.size = size
         self.started = now
         self.response: Response | None = None
-        self.parked: Parked | None = None
+        self.parked: BlockingQuery | None = None
         """The handle of a blocking query."""
 
     def give_up(self) -> None:
@@ -207,7 +207,7 @@ class Exchange:
         connection = self.connection
         hub = connection.hub
         gate = hub.gate
-        if len(response.body) > LARGE_ANSWER_BYTES and not connection.is_lost:
+        if len(response.body) > LARGE_RESPONSE_BYTES and not connection.is_lost:
             response = errors.admit(response, gate, v1=self.label.startswith("/v1/"))
         self.response = response
         gate.leave()
@@ -223,7 +223,7 @@ class Exchange:
             raise
 
 
-class Connection(asyncio.Protocol):
+class FastPathConnection(asyncio.Protocol):
     """A client connection, until it closes or is handed to the aiohttp server.
 
     Pipelined reads may run concurrently. A write waits for all earlier requests and blocks all later
@@ -259,7 +259,7 @@ class Connection(asyncio.Protocol):
         "is_lost",
     )
 
-    def __init__(self, hub: Hub) -> None:
+    def __init__(self, hub: FastPathServer) -> None:
         self.hub = hub
         self.deadline = _NEVER
         """The loop time after which ``expire`` is called."""
@@ -272,10 +272,10 @@ class Connection(asyncio.Protocol):
         self._need = 0
         """The buffer size that is needed before parsing can make progress."""
         self._held = 0
-        """This connection's contribution to ``Gate.body_bytes``."""
+        """This connection's contribution to ``AdmissionControl.body_bytes``."""
         self._owed = 0
-        """The write buffer's contribution to ``Gate.answer_bytes``."""
-        self._pending: deque[Exchange] = deque()
+        """The write buffer's contribution to ``AdmissionControl.answer_bytes``."""
+        self._pending: deque[FastPathExchange] = deque()
         """The requests in progress, in the order of arrival."""
         self._blocked = False
         """True if the next request must wait for earlier ones, or for the client to read its responses."""
@@ -318,7 +318,7 @@ class Connection(asyncio.Protocol):
         )
         if not hub.perimeter.is_default:
             self._restricted |= hub.perimeter.restricts_keys(address_of(transport))
-        self._refusal = gate.connection_refusal()
+        self._refusal = gate.check_connection_limit()
         if self._refusal is None and hub.clients is not None:
             address = address_of(transport)
             self._refusal = hub.clients.connect(address)
@@ -347,7 +347,7 @@ class Connection(asyncio.Protocol):
         self.hub.gate.connections -= 1
         if self.client and self.hub.clients is not None:
             self.hub.clients.disconnect(self.client)
-        self.hub.gate.mark_quick(self)
+        self.hub.gate.clear_slow(self)
         self._count_received(0)
         self._count_unsent(0)
 
@@ -356,7 +356,7 @@ class Connection(asyncio.Protocol):
         hub = self.hub
         hub.polling.asked()
         is_crowded = hub.batches.is_worthwhile or hub.gate.requests > _CROWD
-        if is_crowded and not self._received and may_wait(data):
+        if is_crowded and not self._received and is_batchable(data):
             self._received = data
             hub.batches.add(self._read, self.abort)
         else:  # process both together, because the earlier bytes may hand the connection over
@@ -413,7 +413,7 @@ class Connection(asyncio.Protocol):
     def resume_writing(self) -> None:
         """Resume after the client has read its responses."""
         self._writing_paused = False
-        self.hub.gate.mark_quick(self)
+        self.hub.gate.clear_slow(self)
         self._count_unsent(0)
         if not self._leaving:
             self._settle(self.hub.time())
@@ -463,11 +463,11 @@ class Connection(asyncio.Protocol):
             return self._take_part(data, at, size)
         line_end = data.find(b"\r\n", at)
         if line_end - at > settings.url_bytes_max:
-            return self._refuse(LONG_URL)
+            return self._refuse(URL_TOO_LONG)
         if end - line_end > settings.header_bytes_max:
-            return self._refuse(LONG_HEAD)
+            return self._refuse(HEADERS_TOO_LARGE)
         parts = _piece(data, at, line_end).split(b" ")
-        facts = read_block(_piece(data, line_end + 2, end + 2))
+        facts = parse_header_block(_piece(data, line_end + 2, end + 2))
         if facts is None or len(parts) != 3 or parts[2] != b"HTTP/1.1":
             return self._leave_to_aiohttp()
         raw_method, target, _ = parts
@@ -511,9 +511,9 @@ class Connection(asyncio.Protocol):
         if line_end < 0:
             line_end = size - data.endswith(b"\r")
         if line_end - at > settings.url_bytes_max:
-            return self._refuse(LONG_URL)
+            return self._refuse(URL_TOO_LONG)
         if size - line_end > settings.header_bytes_max + PART_OF_END:
-            return self._refuse(LONG_HEAD)
+            return self._refuse(HEADERS_TOO_LARGE)
         return self._admit_part(data, at)
 
     def _admit_part(self, data: bytes | bytearray, at: int) -> int:
@@ -523,7 +523,7 @@ class Connection(asyncio.Protocol):
             refusal = gate.refusal()
             if refusal is not None and not self._pending:
                 v1 = b" /kv/" not in data[at : at + _START_BYTES]
-                return self._refuse(errors.refuse(refusal, v1=v1, write=True))
+                return self._refuse(errors.error_response(refusal, v1=v1, write=True))
         return 0
 
     def _leave_to_aiohttp(self) -> int:
@@ -531,19 +531,21 @@ class Connection(asyncio.Protocol):
         self._blocked = bool(self._pending)
         return 0
 
-    def _serve_liveness(self, facts: Facts) -> None:
+    def _serve_liveness(self, facts: ParsedHeaders) -> None:
         """Serve the liveness probe here, because aiohttp would need three more iterations of a busy
         loop.
         """
         self._open_exchange("GET", "/health/live", 0, is_last=facts.close).respond(health.LIVE)
         self._send()
 
-    def _open_exchange(self, method: str, label: str, size: int, *, is_last: bool) -> Exchange:
+    def _open_exchange(
+        self, method: str, label: str, size: int, *, is_last: bool
+    ) -> FastPathExchange:
         """Count a complete request and reserve its place in the response order."""
         hub = self.hub
         hub.gate.enter()
         hub.gate.body_bytes += size
-        exchange = Exchange(self, method, label, size, hub.time())
+        exchange = FastPathExchange(self, method, label, size, hub.time())
         self._pending.append(exchange)
         self._write_in_progress = method != "GET"
         self._receiving = False
@@ -552,7 +554,7 @@ class Connection(asyncio.Protocol):
             self._last = True
         return exchange
 
-    def _begin(self, method: str, target: bytes, body: bytes, facts: Facts) -> None:
+    def _begin(self, method: str, target: bytes, body: bytes, facts: ParsedHeaders) -> None:
         """Start a complete request."""
         hub = self.hub
         gate = hub.gate
@@ -561,7 +563,7 @@ class Connection(asyncio.Protocol):
         label, is_last = "/v1/kv/" if v1 else "/kv/", facts.close or refusal is not None
         exchange = self._open_exchange(method, label, len(body), is_last=is_last)
         if refusal is not None:
-            exchange.respond(errors.refuse(refusal, v1=v1, write=self._write_in_progress))
+            exchange.respond(errors.error_response(refusal, v1=v1, write=self._write_in_progress))
             return
         path, _, query = target.partition(b"?")
         try:
@@ -580,19 +582,19 @@ class Connection(asyncio.Protocol):
                 resolved = resolve(method, path, query)
                 assert isinstance(resolved, bytes), "kv.parse has accepted the path"
                 key = facts.once.decode("latin-1")
-                stamp = idempotency.make(key, method, resolved, query, body, hub.settings)
+                stamp = idempotency.make_stamp(key, method, resolved, query, body, hub.settings)
             respond = exchange.respond
             if b"pretty" in query and parse_options(query).pretty:
                 respond = exchange.respond_prettified
             is_alone = gate.requests == 1 and not hub.batches.is_due
-            if is_alone and hub.runner.answer_now(operation, respond, caller):
+            if is_alone and hub.runner.respond_now(operation, respond, caller):
                 hub.batches.begin()  # further requests in this iteration take the normal path
             else:
                 exchange.parked = hub.runner.start(operation, respond, stamp, caller)
         except Exception as error:  # a bug must fail one request, not the whole connection
             if exchange.response is not None:
                 raise  # sending the response failed
-            exchange.respond(errors.refuse(error, v1=v1, write=method != "GET"))
+            exchange.respond(errors.error_response(error, v1=v1, write=method != "GET"))
 
     def flush(self, now: float) -> None:
         """Write the finished responses at the front of the queue."""
@@ -619,7 +621,7 @@ class Connection(asyncio.Protocol):
         if chunks:
             data = chunks[0] if len(chunks) == 1 else b"".join(chunks)
             size = len(self._outgoing) + len(data)
-            if size <= SMALL_BYTES and self.hub.batches.gathers(self.hub.gate.requests):
+            if size <= SMALL_BYTES and self.hub.batches.should_batch(self.hub.gate.requests):
                 if not self._outgoing:
                     self.hub.batches.add(self._send, self.abort)
                 self._outgoing += data
@@ -690,7 +692,7 @@ class Connection(asyncio.Protocol):
     def _release(self, response: Response) -> None:
         """Release the reservation of a large response that is being written or discarded."""
         size = len(response.body)
-        if size > LARGE_ANSWER_BYTES:
+        if size > LARGE_RESPONSE_BYTES:
             self.hub.gate.answer_bytes -= size
 
     # --- closing ---------------------------------------------------------------------------
@@ -756,7 +758,7 @@ class Connection(asyncio.Protocol):
             return self._leave_to_aiohttp()  # aiohttp serves this one request and then closes
         v1 = b" /v1/" in line
         write = not line.startswith((b"GET ", b"HEAD ", b"OPTIONS "))
-        return self._refuse(errors.refuse(self._refusal, v1=v1, write=write))
+        return self._refuse(errors.error_response(self._refusal, v1=v1, write=write))
 
     def _leave(self, now: float) -> None:
         """Close once the transport has written everything, or at the latest after the write timeout."""

@@ -37,11 +37,13 @@ LINES_MAX = 1000
 PART_OF_END: Final = len(b"\r\n\r")
 """The bytes of incomplete headers that may belong to the terminator, and so count toward no limit."""
 SLOW = Response(408, TEXT_TYPE, b"the request did not arrive in time; nothing was stored\n")
-LONG_URL = Response(414, TEXT_TYPE, b"the request line is too long; the setting is url_bytes_max\n")
-LONG_HEAD = Response(431, TEXT_TYPE, b"the request headers are too large\n")
+URL_TOO_LONG = Response(
+    414, TEXT_TYPE, b"the request line is too long; the setting is url_bytes_max\n"
+)
+HEADERS_TOO_LARGE = Response(431, TEXT_TYPE, b"the request headers are too large\n")
 
 
-class Facts(NamedTuple):
+class ParsedHeaders(NamedTuple):
     """The values of the request headers that the fast path needs."""
 
     length: int
@@ -54,7 +56,7 @@ class Facts(NamedTuple):
     """The ACL token secret from the headers, or empty."""
 
 
-def read_block(block: bytes) -> Facts | None:
+def parse_header_block(block: bytes) -> ParsedHeaders | None:
     """Parse header lines that each end with CRLF. Return None if aiohttp must handle the request."""
     if b"potency-" in block:  # other capitalizations are left to aiohttp
         return _read_with_idempotency_key(block)
@@ -78,19 +80,19 @@ def missing_after(data: bytes, missing: int) -> int:
     if not missing:
         line = _LINE(data)
         end = data.find(b"\r\n\r\n")
-        facts = None if line is None or end < 0 else read_block(data[line.end() : end + 2])
+        facts = None if line is None or end < 0 else parse_header_block(data[line.end() : end + 2])
         if facts is None:
             return UNKNOWN
         missing = end + 4 + facts.length
     return max(missing - len(data), UNKNOWN)
 
 
-def _read_with_idempotency_key(block: bytes) -> Facts | None:
+def _read_with_idempotency_key(block: bytes) -> ParsedHeaders | None:
     """Parse headers with an ``Idempotency-Key``. The key is unique, so only the other lines are cached."""
     keys = _IDEMPOTENCY_KEY.findall(block)
     if len(keys) != 1:
         return None
-    facts = read_block(_IDEMPOTENCY_KEY.sub(b"", block))
+    facts = parse_header_block(_IDEMPOTENCY_KEY.sub(b"", block))
     return None if facts is None else facts._replace(once=keys[0])
 
 
@@ -106,7 +108,7 @@ def bearer_of(authorization: str) -> str:
     return secret.strip() if scheme.lower() == "bearer" else ""
 
 
-def _read_block(block: bytes) -> Facts | None:
+def _read_block(block: bytes) -> ParsedHeaders | None:
     if not _BLOCK(block):
         return None
     length: bytes | None = None
@@ -137,7 +139,7 @@ def _read_block(block: bytes) -> Facts | None:
             if option not in {b"close", b"keep-alive"}:
                 return None
             close = close or option == b"close"
-    return Facts(int(length or 0), close, secret=token or bearer) if hosts == 1 else None
+    return ParsedHeaders(int(length or 0), close, secret=token or bearer) if hosts == 1 else None
 
 
 _read_cached: Final = lru_cache(maxsize=512)(_read_block)

@@ -14,7 +14,7 @@ from typing import Final
 
 from kvnode.ports import Scheduler
 from kvnode.scheduling import budget_table
-from kvnode.scheduling.budget import Share
+from kvnode.scheduling.budget import TimeBudget
 from kvnode.scheduling.steps import drain
 
 SMALL_BYTES: Final = 4096
@@ -34,18 +34,18 @@ _Step = tuple[Callable[[], None], Callable[[], None]]
 """A step, and the function that aborts its connection."""
 
 
-def may_wait(data: bytes) -> bool:
+def is_batchable(data: bytes) -> bool:
     """Return whether received data may be delayed for a batch: it is small, and is not a health probe."""
     return 0 < len(data) <= SMALL_BYTES and not data.startswith(PROBE)
 
 
-class Batches:
+class IoBatcher:
     """Collects steps from many connections, and runs them together in the next event-loop iteration."""
 
     def __init__(self, loop: Scheduler, steps_max: int = STEPS_MAX) -> None:
         """Run at most ``steps_max`` steps per iteration."""
         self._loop = loop
-        self._share = Share(budget_table.IO_BATCH_S, loop)
+        self._share = TimeBudget(budget_table.IO_BATCH_S, loop)
         self._steps_max = steps_max
         self._steps: deque[_Step] = deque()
         self.is_due = False
@@ -67,7 +67,7 @@ class Batches:
             self.is_due = True
             self._loop.call_soon(self._run)
 
-    def gathers(self, waiting: int) -> bool:
+    def should_batch(self, waiting: int) -> bool:
         """Return whether a response should be batched, given ``waiting`` requests in progress."""
         return self.is_due or waiting > _FEW
 

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from kvnode.config import Config
-from kvnode.net.api_error import Refusal
+from kvnode.net.api_error import ApiError
 
 UI_HEADER: Final = "X-Kvnode-UI"
 """Sent by the web UI. A page of another origin cannot set it without a CORS preflight."""
@@ -53,13 +53,13 @@ class Perimeter:
             Refusal: The request is forbidden (403). The first two messages are Consul's.
         """
         if self._blocked and self._is_blocked(path):
-            raise Refusal(403, "Endpoint is blocked by agent configuration")
+            raise ApiError(403, "Endpoint is blocked by agent configuration")
         if method in _SAFE_METHODS:
             return
         if not self._may_write(address):
-            raise Refusal(403, "Access is restricted")
+            raise ApiError(403, "Access is restricted")
         if is_cross_origin(headers) and not self._allows(origin := headers.get("Origin", "")):
-            raise Refusal(
+            raise ApiError(
                 403,
                 f"cross-origin write from {origin[:_ORIGIN_SHOWN_MAX] or 'another site'} rejected, nothing "
                 "was stored; to allow it, add the origin to http_allowed_origins",

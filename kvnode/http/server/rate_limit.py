@@ -15,7 +15,7 @@ import structlog
 from kvnode.auth.enforcer import AccessControl
 from kvnode.errors import LimitExceeded, PermissionDenied
 from kvnode.http.context import HttpSettings
-from kvnode.http.request_counters import Recorder
+from kvnode.http.request_counters import RequestCounters
 
 _LOG = structlog.get_logger("kvnode.http")
 _BURST_S: Final = 10.0
@@ -36,7 +36,7 @@ class ClientLimits:
     """Limits the connections and the request rate of each client."""
 
     def __init__(
-        self, settings: HttpSettings, recorder: Recorder, access: AccessControl | None
+        self, settings: HttpSettings, recorder: RequestCounters, access: AccessControl | None
     ) -> None:
         """If ``access`` is None, ACLs are disabled and clients are identified by their address alone."""
         self._connections_max = settings.client_connections_max

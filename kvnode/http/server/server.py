@@ -8,20 +8,20 @@ from collections.abc import Callable
 
 from kvnode.auth.enforcer import AccessControl
 from kvnode.auth.revocation import Revocations
-from kvnode.http.admission import SLOW_S, Gate
-from kvnode.http.blocking import Blocking
+from kvnode.http.admission import SLOW_S, AdmissionControl
+from kvnode.http.blocking import BlockingQueryManager
 from kvnode.http.context import HttpContext
-from kvnode.http.listing.list_builder import Lists
+from kvnode.http.listing.list_builder import ListBuilder
 from kvnode.http.metrics import build_registry
-from kvnode.http.request_counters import Recorder
+from kvnode.http.request_counters import RequestCounters
 from kvnode.http.router import Router
 from kvnode.http.routes.table import build_routes
 from kvnode.http.runner import Runner
-from kvnode.http.server.aiohttp_server import App
-from kvnode.http.server.fast_path import Hub
+from kvnode.http.server.aiohttp_server import AiohttpHandler
+from kvnode.http.server.fast_path import FastPathServer
 from kvnode.http.server.rate_limit import ClientLimits
 from kvnode.store.readable import ReadableStore
-from kvnode.tls.listener import Refusal, TlsListener
+from kvnode.tls.listener import HandshakeRejection, TlsListener
 from kvnode.tls.plain import PlainListener
 
 _BACKLOG = 4096
@@ -50,7 +50,7 @@ async def listen(
     make_protocol: Callable[[], asyncio.Protocol],
     tls: Callable[[], ssl.SSLContext] | None,
     *,
-    refused: Callable[[Refusal], None] = lambda _: None,
+    refused: Callable[[HandshakeRejection], None] = lambda _: None,
     handshakes_max: int = 256,
 ) -> PlainListener | TlsListener:
     """Listen for clients, over TLS if there is a context. See ``PlainListener`` and ``TlsListener``.
@@ -81,18 +81,18 @@ class HttpServer:
         """Build the server. The event loop must be running."""
         settings = context.settings
         self._settings = settings
-        self.recorder = Recorder()
-        self.gate = Gate(
+        self.recorder = RequestCounters()
+        self.gate = AdmissionControl(
             connections_max=settings.http_connections_max,
             requests_max=settings.requests_max,
             bytes_max=settings.pending_bytes_max,
             streams_max=settings.streams_max,
         )
-        lists = Lists(settings)
+        lists = ListBuilder(settings)
         access = AccessControl(context.replica, settings) if settings.acl_enabled else None
         loop = asyncio.get_running_loop()
         revocations = None if access is None else Revocations(context.replica, access.token, loop)
-        self._blocking = Blocking(
+        self._blocking = BlockingQueryManager(
             context.replica, self.gate, lists, turn_s=settings.list_turn_s, revocations=revocations
         )
         self._replica, self._access = context.replica, access
@@ -102,9 +102,11 @@ class HttpServer:
         self.clients = (
             ClientLimits(settings, self.recorder, access) if settings.limits_clients else None
         )
-        self._app = App(settings, self.router, runner, self.recorder, self.gate, self.clients)
+        self._app = AiohttpHandler(
+            settings, self.router, runner, self.recorder, self.gate, self.clients
+        )
         self._web_server = self._app.build_server()
-        self._hub = Hub(
+        self._hub = FastPathServer(
             settings, self.router, runner, self.recorder, self.gate, self.clients, self._web_server
         )
         self._server: PlainListener | TlsListener | None = None
@@ -145,7 +147,7 @@ class HttpServer:
         if self._access is not None:
             self._access.freshness.start(asyncio.get_running_loop())
 
-    def turn_away(self) -> None:
+    def start_draining(self) -> None:
         """Start draining before a shutdown: keep serving, but close each connection after its next
         response.
         """

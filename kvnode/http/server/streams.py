@@ -19,7 +19,7 @@ from contextlib import asynccontextmanager
 import structlog
 from aiohttp import web
 
-from kvnode.http.admission import Gate
+from kvnode.http.admission import AdmissionControl
 from kvnode.http.bodies import Stream
 from kvnode.http.context import HttpSettings
 
@@ -29,7 +29,7 @@ _LOG = structlog.get_logger("kvnode.http")
 class Streams:
     """Sends streams, and ends the endless ones on shutdown."""
 
-    def __init__(self, settings: HttpSettings, gate: Gate) -> None:
+    def __init__(self, settings: HttpSettings, gate: AdmissionControl) -> None:
         self._settings = settings
         self._gate = gate
         self._closing = False
@@ -83,7 +83,7 @@ class Streams:
             yield
             return
         scope = asyncio.timeout(0 if self._closing else None)
-        self._gate.flow()
+        self._gate.begin_stream()
         try:
             async with scope:
                 self._endless.add(scope)
@@ -93,7 +93,7 @@ class Streams:
                 raise
         finally:
             self._endless.discard(scope)
-            self._gate.unflow()
+            self._gate.end_stream()
 
     async def _write(
         self,
@@ -110,5 +110,5 @@ class Streams:
                 await reply.write(chunk)
                 await request.writer.drain()
         finally:
-            gate.mark_quick(reply)
+            gate.clear_slow(reply)
             gate.answer_bytes -= len(chunk)

@@ -16,10 +16,10 @@ from aiohttp import web
 
 from kvnode.errors import DiskNearlyFull, Overloaded
 from kvnode.http import errors
-from kvnode.http.admission import Gate
+from kvnode.http.admission import AdmissionControl
 from kvnode.http.bodies import NO_SPACE_ADVICE, Upload, close_spool, leave_room, open_spool
 from kvnode.http.context import HttpSettings
-from kvnode.net.api_error import Refusal
+from kvnode.net.api_error import ApiError
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -31,7 +31,7 @@ PIECE_BYTES = 1 << 20
 class Uploads:
     """Receives large request bodies, at most ``uploads_max`` at a time."""
 
-    def __init__(self, settings: HttpSettings, gate: Gate) -> None:
+    def __init__(self, settings: HttpSettings, gate: AdmissionControl) -> None:
         self._settings = settings
         self._gate = gate
         self._open = 0
@@ -51,7 +51,7 @@ class Uploads:
             raise errors.too_large(length, settings.upload_bytes_max, "upload_bytes_max")
         if self._open >= settings.uploads_max:
             raise Overloaded(f"{settings.uploads_max} uploads are in progress")
-        await go_on(request)
+        await send_continue(request)
         self._open += 1
         try:
             file = await _spooled(open_spool, settings.spool_dir)
@@ -71,7 +71,7 @@ class Uploads:
         pieces: list[bytes] = []
         buffered = 0
         try:
-            with receiving("changed"):
+            with translate_body_errors("changed"):
                 while chunk := await self._next(request):
                     size += len(chunk)
                     buffered += len(chunk)
@@ -115,18 +115,18 @@ async def _spooled(work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T
 
 
 @contextmanager
-def receiving(what: str) -> Iterator[None]:
+def translate_body_errors(what: str) -> Iterator[None]:
     """Turn a stalled or malformed body into an error response that ends with "nothing was ``what``"."""
     try:
         yield
     except TimeoutError as error:
         message = f"the request's body did not arrive in time; nothing was {what}"
-        raise Refusal(408, message) from error
+        raise ApiError(408, message) from error
     except web.RequestPayloadError as error:
-        raise Refusal(400, f"the request's body is malformed; nothing was {what}") from error
+        raise ApiError(400, f"the request's body is malformed; nothing was {what}") from error
 
 
-async def go_on(request: web.BaseRequest) -> None:
+async def send_continue(request: web.BaseRequest) -> None:
     """Send ``100 Continue`` if the client waits for it before sending the body."""
     if request.headers.get("Expect", "").lower() == "100-continue":
         await request.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")

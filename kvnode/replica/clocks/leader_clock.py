@@ -8,7 +8,7 @@ from typing import Final, Protocol
 from kvnode.errors import KvnodeError
 from kvnode.ports import Done
 from kvnode.raft.types import Term
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 from kvnode.store.commands.base import Command
 from kvnode.store.results import Result
 
@@ -50,7 +50,7 @@ class LeaderClock:
         now: The seconds counted up to the last ``advance``.
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: NodeContext) -> None:
         """The clock is stopped until ``follow`` finds that this node is the leader."""
         self._node = node
         self._timers: tuple[Timers, ...] = ()

@@ -23,9 +23,9 @@ from typing import Final
 from kvnode.net.addresses import parse_address
 from kvnode.raft.types import Index, Member
 from kvnode.replica.clocks.leader_clock import LeaderClock, Propose
-from kvnode.replica.membership.addresses import AddressBook, shown_address
-from kvnode.replica.node import Node
-from kvnode.store.catalog_reads import Registry
+from kvnode.replica.membership.addresses import AddressBook, current_address
+from kvnode.replica.node import NodeContext
+from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.catalog import Deregister, Register
 from kvnode.store.encoding.catalog import CRITICAL, MEMBER_CHECK, PASSING, Check, Service
@@ -68,7 +68,9 @@ class _Contact:
 class Registrar:
     """Keeps the members registered in the catalog while this node is the leader."""
 
-    def __init__(self, node: Node, clock: LeaderClock, book: AddressBook, propose: Propose) -> None:
+    def __init__(
+        self, node: NodeContext, clock: LeaderClock, book: AddressBook, propose: Propose
+    ) -> None:
         """``propose`` must append to the log immediately."""
         self._node = node
         self._clock = clock
@@ -131,7 +133,7 @@ class Registrar:
             self._sweep(registry, named)
         self._rounds += 1
 
-    def _sweep(self, registry: Registry, named: dict[str, list[Member]]) -> None:
+    def _sweep(self, registry: CatalogReader, named: dict[str, list[Member]]) -> None:
         """Scan the next page of catalog nodes, and deregister former members."""
         page = registry.nodes_after(self._swept, SWEEP_PAGE_SIZE)
         left = [
@@ -164,7 +166,7 @@ class Registrar:
             named.setdefault(member.name, []).append(member)
         return named
 
-    def _status(self, name: str, registry: Registry) -> str:
+    def _status(self, name: str, registry: CatalogReader) -> str:
         check = registry.check(name, MEMBER_CHECK)
         contact = self._contacts[name]
         if contact.silent_s >= self._node.settings.node_failure_s:
@@ -174,7 +176,7 @@ class Registrar:
         return check.status
 
     def _register(
-        self, name: str, members: list[Member], registry: Registry, status: str
+        self, name: str, members: list[Member], registry: CatalogReader, status: str
     ) -> Register:
         member = self._chosen(members)
         host, port = self._address(member)
@@ -203,7 +205,7 @@ class Registrar:
         return next((member for member in members if is_reachable(member.node_id)), members[0])
 
     def _address(self, member: Member) -> tuple[str, int]:
-        shown = shown_address(self._node, self._book, member)
+        shown = current_address(self._node, self._book, member)
         with suppress(ValueError):
             address = parse_address(shown, 0)
             return address.host, address.port
@@ -228,7 +230,7 @@ def _service_meta(*, voter: bool) -> tuple[tuple[str, str], ...]:
     return (("non_voter", "false" if voter else "true"), ("raft_version", "3"))
 
 
-def _is_registered(command: Register, registry: Registry) -> bool:
+def _is_registered(command: Register, registry: CatalogReader) -> bool:
     """Whether the catalog already contains everything that the command would register."""
     node, service, check = command.record, command.service, command.checks[0]
     assert node is not None
@@ -246,7 +248,7 @@ def _same(
     return found is not None and found._replace(create_index=0, modify_index=0) == wanted
 
 
-def _is_member(name: str, registry: Registry) -> bool:
+def _is_member(name: str, registry: CatalogReader) -> bool:
     """Whether a catalog node was registered as a member. Nodes registered by clients lack this check."""
     check = registry.check(name, MEMBER_CHECK)
     return check is not None and check.is_local

@@ -34,7 +34,7 @@ from kvnode.errors import (
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index
 from kvnode.replica.clocks.leader_clock import LeaderClock
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 from kvnode.store.commands.base import check_command
 from kvnode.store.commands.sessions import SessionCreate
 from kvnode.store.encoding.records import Session
@@ -78,7 +78,7 @@ class Renewals:
 
     def __init__(
         self,
-        node: Node,
+        node: NodeContext,
         clock: LeaderClock,
         *,
         renew: Callable[[str], Session | None],

@@ -11,7 +11,7 @@ from typing import Final
 from kvnode.replica.clocks.leader_clock import LeaderClock, Propose
 from kvnode.replica.clocks.lock_delays import LockDelays
 from kvnode.replica.clocks.session_timers import SessionTimers
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 from kvnode.store.commands.sessions import ReapLockDelays, SessionDestroy
 from kvnode.store.encoding.records import Session
 
@@ -21,10 +21,10 @@ FOREIGN_S: Final = 60.0
 """How long sessions of unknown nodes survive after the store has been replaced."""
 
 
-class Sessions:
+class SessionManager:
     """One node's session timers and lock-delays."""
 
-    def __init__(self, node: Node, clock: LeaderClock, propose: Propose) -> None:
+    def __init__(self, node: NodeContext, clock: LeaderClock, propose: Propose) -> None:
         """Lock-delays are tracked from now on; the timers are idle until ``begin``."""
         self._node = node
         self._clock = clock

@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 from kvnode.ports import Hello
 from kvnode.raft.types import Member, Membership, NodeId
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 
 CANDIDATES_MAX = 16
 KNOWN_MAX = 1024
@@ -69,7 +69,7 @@ class AddressBook:
         """Return the latest ``Hello`` received from a node, if any."""
         return self._heard.get(node_id)
 
-    def seen_lately(self, cluster_id: str) -> frozenset[NodeId]:
+    def recently_seen(self, cluster_id: str) -> frozenset[NodeId]:
         """Return the most recently seen nodes of a cluster, which this node may still be joining."""
         hellos = (hello for hello in reversed(self._heard.values()) if hello.cluster_id)
         last = islice(hellos, SEEN_LATELY_MAX)
@@ -143,7 +143,7 @@ class _Seed(NamedTuple):
         return not is_named_after_another and self.heard <= {member.node_id}
 
 
-def shown_address(node: Node, book: AddressBook, member: Member) -> str:
+def current_address(node: NodeContext, book: AddressBook, member: Member) -> str:
     """Return a member's current address, for display and for the catalog.
 
     A node receives no ``Hello`` from itself, so its own address comes from the transport.

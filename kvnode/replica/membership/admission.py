@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from kvnode.errors import MembershipRefused, NotLeader, RemoteProtocolError
-from kvnode.feature_levels import too_old
+from kvnode.feature_levels import version_too_old_message
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index, Member, NodeId
 from kvnode.replica.membership.addresses import AddressBook
 from kvnode.replica.membership.leadership import Leadership
 from kvnode.replica.membership.manager import MembershipManager
 from kvnode.replica.membership.upgrade import Upgrade
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.service import LEVELS
 
 
@@ -31,7 +31,7 @@ class Admission:
 
     def __init__(
         self,
-        node: Node,
+        node: NodeContext,
         book: AddressBook,
         leadership: Leadership,
         manager: MembershipManager,
@@ -76,7 +76,7 @@ class Admission:
     def _admit(self, request: _JoinRequest, done: Done[Any]) -> None:
         level = self._upgrade.level_needed()
         if request.level < level:
-            text = too_old(request.member.name, request.version, level)
+            text = version_too_old_message(request.member.name, request.version, level)
             done(None, MembershipRefused(text))
         else:
             self._manager.admit(request.member, done, read_replica=request.read_replica)

@@ -24,12 +24,12 @@ from kvnode.ports import Done, Hello
 from kvnode.raft.quorum import majority
 from kvnode.raft.types import Index, Member, NodeId, Role, Term
 from kvnode.replica.facade import ClusterHealth, ServerHealth
-from kvnode.replica.membership.addresses import AddressBook, shown_address
+from kvnode.replica.membership.addresses import AddressBook, current_address
 from kvnode.replica.membership.leadership import Leadership
 from kvnode.replica.membership.manager import MembershipManager
 from kvnode.replica.membership.parameters import NS, autopilot_configuration
 from kvnode.replica.membership.scaling import Scaling
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 from kvnode.store.commands.cluster import AutopilotConfiguration
 
 
@@ -38,7 +38,7 @@ class Autopilot:
 
     def __init__(
         self,
-        node: Node,
+        node: NodeContext,
         book: AddressBook,
         leadership: Leadership,
         manager: MembershipManager,
@@ -160,7 +160,7 @@ class Autopilot:
         return ServerHealth(
             node_id=node_id,
             name=member.name,
-            address=shown_address(self._node, self._book, member),
+            address=current_address(self._node, self._book, member),
             alive=raft.is_reachable(node_id),
             leader=own,
             voter=node_id in raft.membership.voters,

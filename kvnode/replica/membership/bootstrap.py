@@ -17,7 +17,7 @@ from kvnode.store.commands.cluster import RaiseLevel
 FIRST_TERM: Final = Term(1)
 
 
-class Answer(NamedTuple):
+class WhoResponse(NamedTuple):
     """A node's response to the ``who`` request."""
 
     hello: Hello
@@ -27,11 +27,11 @@ class Answer(NamedTuple):
     """The cluster id in the node's pledge, or empty."""
 
     @staticmethod
-    def parse(hello: Hello, payload: Any) -> Answer | None:
+    def parse(hello: Hello, payload: Any) -> WhoResponse | None:
         """Parse a response, or return None if it is malformed."""
         match payload:
             case (bool(empty), str(pledged_to)):
-                return Answer(hello, empty, pledged_to)
+                return WhoResponse(hello, empty, pledged_to)
             case _:
                 return None
 
@@ -79,7 +79,7 @@ class Pledge(NamedTuple):
         """
         return self.cluster_id == cluster_id or self.bootstrapper == member
 
-    def is_void(self, own: NodeId, answers: Sequence[Answer]) -> bool:
+    def is_void(self, own: NodeId, answers: Sequence[WhoResponse]) -> bool:
         """Whether the pledged cluster was certainly never created. Only valid on a node with an empty
         log.
 
@@ -98,7 +98,9 @@ class Pledge(NamedTuple):
         )
 
 
-def founders(own: Member, expect: int, answers: Sequence[Answer]) -> tuple[Member, ...] | str:
+def initial_members(
+    own: Member, expect: int, answers: Sequence[WhoResponse]
+) -> tuple[Member, ...] | str:
     """Return the initial members, including ``own``, if ``own`` should bootstrap; else the reason to
     wait.
     """

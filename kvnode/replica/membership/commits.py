@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from kvnode.errors import KvnodeError, LeadershipLost, Timeout
 from kvnode.raft.types import Index, LogId
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 
 Committed = Callable[[KvnodeError | None], None]
 
@@ -14,7 +14,7 @@ Committed = Callable[[KvnodeError | None], None]
 class CommitWaiters:
     """Calls each waiter exactly once with the outcome of its log entry, identified by index and term."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._waiting: list[tuple[LogId, float, Committed]] = []
 

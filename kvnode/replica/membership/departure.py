@@ -26,7 +26,7 @@ from kvnode.replica.membership.manager import MembershipManager
 from kvnode.replica.membership.quorum_check import QuorumCheck
 from kvnode.replica.membership.removal import Removal
 from kvnode.replica.membership.scaling import Scaling
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 
 SCALE_WAIT_S = 1.0
 """Maximum wait for the StatefulSet's size before leadership is transferred without it."""
@@ -51,7 +51,7 @@ class Departure:
 
     def __init__(
         self,
-        node: Node,
+        node: NodeContext,
         leadership: Leadership,
         manager: MembershipManager,
         scaling: Scaling,

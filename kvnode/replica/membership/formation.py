@@ -24,15 +24,15 @@ from kvnode.ports import Done, Hello
 from kvnode.raft.types import Entry, Member
 from kvnode.replica.membership.addresses import AddressBook
 from kvnode.replica.membership.bootstrap import (
-    Answer,
     Pledge,
+    WhoResponse,
     cluster_id_of,
     first_entries,
-    founders,
+    initial_members,
 )
-from kvnode.replica.membership.manual_joins import ASK_TIMEOUT_S, Invitations
+from kvnode.replica.membership.manual_joins import ASK_TIMEOUT_S, ManualJoins
 from kvnode.replica.membership.peers import PeerFinder, join_request, own_pledge
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 from kvnode.wire_limits import ADDRESSES_MAX
 
 
@@ -41,10 +41,10 @@ class Formation:
 
     def __init__(
         self,
-        node: Node,
+        node: NodeContext,
         book: AddressBook,
         peers: PeerFinder,
-        invitations: Invitations,
+        invitations: ManualJoins,
         *,
         discover: Callable[[Done[list[str]]], None],
         tried: Callable[[str, str], None],
@@ -140,7 +140,7 @@ class Formation:
         if not wanted:
             self._wait("" if error is not None else "discovery returned no addresses yet")
             return
-        answers: list[Answer] = []
+        answers: list[WhoResponse] = []
         saved_before = self._saved
         missing = len(wanted)
 
@@ -150,7 +150,7 @@ class Formation:
             nonlocal missing
             missing -= 1
             self._tried(address, "" if error is None else str(error))
-            found = Answer.parse(*value) if value is not None else None
+            found = WhoResponse.parse(*value) if value is not None else None
             if found is not None:
                 answers.append(found)
             if missing == 0 and (self._saves or self._saved != saved_before):
@@ -164,7 +164,7 @@ class Formation:
                 address, "who", None, ASK_TIMEOUT_S, partial(on_response, address)
             )
 
-    def _decide(self, answers: list[Answer], asked: int) -> None:
+    def _decide(self, answers: list[WhoResponse], asked: int) -> None:
         """Join, bootstrap or wait, once every address has responded or failed."""
         if self._is_over:
             return
@@ -184,7 +184,7 @@ class Formation:
             why = settings.founding_ruled_out or "not configured to bootstrap one"
             self._wait(f"no cluster found among {asked} addresses; {why}")
         else:
-            found = founders(own, settings.bootstrap_expect, answers)
+            found = initial_members(own, settings.bootstrap_expect, answers)
             if isinstance(found, str):
                 self._wait(found)
             else:

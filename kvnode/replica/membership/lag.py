@@ -15,12 +15,12 @@ from kvnode.errors import KvnodeError
 from kvnode.ports import Done
 from kvnode.raft.types import Index, NodeId
 from kvnode.replica.facade import Consistency, ReadView
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 
-LOOK_S: Final = 3.0
+CHECK_INTERVAL_S: Final = 3.0
 STUCK_CHECKS: Final = 4
 """A node is stuck after this many consecutive checks without a gain."""
-DISK_HUNG_S: Final = STUCK_CHECKS * LOOK_S
+DISK_HUNG_S: Final = STUCK_CHECKS * CHECK_INTERVAL_S
 """A node is not ready while a write to its log has been pending for this long."""
 
 
@@ -55,7 +55,7 @@ class Lag:
     @property
     def stuck_s(self) -> float:
         """Seconds without a gain if the node is stuck, otherwise 0."""
-        return self.checks * LOOK_S if self.is_stuck else 0.0
+        return self.checks * CHECK_INTERVAL_S if self.is_stuck else 0.0
 
 
 class LagMonitor:
@@ -63,7 +63,7 @@ class LagMonitor:
 
     def __init__(
         self,
-        node: Node,
+        node: NodeContext,
         read: Callable[[Consistency, Done[ReadView]], None],
         is_copying_to: Callable[[NodeId], bool],
     ) -> None:
@@ -107,7 +107,7 @@ class LagMonitor:
         node = self._node
         self._stalled_s = stalled_s
         self._ticks += ticks
-        if self._ticks * node.settings.tick_s < LOOK_S:
+        if self._ticks * node.settings.tick_s < CHECK_INTERVAL_S:
             return
         self._ticks = 0
         if node.is_leader:
@@ -143,7 +143,7 @@ class LagMonitor:
         member = self._node.raft.membership.member(node_id)
         fields = {"member": member.name if member is not None else node_id, "behind": lag.entries}
         event = "member_stuck" if lag.is_stuck else "member_caught_up"
-        self._node.trace(event, {**fields, "seconds": lag.checks * LOOK_S})
+        self._node.trace(event, {**fields, "seconds": lag.checks * CHECK_INTERVAL_S})
 
     def stuck_s(self, node_id: NodeId) -> float:
         """Leader: return how long a member has been stuck, in seconds, or 0 if it is not."""

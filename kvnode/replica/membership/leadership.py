@@ -7,13 +7,13 @@ from typing import Any
 from kvnode.errors import MembershipRefused, NoLeader, NotLeader, Timeout
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import NodeId, Term
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 
 
 class Leadership:
     """Sends leader-only requests to the leader, with at most one hop, and transfers leadership."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: NodeContext) -> None:
         self._node = node
 
     def ask(self, method: str, payload: Any, done: Done[Any]) -> None:

@@ -17,7 +17,7 @@ from kvnode.raft.types import LogId, Member, Membership, NodeId, Role
 from kvnode.replica.membership.commits import CommitWaiters
 from kvnode.replica.membership.leadership import Leadership
 from kvnode.replica.membership.parameters import NS, autopilot_configuration
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 
 CHANGE_TIMEOUT_S = 5.0
 READMIT_S_MAX = 3600.0
@@ -26,7 +26,7 @@ READMIT_S_MAX = 3600.0
 class MembershipManager:
     """Changes the membership. It runs on every node but is active only on the leader."""
 
-    def __init__(self, node: Node, leadership: Leadership, commits: CommitWaiters) -> None:
+    def __init__(self, node: NodeContext, leadership: Leadership, commits: CommitWaiters) -> None:
         self._node = node
         self._leadership = leadership
         self._commits = commits
@@ -93,7 +93,7 @@ class MembershipManager:
             if self._is_lost(reader)
         ]
         changes += [
-            ("name_let_in_again", raft.id, membership.keeping_out(name, 0))
+            ("name_let_in_again", raft.id, membership.with_ban(name, 0))
             for name, _ in membership.kept_out
             if not self._ban_remaining_s(name)
         ]
@@ -171,7 +171,7 @@ class MembershipManager:
             text = f"a live member is already named {member.name}: two nodes cannot share a name"
             done(None, MembershipRefused(text))
             return
-        wanted = membership.keeping_out(member.name, 0)
+        wanted = membership.with_ban(member.name, 0)
         for node_id in namesakes:
             if node_id in membership.learners:
                 wanted = wanted.without(node_id)
@@ -244,7 +244,7 @@ class MembershipManager:
         left = raft.membership.without(node_id)
         member = raft.membership.member(node_id)
         if ban_s and member is not None:
-            left = left.keeping_out(member.name, ban_s)
+            left = left.with_ban(member.name, ban_s)
         unchanged = left.voters == raft.membership.voters
         # The core rejects the removal of the last voter.
         if unchanged or not left.voters or has_majority(left.voters, raft.heard_since(asked_at)):

@@ -5,20 +5,20 @@ from __future__ import annotations
 from typing import Any, Final
 
 from kvnode.errors import BadRequest, KvnodeError
-from kvnode.net.addresses import beside_serf, parse_address
+from kvnode.net.addresses import parse_address, peer_address_for_serf
 from kvnode.ports import Done, Hello
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 
 ADDRESS_CHARACTERS_MAX: Final = 512
-INVITATIONS_MAX: Final = 16
+MANUAL_JOINS_MAX: Final = 16
 """Only this many of the most recent addresses are kept."""
 ASK_TIMEOUT_S: Final = 2.0
 
 
-class Invitations:
+class ManualJoins:
     """Additional addresses at which an empty node looks for a cluster. The usual join rules apply."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._addresses: dict[str, None] = {}
 
@@ -32,7 +32,7 @@ class Invitations:
         if self._node.is_empty and 0 < len(address) <= ADDRESS_CHARACTERS_MAX:
             self._addresses.pop(address, None)
             self._addresses[address] = None
-            while len(self._addresses) > INVITATIONS_MAX:
+            while len(self._addresses) > MANUAL_JOINS_MAX:
                 del self._addresses[next(iter(self._addresses))]
 
     def serve_invite(self, sender: Hello, _payload: Any, done: Done[Any]) -> None:
@@ -52,7 +52,7 @@ class Invitations:
         except ValueError as error:
             node.scheduler.call_soon(done, None, BadRequest(str(error)))
             return
-        beside = beside_serf(given, own.port, node.settings.serf_port)
+        beside = peer_address_for_serf(given, own.port, node.settings.serf_port)
         self._ask(str(given), str(beside) if beside not in (None, own) else "", done)
 
     def _ask(self, address: str, fallback: str, done: Done[str]) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode.replica.last_contact import LeaderContact
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 
 OUTAGE_MS: Final = 15_000
 """Longer than an election or a node restart takes."""
@@ -14,12 +14,12 @@ OUTAGE_MS: Final = 15_000
 class OutageReport:
     """Watches how long this node has been without a leader."""
 
-    def __init__(self, node: Node, contact: LeaderContact) -> None:
+    def __init__(self, node: NodeContext, contact: LeaderContact) -> None:
         self._node = node
         self._contact = contact
         self._reported = False
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Log ``no_leader`` once the outage exceeds ``OUTAGE_MS``, at most once per outage."""
         lost_ms = self._contact.lost_ms()
         if lost_ms < OUTAGE_MS:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 from kvnode.store.commands.cluster import AutopilotConfiguration
 
 NS: Final = 10**9
@@ -13,7 +13,7 @@ CONTACT_THRESHOLD_S: Final = 0.2
 TRAILING_LOGS_MAX: Final = 250
 
 
-def autopilot_configuration(node: Node) -> AutopilotConfiguration:
+def autopilot_configuration(node: NodeContext) -> AutopilotConfiguration:
     """Return the stored autopilot configuration, or the defaults, whose indexes are 0."""
     stored = node.store.autopilot()
     if stored is not None:

@@ -10,7 +10,7 @@ from kvnode.ports import Done, Hello
 from kvnode.raft.types import Membership, NodeId
 from kvnode.replica.membership.addresses import AddressBook
 from kvnode.replica.membership.bootstrap import Pledge
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 
 WHERE_MAX = 64
 """Maximum number of nodes in one ``where`` request."""
@@ -21,7 +21,7 @@ class PeerFinder:
     """Keeps the transport's peers and their candidate addresses up to date."""
 
     def __init__(
-        self, node: Node, book: AddressBook, discover: Callable[[Done[list[str]]], None]
+        self, node: NodeContext, book: AddressBook, discover: Callable[[Done[list[str]]], None]
     ) -> None:
         self._node = node
         self._book = book
@@ -35,7 +35,7 @@ class PeerFinder:
         if self._book.learn(hello):
             self.refresh()
 
-    def look(self, now: float) -> None:
+    def poll(self, now: float) -> None:
         """While a member is unreachable, ask the other members and discovery for addresses (RC-53)."""
         node = self._node
         if self._discovering or now < self._next_search_at or not node.cluster_id:
@@ -112,7 +112,7 @@ class PeerFinder:
             # committed, because that same leader may be about to roll it back (RC-42).
             log = node.raft.log
             removed = log.membership_at(log.commit_index).removed
-            wanted |= self._book.seen_lately(node.cluster_id) - frozenset(removed)
+            wanted |= self._book.recently_seen(node.cluster_id) - frozenset(removed)
         if node.raft.id in membership.read_replicas:
             # Read replicas do not talk to each other; a hundred would need ten thousand connections.
             wanted -= membership.read_replicas
@@ -124,13 +124,13 @@ class PeerFinder:
             node.transport.set_peers(peers)
 
 
-def own_pledge(node: Node) -> Pledge | None:
+def own_pledge(node: NodeContext) -> Pledge | None:
     """Return this node's pledge to a cluster that is being bootstrapped, if any."""
     text = node.identity.record.pledge
     return Pledge.decode(text) if text else None
 
 
-def join_request(node: Node) -> list[Any]:
+def join_request(node: NodeContext) -> list[Any]:
     """Return the payload of this node's join request; see ``admission``."""
     member: list[Any] = list(node.own_member())
     return [*member, True] if node.settings.read_replica else member

@@ -22,14 +22,17 @@ from kvnode.raft.quorum import majority
 from kvnode.raft.types import NodeId
 from kvnode.replica.facade import ClusterHealth
 from kvnode.replica.membership.addresses import AddressBook
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 
 
 class QuorumCheck:
     """A stopping node's view of the other voters."""
 
     def __init__(
-        self, node: Node, book: AddressBook, ask_health: Callable[[Done[ClusterHealth]], None]
+        self,
+        node: NodeContext,
+        book: AddressBook,
+        ask_health: Callable[[Done[ClusterHealth]], None],
     ) -> None:
         self._node = node
         self._book = book

@@ -6,13 +6,13 @@ from kvnode.errors import ClusterReplaced, Removed
 from kvnode.net.cluster_ids import is_successor
 from kvnode.replica.membership.formation import Formation
 from kvnode.replica.membership.lag import LagMonitor
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 
 
 class Removal:
     """Records that this node id is retired, so that the next start joins with a new one."""
 
-    def __init__(self, node: Node, formation: Formation, lag: LagMonitor) -> None:
+    def __init__(self, node: NodeContext, formation: Formation, lag: LagMonitor) -> None:
         """Store the dependencies.
 
         ``formation`` decides whether an empty node may start over, and ``lag`` knows whether this node

@@ -25,7 +25,7 @@ from typing import Final
 from kvnode.errors import KvnodeError, MustStop, VolumeRolledBack
 from kvnode.ports import Hello, PeerBoot
 from kvnode.raft.types import NodeId
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 
 KNOWN_MAX: Final = 1024
 """When this many nodes are tracked, those that are not members are dropped."""
@@ -39,7 +39,7 @@ ROLLED_BACK: Final = (
 class RollbackDetector:
     """Tracks the latest run of each peer, and stops this node if its own volume is an old copy."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: NodeContext) -> None:
         """Load the peers' runs from the identity record."""
         self._node = node
         self._known: dict[NodeId, PeerBoot] = {
@@ -111,7 +111,7 @@ class RollbackDetector:
         member = self._node.raft.membership.member
         return tuple(sorted(p for p in self._known.values() if member(p.node_id) is not None))
 
-    def on_refused_as_stale(self) -> None:
+    def on_rejected_as_rolled_back(self) -> None:
         """Mark the data directory and stop, because a member reported that this volume is an old copy."""
         node = self._node
         if self._fencing or node.stopped:

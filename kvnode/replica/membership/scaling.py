@@ -16,13 +16,15 @@ from kvnode.errors import KvnodeError
 from kvnode.ports import Done, Scale, ScaleSource
 from kvnode.raft.types import Member
 from kvnode.replica.membership.manager import MembershipManager
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 
 
 class Scaling:
     """Tracks the StatefulSet's size. It runs on every node, but only the leader removes members."""
 
-    def __init__(self, node: Node, manager: MembershipManager, source: ScaleSource | None) -> None:
+    def __init__(
+        self, node: NodeContext, manager: MembershipManager, source: ScaleSource | None
+    ) -> None:
         """Store the dependencies. ``source`` is None if the StatefulSet is unknown, which disables
         scaling.
         """

@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode.raft.types import Index, NodeId
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 
 SLOW_SYNC_S: Final = 0.2
 """A shorter sync is never slow."""
@@ -27,7 +27,7 @@ SLOW_PERIOD_S: Final = 3.0
 class SlowDiskDetector:
     """Samples the leader's sync latency at every tick."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._index = Index(0)
         """The entry that is being timed, or the last one that was."""

@@ -17,7 +17,7 @@ from kvnode.raft.types import NodeId
 from kvnode.replica.membership.addresses import AddressBook
 from kvnode.replica.membership.leadership import Leadership
 from kvnode.replica.membership.slow_disk import SlowDiskDetector
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.service import LEVELS
 
 ASK_S: Final = 2.0
@@ -29,10 +29,10 @@ COOLDOWN_MAX_S: Final = 3600.0
 this limit. Leadership therefore settles even if the slowness follows the leader, as it can under load."""
 
 
-class Handover:
+class StepDownMonitor:
     """Checks at every sweep whether another voter should lead."""
 
-    def __init__(self, node: Node, book: AddressBook, leadership: Leadership) -> None:
+    def __init__(self, node: NodeContext, book: AddressBook, leadership: Leadership) -> None:
         self._node = node
         self._book = book
         self._leadership = leadership

@@ -22,7 +22,7 @@ from kvnode.raft.types import Member, NodeId, Role
 from kvnode.replica.facade import UpgradeStatus
 from kvnode.replica.membership.addresses import AddressBook
 from kvnode.replica.membership.leadership import Leadership
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.service import LEVELS
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.cluster import RaiseLevel
@@ -34,7 +34,7 @@ class Upgrade:
 
     def __init__(
         self,
-        node: Node,
+        node: NodeContext,
         book: AddressBook,
         leadership: Leadership,
         write: Callable[[Command, Done[Result]], None],

@@ -14,7 +14,7 @@ from kvnode.ports import JOURNAL_CALLS_MAX, Done
 from kvnode.raft.types import Index
 from kvnode.replica.codec import MAY_BE_NEW, encode
 from kvnode.replica.facade import LINEARIZABLE
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.forwarding import Forwarder
 from kvnode.replica.requests.large_deletions import LargeDeletions
 from kvnode.replica.requests.pending import (
@@ -24,7 +24,7 @@ from kvnode.replica.requests.pending import (
     WriteRequest,
     weight_of,
 )
-from kvnode.scheduling.budget import Backlog
+from kvnode.scheduling.budget import WorkQueue
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.acl import Permitted, without_permit
 from kvnode.store.commands.base import Command
@@ -63,7 +63,7 @@ class _Arrivals:
     microseconds.
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._seen = 0
         self._cycles = 0
@@ -84,7 +84,7 @@ class Dispatcher:
 
     def __init__(
         self,
-        node: Node,
+        node: NodeContext,
         pending: PendingRequests,
         forwarder: Forwarder,
         deletions: LargeDeletions,
@@ -119,7 +119,7 @@ class Dispatcher:
         self._growth = GrowthGuard(node.store)
         self._writes = _Arrivals(node)
         self._reads = _Arrivals(node)
-        self._answers = Backlog(node.settings.reads_turn_s, node.scheduler)
+        self._answers = WorkQueue(node.settings.reads_turn_s, node.scheduler)
         self._long: list[tuple[int, int]] = []
         """The log index and weight of each long write that may still be unapplied."""
 

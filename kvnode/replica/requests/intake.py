@@ -18,9 +18,9 @@ from kvnode.replica.codec import encode
 from kvnode.replica.facade import LINEARIZABLE, Consistency, ReadView
 from kvnode.replica.last_contact import LeaderContact
 from kvnode.replica.lease import LeaderLease
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.pending import PendingRequests, ReadRequest, WriteRequest
-from kvnode.scheduling.budget import Backlog
+from kvnode.scheduling.budget import WorkQueue
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.base import Command, adds_data
 from kvnode.store.commands.restore import RestorePiece
@@ -35,7 +35,7 @@ class Intake:
 
     def __init__(
         self,
-        node: Node,
+        node: NodeContext,
         pending: PendingRequests,
         contact: LeaderContact,
         apply_soon: Callable[[], None],
@@ -50,7 +50,7 @@ class Intake:
         self._contact = contact
         self._apply_soon = apply_soon
         self._lease = lease
-        self._stale = Backlog(node.settings.reads_turn_s, node.scheduler)
+        self._stale = WorkQueue(node.settings.reads_turn_s, node.scheduler)
         self.closing = False
         """Set during shutdown: pending requests complete, but new ones are rejected (RC-57)."""
 
@@ -171,7 +171,7 @@ def _completing_read(done: Done[ReadView], view: ReadView) -> Steps[None]:
     done(view, None)
 
 
-def _needs_space(node: Node, command: Command) -> bool:
+def _needs_space(node: NodeContext, command: Command) -> bool:
     """Return whether a node that rejects writes for lack of space rejects this command.
 
     The first piece of a restore is accepted, so that a small archive can replace the data of a full node.

@@ -21,13 +21,13 @@ from kvnode.errors import KvnodeError, NotLeader
 from kvnode.ports import Hello
 from kvnode.raft.types import Index, NodeId
 from kvnode.replica.codec import encode
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.pending import DEFERRED, PendingRequests, WriteRequest
 from kvnode.replica.requests.precomputer import Precomputer
 from kvnode.replica.requests.service import LEVELS
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDeleteTree
-from kvnode.store.precompute import parts_of
+from kvnode.store.precompute import precomputable_parts
 
 AHEAD_MIN: Final = 64
 AHEAD_MAX: Final = 8192
@@ -55,7 +55,7 @@ class LargeDeletions:
 
     def __init__(
         self,
-        node: Node,
+        node: NodeContext,
         pending: PendingRequests,
         precomputer: Precomputer,
         hello_of: Callable[[NodeId], Hello | None],
@@ -183,7 +183,7 @@ class LargeDeletions:
 
     def _is_worth_filling(self, missing: int) -> bool:
         """Whether the reserved index has a precomputation that saves more than filling the gap costs."""
-        prepared = self._node.store.prepared
+        prepared = self._node.store.precomputed
         if prepared is None or prepared.at != self._at:
             return False
         return 0 < missing <= AHEAD_MIN + FILL_PER_KEY_MAX * prepared.keys
@@ -235,4 +235,4 @@ class LargeDeletions:
 
 def may_be_large(request: WriteRequest) -> bool:
     """Whether a write is of a type that can be a large delete, regardless of the store's contents."""
-    return bool(parts_of(request.command))
+    return bool(precomputable_parts(request.command))

@@ -128,7 +128,7 @@ class ReadRequest:
         self.stage = QUEUED
 
 
-Request = WriteRequest | ReadRequest
+PendingRequest = WriteRequest | ReadRequest
 
 
 class PendingRequests:
@@ -149,7 +149,7 @@ class PendingRequests:
         """Long writes have their own queue, so that short writes can overtake them."""
         self.reads: deque[ReadRequest] = deque()
         """Reads that have not been passed to the core or forwarded."""
-        self._open: dict[Request, None] = {}
+        self._open: dict[PendingRequest, None] = {}
         self._has_local_only = False
         """Whether the queues may contain a ``local_only`` request. Avoids a scan in every cycle."""
         self._proposed: dict[Index, tuple[Term, WriteRequest]] = {}
@@ -162,7 +162,7 @@ class PendingRequests:
 
     # -- admission and completion -------------------------------------------------------------------
 
-    def admit(self, request: Request, *, queued: bool = True) -> None:
+    def admit(self, request: PendingRequest, *, queued: bool = True) -> None:
         """Start tracking a request.
 
         Args:
@@ -189,7 +189,7 @@ class PendingRequests:
         else:
             self.reads.append(request)
 
-    def finish(self, request: Request, value: Any, error: KvnodeError | None = None) -> None:
+    def finish(self, request: PendingRequest, value: Any, error: KvnodeError | None = None) -> None:
         """Complete a request, unless it has already completed.
 
         An exception from its callback is reported to ``callback_failed`` and does not reach the driver.
@@ -208,12 +208,12 @@ class PendingRequests:
         except Exception as failure:  # noqa: BLE001  # reported; must not affect other requests
             self.callback_failed(failure)
 
-    def set_deadline(self, request: Request, deadline: float) -> None:
+    def set_deadline(self, request: PendingRequest, deadline: float) -> None:
         """Change the deadline of an admitted request. The new one may be earlier."""
         request.deadline = deadline
         self._earliest = min(self._earliest, deadline)
 
-    def is_open(self, request: Request) -> bool:
+    def is_open(self, request: PendingRequest) -> bool:
         """Whether the request is still pending."""
         return request in self._open
 
@@ -256,7 +256,7 @@ class PendingRequests:
             read.stage = stage
         return batch
 
-    def put_back(self, requests: Sequence[Request]) -> None:
+    def put_back(self, requests: Sequence[PendingRequest]) -> None:
         """Return requests that are safe to retry to the front of their queues, with the same deadlines."""
         for request in reversed(requests):
             if request not in self._open:
@@ -276,13 +276,13 @@ class PendingRequests:
         if not self._has_local_only:
             return
         self._has_local_only = False
-        queued: list[Request] = [*self.writes, *self.long_writes, *self.reads]
+        queued: list[PendingRequest] = [*self.writes, *self.long_writes, *self.reads]
         failed = [request for request in queued if request.local_only]
         self._keep(lambda request: not request.local_only)
         for request in failed:
             self.finish(request, None, error())
 
-    def _keep(self, wanted: Callable[[Request], bool]) -> None:
+    def _keep(self, wanted: Callable[[PendingRequest], bool]) -> None:
         """Filter the queues, preserving their order."""
         self.writes = deque(filter(wanted, self.writes))
         self.long_writes = deque(filter(wanted, self.long_writes))
@@ -419,7 +419,7 @@ def _operations(request: WriteRequest) -> int:
     return len(command.ops) if isinstance(command, Txn) else 0
 
 
-def _is_sent_write(request: Request) -> bool:
+def _is_sent_write(request: PendingRequest) -> bool:
     return request.stage == SENT and isinstance(request, WriteRequest)
 
 
@@ -442,7 +442,7 @@ def _after_uncertain_attempt(
     return None, Timeout(text, took_effect="unknown")
 
 
-def _timeout(request: Request, *, has_leader: bool) -> KvnodeError:
+def _timeout(request: PendingRequest, *, has_leader: bool) -> KvnodeError:
     """Return the error for a request that timed out, which depends on its stage."""
     if request.stage == IN_LOG:
         text = "the write was not confirmed in time; its outcome is unknown"

@@ -13,24 +13,24 @@ from kvnode.errors import KvnodeError, RemoteProtocolError
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index, Term
 from kvnode.replica.codec import decode_foreign
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 from kvnode.scheduling.steps import Job, Steps
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDeleteTree
-from kvnode.store.precompute import PreparedEntry, extent_of
+from kvnode.store.precompute import PrecomputedEntry, extent_of
 
 
 class Precomputer:
     """Drives the store's precomputation, one time budget per cycle."""
 
-    def __init__(self, node: Node, is_applying: Callable[[], bool]) -> None:
+    def __init__(self, node: NodeContext, is_applying: Callable[[], bool]) -> None:
         """The work pauses while ``is_applying`` returns True."""
         self._node = node
         self._is_applying = is_applying
         self._next: tuple[Command, Index] | None = None
         self._term = Term(0)
         """The term of the latest request. A new leader invalidates the reserved index."""
-        self._at_worker: PreparedEntry | None = None
+        self._at_worker: PrecomputedEntry | None = None
         self._asked: tuple[Index, Done[Any]] | None = None
         """The index that the leader asked for, and the callback to invoke once it is precomputed."""
 
@@ -83,8 +83,8 @@ class Precomputer:
         """Whether the precomputation for index ``at`` is queued or in progress."""
         if self._next is not None:
             return self._next[1] == at
-        prepared = self._node.store.prepared
-        return prepared is not None and prepared.at == at and not prepared.is_ready
+        precomputed = self._node.store.precomputed
+        return precomputed is not None and precomputed.at == at and not precomputed.is_ready
 
     def resume(self) -> None:
         """Continue the work for one time budget.
@@ -100,28 +100,30 @@ class Precomputer:
         if store.leftovers:
             self._free(store.leftovers)
             return
-        prepared = store.prepared
-        if self._next is not None and (prepared is None or prepared.at > node.raft.log.last_index):
+        precomputed = store.precomputed
+        if self._next is not None and (
+            precomputed is None or precomputed.at > node.raft.log.last_index
+        ):
             # Do not replace a precomputation whose entry is already in the log: it is needed first.
             (command, at), self._next = self._next, None
             # Ingesting a precomputed table forces a flush, after which RocksDB may rewrite all the data
             # that is about to be deleted. A nearly full volume has no space for that.
             if at > store.applied_index and not node.write_refusal:
-                store.prepare(command, at)
-            prepared = store.prepared
-        if prepared is None:
+                store.precompute(command, at)
+            precomputed = store.precomputed
+        if precomputed is None:
             return
         if node.raft.term != self._term:
-            store.forget_prepared()
+            store.discard_precomputed()
             return
-        if prepared.is_ready or prepared is self._at_worker:
+        if precomputed.is_ready or precomputed is self._at_worker:
             return
         try:
-            job = node.run_slice(prepared.steps)
+            job = node.run_slice(precomputed.steps)
         except StopIteration:
             job = None
         if job is not None:
-            self._delegate(prepared, job)
+            self._delegate(precomputed, job)
         else:
             node.wake()
 
@@ -134,16 +136,16 @@ class Precomputer:
             leftovers.popleft()
         node.wake()
 
-    def _delegate(self, prepared: PreparedEntry, job: Job) -> None:
+    def _delegate(self, precomputed: PrecomputedEntry, job: Job) -> None:
         node = self._node
 
         def done(_value: None, error: KvnodeError | None) -> None:
-            if prepared is not self._at_worker or node.stopped:
+            if precomputed is not self._at_worker or node.stopped:
                 return
             self._at_worker = None
-            if error is not None and prepared is node.store.prepared:
+            if error is not None and precomputed is node.store.precomputed:
                 node.fail_job(error, "an entry could not be precomputed")
             node.wake()
 
-        self._at_worker = prepared
+        self._at_worker = precomputed
         node.worker.submit(job, done)

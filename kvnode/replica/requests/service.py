@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from kvnode.errors import KvnodeError, NotLeader, RemoteProtocolError
 from kvnode.ports import Done, Hello
-from kvnode.replica.node import Node
-from kvnode.scheduling.budget import Backlog
+from kvnode.replica.node import NodeContext
+from kvnode.scheduling.budget import WorkQueue
 from kvnode.scheduling.steps import Steps
 
 Method = Callable[[Hello, Any, Done[Any]], None]
@@ -17,7 +17,7 @@ Method = Callable[[Hello, Any, Done[Any]], None]
 unvalidated. To build a large response in slices, pass the callback a generator that returns it.
 """
 
-FOR_ANYBODY = frozenset({"who", "pledge", "join", "invite", "pod", "digest", "lead"})
+FOR_ANY_NODE = frozenset({"who", "pledge", "join", "invite", "pod", "digest", "lead"})
 FOR_MEMBERS = frozenset(
     {
         "write",
@@ -57,15 +57,15 @@ large delete that it has forwarded.
 """
 
 
-class Service:
+class PeerService:
     """Dispatches the requests of peers to their handlers."""
 
-    def __init__(self, node: Node, methods: Mapping[str, Method]) -> None:
+    def __init__(self, node: NodeContext, methods: Mapping[str, Method]) -> None:
         """``methods`` maps each method name to its handler."""
-        assert methods.keys() == FOR_ANYBODY | FOR_MEMBERS, "every method needs an access rule"
+        assert methods.keys() == FOR_ANY_NODE | FOR_MEMBERS, "every method needs an access rule"
         self._node = node
         self._methods = methods
-        self._backlog = Backlog(0.0, node.scheduler)
+        self._backlog = WorkQueue(0.0, node.scheduler)
 
     def handle(
         self,

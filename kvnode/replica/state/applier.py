@@ -21,7 +21,7 @@ from typing import Final
 from kvnode.errors import InvariantBroken, KvnodeError, MustStop
 from kvnode.raft.types import Entry, EntryKind, Index, Role
 from kvnode.replica.codec import decode
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.pending import PendingRequests
 from kvnode.replica.state.restoring import Rebuilt, Restorer
 from kvnode.scheduling.steps import Job, Steps
@@ -29,7 +29,7 @@ from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.restore import RestoreDrop, RestoreFinish
 from kvnode.store.engine import Engine
-from kvnode.store.precompute import parts_of
+from kvnode.store.precompute import precomputable_parts
 from kvnode.store.results import Result
 
 ENTRIES_AT_ONCE: Final = 256
@@ -60,7 +60,7 @@ class Applier:
 
     def __init__(
         self,
-        node: Node,
+        node: NodeContext,
         pending: PendingRequests,
         restorer: Restorer,
         *,
@@ -188,7 +188,9 @@ class Applier:
     def _applying(self, committed: Sequence[Entry]) -> Steps[None]:
         pending, store = self._pending, self._node.store
         # A precomputed entry must be in a batch of its own.
-        alone = [] if store.prepared is None else [store.prepared.at, store.prepared.at + 1]
+        alone = (
+            [] if store.precomputed is None else [store.precomputed.at, store.precomputed.at + 1]
+        )
         batch: list[tuple[int, Command | None]] = []
         first = size = 0
         membership_changed = False
@@ -210,14 +212,14 @@ class Applier:
                     self._begin_restore(committed[at], command, committed[at + 1 :])
                     return
                 batch, first, membership_changed = [], at, False
-            elif type(command) is not KvSet and parts_of(command):
+            elif type(command) is not KvSet and precomputable_parts(command):
                 bytes_max = self._node.settings.unprepared_bytes_max
-                tree = yield from store.unprepared_tree(index, command, bytes_max)
+                tree = yield from store.oversized_tree_delete(index, command, bytes_max)
                 if tree is not None:
                     # It is too late to avoid the delay, but precomputing keeps its rows out of memory.
                     yield from self._run(committed[first:at], batch, membership_changed)
                     batch, first, membership_changed = [], at, False
-                    store.prepare(tree, index)
+                    store.precompute(tree, index)
                     alone = [index + 1]
             batch.append((index, command))
         yield from self._run(committed[first:], batch, membership_changed)

@@ -15,14 +15,14 @@ from typing import Any
 from kvnode.errors import KvnodeError, StateDiverged
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import NodeId
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 from kvnode.replica.state.applier import Applier
 
 
 class DigestChecker:
     """Compares digests while this node is the leader, and serves its own digest in any role."""
 
-    def __init__(self, node: Node, applier: Applier) -> None:
+    def __init__(self, node: NodeContext, applier: Applier) -> None:
         self._node = node
         self._applier = applier
         self._next_at = 0.0

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from kvnode.errors import KvnodeError
 from kvnode.raft.types import Role
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.intake import Intake
 from kvnode.store.commands.history import TrimHistory
 from kvnode.store.results import Result
@@ -21,10 +21,10 @@ SLACK_SHIFT = 4
 """The history may exceed its limits by 1/16 before it is trimmed, so that there are fewer, larger trims."""
 
 
-class HistoryKeeper:
+class HistoryTrimmer:
     """Proposes ``TrimHistory`` when the history exceeds its limits or its settings have changed."""
 
-    def __init__(self, node: Node, intake: Intake) -> None:
+    def __init__(self, node: NodeContext, intake: Intake) -> None:
         self._node = node
         self._intake = intake
         self._proposed = False

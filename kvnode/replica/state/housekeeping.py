@@ -8,13 +8,13 @@ from collections.abc import Callable
 from kvnode.errors import KvnodeError, MustStop
 from kvnode.ports import LogBase
 from kvnode.raft.types import Index, Role
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.intake import Intake
 from kvnode.replica.state.applier import Applier
 from kvnode.replica.state.snapshots import SnapshotSender
 from kvnode.store.commands.idempotency import ReapIdempotencyKeys
 from kvnode.store.commands.kv import ReapTombstones
-from kvnode.store.commands.restore import Note, RestoreDrop
+from kvnode.store.commands.restore import RestoreDrop, RestoreRecord
 
 REAP_AT_MOST = 1000
 """Maximum number of tombstones or idempotency keys reaped per entry, so that it is quick to apply."""
@@ -65,11 +65,11 @@ class _Reaper:
         return self._command(bound) if bound else None
 
 
-class Upkeep:
+class Housekeeper:
     """Runs the periodic cleanup of one node's log and store."""
 
     def __init__(
-        self, node: Node, intake: Intake, applier: Applier, sender: SnapshotSender
+        self, node: NodeContext, intake: Intake, applier: Applier, sender: SnapshotSender
     ) -> None:
         self._node = node
         self._intake = intake
@@ -82,7 +82,7 @@ class Upkeep:
         )
         window_s = settings.idempotency_window_s
         self._idempotency_keys = _Reaper(window_s, window_s / 20, ReapIdempotencyKeys)
-        self._staging: tuple[float, Note] | None = None
+        self._staging: tuple[float, RestoreRecord] | None = None
         """When the progress of the staged restore last changed, and that progress."""
 
     def run(self, now: float) -> None:

@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 from kvnode.errors import DiskFull, DiskNearlyFull, KvnodeError, MustStop
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index, NodeId
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.service import LEVELS
 from kvnode.store.commands.restore import LEVELS as RESTORE_LEVELS
 from kvnode.store.commands.restore import (
@@ -53,7 +53,7 @@ class Volume(NamedTuple):
 class Restorer:
     """Builds one node's next state during a restore."""
 
-    def __init__(self, node: Node, engines: EngineFactory) -> None:
+    def __init__(self, node: NodeContext, engines: EngineFactory) -> None:
         """Start with nothing prepared. ``engines`` creates the engine for the restored state."""
         self._node = node
         self._engines = engines
@@ -279,7 +279,7 @@ class Restorer:
 
 
 def await_prepared(
-    node: Node,
+    node: NodeContext,
     here: Callable[[Done[Any]], None],
     hello_of: Callable[[NodeId], Hello | None],
     wait_s: float,

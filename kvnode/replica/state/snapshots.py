@@ -12,7 +12,7 @@ from kvnode.errors import DiskFull, InvariantBroken, KvnodeError, MustStop, Peer
 from kvnode.ports import Done, Hello, SnapshotStore, SnapshotWriter
 from kvnode.raft.messages import InstallSnapshot
 from kvnode.raft.types import Index, NodeId, SnapshotMeta, Term
-from kvnode.replica.node import Node
+from kvnode.replica.node import NodeContext
 from kvnode.replica.state.applier import Applier
 from kvnode.replica.state.recovery import load_snapshot
 from kvnode.store.engine import Engine, EngineFactory
@@ -23,7 +23,7 @@ ErrorCallback = Callable[[KvnodeError | None], None]
 class SnapshotSender:
     """Streams the leader's store to a follower that is behind the log."""
 
-    def __init__(self, node: Node, applier: Applier) -> None:
+    def __init__(self, node: NodeContext, applier: Applier) -> None:
         """Start with no stream in progress."""
         self._node = node
         self._applier = applier
@@ -119,7 +119,7 @@ class SnapshotReceiver:
 
     def __init__(
         self,
-        node: Node,
+        node: NodeContext,
         applier: Applier,
         engines: EngineFactory,
         snapshots: SnapshotStore,

@@ -18,7 +18,7 @@ from kvnode.feature_levels import since
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.commands.base import HANDLERS, NUMBERS, Command, adds_data, applies
-from kvnode.store.commands.catalog import touch
+from kvnode.store.commands.catalog import advance_index
 from kvnode.store.commands.cluster import read_level
 from kvnode.store.encoding.records import (
     ACL,
@@ -30,11 +30,11 @@ from kvnode.store.encoding.records import (
     marked,
 )
 from kvnode.store.encoding.validation import Name, checker
-from kvnode.store.engine import Source, in_parts
+from kvnode.store.engine import RowSource, scan_in_chunks
 from kvnode.store.results import Refused, Result
 
 ACL_INDEX: Final = "acl"
-"""Name of the index that every ACL change advances (``catalog.touch``)."""
+"""Name of the index that every ACL change advances (``catalog.advance_index``)."""
 _INDEX_KEY: Final = INDEXES + ACL_INDEX.encode()
 QUERY_INDEX: Final = "acl.queries"
 """Name of the index of prepared queries. It begins with ``ACL_INDEX``, so one prefix watch covers both."""
@@ -109,7 +109,7 @@ def write_acl(batch: Batch, index: int, command: AclWrite) -> Steps[Result]:
         if old is not None:
             batch.remove(raw, old)
         yield
-    touch(batch, index, QUERY_INDEX if is_query else ACL_INDEX)
+    advance_index(batch, index, QUERY_INDEX if is_query else ACL_INDEX)
     return Result(True, index, index)
 
 
@@ -158,10 +158,10 @@ def read_acl_row(get: Callable[[bytes], bytes | None], kind: str, row_id: str) -
     return find(get, _raw(kind, row_id), _decode)
 
 
-def read_acl_rows(source: Source, kind: str, since: str = "") -> Iterator[AclRow]:
+def read_acl_rows(source: RowSource, kind: str, since: str = "") -> Iterator[AclRow]:
     """Yield the rows of a kind in ID order, starting at the ID ``since``."""
     start, stop = key_range(ACL, kind.encode() + b"\0")
-    for raw, record in in_parts(source.scan, start + since.encode(), stop):
+    for raw, record in scan_in_chunks(source.scan, start + since.encode(), stop):
         yield _decode(raw, record)
 
 

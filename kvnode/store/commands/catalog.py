@@ -1,8 +1,8 @@
 """Commands that register and deregister nodes, services and checks.
 
 The semantics follow Consul's state store, including its indexes. Each kind of read has its own index
-(``touch``). A registration that changes nothing advances no index, and a change to a node or its checks
-advances the indexes of its services. A session is invalidated by the same entry that makes one of its
+(``advance_index``). A registration that changes nothing advances no index, and a change to a node or its
+checks advances the indexes of its services. A session is invalidated by the same entry that makes one of its
 checks critical, or that removes the check or the node.
 
 The handlers are deterministic (RC-28) and never read a clock; the leader runs the timers (RC-61).
@@ -15,8 +15,8 @@ from typing import Annotated, Final, NamedTuple
 
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
-from kvnode.store.catalog_reads import Registry
-from kvnode.store.changes import CheckChange, RegistryChange
+from kvnode.store.catalog_reads import CatalogReader
+from kvnode.store.changes import CheckChange, IndexChange
 from kvnode.store.commands.base import applies
 from kvnode.store.commands.sessions import SessionDestroy, destroy_session
 from kvnode.store.encoding.catalog import (
@@ -53,7 +53,7 @@ from kvnode.store.encoding.records import (
     find,
     key_range,
 )
-from kvnode.store.encoding.validation import FullName, Name, at_most
+from kvnode.store.encoding.validation import Name, NonEmptyName, at_most
 from kvnode.store.engine import Row
 from kvnode.store.results import RefusalReason, Refused, Result
 
@@ -61,7 +61,7 @@ _NO_NODE = "Missing node registration"
 _NO_SERVICE = "Missing service registration"
 
 
-class RegistrationRefused(Exception):
+class RegistrationError(Exception):
     """A registration is invalid. The caller must discard its partial writes."""
 
     def __init__(self, reason: str, text: str = "") -> None:
@@ -70,7 +70,7 @@ class RegistrationRefused(Exception):
         self.reason = reason
 
 
-CHECKS_AT_ONCE_MAX: Final = 1024
+REGISTRATION_CHECKS_MAX: Final = 1024
 """Maximum number of checks in one registration."""
 
 
@@ -81,12 +81,12 @@ class Register(NamedTuple):
     watchers. The indexes in the given records are ignored.
     """
 
-    node: FullName
+    node: NonEmptyName
     """Name of the node that the service and checks belong to."""
     record: Node | None = None
     """The node's record. If None, the node must exist and is left unchanged."""
     service: Service | None = None
-    checks: Annotated[tuple[Check, ...], at_most(CHECKS_AT_ONCE_MAX)] = ()
+    checks: Annotated[tuple[Check, ...], at_most(REGISTRATION_CHECKS_MAX)] = ()
     skip_node_update: bool = False
     """Ignore ``record`` if the node exists."""
     keep_status: bool = False
@@ -103,7 +103,7 @@ def register(batch: Batch, index: int, command: Register) -> Steps[Result]:
     part = batch.fork()
     try:
         yield from register_in(part, index, command)
-    except RegistrationRefused as refusal:
+    except RegistrationError as refusal:
         return Result(Refused(RefusalReason.REGISTRY, key=str(refusal).encode()), index)
     batch.merge(part)
     return Result(True, index)
@@ -115,11 +115,11 @@ def register_in(batch: Batch, index: int, command: Register) -> Steps[None]:
     Raises:
         RegistrationRefused: A referenced node or service is missing, or the node name is taken.
     """
-    found = Registry(batch).node(command.node)
+    found = CatalogReader(batch).node(command.node)
     if command.record is not None and not (found is not None and command.skip_node_update):
         yield from _set_node(batch, index, command.record, found, forced=command.forced)
     elif found is None:
-        raise RegistrationRefused(_NO_NODE)
+        raise RegistrationError(_NO_NODE)
     if command.service is not None:
         yield from _set_service(batch, index, command.service)
     for check in command.checks:
@@ -139,7 +139,7 @@ class Deregister(NamedTuple):
     invalidated.
     """
 
-    node: FullName
+    node: NonEmptyName
     service_id: Name = ""
     check_id: Name = ""
     """Ignored unless ``service_id`` is empty."""
@@ -156,23 +156,23 @@ class Deregister(NamedTuple):
 @applies(Deregister, 12)
 def deregister(batch: Batch, index: int, command: Deregister) -> Steps[Result]:
     """Remove a service, a check or a node."""
-    if (done := (yield from batch.as_prepared(index, command))) is not None:
+    if (done := (yield from batch.apply_precomputed(index, command))) is not None:
         return done
     node, service_id, check_id, if_critical, keeps_unbound = command
     if if_critical:
-        check = Registry(batch).check(node, if_critical)
+        check = CatalogReader(batch).check(node, if_critical)
         if check is None or check.status != CRITICAL or check.service_id != service_id:
             return Result(True, index)
     if service_id:
-        service = Registry(batch).service(node, service_id)
+        service = CatalogReader(batch).service(node, service_id)
         if service is not None:
             yield from remove_service(batch, index, service)
     elif check_id:
-        check = Registry(batch).check(node, check_id)
+        check = CatalogReader(batch).check(node, check_id)
         if check is not None:
             yield from remove_check(batch, index, check)
     else:
-        found = Registry(batch).node(node)
+        found = CatalogReader(batch).node(node)
         if found is not None:
             yield from remove_node(batch, index, found, keeps_unbound=keeps_unbound)
     return Result(True, index)
@@ -181,8 +181,8 @@ def deregister(batch: Batch, index: int, command: Deregister) -> Steps[Result]:
 class UpdateCheck(NamedTuple):
     """Set the status and output of a local check. Result: True, or False if there is no such check."""
 
-    node: FullName
-    check_id: FullName
+    node: NonEmptyName
+    check_id: NonEmptyName
     type: str
     """The type that the check must have: ``ttl``, ``http`` or ``tcp``."""
     status: str
@@ -192,7 +192,7 @@ class UpdateCheck(NamedTuple):
 @applies(UpdateCheck, 13)
 def update_check(batch: Batch, index: int, command: UpdateCheck) -> Steps[Result]:
     """Store the result of a local check."""
-    check = Registry(batch).check(command.node, command.check_id)
+    check = CatalogReader(batch).check(command.node, command.check_id)
     if check is None or not check.is_local or check.type != command.type:
         return Result(False, index)
     check = check._replace(status=command.status, output=command.output)
@@ -234,13 +234,13 @@ def service_index_name(name: str) -> str:
     return f"service.{name}"
 
 
-def touch(batch: Batch, index: int, name: str) -> None:
+def advance_index(batch: Batch, index: int, name: str) -> None:
     """Advance the named catalog index and queue a notification for its watchers."""
     raw = INDEXES + fold(name)
     old = batch.get(raw)
     if old is None or decode_tombstone(raw, old) != index:
         batch.put(raw, encode_tombstone(raw, index), old)
-        batch.changes.append(RegistryChange(index, raw[1:]))
+        batch.changes.append(IndexChange(index, raw[1:]))
 
 
 def _touch_services_of(batch: Batch, index: int, node: str) -> Steps[None]:
@@ -252,7 +252,7 @@ def _touch_services_of(batch: Batch, index: int, node: str) -> Steps[None]:
         return
     batch.touched_nodes[fold(node)] = index
     for row in (yield from _rows(batch, SERVICES, fold(node) + b"\0")):
-        touch(batch, index, service_index_name(decode_service(*row).name))
+        advance_index(batch, index, service_index_name(decode_service(*row).name))
         yield
 
 
@@ -270,14 +270,14 @@ def _instance_removed(batch: Batch, index: int, name: str) -> Steps[None]:
         known = left[-1][0] if left else None
     if known is not None:
         batch.instances[start] = known
-        touch(batch, index, service_index_name(name))
+        advance_index(batch, index, service_index_name(name))
         return
     raw = INDEXES + fold(service_index_name(name))
     old = batch.get(raw)
     if old is not None:
         batch.remove(raw, old)
-    batch.changes.append(RegistryChange(index, raw[1:]))
-    touch(batch, index, EXTINCTION_INDEX)
+    batch.changes.append(IndexChange(index, raw[1:]))
+    advance_index(batch, index, EXTINCTION_INDEX)
 
 
 # -- writing ----------------------------------------------------------------------------------------
@@ -306,7 +306,7 @@ def _set_node(
             if fold(other.name) == fold(node.name):
                 if other.node_id and not forced and _is_healthy(batch, other.name):
                     reason = _name_reserved_message(node, other)
-                    raise RegistrationRefused(reason, f"failed inserting node: {reason}")
+                    raise RegistrationError(reason, f"failed inserting node: {reason}")
             elif other.node_id == node.node_id:
                 # The node was renamed. As in Consul, the old node is removed with its services and
                 # checks.
@@ -314,7 +314,7 @@ def _set_node(
                 yield from remove_node(batch, index, other, keeps_unbound=False)
     create = found.create_index if found is not None else index
     _put(batch, node_key(node.name), node._replace(create_index=create, modify_index=index))
-    touch(batch, index, NODE_INDEX)
+    advance_index(batch, index, NODE_INDEX)
     yield from _touch_services_of(batch, index, node.name)
 
 
@@ -327,7 +327,7 @@ def _name_reserved_message(node: Node, other: Node) -> str:
 
 
 def _is_healthy(batch: Batch, node: str) -> bool:
-    check = Registry(batch).check(node, MEMBER_CHECK)
+    check = CatalogReader(batch).check(node, MEMBER_CHECK)
     return check is not None and check.status != CRITICAL
 
 
@@ -340,15 +340,15 @@ def _is_unchanged(wanted: Node | Service | Check, found: Node | Service | Check)
 
 def _set_service(batch: Batch, index: int, service: Service) -> Steps[None]:
     raw = service_key(service.node, service.service_id)
-    found = Registry(batch).service(service.node, service.service_id)
+    found = CatalogReader(batch).service(service.node, service.service_id)
     if found is not None and _is_unchanged(service, found):
         return
     create = index if found is None else found.create_index
     _put(batch, raw, service._replace(create_index=create, modify_index=index))
     end = b"\0" + raw[1:]
     batch.overlay[BY_NAME + fold(service.name) + end] = b""
-    touch(batch, index, SERVICE_INDEX)
-    touch(batch, index, service_index_name(service.name))
+    advance_index(batch, index, SERVICE_INDEX)
+    advance_index(batch, index, service_index_name(service.name))
     if found is not None and fold(found.name) != fold(service.name):
         batch.overlay[BY_NAME + fold(found.name) + end] = None
         yield from _instance_removed(batch, index, found.name)
@@ -360,15 +360,15 @@ def set_check(batch: Batch, index: int, check: Check, *, keep_status: bool = Fal
     Raises:
         RegistrationRefused: The check's node or service does not exist.
     """
-    node = Registry(batch).node(check.node)
+    node = CatalogReader(batch).node(check.node)
     if node is None:
         text = f"failed inserting check: {_NO_NODE} on node {_quoted(check.node)}"
-        raise RegistrationRefused(_NO_NODE, text)
-    found = Registry(batch).check(check.node, check.check_id)
+        raise RegistrationError(_NO_NODE, text)
+    found = CatalogReader(batch).check(check.node, check.check_id)
     if check.service_id:
-        service = Registry(batch).service(check.node, check.service_id)
+        service = CatalogReader(batch).service(check.node, check.service_id)
         if service is None:
-            raise RegistrationRefused(_NO_SERVICE, _no_service(check))
+            raise RegistrationError(_NO_SERVICE, _no_service(check))
         check = check._replace(service_name=service.name, service_tags=service.tags)
     if keep_status and found is not None:
         check = check._replace(status=found.status, output=found.output)
@@ -401,9 +401,9 @@ def _by_service(check: Check) -> bytes:
 
 
 def _check_touched(batch: Batch, index: int, check: Check) -> Steps[None]:
-    touch(batch, index, CHECK_INDEX)
+    advance_index(batch, index, CHECK_INDEX)
     if check.service_id:
-        touch(batch, index, service_index_name(check.service_name))
+        advance_index(batch, index, service_index_name(check.service_name))
     else:
         yield from _touch_services_of(batch, index, check.node)
 
@@ -412,7 +412,7 @@ def remove_check(batch: Batch, index: int, check: Check) -> Steps[None]:
     """Remove an existing check and invalidate its sessions."""
     yield from _check_touched(batch, index, check)
     if not check.service_id:
-        touch(batch, index, SERVICE_INDEX)
+        advance_index(batch, index, SERVICE_INDEX)
     _drop(batch, check_key(check.node, check.check_id))
     batch.overlay[_by_service(check)] = None
     batch.changes.append(CheckChange(check._replace(status="", is_local=False)))
@@ -427,8 +427,8 @@ def remove_service(batch: Batch, index: int, service: Service) -> Steps[None]:
     raw = service_key(service.node, service.service_id)
     _drop(batch, raw)
     batch.overlay[BY_NAME + fold(service.name) + b"\0" + raw[1:]] = None
-    touch(batch, index, SERVICE_INDEX)
-    touch(batch, index, CHECK_INDEX)
+    advance_index(batch, index, SERVICE_INDEX)
+    advance_index(batch, index, CHECK_INDEX)
     yield from _instance_removed(batch, index, service.name)
     yield
 
@@ -445,7 +445,7 @@ def remove_node(batch: Batch, index: int, node: Node, *, keeps_unbound: bool) ->
             yield from remove_check(batch, index, decode_check(raw, record))
         yield
     _drop(batch, node_key(node.name))
-    touch(batch, index, NODE_INDEX)
+    advance_index(batch, index, NODE_INDEX)
     if not keeps_unbound:
         yield from _end_sessions(batch, index, node.name, "")
 

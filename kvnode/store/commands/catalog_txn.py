@@ -6,11 +6,11 @@ from contextlib import closing
 
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
-from kvnode.store.catalog_reads import Registry
+from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.commands.catalog import (
     Deregister,
     Register,
-    RegistrationRefused,
+    RegistrationError,
     deregister,
     register_in,
 )
@@ -27,7 +27,7 @@ from kvnode.store.encoding.catalog import (
 from kvnode.store.encoding.records import NODES, find, key_range
 
 
-def find_record(registry: Registry, wanted: AnyRecord) -> Record | None:
+def find_record(registry: CatalogReader, wanted: AnyRecord) -> Record | None:
     """Return the stored record with the same name or ID as ``wanted``, or None."""
     match wanted.one:
         case Node() as node:
@@ -54,7 +54,7 @@ def find_by_id(batch: Batch, node_id: str, ids: dict[bytes, bytes]) -> Steps[Nod
     return None if found is None else find(batch.get, found, decode_node)
 
 
-def registering(wanted: AnyRecord) -> Register:
+def as_register(wanted: AnyRecord) -> Register:
     """Return the ``Register`` command that is equivalent to setting a record."""
     match wanted.one:
         case Node() as node:
@@ -65,7 +65,7 @@ def registering(wanted: AnyRecord) -> Register:
             return Register(check.node, checks=(check,))
 
 
-def deregistering(wanted: AnyRecord) -> Deregister:
+def as_deregister(wanted: AnyRecord) -> Deregister:
     """Return the ``Deregister`` command that is equivalent to deleting a record."""
     match wanted.one:
         case Node() as node:
@@ -79,12 +79,12 @@ def deregistering(wanted: AnyRecord) -> Deregister:
 def set_record(batch: Batch, index: int, wanted: AnyRecord) -> Steps[str]:
     """Write a record and return "", or return an error message. A failure can leave partial writes."""
     try:
-        yield from register_in(batch, index, registering(wanted))
-    except RegistrationRefused as refusal:
+        yield from register_in(batch, index, as_register(wanted))
+    except RegistrationError as refusal:
         return refusal.reason
     return ""
 
 
 def delete_record(batch: Batch, index: int, wanted: AnyRecord) -> Steps[None]:
     """Delete a record, if it exists, and everything that depends on it."""
-    yield from deregister(batch, index, deregistering(wanted))
+    yield from deregister(batch, index, as_deregister(wanted))

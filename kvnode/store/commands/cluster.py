@@ -63,7 +63,7 @@ class AutopilotConfiguration(NamedTuple):
     modify_index: int
 
 
-class Event(NamedTuple):
+class UserEvent(NamedTuple):
     """A stored user event. See ``EventFire`` for the fields."""
 
     event_id: str
@@ -216,7 +216,7 @@ def read_backup_time(get: Callable[[bytes], bytes | None]) -> int:
     return 0 if record is None else _BACKUP.decode(BACKUP_KEY, record)[0]
 
 
-def read_events(engine: ReadableEngine) -> tuple[Event, ...]:
+def read_events(engine: ReadableEngine) -> tuple[UserEvent, ...]:
     """Return the retained events, oldest first."""
     with closing(engine.scan(*key_range(EVENTS, b""))) as rows:
         return tuple([decode_event(raw, record) for raw, record in rows])
@@ -260,7 +260,7 @@ def decode_autopilot(record: bytes) -> AutopilotConfiguration:
     )  # fmt: skip
 
 
-def decode_event(raw: bytes, record: bytes) -> Event:
+def decode_event(raw: bytes, record: bytes) -> UserEvent:
     """Decode an event.
 
     Raises:
@@ -272,7 +272,7 @@ def decode_event(raw: bytes, record: bytes) -> Event:
         event_id, name, payload, *filters = split_parts(record, MARK_BYTES + 1, 6)
         node, service, tag = [part.decode() for part in filters]
         (index,) = _INDEX.unpack(raw[1:])
-        return Event(
+        return UserEvent(
             event_id.decode("ascii"), name.decode(), payload, node, service, tag, int(index)
         )
     except (StructError, IndexError, UnicodeDecodeError) as error:

@@ -50,7 +50,7 @@ from kvnode.store.encoding.validation import Int63
 from kvnode.store.engine import ReadableEngine
 from kvnode.store.results import Result
 
-FORGOTTEN_MAX: Final = 2000
+TRIM_ROWS_MAX: Final = 2000
 """Maximum number of rows that one trim removes, from feature level 1 on. Later entries wait for the
 trim, and a tree delete can leave a hundred times as many rows at one index. Subsequent trims remove the
 rest.
@@ -65,7 +65,7 @@ class Position(NamedTuple):
     """The last key of ``index`` before the cursor. None places the cursor after the whole entry."""
 
 
-class Change(NamedTuple):
+class HistoryChange(NamedTuple):
     """The effect of one entry on one key."""
 
     index: int  # type: ignore[assignment]  # a field, not tuple.index
@@ -81,7 +81,7 @@ class Change(NamedTuple):
 class Changes(NamedTuple):
     """One page of the change history."""
 
-    found: tuple[Change, ...]
+    found: tuple[HistoryChange, ...]
     position: Position
     """The cursor for the next page. If ``complete``, it is after the last applied entry."""
     complete: bool
@@ -90,7 +90,7 @@ class Changes(NamedTuple):
     """True if the last entry is known to have no further changes under the prefix."""
 
 
-class Revision(NamedTuple):
+class KeyRevision(NamedTuple):
     """The state of a key from one index onwards."""
 
     index: int  # type: ignore[assignment]  # a field, not tuple.index
@@ -103,7 +103,7 @@ class Revision(NamedTuple):
 class Revisions(NamedTuple):
     """The newest revisions of a key."""
 
-    found: tuple[Revision, ...]
+    found: tuple[KeyRevision, ...]
     """Newest first."""
     complete: bool
     """Whether the window holds no further revisions of the key."""
@@ -132,7 +132,7 @@ def trim_history(batch: Batch, index: int, command: TrimHistory) -> Steps[Result
     forgotten = 0
     if batch.history_rows and upto > batch.history_base:
         start = change_stop(batch.history_base)  # avoid scanning over rows that are already deleted
-        at_most = FORGOTTEN_MAX if read_level(batch.get) >= 1 else None
+        at_most = TRIM_ROWS_MAX if read_level(batch.get) >= 1 else None
         with closing(batch.scan_in_order(start, change_stop(upto))) as rows:
             forgotten = yield from batch.forget(islice(rows, at_most))
             left = next(rows, None)
@@ -234,14 +234,16 @@ class _Row(NamedTuple):
         return decode_key(KV + self.key, self.record) if self.record else None
 
 
-def _with_new_values(engine: ReadableEngine, rows: list[_Row], bytes_max: int) -> list[Change]:
+def _with_new_values(
+    engine: ReadableEngine, rows: list[_Row], bytes_max: int
+) -> list[HistoryChange]:
     """Look up the new state of each key. Stop at ``bytes_max`` bytes of values, but return at least one."""
     following: dict[bytes, _Row] = {}
     next_rows: list[_Row | None] = []
     for row in reversed(rows):
         next_rows.append(following.get(row.key))
         following[row.key] = row
-    resolved: list[Change] = []
+    resolved: list[HistoryChange] = []
     size = 0
     for row, next_row in zip(rows, reversed(next_rows), strict=True):
         if resolved and size >= bytes_max:
@@ -249,7 +251,7 @@ def _with_new_values(engine: ReadableEngine, rows: list[_Row], bytes_max: int) -
         old = row.before()
         new = _state_after(engine, row.key, row.index) if next_row is None else next_row.before()
         size += sum(len(pair.value) for pair in (old, new) if pair is not None)
-        resolved.append(Change(row.index, row.key, row.cause, old, new))
+        resolved.append(HistoryChange(row.index, row.key, row.cause, old, new))
     return resolved
 
 
@@ -295,7 +297,7 @@ def history(
     """
     record = engine.get(KV + key)
     pair = None if record is None else decode_key(KV + key, record)
-    found: list[Revision] = []
+    found: list[KeyRevision] = []
     size = 0
     start, stop = revision_key(key, 0), revision_key(key, INDEX_MAX)
     with closing(engine.scan(start, stop, reverse=True)) as rows:
@@ -308,13 +310,13 @@ def history(
             if pair is not None or former is not None:
                 if len(found) >= limit or (found and size > bytes_max):
                     return Revisions(tuple(found), False)
-                found.append(Revision(index, cause, pair))
+                found.append(KeyRevision(index, cause, pair))
                 size += len(pair.value) if pair is not None else 0
             pair = former
     if pair is not None:
         if len(found) >= limit:
             return Revisions(tuple(found), False)
-        found.append(Revision(pair.modify_index, 0, pair))
+        found.append(KeyRevision(pair.modify_index, 0, pair))
     return Revisions(tuple(found), True)
 
 

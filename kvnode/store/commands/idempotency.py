@@ -70,7 +70,7 @@ _REFUSED: Final = 2
 _record = constructor(TxnRecord)
 
 
-class Kept(NamedTuple):
+class StoredResult(NamedTuple):
     """The stored result of the first execution of a write."""
 
     index: int  # type: ignore[assignment]  # a field, not tuple.index
@@ -79,7 +79,7 @@ class Kept(NamedTuple):
     value: Value
 
 
-def encode_kept(raw: bytes, kept: Kept, bytes_max: int) -> bytes:
+def encode_stored_result(raw: bytes, kept: StoredResult, bytes_max: int) -> bytes:
     """Encode a result. A value larger than ``bytes_max`` is replaced by a ``NOT_KEPT`` error."""
     index, modify_index, fingerprint, value = kept
     kind = _PLAIN
@@ -98,8 +98,8 @@ def encode_kept(raw: bytes, kept: Kept, bytes_max: int) -> bytes:
     return marked(raw, body)
 
 
-def decode_kept(raw: bytes, record: bytes) -> Kept:
-    """Decode the record that ``encode_kept`` returns.
+def decode_stored_result(raw: bytes, record: bytes) -> StoredResult:
+    """Decode the record that ``encode_stored_result`` returns.
 
     Raises:
         CorruptLog: The record is corrupt or has an unknown version.
@@ -121,7 +121,7 @@ def decode_kept(raw: bytes, record: bytes) -> Kept:
             value = Refused(*value)
     except (TypeError, ValueError) as error:
         raise CorruptLog(f"the stored result of {raw[1:]!r} is corrupt") from error
-    return Kept(index, modify_index, fingerprint, value)
+    return StoredResult(index, modify_index, fingerprint, value)
 
 
 def decode_count(record: bytes | None) -> tuple[int, int]:
@@ -174,12 +174,12 @@ class Idempotent(NamedTuple):
 def run_idempotent(batch: Batch, index: int, command: Idempotent) -> Steps[Result]:
     """Execute a write, or return the stored result if it was already executed."""
     raw = unscoped = IDEMPOTENCY_KEYS + command.key
-    kept = find(batch.get, unscoped, decode_kept)
+    kept = find(batch.get, unscoped, decode_stored_result)
     if command.scope:
         raw = IDEMPOTENCY_KEYS + b"\0" + command.scope + command.key  # clients cannot send a NUL
         # The first attempt has no scope if it preceded an upgrade, or the enabling of ACLs.
         if kept is None or kept.fingerprint != command.fingerprint:
-            kept = find(batch.get, raw, decode_kept)
+            kept = find(batch.get, raw, decode_stored_result)
     if kept is not None:
         if kept.fingerprint != command.fingerprint:
             return Result(Refused(RefusalReason.OTHER_REQUEST, kept.index), index)
@@ -189,8 +189,8 @@ def run_idempotent(batch: Batch, index: int, command: Idempotent) -> Steps[Resul
     result = done if isinstance(done, Result) else (yield from done)
     if isinstance(inner, SessionCreate) and result.value is True:
         result = result._replace(value=inner.session_id)
-    kept = Kept(index, result.modify_index, command.fingerprint, result.value)
-    batch.put(raw, encode_kept(raw, kept, command.result_bytes_max), None)
+    kept = StoredResult(index, result.modify_index, command.fingerprint, result.value)
+    batch.put(raw, encode_stored_result(raw, kept, command.result_bytes_max), None)
     batch.overlay[order_key(index, raw, IDEMPOTENCY_ORDER)] = b""
     count, floor = decode_count(batch.get(IDEMPOTENCY_COUNT))
     count += 1

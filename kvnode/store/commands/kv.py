@@ -33,9 +33,9 @@ from kvnode.store.encoding.records import (
 )
 from kvnode.store.results import Result
 
-FORESEEN: Final = 300_000
+HISTORY_PRECHECK_KEYS: Final = 300_000
 """In a store with this many keys, a tree delete first checks whether its history fits."""
-MANY: Final = 1000
+EMPTIED_KEYS_MIN: Final = 1000
 """After deleting this many keys, notify the engine that their range is empty."""
 _DELETE_TREE = int(Cause.DELETE_TREE)
 
@@ -109,13 +109,13 @@ def delete_tree(batch: Batch, index: int, command: KvDeleteTree) -> Steps[Result
     if batch.precomputed is not None:
         deleted = yield from batch.precomputed(batch, index, command)
     if deleted is None:
-        if batch.recording and batch.count >= FORESEEN:
-            yield from batch.make_room(index, *key_range(KV, prefix))
+        if batch.recording and batch.count >= HISTORY_PRECHECK_KEYS:
+            yield from batch.restart_history_if_full(index, *key_range(KV, prefix))
         with closing(batch.scan(*key_range(KV, prefix))) as rows:
             deleted = yield from delete_rows(batch, index, rows)
     if deleted:
         batch.count -= deleted
-        if deleted >= MANY:
+        if deleted >= EMPTIED_KEYS_MIN:
             batch.emptied += (key_range(KV, prefix),)
         if prefix:
             batch.add_tombstone(TREE_TOMBSTONES, prefix, index)
@@ -137,7 +137,7 @@ def delete_rows(batch: Batch, index: int, rows: Iterable[tuple[bytes, bytes]]) -
         if old[KEY_SESSION_SIZE_AT]:
             overlay[HELD + holder_of(old) + raw[1:]] = None
         if recording and not batch.record(index, raw[1:], old, _DELETE_TREE):
-            yield from batch.begin_anew(index)
+            yield from batch.restart_history(index)
             recording = False
         if old[KEY_VERSION_AT] == KEY_TIMED:
             batch.end_ttl(raw[1:])

@@ -62,7 +62,7 @@ def add_to_key(batch: Batch, index: int, command: KvAdd) -> Result:
     return Result(after, index, put_pair(batch, wanted, pair, old, Cause.ADD, ttl_ns or KEEP_TTL))
 
 
-EXPIRE_AT_ONCE_MAX: Final = 1024
+EXPIRE_KEYS_MAX: Final = 1024
 """Maximum number of keys in one ``KvExpire``. The leader proposes far fewer."""
 
 
@@ -72,7 +72,7 @@ class KvExpire(NamedTuple):
     A key whose TTL has restarted since the proposal is not deleted.
     """
 
-    keys: Annotated[tuple[tuple[bytes, int], ...], at_most(EXPIRE_AT_ONCE_MAX)]
+    keys: Annotated[tuple[tuple[bytes, int], ...], at_most(EXPIRE_KEYS_MAX)]
     """Each key with the index at which its TTL started."""
 
 
@@ -126,7 +126,7 @@ class KvCopy(NamedTuple):
 @applies(KvCopy, 33, adds_data=True, idempotent=True)
 def copy_keys(batch: Batch, index: int, command: KvCopy) -> Steps[Result]:
     """Copy or move all selected keys, or change nothing and return the reason."""
-    if (done := (yield from batch.as_prepared(index, command))) is not None:
+    if (done := (yield from batch.apply_precomputed(index, command))) is not None:
         return done
     sources = yield from _sources(batch, command)
     if isinstance(sources, Refused):

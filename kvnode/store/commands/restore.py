@@ -92,19 +92,21 @@ from kvnode.store.encoding.records import (
 from kvnode.store.encoding.validation import SessionId, one_of
 from kvnode.store.engine import Engine, EngineSnapshot, Row
 from kvnode.store.results import RefusalReason, Refused, Result
-from kvnode.store.snapshot import Batches, check_empty, read_chunk
+from kvnode.store.snapshot import BatchedWriter, check_empty, read_chunk
 
 DONE_KEY: Final = RESTORE + b"\0"
-"""The raw key of the ``Note`` with the ID and the index of the last restore."""
+"""The raw key of the ``RestoreRecord`` with the ID and the index of the last restore."""
 HEAD_KEY: Final = RESTORE + b"\1"
-"""The raw key of the ``Note`` with the ID and the piece count of the restore that is being staged."""
+"""The raw key of the ``RestoreRecord`` with the ID and the piece count of the restore that is being
+staged.
+"""
 PIECES: Final = RESTORE + b"\2"
 """The prefix of the staged pieces. The piece number follows as 8 big-endian bytes."""
 PIECES_END: Final = RESTORE + b"\3"
 """The first raw key after the pieces."""
 _NUMBER: Final = Struct(">Q")
 _NOTE: Final = Struct("<B36sQ")
-"""The layout of a ``Note``: version, restore ID and number."""
+"""The layout of a ``RestoreRecord``: version, restore ID and number."""
 _VERSION: Final = 1
 HEADER_KEY: Final = RESTORE + b"\3"
 """Raw key of the first staged row of a complete restore. The row exists only inside the first piece."""
@@ -133,14 +135,14 @@ def header_row(highest_index: int) -> Row:
     return HEADER_KEY, _HEADER.encode(HEADER_KEY, highest_index)
 
 
-class Note(NamedTuple):
+class RestoreRecord(NamedTuple):
     """A restore's ID, with its index (``DONE_KEY``) or its number of staged pieces (``HEAD_KEY``)."""
 
     restore_id: str
     number: int
 
 
-def read_note(get: Callable[[bytes], bytes | None], raw: bytes) -> Note | None:
+def read_restore_record(get: Callable[[bytes], bytes | None], raw: bytes) -> RestoreRecord | None:
     """Read the record at ``DONE_KEY`` or ``HEAD_KEY``; return None if it does not exist.
 
     Raises:
@@ -153,12 +155,12 @@ def read_note(get: Callable[[bytes], bytes | None], raw: bytes) -> Note | None:
         version, restore_id, number = _NOTE.unpack(record)
         if version != _VERSION:
             raise CorruptLog(f"the record {raw!r} of a restore has the unknown version {version}")
-        return Note(restore_id.decode("ascii"), number)
+        return RestoreRecord(restore_id.decode("ascii"), number)
     except (StructError, UnicodeDecodeError) as error:
         raise CorruptLog(f"the record {raw!r} of a restore is not readable") from error
 
 
-def encode_note(restore_id: str, number: int) -> bytes:
+def encode_restore_record(restore_id: str, number: int) -> bytes:
     """Encode the record of ``DONE_KEY`` or ``HEAD_KEY``."""
     return _NOTE.pack(_VERSION, restore_id.encode("ascii"), number)
 
@@ -184,15 +186,15 @@ class RestorePiece(NamedTuple):
 def stage(batch: Batch, index: int, command: RestorePiece) -> Result:
     """Apply a ``RestorePiece``."""
     restore_id, number, data = command
-    head = read_note(batch.get, HEAD_KEY)
+    head = read_restore_record(batch.get, HEAD_KEY)
     if number == 0 and (head is None or head.restore_id != restore_id):
         _delete_pieces(batch, head)
-        head = Note(restore_id, 0)
+        head = RestoreRecord(restore_id, 0)
     if head is None or head.restore_id != restore_id or number > head.number:
         return Result(False, index)
     if number == head.number:
         batch.overlay[PIECES + _NUMBER.pack(number)] = data
-        batch.overlay[HEAD_KEY] = encode_note(restore_id, number + 1)
+        batch.overlay[HEAD_KEY] = encode_restore_record(restore_id, number + 1)
         batch.changes.append(StagingChange(False))
     return Result(True, index)
 
@@ -220,9 +222,9 @@ class RestoreFinish(NamedTuple):
 @applies(RestoreFinish, 71)
 def finish(batch: Batch, index: int, command: RestoreFinish) -> Result:
     """Apply a ``RestoreFinish`` that changes no data. One that ``is_due`` is applied by ``Rebuild``."""
-    head = read_note(batch.get, HEAD_KEY)
-    if head != Note(command.restore_id, command.pieces):
-        done = read_note(batch.get, DONE_KEY)
+    head = read_restore_record(batch.get, HEAD_KEY)
+    if head != RestoreRecord(command.restore_id, command.pieces):
+        done = read_restore_record(batch.get, DONE_KEY)
         return Result(done is not None and done.restore_id == command.restore_id, index)
     refused = _failed_condition(batch.get, batch.count, command)
     if refused is None:
@@ -236,7 +238,9 @@ def finish(batch: Batch, index: int, command: RestoreFinish) -> Result:
 
 def is_due(get: Callable[[bytes], bytes | None], keys: int, command: RestoreFinish) -> bool:
     """Return whether all pieces are staged and all conditions hold, in a store with ``keys`` keys."""
-    is_staged = read_note(get, HEAD_KEY) == Note(command.restore_id, command.pieces)
+    is_staged = read_restore_record(get, HEAD_KEY) == RestoreRecord(
+        command.restore_id, command.pieces
+    )
     return is_staged and _failed_condition(get, keys, command) is None
 
 
@@ -259,13 +263,13 @@ class RestoreDrop(NamedTuple):
 @applies(RestoreDrop, 72)
 def drop(batch: Batch, index: int, command: RestoreDrop) -> Result:
     """Apply a ``RestoreDrop``."""
-    head = read_note(batch.get, HEAD_KEY)
+    head = read_restore_record(batch.get, HEAD_KEY)
     if head is not None and head.restore_id == command.restore_id:
         _delete_pieces(batch, head)
     return Result(True, index)
 
 
-def _delete_pieces(batch: Batch, head: Note | None) -> None:
+def _delete_pieces(batch: Batch, head: RestoreRecord | None) -> None:
     if head is not None:
         for number in range(head.number):
             batch.overlay[PIECES + _NUMBER.pack(number)] = None
@@ -305,7 +309,7 @@ class Rebuild:
         self.defers_keys = defers_keys
         self.unsettled_bytes = 0
         """The size of the rows in prepared pieces that only ``finish`` can write."""
-        self._batches = Batches(engine)
+        self._batches = BatchedWriter(engine)
         self._since = since
         self._index = 0
         self._prepared = 0
@@ -555,7 +559,7 @@ class Rebuild:
         index = self._index
         if self._catalog is not None:
             self._catalog.finish(index)
-        self._batches.put(DONE_KEY, encode_note(restore_id, index))
+        self._batches.put(DONE_KEY, encode_restore_record(restore_id, index))
         self._batches.finish(
             Meta(
                 applied_index=log_index,
@@ -589,11 +593,11 @@ def move_keys(old: Engine, new: Engine, step_bytes: int) -> None:
         CorruptLog: A piece is missing or corrupt.
         DiskFailed: An engine could not be written.
     """
-    record, done = new.get(MOVE_KEY), read_note(new.get, DONE_KEY)
+    record, done = new.get(MOVE_KEY), read_restore_record(new.get, DONE_KEY)
     assert record is not None, "keys are deferred"
     assert done is not None, "both records were flushed before the switch"
     number, pieces = _MOVE.decode(MOVE_KEY, record)
-    batches = Batches(new)
+    batches = BatchedWriter(new)
     size = 0
     while number < pieces and size < step_bytes:
         data = _piece(old, number)

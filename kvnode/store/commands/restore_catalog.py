@@ -44,7 +44,7 @@ from kvnode.store.encoding.records import (
     find,
     key_range,
 )
-from kvnode.store.engine import EngineSnapshot, Rows, in_parts
+from kvnode.store.engine import EngineSnapshot, Rows, scan_in_chunks
 
 RESET_INDEXES: Final = (NODE_INDEX, SERVICE_INDEX, CHECK_INDEX, EXTINCTION_INDEX, ACL_INDEX)
 """The indexes of reads that a complete restore sets to its own index, besides one per service name."""
@@ -187,4 +187,4 @@ class CatalogMerge:
         self._put(BY_SERVICE + fold(check.node, check.service_id, check.check_id), b"")
 
     def _rows(self, table: bytes, prefix: bytes) -> Rows:
-        return in_parts(self._source.scan, *key_range(table, prefix))
+        return scan_in_chunks(self._source.scan, *key_range(table, prefix))

@@ -272,7 +272,7 @@ class SessionDestroy(NamedTuple):
 @applies(SessionDestroy, 8, idempotent=True)
 def destroy_session(batch: Batch, index: int, command: SessionDestroy) -> Steps[Result]:
     """Destroy a session, release or delete its keys, and start their lock-delays."""
-    if (done := (yield from batch.as_prepared(index, command))) is not None:
+    if (done := (yield from batch.apply_precomputed(index, command))) is not None:
         return done
     holder = command.session_id.encode("ascii")
     session = batch.session(holder)

@@ -16,7 +16,7 @@ from typing import Final
 from kvnode.feature_levels import as_written
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
-from kvnode.store.catalog_reads import Registry
+from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.commands.base import applies
 from kvnode.store.commands.catalog_txn import delete_record, find_by_id, find_record, set_record
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, delete_key, delete_tree
@@ -132,7 +132,7 @@ def _catalog_operation(run: _Run, op: TxnOp, wanted: AnyRecord) -> Steps[_Failur
     if verb == Verb.GET and wanted.node is not None and wanted.node.node_id:
         known = yield from find_by_id(batch, wanted.node.node_id, run.ids)
     else:
-        known = find_record(Registry(batch), wanted)
+        known = find_record(CatalogReader(batch), wanted)
     is_stale = (known.modify_index if known is not None else 0) != op.index
     match verb:
         case Verb.GET:
@@ -142,7 +142,7 @@ def _catalog_operation(run: _Run, op: TxnOp, wanted: AnyRecord) -> Steps[_Failur
                 return _fail(TxnErrorReason.STALE_SET)
             if refusal := (yield from set_record(batch, run.index, wanted)):
                 return _fail(TxnErrorReason.REGISTRY, refusal)
-            known = find_record(Registry(batch), wanted)
+            known = find_record(CatalogReader(batch), wanted)
             assert known is not None, "it was just written"
             return run.found(known)
         case Verb.DELETE | Verb.DELETE_CAS:

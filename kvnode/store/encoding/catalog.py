@@ -25,7 +25,7 @@ from kvnode.store.encoding.records import (
     marked,
 )
 from kvnode.store.encoding.results import pack, unpack
-from kvnode.store.encoding.validation import FullName, Int63, Name, Signed, constructor
+from kvnode.store.encoding.validation import Int63, Name, NonEmptyName, Signed, constructor
 
 NODE_INDEX: Final = "nodes"
 SERVICE_INDEX: Final = "services"
@@ -59,7 +59,7 @@ class Node(NamedTuple):
 
     node_id: str
     """A UUID, or empty."""
-    name: FullName
+    name: NonEmptyName
     address: str
     tagged_addresses: Pairs = ()
     meta: Pairs = ()
@@ -70,10 +70,10 @@ class Node(NamedTuple):
 class Service(NamedTuple):
     """One instance of a service."""
 
-    node: FullName
-    service_id: FullName
+    node: NonEmptyName
+    service_id: NonEmptyName
     """Unique on its node."""
-    name: FullName
+    name: NonEmptyName
     tags: tuple[str, ...] = ()
     address: str = ""
     """If empty, the node's address applies."""
@@ -129,8 +129,8 @@ class CheckDefinition(NamedTuple):
 class Check(NamedTuple):
     """One health check, of a node or of a service."""
 
-    node: FullName
-    check_id: FullName
+    node: NonEmptyName
+    check_id: NonEmptyName
     """Unique on its node."""
     name: str
     status: str = CRITICAL

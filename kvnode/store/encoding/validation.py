@@ -60,7 +60,7 @@ def is_name(value: object) -> bool:
     return is_text(value) and "\0" not in value
 
 
-def is_full_name(value: object) -> bool:
+def is_non_empty_name(value: object) -> bool:
     """Whether the value is a non-empty string without NUL."""
     return bool(value) and is_name(value)
 
@@ -78,7 +78,7 @@ def at_most(count: int) -> Checker:
 Int63 = Annotated[int, between(0, INT64_MAX)]
 Signed = Annotated[int, between(-INT64_MAX, INT64_MAX)]
 Name = Annotated[str, is_name]
-FullName = Annotated[str, is_full_name]
+NonEmptyName = Annotated[str, is_non_empty_name]
 SessionId = Annotated[str, is_session_id]
 
 _PLAIN: Final[dict[Any, Checker]] = {

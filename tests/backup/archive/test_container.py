@@ -10,7 +10,7 @@ from random import Random
 
 import pytest
 
-from kvnode.backup.archive import Meta, open_container, write_container
+from kvnode.backup.archive import ArchiveMeta, open_container, write_container
 from kvnode.errors import BadArchive, DiskNearlyFull, InvariantBroken
 from tests.backup.archive.archives import archive, meta, state, sums, take_apart, tar
 
@@ -34,7 +34,7 @@ def rejection(data: bytes) -> str:
 def test_written_archive_has_consuls_layout(size: int) -> None:
     content = b"\x80" + bytes(size)
     servers = (("id-0", "10.0.0.1:8300", True), ("id-1", "10.0.0.2:8300", False))
-    written = Meta("3-18-99", 18, 3, servers, len(content))
+    written = ArchiveMeta("3-18-99", 18, 3, servers, len(content))
     out = b"".join(write_container(written, [content]))
     if not size:
         described = take_apart(out)[0]
@@ -51,7 +51,7 @@ def test_written_archive_has_consuls_layout(size: int) -> None:
 
 def test_same_state_gives_identical_archives() -> None:
     """The archive contains no timestamp."""
-    written = Meta("3-18-99", 18, 3, (), 3)
+    written = ArchiveMeta("3-18-99", 18, 3, (), 3)
     one, other = (b"".join(write_container(written, [b"abc"])) for _ in range(2))
     assert one == other
 
@@ -59,12 +59,12 @@ def test_same_state_gives_identical_archives() -> None:
 @pytest.mark.parametrize("content", [b"ab", b"abcd"])
 def test_state_of_another_size_than_announced_fails_the_save(content: bytes) -> None:
     with pytest.raises(InvariantBroken, match="header states 3"):
-        b"".join(write_container(Meta("3-18-99", 18, 3, (), 3), [content]))
+        b"".join(write_container(ArchiveMeta("3-18-99", 18, 3, (), 3), [content]))
 
 
 def test_state_is_unpacked_to_disk_only_when_it_is_read_out_of_order() -> None:
     content = Random(0).randbytes(600_000)
-    packed = b"".join(write_container(Meta("3-18-99", 18, 3, (), len(content)), [content]))
+    packed = b"".join(write_container(ArchiveMeta("3-18-99", 18, 3, (), len(content)), [content]))
     scratch = io.BytesIO()
     announced: list[int] = []
     found = open_container(io.BytesIO(packed), scratch, LIMIT, announced.append).state

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from kvnode.backup.archive import Loaded, Meta, load, state_chunks, write_container
+from kvnode.backup.archive import ArchiveMeta, LoadedArchive, load, state_chunks, write_container
 from kvnode.backup.archive.load import PIECE_BYTES
 from kvnode.errors import BadArchive
 from kvnode.limits import ARCHIVE_MEMORY
@@ -34,7 +34,7 @@ from tests.store.restores import RESTORE, apply
 TWO = "8a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"
 
 
-def loaded(content: bytes) -> Loaded:
+def loaded(content: bytes) -> LoadedArchive:
     return load(io.BytesIO(content))
 
 
@@ -103,7 +103,7 @@ def busy() -> Store:
 def test_saved_records_match_consuls_format() -> None:
     store = busy()
     content = save(store)
-    written = Meta("1-1-1", 1, 1, (), len(content))
+    written = ArchiveMeta("1-1-1", 1, 1, (), len(content))
     data = b"".join(write_container(written, [content]))
     _, header, records = take_apart(data)
     assert header[b"LastIndex"] == store.applied_index

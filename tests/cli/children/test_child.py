@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from kvnode.cli.children.child import Child
-from kvnode.cli.children.child_guard import Outcome
+from kvnode.cli.children.child_guard import ChildOutcome
 from kvnode.cli.children.user_command import run_handler
 
 linux_only = pytest.mark.skipif(sys.platform != "linux", reason="requires a subreaper and setsid")
@@ -45,13 +45,13 @@ def assert_gone(pid: int) -> None:
 @pytest.mark.parametrize("launcher", ["", pytest.param("setsid", marks=linux_only)])
 async def test_stop_terminates_orphaned_descendants(tmp_path: Path, launcher: str) -> None:
     child, pid = await start_worker(tmp_path, launcher=launcher, then="sleep 60")
-    assert await child.stop() == Outcome(-signal.SIGTERM)
+    assert await child.stop() == ChildOutcome(-signal.SIGTERM)
     assert_gone(pid)
 
 
 async def test_background_jobs_are_terminated_when_the_command_exits(tmp_path: Path) -> None:
     child, pid = await start_worker(tmp_path, then="exit 3")
-    assert await child.wait() == Outcome(3, left_behind=True)
+    assert await child.wait() == ChildOutcome(3, left_behind=True)
     assert_gone(pid)
 
 
@@ -62,14 +62,14 @@ async def test_daemons_and_kept_jobs_survive_a_normal_exit(
     tmp_path: Path, launcher: str, keep: bool
 ) -> None:
     child, pid = await start_worker(tmp_path, launcher=launcher, then="true", keep_background=keep)
-    assert await child.wait() == Outcome(0)
+    assert await child.wait() == ChildOutcome(0)
     os.kill(pid, signal.SIGKILL)  # raises if it is gone
 
 
 async def test_command_is_terminated_at_its_deadline(tmp_path: Path) -> None:
     child, pid = await start_worker(tmp_path, then="sleep 60", deadline=time.monotonic() + 3600)
     child.extend_deadline(time.monotonic())
-    assert await child.wait() == Outcome(-signal.SIGTERM, expired=True)
+    assert await child.wait() == ChildOutcome(-signal.SIGTERM, expired=True)
     assert_gone(pid)
 
 

@@ -19,11 +19,11 @@ import pytest
 
 from kvnode.cli.children.dev_cluster import (
     AlreadyRunning,
-    Plan,
+    DevClusterPlan,
     agent_argv,
-    holding,
-    names_in,
-    running,
+    lock_directory,
+    node_names_in,
+    running_cluster,
 )
 from kvnode.config import load
 from tests.ports import free_ports
@@ -60,8 +60,8 @@ def printed_kept(done: Result) -> bool:
     return done.stdout == "kept"
 
 
-def plan(data_dir: Path, nodes: int = 3) -> Plan:
-    return Plan(nodes=nodes, data_dir=data_dir, http_port=8500, peer_port=8300)
+def plan(data_dir: Path, nodes: int = 3) -> DevClusterPlan:
+    return DevClusterPlan(nodes=nodes, data_dir=data_dir, http_port=8500, peer_port=8300)
 
 
 def test_generated_flags_are_valid_settings(tmp_path: Path) -> None:
@@ -77,30 +77,30 @@ def test_nodes_are_found_in_the_data_directory(tmp_path: Path) -> None:
     for name in ("kvnode-10", "kvnode-2", "kvnode-0", "kvnode-x", "other"):
         (tmp_path / name).mkdir()
     (tmp_path / "kvnode-1").write_text("a file")
-    assert names_in(tmp_path) == ["kvnode-0", "kvnode-2", "kvnode-10"]
-    assert names_in(tmp_path / "missing") == []
+    assert node_names_in(tmp_path) == ["kvnode-0", "kvnode-2", "kvnode-10"]
+    assert node_names_in(tmp_path / "missing") == []
 
 
 def test_one_supervisor_per_directory(tmp_path: Path) -> None:
-    assert running(tmp_path) is None
-    with holding(plan(tmp_path)):
-        state = running(tmp_path)
+    assert running_cluster(tmp_path) is None
+    with lock_directory(plan(tmp_path)):
+        state = running_cluster(tmp_path)
         assert state is not None
         assert state.pid == os.getpid()
         assert state.urls[2] == "http://127.0.0.1:8502"
-        with pytest.raises(AlreadyRunning), holding(plan(tmp_path)):
+        with pytest.raises(AlreadyRunning), lock_directory(plan(tmp_path)):
             pass
-    assert running(tmp_path) is None
+    assert running_cluster(tmp_path) is None
 
 
 def test_state_file_of_a_killed_supervisor_is_ignored(tmp_path: Path) -> None:
     """Its process ID may have been reused, so ``stop`` must not signal it."""
     (tmp_path / "dev.json").write_text(json.dumps({"pid": os.getpid(), "names": [], "urls": []}))
     (tmp_path / "dev.lock").touch()
-    assert running(tmp_path) is None
+    assert running_cluster(tmp_path) is None
     with (tmp_path / "dev.lock").open() as file:
         fcntl.flock(file, fcntl.LOCK_EX)
-        assert running(tmp_path) is not None, "the lock decides"
+        assert running_cluster(tmp_path) is not None, "the lock decides"
 
 
 def test_file_system_without_locks_is_reported(
@@ -112,7 +112,7 @@ def test_file_system_without_locks_is_reported(
     monkeypatch.setattr(fcntl, "flock", unsupported)
     with (
         pytest.raises(OSError, match=r"the file system does not support locks.*dev\.lock"),
-        holding(plan(tmp_path)),
+        lock_directory(plan(tmp_path)),
     ):
         pass
 
@@ -216,7 +216,7 @@ def node_pid(data_dir: Path) -> int:
 def test_nodes_do_not_outlive_a_killed_supervisor(cluster: tuple[str, ...], tmp_path: Path) -> None:
     """Linux signals the orphaned nodes, so that their ports are freed."""
     assert kvnode("dev", "--detach", *cluster).returncode == 0
-    state = running(tmp_path / "data")
+    state = running_cluster(tmp_path / "data")
     assert state is not None
     node = node_pid(tmp_path / "data" / "kvnode-0")
     os.kill(state.pid, signal.SIGKILL)

@@ -36,7 +36,7 @@ def test_a_file_is_replaced_and_keeps_its_mode(run: Run, tmp_path: Path) -> None
 def test_watch_exits_if_the_template_is_invalid_from_the_start(
     run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvnode.cli.commands.render.end_by_signal", lambda: None)
+    monkeypatch.setattr("kvnode.cli.commands.render.exit_on_sigterm", lambda: None)
     (tmp_path / "a.j2").write_text("{% for %}")
     done = run("render", "--watch", str(tmp_path / "a.j2"), str(tmp_path / "out"))
     assert done.exit_code == 1

@@ -11,7 +11,7 @@ import pytest
 from typer.testing import CliRunner
 
 from kvnode.cli.app import app
-from kvnode.cli.children.trial_restore import throw_away_cluster
+from kvnode.cli.children.trial_restore import temporary_cluster
 from kvnode.client import SyncKvnodeClient
 from kvnode.errors import PermissionDenied
 from tests.backup.archive.archives import CONSUL, archive, key, state
@@ -100,7 +100,7 @@ def test_highly_compressed_archive_passes_the_trial_restore(file: Path) -> None:
 @pytest.mark.slow
 def test_trial_cluster_denies_access_without_its_token(tmp_path: Path) -> None:
     """Every user of a machine can connect to its loopback addresses."""
-    with throw_away_cluster(tmp_path) as (url, secret):
+    with temporary_cluster(tmp_path) as (url, secret):
         SyncKvnodeClient([url], token=secret).put("a", "1")
         with pytest.raises(PermissionDenied):
             SyncKvnodeClient([url]).get("a")

@@ -11,7 +11,7 @@ import pytest
 
 from kvnode.config import Config
 from kvnode.disk.rocks import RocksEngine, deleted_ranges
-from kvnode.disk.rocks.deleted_ranges import GAPS_MAX, Gaps
+from kvnode.disk.rocks.deleted_ranges import GAPS_MAX, DeletedRanges
 from kvnode.scheduling.steps import finish
 
 
@@ -47,7 +47,7 @@ def test_scans_find_rows_from_every_write_path(engine: RocksEngine, seed: int) -
         batch = {key(): rng.choice((None, None, None, b"v")) for _ in range(4)}
         way = rng.randrange(20)
         if way == 0:
-            with closing(finish(engine.preparing(batch.items()))) as table:
+            with closing(finish(engine.stage_in_steps(batch.items()))) as table:
                 finish(engine.writing([], table))
         elif way < 5:
             finish(engine.writing(batch.items()))
@@ -66,7 +66,7 @@ def test_scans_find_rows_from_every_write_path(engine: RocksEngine, seed: int) -
 
 
 def test_gap_found_before_a_concurrent_write_is_discarded() -> None:
-    known = Gaps()
+    known = DeletedRanges()
     batches = known.batches
     known.update([(b"k5", b"")])
     known.found(b"k1", b"k9", 1.0, batches)
@@ -74,7 +74,7 @@ def test_gap_found_before_a_concurrent_write_is_discarded() -> None:
 
 
 def test_only_the_newest_gaps_are_kept() -> None:
-    known = Gaps()
+    known = DeletedRanges()
     for number in range(GAPS_MAX + 1):
         known.found(b"k%da" % number, b"k%dz" % number, 1.0, known.batches)
     assert (known.skip(b"k0b"), known.skip(b"k1b")) == (b"k0b", b"k1z")

@@ -448,7 +448,9 @@ def test_precomputed_rows_take_effect_atomically_with_their_batch(tmp_path: Path
     before = {b"a%02d" % number: b"1" for number in range(50)}
     engine.write(list(before.items()))
     prepared: dict[bytes, bytes | None] = dict.fromkeys(before)
-    below = finish(engine.preparing({**prepared, b"b": b"prepared", b"c": b"prepared"}.items()))
+    below = finish(
+        engine.stage_in_steps({**prepared, b"b": b"prepared", b"c": b"prepared"}.items())
+    )
     engine.write([(b"a99", b"between")])
     before[b"a99"] = b"between"
     for job in engine.writing({b"a00": b"2", b"b": b"corrected"}.items(), below):
@@ -465,7 +467,7 @@ def test_sst_file_accepts_rows_in_any_order(tmp_path: Path) -> None:
     engine = RocksEngineFactory(tmp_path / "state").open_current()
     ordered = [(b"%c%05d" % (first, number), b"1") for first in b"ab" for number in range(5000)]
     shuffled = ordered[:5000] + random.Random(1).sample(ordered[5000:], 5000)
-    finish(engine.writing([(b"c", b"1")], finish(engine.preparing(shuffled))))
+    finish(engine.writing([(b"c", b"1")], finish(engine.stage_in_steps(shuffled))))
     assert list(engine.scan(b"a", b"c")) == ordered
     engine.close()
 
@@ -484,7 +486,7 @@ def test_no_read_walks_over_a_deleted_tree(tmp_path: Path, monkeypatch: pytest.M
     store = Store(RocksEngineFactory(tmp_path / "state").open_current())
     names = [b"a", b"c", *(b"b/%04d" % number for number in range(3000))]
     store.apply_batch([(index, KvSet(name, b"")) for index, name in enumerate(names, 1)])
-    finish(store.prepare(KvDeleteTree(b"b/"), 3003).steps)
+    finish(store.precompute(KvDeleteTree(b"b/"), 3003).steps)
     ops = (TxnOp(Verb.DELETE_TREE, b"b/"), TxnOp(Verb.SET, b"b/1500", b""))
     store.apply_batch([(3003, Txn(ops, 0))])
     monkeypatch.setattr(rocks_engine, "ReadOptions", impatient)
@@ -508,7 +510,7 @@ def test_range_tombstone_does_not_hide_new_rows(tmp_path: Path) -> None:
     engine.write([(b"b1", None), (b"b2", None)])
     engine.note_empty(b"b", b"c")
     engine.write([(b"b1", b"2")])
-    finish(engine.writing([(b"d", b"2")], finish(engine.preparing([(b"b2", b"2")]))))
+    finish(engine.writing([(b"d", b"2")], finish(engine.stage_in_steps([(b"b2", b"2")]))))
     assert after_a_crash(tmp_path) == {b"a": b"1", b"b1": b"2", b"b2": b"2", b"c": b"1", b"d": b"2"}
     assert dict(older.scan(b"b", b"c")) == {b"b1": b"1", b"b2": b"1"}
     engine.close()
@@ -516,7 +518,7 @@ def test_range_tombstone_does_not_hide_new_rows(tmp_path: Path) -> None:
 
 def test_sst_file_can_be_abandoned_while_it_is_being_completed(tmp_path: Path) -> None:
     engine = RocksEngineFactory(tmp_path / "state").open_current()
-    steps = engine.preparing([(b"a", b"1")])
+    steps = engine.stage_in_steps([(b"a", b"1")])
     job = next(job for job in steps if job is not None)
     steps.close()
     job()  # as another thread would

@@ -10,7 +10,7 @@ import pytest
 from kvnode.config import Config
 from kvnode.disk.rocks import RocksEngine, memory, row_cache
 from kvnode.disk.rocks import engine as rocks_engine
-from kvnode.disk.rocks.row_cache import PARTS, ROW_OVERHEAD, VALUE_BYTES_MAX, RecentRows
+from kvnode.disk.rocks.row_cache import PARTS, ROW_OVERHEAD, VALUE_BYTES_MAX, RowCache
 from kvnode.errors import DiskFailed
 from kvnode.scheduling.steps import finish
 
@@ -23,9 +23,9 @@ def rows(count: int) -> list[tuple[bytes, bytes | None]]:
     return [(b"k%05x" % number, b"%010d" % number) for number in range(count)]
 
 
-def read_rows(bytes_max: int) -> RecentRows:
+def read_rows(bytes_max: int) -> RowCache:
     """Return a cache that has seen a read, so that it accepts rows."""
-    kept = RecentRows(bytes_max)
+    kept = RowCache(bytes_max)
     kept.add(b"k", None)
     return kept
 
@@ -73,7 +73,7 @@ def test_large_batch_is_visible_after_its_last_step(
 def test_precomputed_batch_updates_the_cache(engine: RocksEngine) -> None:
     engine.write(rows(10))
     assert engine.get(b"k00001") is not None
-    prepared = finish(engine.preparing([(key, None) for key, _ in rows(10)]))
+    prepared = finish(engine.stage_in_steps([(key, None) for key, _ in rows(10)]))
     assert engine.get(b"k00001") is not None
     finish(engine.writing([(b"m", b"")], prepared))
     assert engine.get(b"k00001") is None
@@ -134,9 +134,9 @@ def test_cleared_shards_are_freed_gradually() -> None:
 def test_very_large_batch_clears_the_cache() -> None:
     kept = read_rows(16 * MIB)
     kept.update(rows(3))
-    kept.update([(key, None) for key, _ in rows(row_cache.FOLLOWED_MAX + 1)])
+    kept.update([(key, None) for key, _ in rows(row_cache.TRACKED_BATCH_ROWS_MAX + 1)])
     assert (kept.get(b"k00001"), kept.size) == (None, 0)
-    kept.update(rows(row_cache.FOLLOWED_MAX + 1))
+    kept.update(rows(row_cache.TRACKED_BATCH_ROWS_MAX + 1))
     assert kept.size == 0
 
 
@@ -185,6 +185,6 @@ def test_close_releases_the_gil_between_shards(
 ) -> None:
     """``close`` runs in a thread, but compiled code never releases the GIL by itself."""
     pauses: list[None] = []
-    monkeypatch.setattr(row_cache, "give_way", lambda: pauses.append(None))
-    RecentRows(MIB).close()
+    monkeypatch.setattr(row_cache, "yield_gil", lambda: pauses.append(None))
+    RowCache(MIB).close()
     assert len(pauses) == PARTS

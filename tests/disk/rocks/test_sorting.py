@@ -45,7 +45,7 @@ def test_the_memory_for_deleting_a_tree_does_not_grow_with_it(tmp_path: Path) ->
     store.apply_batch([(n, KvSet(b"big/%d" % (n * n), bytes(100))) for n in range(1, keys + 1)])
     tracemalloc.start()
     try:
-        finish(store.prepare(KvDeleteTree(b"big/"), keys + 1).steps)
+        finish(store.precompute(KvDeleteTree(b"big/"), keys + 1).steps)
         store.apply_batch([(keys + 1, KvDeleteTree(b"big/"))])
         _, peak = tracemalloc.get_traced_memory()
     finally:
@@ -59,7 +59,7 @@ def test_abandoned_delete_releases_the_engine(tmp_path: Path) -> None:
     """Its scan would otherwise keep the directory locked until garbage collection."""
     store = Store(RocksEngineFactory(tmp_path).open_current())
     store.apply_batch([(n, KvSet(b"big/%d" % n, b"")) for n in range(1, 1001)])
-    prepared = store.prepare(KvDeleteTree(b"big/"), 1001)
+    prepared = store.precompute(KvDeleteTree(b"big/"), 1001)
     while not 100 < prepared.keys < 1000:
         next(prepared.steps)
     gc.disable()

@@ -12,11 +12,11 @@ import pytest
 from kvnode.errors import InvariantBroken, PermissionDenied
 from kvnode.http import HttpSettings
 from kvnode.http.listing.json_stream import ARRAY, Body
-from kvnode.http.listing.key_lists import Wanted
-from kvnode.http.listing.list_builder import Listed, Lists
+from kvnode.http.listing.key_lists import KeyListQuery
+from kvnode.http.listing.list_builder import ListBuilder, ListResult
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.kv import KvDeleteTree, KvSet
-from kvnode.store.readable import Moment
+from kvnode.store.readable import DataVersion
 from kvnode.store.store import Store
 from tests.http.conftest import Start
 from tests.store.memory import MemoryEngine
@@ -30,14 +30,14 @@ def filled(count: int = KEYS) -> Store:
     return store
 
 
-def make(**settings: float) -> Lists:
-    return Lists(HttpSettings(node_name="n", **settings))  # type: ignore[arg-type]
+def make(**settings: float) -> ListBuilder:
+    return ListBuilder(HttpSettings(node_name="n", **settings))  # type: ignore[arg-type]
 
 
-async def build(lists: Lists, store: Store, wanted: Wanted) -> Listed:
-    future: asyncio.Future[Listed] = asyncio.get_running_loop().create_future()
+async def build(lists: ListBuilder, store: Store, wanted: KeyListQuery) -> ListResult:
+    future: asyncio.Future[ListResult] = asyncio.get_running_loop().create_future()
 
-    def done(listed: Listed | None, error: Exception | None) -> None:
+    def done(listed: ListResult | None, error: Exception | None) -> None:
         if error is not None:
             future.set_exception(error)
         else:
@@ -48,11 +48,11 @@ async def build(lists: Lists, store: Store, wanted: Wanted) -> Listed:
     return await future
 
 
-ALL = Wanted(b"p/", entries=True, separator=b"", pretty=False)
+ALL = KeyListQuery(b"p/", entries=True, separator=b"", pretty=False)
 
 
 async def test_short_list_is_built_immediately() -> None:
-    answers: list[Listed | None] = []
+    answers: list[ListResult | None] = []
     make().build(filled(3), ALL, lambda listed, _: answers.append(listed))
     assert answers[0] is not None
     assert (answers[0].count, answers[0].index) == (3, 3)
@@ -62,7 +62,7 @@ async def test_summary_is_cached_with_the_list() -> None:
     begun = []
 
     class Summed:
-        def moment(self, store: Store) -> Moment:
+        def moment(self, store: Store) -> DataVersion:
             return store.moment
 
         def begin(self, _view: object, bytes_max: int) -> tuple[Body, Steps[int]]:
@@ -121,7 +121,7 @@ async def test_queued_list_uses_the_newest_acls() -> None:
     lists = make(list_turn_s=0.0, long_lists_max=1)
     first = asyncio.create_task(build(lists, filled(), ALL))
     await asyncio.sleep(0)
-    told: asyncio.Future[Listed | None] = asyncio.get_running_loop().create_future()
+    told: asyncio.Future[ListResult | None] = asyncio.get_running_loop().create_future()
     names = ALL._replace(entries=False)
     lists.build(filled(), names, lambda listed, _: told.set_result(listed), lambda: filled(3))
     assert (await first).count == KEYS
@@ -162,7 +162,7 @@ async def test_failed_list_releases_its_slot() -> None:
             opened.append("closed")
 
     for _ in range(3):
-        broken = type("S", (), {"view": Broken(), "moment": Moment(KEYS), "viewer": ""})()
+        broken = type("S", (), {"view": Broken(), "moment": DataVersion(KEYS), "viewer": ""})()
         with pytest.raises(Exception, match="replaced while it was being listed"):
             await build(lists, broken, ALL)
     assert opened == ["closed"] * 3
@@ -173,7 +173,7 @@ async def test_failed_list_releases_its_slot() -> None:
 @pytest.mark.parametrize("pretty", [False, True])
 @pytest.mark.parametrize("entries", [False, True])
 async def test_the_layout_does_not_depend_on_the_length(pretty: bool, entries: bool) -> None:
-    wanted = Wanted(b"p/", entries=entries, separator=b"", pretty=pretty)
+    wanted = KeyListQuery(b"p/", entries=entries, separator=b"", pretty=pretty)
     listed = await build(make(list_turn_s=0.0), filled(), wanted)
     items = json.loads(listed.body)
     assert len(items) == KEYS
@@ -233,7 +233,7 @@ async def test_free_slot_passes_to_the_next_list_that_needs_it() -> None:
     ended: list[tuple[int, int | None]] = []
 
     def ask(number: int, find: Callable[[], Store] | None = None) -> None:
-        def done(listed: Listed | None, _error: Exception | None) -> None:
+        def done(listed: ListResult | None, _error: Exception | None) -> None:
             ended.append((number, listed and listed.count))
             if number == 0:
                 ask(4)

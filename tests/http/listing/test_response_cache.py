@@ -17,7 +17,7 @@ from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.sessions import SessionCreate
 from kvnode.store.encoding.catalog import Node, Service
 from kvnode.store.encoding.records import RELEASE
-from tests.conformance.wire import read_answer
+from tests.conformance.wire import read_wire_response
 from tests.http import conftest
 from tests.http.conftest import Start
 
@@ -78,7 +78,7 @@ async def test_response_is_built_once_per_change_for_all_watchers(
         built.clear()
         before = node.replica.store.applied_index
         index = await write(node, change(number))
-        answers = [await read_answer(reader) for reader, _ in streams]
+        answers = [await read_wire_response(reader) for reader, _ in streams]
         assert {answer.index for answer in answers} == {index}
         assert len({answer.body for answer in answers}) == 1
         assert json.loads(answers[0].body)

@@ -15,7 +15,7 @@ from kvnode.replica.facade import Consistency, ReadView
 from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import Node as RegisteredNode
 from kvnode.store.encoding.catalog import Service
-from tests.conformance.wire import Answer, Wire
+from tests.conformance.wire import Wire, WireResponse
 from tests.http.conftest import Node, Start
 from tests.http.test_sliced_reads import ROWS, ROWS_MAX, Counted, measure
 from tests.store import memory
@@ -161,7 +161,7 @@ async def test_list_honors_max_stale(node: Node) -> None:
 # -- blocking
 
 
-async def parked(node: Node, query: str) -> tuple[Wire, asyncio.Task[Answer]]:
+async def parked(node: Node, query: str) -> tuple[Wire, asyncio.Task[WireResponse]]:
     """Start a blocking query on a second connection and wait until it blocks."""
     wire = Wire(node.wire.host, node.wire.port)
     task = asyncio.create_task(wire("GET", f"{LIST}?{query}"))

@@ -11,22 +11,22 @@ from typing import Any, NamedTuple
 import pytest
 
 from kvnode.acl.authorizer import Authorizer
-from kvnode.acl.filtered_store import SeenStore
+from kvnode.acl.filtered_store import AclFilteredStore
 from kvnode.acl.rules import Access, Rule
 from kvnode.errors import NoLeader
 from kvnode.http import HttpSettings
 from kvnode.http.query_options import parse_options
 from kvnode.http.routes import feed as feed_module
-from kvnode.http.routes.feed import Point, parse_event_id
+from kvnode.http.routes.feed import ResumePoint, parse_event_id
 from kvnode.store.commands.base import Command
-from kvnode.store.commands.history import Change, TrimHistory
+from kvnode.store.commands.history import HistoryChange, TrimHistory
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.commands.sessions import KvLock, SessionCreate, SessionDestroy
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.records import RELEASE
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
-from tests.conformance.wire import read_answer
+from tests.conformance.wire import read_wire_response
 from tests.http.conftest import Node, Start
 from tests.http.test_sliced_reads import Counted, measure
 from tests.store.memory import MemoryEngine, MemorySnapshot
@@ -403,7 +403,7 @@ async def test_feeds_on_one_prefix_share_encoded_changes(
     encoded: list[int] = []
     encode = feed_module._change_event
 
-    def counted(change: Change) -> bytes:
+    def counted(change: HistoryChange) -> bytes:
         encoded.append(change.index)
         return encode(change)
 
@@ -486,13 +486,13 @@ async def test_only_a_stale_feed_starts_without_a_leader(node: Node) -> None:
 async def test_other_methods_are_rejected(node: Node) -> None:
     _, writer = streams = await node.connect()
     writer.write(b"PUT /v1/watch/a HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n")
-    assert (await read_answer(streams[0])).status == 405
+    assert (await read_wire_response(streams[0])).status == 405
 
 
 def test_event_ids_are_parsed() -> None:
-    assert parse_event_id("57") == Point(57, -1)
-    assert parse_event_id("57.3") == Point(57, 3)
-    assert parse_event_id("0") == Point(0, -1)
+    assert parse_event_id("57") == ResumePoint(57, -1)
+    assert parse_event_id("57.3") == ResumePoint(57, 3)
+    assert parse_event_id("0") == ResumePoint(0, -1)
     for bad in ("", " 1", "1.", ".1", "1.1.1", "+1", "\u0661", str(2**64), "0.1"):
         assert parse_event_id(bad) is None
 
@@ -551,7 +551,7 @@ async def test_heartbeat_does_not_skip_the_change_that_woke_a_feed(
 
 
 async def begun(
-    feeds: feed_module.Feeds, store: Store, point: Point | None, query: bytes = b""
+    feeds: feed_module.Feeds, store: Store, point: ResumePoint | None, query: bytes = b""
 ) -> AsyncGenerator[bytes, None]:
     """Open a feed on ``a/`` without a connection, so that it advances only when the test reads it."""
     one = feed_module._Feed(feeds, lambda: store, b"a/", point)
@@ -591,7 +591,7 @@ async def test_lagging_feeds_are_served_round_robin(
     ended: list[int] = []
 
     async def follow(count: int) -> None:
-        chunks = await begun(feeds, node.replica.store, Point(last - count, -1))
+        chunks = await begun(feeds, node.replica.store, ResumePoint(last - count, -1))
         assert len(await until_ready(chunks)) == count
         ended.append(count)
 
@@ -632,7 +632,7 @@ async def test_event_ids_do_not_reveal_hidden_changes(
     apply(node, *[KvSet(key, b"x") for key in (b"a/1", b"a/2", *secret)])
     index = apply(node, KvDeleteTree(b"a/"))
     rules = [Rule("key", name, False, Access.READ) for name in ("a/1", "a/2")]
-    seen = SeenStore(node.replica.store, Authorizer(rules, default_allow=False), "x")
-    events = await until_ready(await begun(feeds, seen, Point(index - 1, -1)))
+    seen = AclFilteredStore(node.replica.store, Authorizer(rules, default_allow=False), "x")
+    events = await until_ready(await begun(feeds, seen, ResumePoint(index - 1, -1)))
     told = [(event.id, event.data["Key"]) for event in events]
     assert told == [(f"{index}.1", "a/1"), (str(index), "a/2")]

@@ -8,7 +8,7 @@ import pytest
 
 from kvnode.acl.models import MANAGEMENT_ID
 from kvnode.backup.archive.state import ACL_AUTH_METHOD, ACL_POLICY, ACL_TOKEN
-from tests.acl.conftest import MANAGEMENT, Ruled
+from tests.acl.conftest import MANAGEMENT, AclClient
 from tests.backup.archive.archives import archive, state
 from tests.http.conftest import Start
 
@@ -18,16 +18,16 @@ RULES = 'key_prefix "shop/" { policy = "write" }'
 
 
 @pytest.fixture
-async def ruled(start: Start) -> Ruled:
+async def ruled(start: Start) -> AclClient:
     return await cluster(start)
 
 
-async def cluster(start: Start, **settings: str) -> Ruled:
+async def cluster(start: Start, **settings: str) -> AclClient:
     chosen = {"acl_initial_management": MANAGEMENT, **settings}
-    return Ruled(await start(acl_enabled=True, acl_default_policy="deny", **chosen))
+    return AclClient(await start(acl_enabled=True, acl_default_policy="deny", **chosen))
 
 
-async def test_empty_cluster_gets_the_acls_of_the_archive(ruled: Ruled, start: Start) -> None:
+async def test_empty_cluster_gets_the_acls_of_the_archive(ruled: AclClient, start: Start) -> None:
     """The tokens keep their secrets, although only hashes were stored."""
     token = await ruled.token(RULES)
     secret = token["SecretID"]
@@ -54,7 +54,9 @@ async def test_empty_cluster_gets_the_acls_of_the_archive(ruled: Ruled, start: S
     assert (await other.ask("GET", PATH)).status == 200
 
 
-async def test_bootstrap_token_does_not_prevent_restoring_acls(ruled: Ruled, start: Start) -> None:
+async def test_bootstrap_token_does_not_prevent_restoring_acls(
+    ruled: AclClient, start: Start
+) -> None:
     """An operator who rebuilds a cluster needs that token to request the restore."""
     secret = (await ruled.token(RULES))["SecretID"]
     saved = (await ruled.ask("GET", PATH)).body
@@ -66,7 +68,7 @@ async def test_bootstrap_token_does_not_prevent_restoring_acls(ruled: Ruled, sta
     assert (await other.ask("PUT", "/v1/acl/bootstrap", secret="")).status == 403
 
 
-async def test_existing_management_tokens_are_unchanged(ruled: Ruled) -> None:
+async def test_existing_management_tokens_are_unchanged(ruled: AclClient) -> None:
     """The archive has an older token with the same accessor ID and another secret."""
     accessor = "55555555-5555-4555-8555-555555555555"
     former, secret = [f"{digit * 8}-6666-4666-8666-666666666666" for digit in "67"]
@@ -80,7 +82,7 @@ async def test_existing_management_tokens_are_unchanged(ruled: Ruled) -> None:
     assert (await ruled.ask("GET", "/v1/acl/tokens", secret=former)).body == b"ACL not found"
 
 
-async def test_old_archive_does_not_revive_a_deleted_token(ruled: Ruled) -> None:
+async def test_old_archive_does_not_revive_a_deleted_token(ruled: AclClient) -> None:
     kept, gone = await ruled.token(RULES), await ruled.token(RULES)
     saved = (await ruled.ask("GET", PATH)).body
     await ruled.ask("DELETE", f"/v1/acl/token/{gone['AccessorID']}")
@@ -89,7 +91,7 @@ async def test_old_archive_does_not_revive_a_deleted_token(ruled: Ruled) -> None
     assert (await ruled.ask("GET", KEY, secret=gone["SecretID"])).status == 403
 
 
-async def test_unusable_acl_records_are_skipped_or_rejected(ruled: Ruled) -> None:
+async def test_unusable_acl_records_are_skipped_or_rejected(ruled: AclClient) -> None:
     """An unreadable expiration time must not make a token permanent."""
     token = {b"AccessorID": b"a" * 36, b"SecretID": b"s", b"Policies": [{b"ID": MANAGEMENT_ID}]}
     bad = ACL_TOKEN, token | {b"ExpirationTime": b"soon"}
@@ -108,7 +110,7 @@ async def test_unusable_acl_records_are_skipped_or_rejected(ruled: Ruled) -> Non
 
 @pytest.mark.parametrize("config", [b"x", {b"a": {1: 2, b"b": [b"c"]}}, "deep"], ids=repr)
 async def test_any_auth_method_config_is_restored_or_rejected_cleanly(
-    ruled: Ruled, config: Any
+    ruled: AclClient, config: Any
 ) -> None:
     if config == "deep":
         config = {}

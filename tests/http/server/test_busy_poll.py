@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvnode.http.server.busy_poll import POLL_S, Polling
+from kvnode.http.server.busy_poll import POLL_S, BusyPoller
 
 
 class Loop:
@@ -11,7 +11,7 @@ class Loop:
     def __init__(self) -> None:
         self.now = 1.0
         self.due = []
-        self.polling = Polling(self.due.append, lambda: self.now)
+        self.polling = BusyPoller(self.due.append, lambda: self.now)
 
     def answer_and_wait(self, tenths: int) -> int:
         """Return the number of iterations that the loop polled before the next request."""

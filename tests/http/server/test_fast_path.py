@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.conformance.wire import Answer, read_answer
+from tests.conformance.wire import WireResponse, read_wire_response
 from tests.http.conftest import Node, Start
 
 HOST = b"Host: x\r\n"
@@ -19,10 +19,10 @@ def request(method: str, path: str, body: bytes | None = None, extra: bytes = b"
     return line + HOST + length + extra + b"\r\n" + (body or b"")
 
 
-async def talk(node: Node, data: bytes, answers: int = 1) -> list[Answer]:
+async def talk(node: Node, data: bytes, answers: int = 1) -> list[WireResponse]:
     reader, writer = await node.connect()
     writer.write(data)
-    read = [await read_answer(reader) for _ in range(answers)]
+    read = [await read_wire_response(reader) for _ in range(answers)]
     writer.close()
     return read
 
@@ -75,10 +75,10 @@ async def test_connection_returns_to_the_fast_path_if_request_boundaries_are_kno
             writer.write(piece)
             for _ in range(5):
                 await asyncio.sleep(0)
-        assert (await read_answer(reader)).status == 200
+        assert (await read_wire_response(reader)).status == 200
         await until(lambda: all(each._is_idle() for each in node.server._web_server.connections))
         writer.write(request("PUT", "/v1/kv/a", b"%d" % number))
-        assert (await read_answer(reader)).body == b"true"
+        assert (await read_wire_response(reader)).body == b"true"
         assert node.server.gate.connections == 1
     assert node.server.recorder.fast == (3 if comes_back else 0)
     writer.close()
@@ -91,12 +91,12 @@ async def test_request_line_inside_headers_or_a_body_is_not_executed(node: Node)
     for before in (request("PUT", "/v1/event/fire/e", inner)[: -len(inner)], STATUS[:-2] + b"X: "):
         reader, writer = await node.connect()
         writer.write(STATUS)
-        await read_answer(reader)
+        await read_wire_response(reader)
         for piece in (before, inner):
             writer.write(piece)
             for _ in range(10):
                 await asyncio.sleep(0)
-        await read_answer(reader)
+        await read_wire_response(reader)
         writer.close()
     assert (await talk(node, request("GET", "/kv/a")))[0].status == 404
 
@@ -145,7 +145,7 @@ async def test_a_request_may_arrive_split_at_every_byte(node: Node, message: byt
         writer.write(message[:at])
         await asyncio.sleep(0)
         writer.write(message[at:])
-        answer = await read_answer(reader)
+        answer = await read_wire_response(reader)
         assert (answer.status, len(answer.body) > 0) == (whole.status, len(whole.body) > 0)
         writer.close()
     assert node.server.recorder.fast == fast + len(message) - 1
@@ -158,8 +158,8 @@ async def test_a_request_may_arrive_byte_by_byte(node: Node) -> None:
         writer.write(message[i : i + 1])
         await writer.drain()
         await asyncio.sleep(0)
-    assert (await read_answer(reader)).body == b"true"
-    assert (await read_answer(reader)).body == b"hello"
+    assert (await read_wire_response(reader)).body == b"true"
+    assert (await read_wire_response(reader)).body == b"hello"
     writer.close()
 
 
@@ -181,8 +181,8 @@ async def test_write_blocks_the_requests_pipelined_after_it(node: Node) -> None:
     await asyncio.sleep(0.01)
     assert node.replica.reads == []
     node.replica.release()
-    assert (await read_answer(reader)).body == b"true"
-    assert (await read_answer(reader)).body == b"1"
+    assert (await read_wire_response(reader)).body == b"true"
+    assert (await read_wire_response(reader)).body == b"1"
     writer.close()
 
 
@@ -197,8 +197,8 @@ async def test_pipelined_reads_run_concurrently_and_respond_in_order(node: Node)
     await asyncio.sleep(0.01)
     first()
     node.replica.held = None
-    assert (await read_answer(reader)).body == b"1"
-    assert (await read_answer(reader)).body == b"2"
+    assert (await read_wire_response(reader)).body == b"1"
+    assert (await read_wire_response(reader)).body == b"2"
     writer.close()
 
 
@@ -213,7 +213,7 @@ async def test_pipelining_is_limited(start: Start) -> None:
     assert len(node.replica.reads) == 4
     node.replica.release()
     for _ in range(100):
-        assert (await read_answer(reader)).status == 404
+        assert (await read_wire_response(reader)).status == 404
     writer.close()
 
 
@@ -229,7 +229,7 @@ async def test_reading_pauses_while_requests_are_queued(start: Start) -> None:
     assert node.server.gate.body_bytes < 1_500_000
     node.replica.release()
     for _ in range(21):
-        assert (await read_answer(reader)).body == b"true"
+        assert (await read_wire_response(reader)).body == b"true"
     writer.close()
 
 
@@ -255,7 +255,7 @@ async def test_request_for_aiohttp_may_arrive_split(node: Node, at: int) -> None
     await writer.drain()
     await asyncio.sleep(0.01)
     writer.write(message[at:])
-    assert (await read_answer(reader)).status == 200
+    assert (await read_wire_response(reader)).status == 200
     writer.close()
 
 
@@ -265,8 +265,8 @@ async def test_handover_waits_for_earlier_responses(node: Node) -> None:
     writer.write(request("PUT", "/v1/kv/a", b"1") + request("GET", "/v1/status/leader"))
     await until(lambda: node.replica.commands)
     node.replica.release()
-    assert (await read_answer(reader)).body == b"true"
-    assert (await read_answer(reader)).body == b'"10.0.0.1:8300"'
+    assert (await read_wire_response(reader)).body == b"true"
+    assert (await read_wire_response(reader)).body == b'"10.0.0.1:8300"'
     writer.close()
 
 
@@ -284,14 +284,14 @@ async def test_expect_100_continue_is_answered(node: Node) -> None:
     )
     assert await reader.readuntil(b"\r\n\r\n") == b"HTTP/1.1 100 Continue\r\n\r\n"
     writer.write(b"ok")
-    assert (await read_answer(reader)).body == b"true"
+    assert (await read_wire_response(reader)).body == b"true"
     writer.close()
 
 
 async def test_connection_close_is_honoured(node: Node) -> None:
     reader, writer = await node.connect()
     writer.write(request("GET", "/v1/kv/a", extra=b"Connection: close\r\n"))
-    answer = await read_answer(reader)
+    answer = await read_wire_response(reader)
     assert (answer.status, answer.headers["connection"]) == (404, "close")
     assert await until_closed(reader) == b""
     writer.close()
@@ -305,8 +305,8 @@ async def test_half_closed_client_gets_its_responses(node: Node) -> None:
     writer.write_eof()
     await asyncio.sleep(0.02)
     node.replica.release()
-    assert (await read_answer(reader)).body == b"true"
-    assert (await read_answer(reader)).body == b"1"
+    assert (await read_wire_response(reader)).body == b"true"
+    assert (await read_wire_response(reader)).body == b"1"
     assert await until_closed(reader) == b""
     writer.close()
 
@@ -361,7 +361,7 @@ async def test_content_length_with_chunked_encoding_is_rejected(node: Node) -> N
     )
     reader, writer = await node.connect()
     writer.write(data)
-    assert (await read_answer(reader)).status == 400
+    assert (await read_wire_response(reader)).status == 400
     writer.close()
     assert node.replica.commands == []
 
@@ -369,8 +369,8 @@ async def test_content_length_with_chunked_encoding_is_rejected(node: Node) -> N
 async def test_a_body_longer_than_announced_is_not_part_of_the_value(node: Node) -> None:
     reader, writer = await node.connect()
     writer.write(request("PUT", "/v1/kv/a", b"12")[:-1] + b"2" + b"EXTRA\r\n\r\n")
-    assert (await read_answer(reader)).body == b"true"
-    assert (await read_answer(reader)).status == 400
+    assert (await read_wire_response(reader)).body == b"true"
+    assert (await read_wire_response(reader)).status == 400
     writer.close()
     assert node.replica.store.get(b"a").value == b"12"  # type: ignore[union-attr]
 
@@ -396,7 +396,7 @@ async def test_long_url_is_414_and_long_headers_are_431(start: Start) -> None:
     for data, status in ((url, 414), (head, 431), (url[:1001], 414), (head[:-4], 431)):
         reader, writer = await node.connect()
         writer.write(data)
-        answer = await read_answer(reader)
+        answer = await read_wire_response(reader)
         assert (answer.status, answer.headers["connection"]) == (status, "close")
         assert await until_closed(reader) == b""
         writer.close()
@@ -415,7 +415,7 @@ async def test_the_request_line_and_the_header_lines_each_have_their_own_limit(
     writer.write(data[:cut])
     await talk(node, request("GET", "/health/live"))  # ensures that the first part has been read
     writer.write(data[cut:])
-    assert (await read_answer(reader)).status == 404
+    assert (await read_wire_response(reader)).status == 404
 
 
 async def test_slow_headers_time_out(start: Start) -> None:
@@ -430,7 +430,7 @@ async def test_slow_headers_time_out(start: Start) -> None:
             await asyncio.sleep(0.1)
 
     task = asyncio.create_task(drip())
-    answer = await read_answer(reader)
+    answer = await read_wire_response(reader)
     assert (answer.status, answer.headers["connection"]) == (408, "close")
     task.cancel()
     writer.close()
@@ -441,7 +441,7 @@ async def test_slow_body_times_out_and_stores_nothing(start: Start, fast_path: b
     node = await start(receive_timeout_s=0.2, fast_path=fast_path)
     reader, writer = await node.connect()
     writer.write(request("PUT", "/v1/kv/a", b"123")[:-1])
-    assert (await read_answer(reader)).status == 408
+    assert (await read_wire_response(reader)).status == 408
     writer.close()
     assert node.replica.commands == []
 
@@ -460,7 +460,7 @@ async def test_a_request_in_progress_is_not_idle(start: Start) -> None:
     writer.write(request("GET", "/v1/kv/a"))
     await asyncio.sleep(0.8)
     node.replica.release()
-    assert (await read_answer(reader)).status == 404
+    assert (await read_wire_response(reader)).status == 404
     writer.close()
 
 
@@ -484,7 +484,7 @@ async def test_connections_above_the_limit_get_an_error(start: Start) -> None:
     for path, status in (("/v1/kv/a", 500), ("/kv/a", 429), ("/pods", 429)):
         reader, writer = await node.connect()
         writer.write(request("GET", path))
-        answer = await read_answer(reader)
+        answer = await read_wire_response(reader)
         assert (answer.status, answer.headers["retry-after"]) == (status, "1")
         assert "2 connections are open" in answer.text
         assert await until_closed(reader) == b""
@@ -492,7 +492,7 @@ async def test_connections_above_the_limit_get_an_error(start: Start) -> None:
         await asyncio.sleep(0.01)
     for reader, writer in kept:
         writer.write(request("GET", "/v1/kv/a"))
-        assert (await read_answer(reader)).status == 404
+        assert (await read_wire_response(reader)).status == 404
         writer.close()
     await until(lambda: node.server.gate.connections == 0)
 
@@ -544,7 +544,7 @@ async def test_close_finishes_requests_in_progress(start: Start, fast_path: bool
     assert await until_closed(idle_reader) == b""
     assert not closing.done()
     node.replica.release()
-    answer = await read_answer(reader)
+    answer = await read_wire_response(reader)
     assert (answer.body, answer.headers["connection"]) == (b"true", "close")
     await closing
     for each in (writer, idle_writer):

@@ -7,7 +7,7 @@ import json
 
 import pytest
 
-from tests.conformance.wire import read_answer
+from tests.conformance.wire import read_wire_response
 from tests.http.conftest import Start
 
 QUICK = [
@@ -42,7 +42,7 @@ async def test_response_is_sent_whenever_the_half_close_arrives(
         writer.write_eof()
         async with asyncio.timeout(10):
             for _ in range(requests):
-                assert (await read_answer(reader)).status in (200, 404), turns
+                assert (await read_wire_response(reader)).status in (200, 404), turns
             assert await reader.read() == b"", turns
         writer.close()
 

@@ -6,16 +6,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvnode.http.server.headers import Facts, read_block
+from kvnode.http.server.headers import ParsedHeaders, parse_header_block
 
 
 @pytest.mark.parametrize(
     ("block", "facts"),
     [
-        (b"Host: a\r\n", Facts(0, False)),
-        (b"host:a\r\ncontent-length: 7 \r\n", Facts(7, False)),
-        (b"Host: a\r\nConnection: Close\r\n", Facts(0, True)),
-        (b"Host: a\r\nConnection: keep-alive\r\nX: \xff\r\n", Facts(0, False)),
+        (b"Host: a\r\n", ParsedHeaders(0, False)),
+        (b"host:a\r\ncontent-length: 7 \r\n", ParsedHeaders(7, False)),
+        (b"Host: a\r\nConnection: Close\r\n", ParsedHeaders(0, True)),
+        (b"Host: a\r\nConnection: keep-alive\r\nX: \xff\r\n", ParsedHeaders(0, False)),
         (b"", None),
         (b"Accept: */*\r\n", None),
         (b"Host: a\r\nHost: b\r\n", None),
@@ -38,16 +38,16 @@ from kvnode.http.server.headers import Facts, read_block
         (b"Host: a\r\n: empty\r\n", None),
     ],
 )
-def test_only_unambiguous_headers_are_parsed(block: bytes, facts: Facts | None) -> None:
+def test_only_unambiguous_headers_are_parsed(block: bytes, facts: ParsedHeaders | None) -> None:
     """Request smuggling exploits parsers that disagree (RFC 9112 §6 and §11)."""
-    assert read_block(block) == facts
+    assert parse_header_block(block) == facts
 
 
 @given(st.binary(max_size=80))
 def test_arbitrary_bytes_are_parsed_or_declined(block: bytes) -> None:
-    facts = read_block(block)
+    facts = parse_header_block(block)
     assert facts is None or block.endswith(b"\r\n")
 
 
 def test_headers_too_long_for_the_cache_are_parsed() -> None:
-    assert read_block(b"Host: a\r\nX: " + b"y" * 5000 + b"\r\n") == Facts(0, False)
+    assert parse_header_block(b"Host: a\r\nX: " + b"y" * 5000 + b"\r\n") == ParsedHeaders(0, False)

@@ -13,9 +13,9 @@ import pytest
 
 from kvnode.http.messages import Response
 from kvnode.http.server.aiohttp_server import ENDINGS_MAX
-from kvnode.http.server.fast_path import Connection
-from kvnode.http.server.io_batching import SMALL_BYTES, STEPS_MAX, Batches
-from tests.conformance.wire import Wire, read_answer
+from kvnode.http.server.fast_path import FastPathConnection
+from kvnode.http.server.io_batching import SMALL_BYTES, STEPS_MAX, IoBatcher
+from tests.conformance.wire import Wire, read_wire_response
 from tests.http.conftest import Node, Start
 from tests.loops import Loop
 from tests.replica.harness import patches_classes
@@ -27,7 +27,7 @@ def ignore() -> None:
 
 def test_steps_run_in_order_in_the_next_iteration() -> None:
     loop, done = Loop(), []
-    batches = Batches(loop)
+    batches = IoBatcher(loop)
     for number in range(5):
         batches.add(partial(done.append, number), ignore)
     assert (done, len(loop.due)) == ([], 1)
@@ -38,7 +38,7 @@ def test_steps_run_in_order_in_the_next_iteration() -> None:
 
 def test_step_added_by_a_step_runs_in_the_following_iteration() -> None:
     loop = Loop()
-    batches = Batches(loop)
+    batches = IoBatcher(loop)
     done = []
     batches.add(lambda: batches.add(partial(done.append, 1), ignore), ignore)
     loop.turn()
@@ -50,7 +50,7 @@ def test_step_added_by_a_step_runs_in_the_following_iteration() -> None:
 
 def test_failing_step_aborts_only_its_own_connection() -> None:
     loop, done, cut = Loop(), [], []
-    batches = Batches(loop)
+    batches = IoBatcher(loop)
     steps = (partial(done.append, 1), lambda: 1 // 0, partial(done.append, 2))
     for number, step in enumerate(steps):
         batches.add(step, partial(cut.append, number))
@@ -63,7 +63,7 @@ def test_failing_step_aborts_only_its_own_connection() -> None:
 
 def test_steps_per_iteration_are_limited() -> None:
     loop, done = Loop(), []
-    batches = Batches(loop)
+    batches = IoBatcher(loop)
     for number in range(STEPS_MAX + 1):
         batches.add(partial(done.append, number), ignore)
     loop.turn()
@@ -75,7 +75,7 @@ def test_steps_per_iteration_are_limited() -> None:
 
 def test_slow_steps_are_limited_by_the_time_budget() -> None:
     loop = Loop()
-    batches = Batches(loop)
+    batches = IoBatcher(loop)
     for _ in range(100):
         batches.add(lambda: setattr(loop, "now", loop.now + 0.0002), ignore)
     loop.turn()
@@ -107,7 +107,9 @@ async def _until(condition: Callable[[], object]) -> None:
             await asyncio.sleep(0)
 
 
-async def _connect(node: Node) -> tuple[asyncio.StreamReader, asyncio.StreamWriter, Connection]:
+async def _connect(
+    node: Node,
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter, FastPathConnection]:
     """Return the client's and the server's end of a new connection."""
     connections = node.server._hub.connections
     before = set(connections)
@@ -124,7 +126,7 @@ async def test_data_arriving_while_a_request_waits_for_its_batch_is_not_lost(sta
     connection.data_received(b"PUT /v1/txn HTTP/1.1\r\nHost: h\r\nContent-Length: 2\r\n\r\n")
     connection.data_received(b"[]")
     async with asyncio.timeout(10):
-        assert (await read_answer(reader)).status == 200
+        assert (await read_wire_response(reader)).status == 200
 
 
 @pytest.mark.usefixtures("company")
@@ -152,7 +154,7 @@ async def test_connection_moves_to_aiohttp_only_after_its_client_reads_the_respo
     writer.transport.resume_reading()
     async with asyncio.timeout(10):
         for _ in range(asked + 2):
-            assert (await read_answer(reader)).status == 200
+            assert (await read_wire_response(reader)).status == 200
     writer.close()
     await _until(lambda: node.server.gate.connections == 1)
     assert not failed
@@ -235,7 +237,7 @@ async def test_aiohttp_connections_are_closed_a_batch_at_a_time(
         query = b"?index=1000" if waits else b""
         writer.write(b"GET /v1/health/service/x%b HTTP/1.1\r\nHost: h\r\n\r\n" % query)
         if not waits:
-            await read_answer(reader)
+            await read_wire_response(reader)
     await _until(lambda: gate.parked == (count if waits else 0))
     for _, writer in clients:
         linger = struct.pack("ii", resets, 0)
@@ -265,7 +267,7 @@ async def test_request_burst_is_served_across_iterations_and_probes_go_first(
         writer.write(get)
     clients[-1][1].write(b"GET /health/live HTTP/1.1\r\nHost: h\r\n\r\n")
     async with asyncio.timeout(30), asyncio.TaskGroup() as group:
-        answers = [group.create_task(read_answer(reader)) for reader, _ in clients]
+        answers = [group.create_task(read_wire_response(reader)) for reader, _ in clients]
         while not all(answer.done() for answer in answers):
             await asyncio.sleep(0)
             observed.append((sum(answer.done() for answer in answers), answers[-1].done()))
@@ -282,9 +284,9 @@ async def test_waiting_request_is_served_after_its_client_half_closes(
     reader, writer = await node.connect()
     async with asyncio.timeout(10):
         writer.write(b"GET /v1/status/leader HTTP/1.1\r\nHost: h\r\n\r\n")
-        await read_answer(reader)
+        await read_wire_response(reader)
         node.server._app.arrivals.is_due = True  # so that its batch never runs
         writer.write(get)
         writer.write_eof()
-        assert (await read_answer(reader)).status == 200
+        assert (await read_wire_response(reader)).status == 200
         assert await reader.read() == b""

@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from tests.acl.conftest import MANAGEMENT, Ruled
-from tests.conformance.wire import read_answer
+from tests.acl.conftest import MANAGEMENT, AclClient
+from tests.conformance.wire import read_wire_response
 from tests.http.conftest import Start
 from tests.http.server.test_fast_path import request, talk, until, until_closed
 
@@ -24,11 +24,11 @@ async def test_client_with_too_many_connections_gets_429(start: Start, fast_path
     for _, writer in kept:
         writer.write(request("GET", "/v1/kv/a") + request("GET", "/v1/status/leader"))
     for reader, _ in kept:
-        assert [(await read_answer(reader)).status for _ in range(2)] == [404, 200]
+        assert [(await read_wire_response(reader)).status for _ in range(2)] == [404, 200]
     for path in ("/v1/kv/a", "/pods"):
         reader, writer = await node.connect()
         writer.write(request("GET", path))
-        answer = await read_answer(reader)
+        answer = await read_wire_response(reader)
         assert answer.status == 429
         assert "Your IP is issuing too many concurrent connections" in answer.text
         assert await until_closed(reader) == b""
@@ -51,18 +51,18 @@ async def test_client_above_its_request_rate_gets_429(start: Start, fast_path: b
     )
     reader, writer = await node.connect()
     writer.write(request("PUT", "/v1/kv/a", b"1") * 4 + request("GET", "/kv/a") * 2)
-    answers = [await read_answer(reader) for _ in range(4)]
+    answers = [await read_wire_response(reader) for _ in range(4)]
     assert [answer.status for answer in answers] == [200, 200, 200, 429]
     assert answers[-1].text == "rate limit exceeded, try again later or against a different server"
     assert answers[-1].headers["retry-after"] == "1"
     if not fast_path:  # the body was not read, so the connection was closed
         reader, writer = await node.connect()
         writer.write(request("GET", "/kv/a") * 2)
-    assert [(await read_answer(reader)).status for _ in range(2)] == [200, 429]
+    assert [(await read_wire_response(reader)).status for _ in range(2)] == [200, 429]
     assert len(node.replica.commands) == 3, "a rejected write has no effect"
     for path in ("/health/live", "/health", "/metrics", "/v1/status/leader"):
         writer.write(request("GET", path))
-        assert (await read_answer(reader)).status == 200, "probes have no limit"
+        assert (await read_wire_response(reader)).status == 200, "probes have no limit"
     assert node.server.recorder.exceeded == {"connections": 0, "read": 1, "write": 1}
     writer.close()
 
@@ -93,7 +93,7 @@ async def test_each_token_has_its_own_limit(start: Start, fast_path: bool) -> No
         client_reads_per_s=0.2,
         fast_path=fast_path,
     )
-    ruled = Ruled(node)
+    ruled = AclClient(node)
     other = (await ruled.token(""))["SecretID"]
     for secret in (MANAGEMENT, other):
         answers = [await ruled.ask("GET", "/v1/kv/a", secret=secret) for _ in range(3)]

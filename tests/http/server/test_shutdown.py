@@ -23,7 +23,7 @@ async def test_draining_node_closes_connections_after_responding(node: Node, pat
         int(line[15:]) for line in first.splitlines() if line.startswith(b"Content-Length")
     )
     await reader.readexactly(length)
-    node.server.turn_away()
+    node.server.start_draining()
     writer.write(request)
     answer = await reader.read()
     assert answer.split(b" ")[1] == first.split(b" ")[1]
@@ -33,7 +33,7 @@ async def test_draining_node_closes_connections_after_responding(node: Node, pat
 
 async def test_request_in_flight_at_shutdown_is_served(node: Node) -> None:
     reader, writer = await asyncio.open_connection("127.0.0.1", node.server.port)
-    node.server.turn_away()
+    node.server.start_draining()
     closing = asyncio.create_task(node.server.close())
     await asyncio.sleep(0)
     writer.write(b"GET /health/live HTTP/1.1\r\nHost: a\r\n\r\n")

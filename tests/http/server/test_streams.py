@@ -14,7 +14,7 @@ from kvnode.http.bodies import Stream
 from kvnode.http.messages import Response, text
 from kvnode.http.operations import Request
 from kvnode.http.router import Route, Router
-from tests.conformance.wire import read_answer
+from tests.conformance.wire import read_wire_response
 from tests.http.conftest import Node, Start
 
 
@@ -76,13 +76,13 @@ async def test_a_finite_stream_arrives_whole_and_the_connection_is_kept(node: No
     reader, writer = await ask(node)
     for event in (b"a" * 70_000, b"", b"b", None):
         source.events.put_nowait(event)
-    answer = await read_answer(reader)
+    answer = await read_wire_response(reader)
     assert answer.body == b"a" * 70_000 + b"b"
     assert answer.headers["transfer-encoding"] == "chunked"
     assert answer.headers["x-kvnode-node"] == "kvnode-0"
     assert source.ended == "finished"
     writer.write(b"GET /v1/status/leader HTTP/1.1\r\nHost: x\r\n\r\n")
-    assert (await read_answer(reader)).status == 200
+    assert (await read_wire_response(reader)).status == 200
     assert node.server.recorder.counts["/flow", "GET", 200] == 1
 
 
@@ -175,7 +175,7 @@ async def test_shutdown_ends_an_endless_stream_cleanly_and_immediately(start: St
     await until(lambda: source.made == 1)
     began = asyncio.get_running_loop().time()
     closing = asyncio.create_task(node.server.close())
-    answer = await asyncio.wait_for(read_answer(reader), 5)
+    answer = await asyncio.wait_for(read_wire_response(reader), 5)
     assert answer.body == b"data: 1\n\n"
     await closing
     assert asyncio.get_running_loop().time() - began < 15.0, "shutdown waited for the grace period"
@@ -230,7 +230,7 @@ async def put_chunked(node: Node, chunks: list[bytes], *, end: bool = True) -> A
         writer.write(b"%x\r\n%b\r\n" % (len(chunk), chunk))
     if end:
         writer.write(b"0\r\n\r\n")
-    return await asyncio.wait_for(read_answer(reader), 10)
+    return await asyncio.wait_for(read_wire_response(reader), 10)
 
 
 @pytest.mark.parametrize("size", [0, 1, 3_000_000])
@@ -283,7 +283,7 @@ async def test_slow_upload_continues_but_a_stalled_one_times_out(start: Start) -
     for _ in range(6):
         writer.write(b"1\r\nx\r\n")
         await asyncio.sleep(0.1)  # the total exceeds the timeout
-    assert (await asyncio.wait_for(read_answer(reader), 5)).status == 408
+    assert (await asyncio.wait_for(read_wire_response(reader), 5)).status == 408
     assert sink.bodies == []
 
 

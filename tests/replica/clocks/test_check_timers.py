@@ -10,8 +10,8 @@ from kvnode.store.commands.catalog import Register, UpdateCheck
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.encoding.catalog import Check, CheckDefinition, Node
 from kvnode.store.results import Result
-from kvnode.store.store import TOLD, Store
-from tests.replica.leading import LeadingClock
+from kvnode.store.store import NOTIFICATIONS_PER_STEP, Store
+from tests.replica.fake_leader_clock import FakeLeaderClock
 from tests.store.memory import MemoryEngine
 
 CHECK = Check(
@@ -28,7 +28,7 @@ def test_applied_update_prevents_expiry_before_the_store_reports_it() -> None:
         proposed.append(command)
 
     store = Store(MemoryEngine())
-    clock = LeadingClock(lambda: now)
+    clock = FakeLeaderClock(lambda: now)
     timers = CheckTimers(store, clock, propose, lambda: told)
     store.listeners[CheckChange] = timers.changed
     store.apply_batch([(1, Register("n", Node("", "n", "10.0.0.1"), checks=(CHECK,)))])
@@ -37,7 +37,9 @@ def test_applied_update_prevents_expiry_before_the_store_reports_it() -> None:
     now += 0.9
     clock.tick()
     report = UpdateCheck("n", "c", "ttl", "passing", "")
-    before = [(index, KvSet(b"%d" % index, b"")) for index in range(2, 2 + 2 * TOLD)]
+    before = [
+        (index, KvSet(b"%d" % index, b"")) for index in range(2, 2 + 2 * NOTIFICATIONS_PER_STEP)
+    ]
     at = len(before) + 2
     timers.appended(report, at)
     steps = store.applying([*before, (at, report)])
@@ -70,7 +72,7 @@ def test_new_leader_scans_one_page_of_checks_per_tick() -> None:
     checks = tuple([CHECK._replace(check_id=name) for name in names])
     store = Store(MemoryEngine())
     store.apply_batch([(1, Register("n", Node("", "n", "10.0.0.1"), checks=checks))])
-    clock = LeadingClock(lambda: now)
+    clock = FakeLeaderClock(lambda: now)
     timers = CheckTimers(store, clock, propose, lambda: 1)
     clock.lead(timers)
     timers.appended(UpdateCheck("n", names[-1], "ttl", "passing", ""), 2)

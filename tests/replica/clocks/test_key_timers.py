@@ -16,8 +16,8 @@ from kvnode.store.commands.kv_extra import KvExpire
 from kvnode.store.commands.sessions import KvPut
 from kvnode.store.results import Result
 from kvnode.store.store import Store
+from tests.replica.fake_leader_clock import FakeLeaderClock
 from tests.replica.harness import Cluster
-from tests.replica.leading import LeadingClock
 from tests.store.checks import check
 from tests.store.memory import MemoryEngine
 
@@ -38,7 +38,7 @@ class Leader:
         self.gone: list[tuple[float, bytes]] = []
         self.refuse = False
         self.entries = 0
-        self.clock = LeadingClock(lambda: self.now)
+        self.clock = FakeLeaderClock(lambda: self.now)
         self.timers = KeyTimers(self.store, self.clock, self.expire)
         self.store.listeners[TtlChange] = self.timers.changed
         self.clock.lead(self.timers)

@@ -9,7 +9,7 @@ import pytest
 from kvnode.replica.clocks.check_timers import DEREGISTER_MIN_S
 from kvnode.replica.clocks.deadlines import Deadlines
 from kvnode.replica.clocks.registrar import ROUND_S, SETTLED_S, STABLE_PER_ROUND
-from kvnode.store.catalog_reads import Registry
+from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
 from kvnode.store.commands.sessions import KvLock, SessionCreate
 from kvnode.store.encoding.catalog import Check, CheckDefinition, Node, Service
@@ -22,7 +22,7 @@ ONE = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"
 TWO = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a78"
 
 
-def registry(machine: Machine) -> Registry:
+def registry(machine: Machine) -> CatalogReader:
     return machine.replica.store.registry()
 
 

@@ -14,7 +14,7 @@ from kvnode.store.commands.base import Command
 from kvnode.store.commands.sessions import SessionCreate, SessionDestroy
 from kvnode.store.encoding.records import RELEASE
 from kvnode.store.store import Store
-from tests.replica.leading import LeadingClock
+from tests.replica.fake_leader_clock import FakeLeaderClock
 from tests.store.memory import MemoryEngine
 
 SECOND = 10**9
@@ -34,7 +34,7 @@ class Leader:
         self.members = {"n1"}
         self.ends: list[tuple[float, str]] = []
         self.refuse = False
-        self.clock = LeadingClock(lambda: self.now)
+        self.clock = FakeLeaderClock(lambda: self.now)
         self.timers = SessionTimers(
             self.store, self.clock, self.end, lambda node: node in self.members
         )

@@ -17,7 +17,7 @@ from kvnode.store.commands.sessions import KvLock, KvUnlock, SessionCreate, Sess
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.records import DELETE, RELEASE, Session
 from kvnode.store.results import Result, TxnError, TxnErrorReason, TxnOutcome
-from tests.replica.harness import Answers, Cluster, Machine
+from tests.replica.harness import Cluster, Completion, Machine
 from tests.store.checks import check
 
 A = "aaaaaaaa-0c4d-4a44-8e0e-5d6f3f1f0a77"
@@ -35,7 +35,7 @@ def create(
     return command._replace(**members)
 
 
-def done(cluster: Cluster, answers: Answers) -> Any:
+def done(cluster: Cluster, answers: Completion) -> Any:
     cluster.until(lambda: answers.calls)
     assert answers.error is None, answers.error
     return answers.value
@@ -45,8 +45,8 @@ def ask(cluster: Cluster, machine: Machine, command: Any) -> Any:
     return done(cluster, machine.ask(command)).value
 
 
-def renew(machine: Machine, who: str) -> Answers:
-    answers = Answers()
+def renew(machine: Machine, who: str) -> Completion:
+    answers = Completion()
     machine.replica.renew_session(who, answers)
     return answers
 
@@ -64,7 +64,7 @@ def hand_over(cluster: Cluster, number: int) -> Machine:
     """Transfer leadership to another machine."""
     leader, successor = cluster.leader(), cluster.machines[number]
     assert leader is not None
-    leader.replica.transfer_leadership(successor.record.node_id, Answers())
+    leader.replica.transfer_leadership(successor.record.node_id, Completion())
     cluster.until(lambda: successor.replica.is_leader and successor.replica.raft.has_term_commit)
     cluster.run(0.1)
     return successor
@@ -306,7 +306,7 @@ def test_large_sessions_are_split_across_responses(cluster: Cluster) -> None:
     for who in ids:
         ask(cluster, leader, create(who, name="x" * 500_000))
     cluster.run(0.5)
-    whole = Answers()
+    whole = Completion()
     leader.replica.renewals.serve_renew(follower.transport.hello, ids, whole)
     assert [item is RETRY_LATER for item in done(cluster, whole)] == [*[False] * 3, True, True]
     waiting = [renew(follower, who) for who in ids]
@@ -318,7 +318,7 @@ def test_stopping_node_fails_all_pending_renewals(cluster: Cluster) -> None:
     cluster.machines[0].kill()
     cluster.machines[1].kill()
     machine = cluster.machines[2]
-    waiting, stopped = renew(machine, A), Answers()
+    waiting, stopped = renew(machine, A), Completion()
     machine.replica.stop(lambda: stopped(None, None))
     cluster.until(lambda: stopped.calls)
     cluster.run(0.1)
@@ -332,10 +332,10 @@ def test_stopping_node_fails_all_pending_renewals(cluster: Cluster) -> None:
     "payload", [None, [], "text", ["short"], [A, 5], [A] * (RENEWALS_PER_REQUEST_MAX + 1)]
 )
 def test_malformed_forwarded_renewals_are_rejected(cluster: Cluster, payload: Any) -> None:
-    answers, sender = Answers(), cluster.machines[2].transport.hello
+    answers, sender = Completion(), cluster.machines[2].transport.hello
     cluster.machines[0].replica.renewals.serve_renew(sender, payload, answers)
     assert answers.error is not None
-    hop = Answers()
+    hop = Completion()
     cluster.machines[1].replica.renewals.serve_renew(sender, [A], hop)
     assert isinstance(hop.error, NotLeader)
 
@@ -376,7 +376,7 @@ def test_session_survives_a_short_outage_of_its_node_but_not_its_removal(cluster
     cluster.machines[2].kill()
     cluster.run(cluster.settings.node_failure_s / 2)
     assert leader.replica.store.session(A) is not None
-    removed = Answers()
+    removed = Completion()
     leader.replica.remove_member(cluster.machines[2].record.node_id, removed)
     cluster.until(lambda: removed.calls)
     cluster.run(1.0)

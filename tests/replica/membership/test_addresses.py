@@ -97,5 +97,5 @@ def test_recently_seen_nodes_are_limited_and_filtered_by_cluster() -> None:
     for number in range(SEEN_LATELY_MAX + 5):
         theirs = "c" if number % 2 else "d"
         book.learn(hello(number, "h:1")._replace(cluster_id=theirs))
-    assert len(book.seen_lately("c")) == len(book.seen_lately("d")) == SEEN_LATELY_MAX // 2
-    assert book.seen_lately("") == frozenset()
+    assert len(book.recently_seen("c")) == len(book.recently_seen("d")) == SEEN_LATELY_MAX // 2
+    assert book.recently_seen("") == frozenset()

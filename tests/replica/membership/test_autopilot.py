@@ -12,9 +12,9 @@ from kvnode.errors import (
 )
 from kvnode.replica.facade import ClusterHealth, ServerHealth
 from kvnode.replica.membership.autopilot import decode_health, encode_health
-from kvnode.replica.membership.manual_joins import INVITATIONS_MAX
+from kvnode.replica.membership.manual_joins import MANUAL_JOINS_MAX
 from kvnode.store.commands.cluster import AutopilotSet
-from tests.replica.harness import Answers, Cluster, Machine
+from tests.replica.harness import Cluster, Completion, Machine
 
 NS = 10**9
 
@@ -34,7 +34,7 @@ def apply(cluster: Cluster, machine: Machine, **changes: object) -> None:
 
 
 def health(cluster: Cluster, machine: Machine) -> ClusterHealth:
-    answers = Answers()
+    answers = Completion()
     machine.replica.health(answers)
     cluster.until(lambda: answers.calls)
     assert answers.error is None
@@ -187,7 +187,7 @@ def test_new_leader_restarts_the_grace_period() -> None:
     cluster, leader = start(5, dead_server_grace_s=6.0)
     cluster.machines[4].kill()
     cluster.run(4.0)
-    leader.replica.transfer_leadership(None, Answers())
+    leader.replica.transfer_leadership(None, Completion())
     cluster.until(lambda: cluster.leader() not in (None, leader))
     cluster.run(4.0)
     successor = cluster.leader()
@@ -205,7 +205,7 @@ def test_force_leave_removes_an_unreachable_member(asked: int) -> None:
     cluster, leader = start()
     cluster.machines[2].kill()
     cluster.run(3.0)
-    answers = Answers()
+    answers = Completion()
     cluster.machines[asked].replica.force_leave("n2", answers)
     cluster.until(lambda: answers.calls)
     assert answers.value is True
@@ -216,7 +216,7 @@ def test_force_leave_keeps_live_members_and_reports_unknown_names() -> None:
     cluster, leader = start()
     cluster.run(1.0)
     for name, known in (("n2", True), ("nobody", False)):
-        answers = Answers()
+        answers = Completion()
         leader.replica.force_leave(name, answers)
         cluster.until(lambda answers=answers: answers.calls)  # type: ignore[misc]
         assert answers.value is known
@@ -262,8 +262,8 @@ def start_undiscovered(cluster: Cluster, name: str) -> Machine:
     return machine
 
 
-def join(cluster: Cluster, machine: Machine, address: str) -> Answers:
-    answers = Answers()
+def join(cluster: Cluster, machine: Machine, address: str) -> Completion:
+    answers = Completion()
     machine.replica.join(address, answers)
     cluster.until(lambda: answers.calls)
     return answers
@@ -305,5 +305,5 @@ def test_number_of_manual_join_addresses_is_limited() -> None:
     for number in range(100):
         new.replica.invitations.add(f"host-{number}:1")
     new.replica.invitations.add("x" * 1000)
-    assert len(new.replica.invitations.addresses) == INVITATIONS_MAX
+    assert len(new.replica.invitations.addresses) == MANUAL_JOINS_MAX
     assert "host-99:1" in new.replica.invitations.addresses

@@ -6,14 +6,14 @@ import pytest
 
 from kvnode.ports import Hello
 from kvnode.raft.types import Member, NodeId
-from kvnode.replica.membership.bootstrap import Answer, Pledge, founders
+from kvnode.replica.membership.bootstrap import Pledge, WhoResponse, initial_members
 
 OWN = Member(NodeId("id-0"), "kv-0", "kv-0:1")
 
 
-def answer(name: str, *, empty: bool = True, expect: int = 3, node_id: str = "") -> Answer:
+def answer(name: str, *, empty: bool = True, expect: int = 3, node_id: str = "") -> WhoResponse:
     own_id = NodeId(node_id or name.replace("kv", "id"))
-    return Answer(Hello(1, "", own_id, name, 1, f"{name}:1", "", expect), empty, "")
+    return WhoResponse(Hello(1, "", own_id, name, 1, f"{name}:1", "", expect), empty, "")
 
 
 @pytest.mark.parametrize(
@@ -30,9 +30,9 @@ def answer(name: str, *, empty: bool = True, expect: int = 3, node_id: str = "")
     ],
 )
 def test_first_node_by_name_bootstraps_with_all_expected_nodes(
-    answers: list[Answer], found: list[str] | str
+    answers: list[WhoResponse], found: list[str] | str
 ) -> None:
-    chosen = founders(OWN, 3, answers)
+    chosen = initial_members(OWN, 3, answers)
     assert (chosen if isinstance(chosen, str) else [member.name for member in chosen]) == found
 
 

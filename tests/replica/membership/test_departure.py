@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.replica.harness import Answers, Cluster, Machine
+from tests.replica.harness import Cluster, Completion, Machine
 from tests.replica.membership.test_scaling import StatefulSet, start, voters
 
 
@@ -131,7 +131,7 @@ def test_node_serves_requests_while_it_waits_for_its_removal() -> None:
 def test_requests_are_served_until_the_port_is_closed(going: int) -> None:
     cluster, _ = scaled(3, 3, 0)
     machine = cluster.machines[going]
-    last: list[Answers] = []
+    last: list[Completion] = []
     ended: list[bool] = []
 
     def drain(then: Callable[[], None]) -> None:

@@ -12,7 +12,7 @@ from kvnode.ports import Hello
 from kvnode.raft.types import Member, NodeId
 from kvnode.replica.membership.bootstrap import Pledge, by_ordinal
 from kvnode.transport.handshake import PROTOCOL
-from tests.replica.harness import CLUSTER, Answers, Cluster, Died, Machine
+from tests.replica.harness import CLUSTER, Cluster, Completion, Machine, SimulatedCrash
 
 
 def start(count: int = 3, **settings: Any) -> Cluster:
@@ -160,7 +160,7 @@ def run_with_crashes(cluster: Cluster, *, wipe: bool = False) -> bool:
     for _ in range(3):
         try:
             cluster.until(lambda: formed(cluster), 60.0)
-        except Died as death:
+        except SimulatedCrash as death:
             death.machine.kill()
             if wipe:
                 death.machine.wipe()
@@ -486,7 +486,7 @@ def test_join_request_with_another_nodes_identity_is_rejected() -> None:
         [1, 2, 3],
         ["", "n", "a"],
     ):
-        answers = Answers()
+        answers = Completion()
         cluster.machines[1].transport.request(NodeId("n0"), "join", payload, 5.0, answers)
         cluster.until(lambda found=answers: found.calls)  # type: ignore[misc]
         errors.append(answers.error)
@@ -510,7 +510,7 @@ def test_empty_node_that_was_removed_before_it_learned_of_its_admission_starts_o
     leader = cluster.led_by(0)
     new = cluster.add("n3")
     for step in ("join", "remove"):
-        answers = Answers()
+        answers = Completion()
         if step == "join":
             leader.replica.membership_manager.admit(new.member(), answers)
         else:

@@ -10,14 +10,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvnode.raft.types import Index
-from kvnode.replica.membership.lag import LOOK_S, STUCK_CHECKS, Lag
+from kvnode.replica.membership.lag import CHECK_INTERVAL_S, STUCK_CHECKS, Lag
 from tests.replica.harness import Cluster, patches_classes
 
 
 def test_node_without_progress_is_stuck_until_it_has_caught_up() -> None:
     lag = Lag()
     assert [lag.check(5, goal) for goal in (10, 10, 10, 10, 10)] == [False] * 4 + [True]
-    assert (lag.is_stuck, lag.entries, lag.stuck_s) == (True, 5, STUCK_CHECKS * LOOK_S)
+    assert (lag.is_stuck, lag.entries, lag.stuck_s) == (True, 5, STUCK_CHECKS * CHECK_INTERVAL_S)
     assert not lag.check(9, 10), "it is gaining but has not caught up"
     assert lag.is_stuck
     assert lag.check(10, 30)
@@ -56,7 +56,7 @@ def test_follower_without_entries_is_reported_by_itself_and_the_leader() -> None
     cluster.until(lambda: all(m.replica.lag.start_index for m in cluster.machines))
     answers = leader.write(b"first")
     cluster.until(lambda: answers.calls)
-    cluster.run(2 * LOOK_S)
+    cluster.run(2 * CHECK_INTERVAL_S)
     assert not any(machine.replica.status().behind for machine in cluster.machines)
 
     # Heartbeats and requests arrive, entries do not.
@@ -67,18 +67,18 @@ def test_follower_without_entries_is_reported_by_itself_and_the_leader() -> None
     for number in range(10):
         answers = leader.write(b"%d" % number)
         cluster.until(lambda answers=answers: answers.calls)  # type: ignore[misc]
-    cluster.run((STUCK_CHECKS + 2) * LOOK_S)
+    cluster.run((STUCK_CHECKS + 2) * CHECK_INTERVAL_S)
     status = follower.replica.status()
     assert status.behind.startswith("10 entries behind the leader, and not catching up for ")
     (told,) = leader.events("member_stuck")
     assert (told["member"], told["behind"]) == (follower.name, 10)
     stuck = {m.name: m.stuck_s for m in leader.replica.status().members}
-    assert stuck.pop(follower.name) >= STUCK_CHECKS * LOOK_S
+    assert stuck.pop(follower.name) >= STUCK_CHECKS * CHECK_INTERVAL_S
     assert set(stuck.values()) == {0}
     assert not cluster.machines[1].replica.status().behind
 
     follower.replica.raft.step = step  # type: ignore[method-assign]
-    cluster.run(2 * LOOK_S + 1)
+    cluster.run(2 * CHECK_INTERVAL_S + 1)
     assert not follower.replica.status().behind
     assert leader.events("member_caught_up")
 
@@ -87,13 +87,13 @@ def test_process_pause_does_not_count_as_lag() -> None:
     cluster = Cluster(3).found()
     leader = cluster.led_by(0)
     follower = cluster.machines[2]
-    cluster.run(2 * LOOK_S)
+    cluster.run(2 * CHECK_INTERVAL_S)
     assert follower.clock is not None
     follower.clock.pause()
     for number in range(10):
         answers = leader.write(b"%d" % number)
         cluster.until(lambda answers=answers: answers.calls)  # type: ignore[misc]
-    cluster.run(20 * LOOK_S)
+    cluster.run(20 * CHECK_INTERVAL_S)
     follower.clock.resume()
     for _ in range(100):
         cluster.run(0.1)

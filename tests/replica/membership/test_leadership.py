@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvnode.errors import MembershipRefused, NoLeader, NotLeader, Timeout
 from kvnode.raft.types import NodeId
-from tests.replica.harness import Answers, Cluster, Machine
+from tests.replica.harness import Cluster, Completion, Machine
 
 
 def start(count: int = 3) -> tuple[Cluster, list[Machine]]:
@@ -13,8 +13,8 @@ def start(count: int = 3) -> tuple[Cluster, list[Machine]]:
     return cluster, cluster.machines
 
 
-def transfer(machine: Machine, name: str | None) -> Answers:
-    answers = Answers()
+def transfer(machine: Machine, name: str | None) -> Completion:
+    answers = Completion()
     machine.replica.transfer_leadership(NodeId(name) if name else None, answers)
     return answers
 
@@ -61,7 +61,7 @@ def test_operator_request_fails_immediately_without_a_leader() -> None:
     cluster, machines = start()
     cluster.isolate(machines[0])
     cluster.until(lambda: machines[0].replica.raft.leader_id is None)
-    removal = Answers()
+    removal = Completion()
     machines[0].replica.remove_member(NodeId("n2"), removal)
     for answers in (removal, transfer(machines[0], "n2")):
         cluster.until(lambda found=answers: found.calls, 0.1)  # type: ignore[misc]
@@ -70,7 +70,7 @@ def test_operator_request_fails_immediately_without_a_leader() -> None:
 
 def test_transfer_here_fails_on_a_follower() -> None:
     cluster, machines = start()
-    answers = Answers()
+    answers = Completion()
     machines[1].replica.leadership.transfer_here(None, answers)
     cluster.run(0.01)
     assert isinstance(answers.error, NotLeader)

@@ -7,7 +7,7 @@ import pytest
 from kvnode.errors import MembershipRefused, NoLeader, NotLeader
 from kvnode.raft.types import Member, NodeId
 from kvnode.replica.membership.manager import MembershipManager
-from tests.replica.harness import Answers, Cluster, Machine, patches_classes
+from tests.replica.harness import Cluster, Completion, Machine, patches_classes
 
 
 def start(count: int = 3, **settings: float) -> tuple[Cluster, Machine]:
@@ -15,14 +15,14 @@ def start(count: int = 3, **settings: float) -> tuple[Cluster, Machine]:
     return cluster, cluster.led_by(0)
 
 
-def join(machine: Machine, node_id: str, name: str) -> Answers:
-    answers = Answers()
+def join(machine: Machine, node_id: str, name: str) -> Completion:
+    answers = Completion()
     machine.replica.membership_manager.admit(Member(NodeId(node_id), name, f"{name}:1"), answers)
     return answers
 
 
-def remove(machine: Machine, name: str) -> Answers:
-    answers = Answers()
+def remove(machine: Machine, name: str) -> Completion:
+    answers = Completion()
     machine.replica.remove_member(NodeId(name), answers)
     return answers
 
@@ -138,7 +138,7 @@ def test_repeated_join_succeeds_without_a_change() -> None:
 def test_removed_node_id_cannot_rejoin() -> None:
     """RC-47, RC-51."""
     cluster, leader = start()
-    removed = Answers()
+    removed = Completion()
     leader.replica.remove_member(NodeId("n2"), removed)
     cluster.until(lambda: removed.calls)
     answers = join(leader, "n2", "n2")
@@ -159,7 +159,7 @@ def test_follower_neither_adds_nor_removes_members() -> None:
     cluster, _ = start()
     answers = join(cluster.machines[1], "x", "x")
     assert isinstance(answers.error, NotLeader)
-    removed = Answers()
+    removed = Completion()
     cluster.machines[1].replica.membership_manager.remove_here(NodeId("n2"), removed)
     assert isinstance(removed.error, NotLeader)
 
@@ -236,7 +236,7 @@ def test_deposed_leader_forgets_which_learners_have_caught_up() -> None:
 def test_removal_on_a_partitioned_leader_does_not_succeed() -> None:
     cluster, leader = start()
     cluster.isolate(leader)
-    answers = Answers()
+    answers = Completion()
     leader.replica.membership_manager.remove_here(NodeId("n2"), answers)
     cluster.until(lambda: answers.calls)
     assert answers.value is None
@@ -247,7 +247,7 @@ def test_removal_does_not_count_on_a_voter_that_just_died() -> None:
     """The core trusts that voter for an election timeout, but the removal could never be committed."""
     cluster, leader = start()
     cluster.machines[1].kill()
-    answers = Answers()
+    answers = Completion()
     leader.replica.remove_member(NodeId("n2"), answers)
     cluster.until(lambda: answers.calls)
     assert isinstance(answers.error, MembershipRefused)
@@ -260,7 +260,7 @@ def test_removal_does_not_count_on_a_voter_that_just_died() -> None:
 def test_name_removed_before_a_shutdown_is_banned_temporarily() -> None:
     """Kubernetes restarts the removed pod immediately, and it must not rejoin before it is scaled away."""
     cluster, leader = start()
-    answers = Answers()
+    answers = Completion()
     cluster.machines[1].replica.remove_member(NodeId("n2"), answers, readmit_s=30.0)
     cluster.until(lambda: answers.calls)
     assert answers.error is None
@@ -272,7 +272,7 @@ def test_name_removed_before_a_shutdown_is_banned_temporarily() -> None:
     assert ids(leader) == (["n0", "n1"], [])
     assert "can rejoin in" in removed.replica.status().reason
     # The next leader enforces the ban too, because a removed node may have been the leader.
-    leader.replica.transfer_leadership(None, Answers())
+    leader.replica.transfer_leadership(None, Completion())
     cluster.until(lambda: cluster.machines[1].replica.raft.has_term_commit)
     cluster.run(5.0)
     assert ids(leader) == (["n0", "n1"], [])
@@ -282,7 +282,7 @@ def test_name_removed_before_a_shutdown_is_banned_temporarily() -> None:
 
 def test_ban_expires_without_a_join_request() -> None:
     cluster, leader = start()
-    answers = Answers()
+    answers = Completion()
     cluster.machines[2].kill()
     leader.replica.remove_member(NodeId("n2"), answers, readmit_s=5.0)
     cluster.until(lambda: answers.calls)

@@ -7,7 +7,7 @@ import pytest
 from kvnode.ports import LogBase
 from kvnode.raft.types import ZERO, Membership, NodeId
 from kvnode.replica.membership.peers import _learn_addresses
-from tests.replica.harness import CLUSTER, Answers, Cluster, Machine
+from tests.replica.harness import CLUSTER, Cluster, Completion, Machine
 
 
 def peers(machine: Machine) -> list[str]:
@@ -162,7 +162,7 @@ def test_learner_removed_before_any_contact_learns_of_its_removal() -> None:
     cluster.until(lambda: new.record.cluster_id)
     new.kill()
     new.entries, new.base = [], LogBase(ZERO, Membership())
-    removed = Answers()
+    removed = Completion()
     leader.replica.remove_member(NodeId("n3"), removed)
     cluster.until(lambda: removed.calls)
     assert removed.error is None

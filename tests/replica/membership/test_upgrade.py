@@ -14,7 +14,7 @@ from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.commands.kv import KvDelete
 from kvnode.store.commands.restore import RestoreFinish, RestorePiece
 from kvnode.store.snapshot import encode_rows
-from tests.replica.harness import Answers, Cluster, Machine, patches_classes
+from tests.replica.harness import Cluster, Completion, Machine, patches_classes
 
 AFTER_S = 30.0
 RESTORE = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"
@@ -42,14 +42,14 @@ def replace(machine: Machine, level: int) -> None:
     machine.start()
 
 
-def finalize(machine: Machine) -> Answers:
-    answers = Answers()
+def finalize(machine: Machine) -> Completion:
+    answers = Completion()
     machine.replica.finalize_upgrade(answers)
     return answers
 
 
 def waits_for(found: Cluster, machine: Machine) -> Any:
-    answers = Answers()
+    answers = Completion()
     machine.replica.ask_upgrade(answers)
     found.until(lambda: answers.calls)
     return answers.value
@@ -155,7 +155,7 @@ def test_old_node_cannot_join_and_the_error_names_both_versions() -> None:
         assert len(found.machines[0].replica.raft.membership.members) == 3
         replace(new, 1)
         found.until(lambda n=new: n.replica.store.level() == 1)
-        found.machines[0].replica.remove_member(new.record.node_id, Answers())
+        found.machines[0].replica.remove_member(new.record.node_id, Completion())
         found.run(5)
         new.kill()
 
@@ -245,7 +245,7 @@ def test_command_without_new_fields_keeps_its_old_encoding() -> None:
 def test_leader_checks_the_level_of_forwarded_commands() -> None:
     found = cluster(1, 1, 0)
     leader, follower, _ = found.machines
-    answers = Answers()
+    answers = Completion()
     data = codec.encode(RaiseLevel(1))
     follower.transport.request(leader.record.node_id, "write", [data], 5.0, answers)
     found.run(1)

@@ -11,7 +11,7 @@ from kvnode.replica.codec import decode
 from kvnode.replica.facade import Consistency
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
-from tests.replica.harness import Answers, Cluster, Machine
+from tests.replica.harness import Cluster, Completion, Machine
 
 LARGE = bytes(300)
 
@@ -142,7 +142,7 @@ def test_many_ready_reads_are_served_within_the_time_budget(consistency: Consist
     cluster = Cluster(3, reads_turn_s=0.0).found()
     leader = cluster.led_by(0)
     cluster.run(0.5)
-    reads, answered = [Answers() for _ in range(200)], [0]
+    reads, answered = [Completion() for _ in range(200)], [0]
     for answers in reads:
         leader.replica.read(consistency, answers)
     cluster.until(lambda: answered.append(sum(each.calls for each in reads)) or answered[-1] == 200)

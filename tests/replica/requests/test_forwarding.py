@@ -35,7 +35,7 @@ from kvnode.store.commands.idempotency import Idempotent
 from kvnode.store.commands.kv import KvDeleteTree, KvSet
 from kvnode.store.commands.kv_extra import KvAdd
 from kvnode.store.results import Result
-from tests.replica.harness import Answers, Cluster
+from tests.replica.harness import Cluster, Completion
 
 
 class Wire:
@@ -64,13 +64,13 @@ class Setup:
     def _on_progress(self) -> None:
         self.progress += 1
 
-    def write(self, data: bytes = b"x") -> Answers:
-        answers = Answers()
+    def write(self, data: bytes = b"x") -> Completion:
+        answers = Completion()
         self.pending.admit(WriteRequest(KvSet(b"k", b""), data, answers, 7.0))
         return answers
 
-    def read(self) -> Answers:
-        answers = Answers()
+    def read(self) -> Completion:
+        answers = Completion()
         self.pending.admit(ReadRequest(answers, 7.0))
         return answers
 
@@ -285,8 +285,8 @@ def once(key: bytes = b"k", keys_max: int = 100_000) -> Idempotent:
     return Idempotent(key, bytes(16), keys_max, 4096, KvAdd(b"n", 1))
 
 
-def repeatable(setup: Setup, keys_max: int = 100_000) -> Answers:
-    answers = Answers()
+def repeatable(setup: Setup, keys_max: int = 100_000) -> Completion:
+    answers = Completion()
     command = once(keys_max=keys_max)
     setup.pending.admit(WriteRequest(command, b"once", answers, 7.0))
     return answers
@@ -364,7 +364,7 @@ def test_write_is_not_retried_if_few_idempotency_keys_are_retained(setup: Setup)
 
 def test_delete_returned_by_the_leader_is_resent_alone(setup: Setup) -> None:
     """This node was lagging, and considered the delete small."""
-    setup.pending.admit(WriteRequest(KvDeleteTree(b"big/"), b"delete", Answers(), 7.0))
+    setup.pending.admit(WriteRequest(KvDeleteTree(b"big/"), b"delete", Completion(), 7.0))
     setup.write()
     setup.flush()
     setup.wire.answer([NOT_LEADER, NOT_LEADER])
@@ -375,8 +375,8 @@ def test_delete_returned_by_the_leader_is_resent_alone(setup: Setup) -> None:
 # -- both ends together ---------------------------------------------------------------------------
 
 
-def ask(cluster: Cluster, sender: int, to: int, method: str, payload: Any) -> Answers:
-    answers = Answers()
+def ask(cluster: Cluster, sender: int, to: int, method: str, payload: Any) -> Completion:
+    answers = Completion()
     machines = cluster.machines
     machines[sender].transport.request(machines[to].record.node_id, method, payload, 30.0, answers)
     return answers
@@ -485,7 +485,7 @@ def test_paused_leader_delays_requests_only_until_the_election() -> None:
     n0 = cluster.led_by(0)
     n1 = cluster.machines[1]
     n0.clock.pause()
-    lost: list[Answers] = []
+    lost: list[Completion] = []
     for number in range(WRITE_REQUESTS_MAX + 4):
         lost.append(n1.write(b"%d" % number, bytes(n1.settings.forward_batch_bytes_max)))
         lost.append(n1.read())

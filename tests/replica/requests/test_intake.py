@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvnode.errors import DiskNearlyFull, Overloaded
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
-from tests.replica.harness import Answers, Cluster
+from tests.replica.harness import Cluster, Completion
 
 
 def test_nearly_full_node_rejects_only_writes_that_add_data() -> None:
@@ -25,7 +25,7 @@ def test_nearly_full_node_rejects_only_writes_that_add_data() -> None:
     going_on = [leader.read(), follower.read()]
     going_on += [follower.ask(KvDelete(b"k")), leader.ask(KvDeleteTree(b"x"))]
     going_on.append(leader.ask(ReapTombstones(1)))
-    removed = Answers()
+    removed = Completion()
     leader.replica.remove_member(cluster.machines[2].record.node_id, removed)
     cluster.until(lambda: all(answers.calls for answers in [*going_on, removed]))
     assert [answers.error for answers in [*going_on, removed]] == [None] * 6

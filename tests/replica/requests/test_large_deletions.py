@@ -15,11 +15,11 @@ from kvnode.store.commands.sessions import KvLock, SessionCreate, SessionDestroy
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import Node, Service
 from kvnode.store.encoding.records import RELEASE
-from kvnode.store.precompute import PreparedCommand, PreparedTree
-from tests.replica.harness import Answers, Cluster, Machine
+from kvnode.store.precompute import PrecomputedCommand, PrecomputedTree
+from tests.replica.harness import Cluster, Completion, Machine
 from tests.replica.state.test_applier import assert_identical
 from tests.store.reads import list_keys
-from tests.store.test_precompute import noting
+from tests.store.test_precompute import record_validity
 
 KEYS = 50
 SESSION = "0c4d4a44-8e0e-5d6f-3f1f-0a7700000001"
@@ -42,18 +42,18 @@ def filled(*, level: int = 0, **settings: int) -> tuple[Cluster, Machine]:
 def used(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
     """Record for each precomputed delete whether it was completely ready in time."""
     found: list[bool] = []
-    real = PreparedTree._fits
+    real = PrecomputedTree._fits
     monkeypatch.setattr(
-        PreparedTree, "_fits", lambda tree, batch: bool(found.append(True)) or real(tree, batch)
+        PrecomputedTree, "_fits", lambda tree, batch: bool(found.append(True)) or real(tree, batch)
     )
     return found
 
 
-def begin(cluster: Cluster, leader: Machine, asked: Machine | None = None) -> Answers:
+def begin(cluster: Cluster, leader: Machine, asked: Machine | None = None) -> Completion:
     """Start a delete, and run until the leader's held worker has to finish the precomputation."""
     leader.worker.queue.hold = True
     answers = (asked or leader).ask(KvDeleteTree(b"big/"))
-    cluster.until(lambda: leader.replica.store.prepared and len(leader.worker.queue))
+    cluster.until(lambda: leader.replica.store.precomputed and len(leader.worker.queue))
     return answers
 
 
@@ -104,12 +104,12 @@ def test_other_writes_continue_while_a_transaction_replaces_a_tree(
 def test_other_writes_continue_while_a_tree_is_copied(
     monkeypatch: pytest.MonkeyPatch, move: bool
 ) -> None:
-    used = noting(monkeypatch, PreparedCommand)
+    used = record_validity(monkeypatch, PrecomputedCommand)
     cluster, leader = filled(level=1)
     leader.worker.queue.hold = True
     copy = KvCopy(b"big/", b"new/", True, move, False, None, KEYS, 1 << 20, 100)
     answers, other = cluster.machines[1].ask(copy), cluster.machines[1].write(b"other")
-    cluster.until(lambda: other.calls and leader.replica.store.prepared, 1.0)
+    cluster.until(lambda: other.calls and leader.replica.store.precomputed, 1.0)
     assert answers.calls == 0
     release(leader)
     cluster.until(lambda: answers.calls)
@@ -122,7 +122,7 @@ def test_other_writes_continue_while_a_tree_is_copied(
 def test_every_node_precomputes_the_removal_of_a_session_or_node(
     monkeypatch: pytest.MonkeyPatch, end: Command
 ) -> None:
-    used = noting(monkeypatch, PreparedCommand)
+    used = record_validity(monkeypatch, PrecomputedCommand)
     cluster, leader = filled(level=1)
     node = Register("n1", Node("", "n1", "10.0.0.1"))
     services = [Register("n1", service=Service("n1", f"s{number}", "web")) for number in range(9)]
@@ -132,7 +132,7 @@ def test_every_node_precomputes_the_removal_of_a_session_or_node(
     cluster.until(lambda: all(answers.calls for answers in done))
     cluster.run(1.0)
     answers = leader.ask(end)
-    cluster.until(lambda: leader.replica.store.prepared)
+    cluster.until(lambda: leader.replica.store.precomputed)
     other = leader.write(b"other")
     cluster.until(lambda: answers.calls and other.calls)
     assert_identical(cluster)
@@ -145,7 +145,7 @@ def test_busy_log_does_not_overshoot_the_reserved_index(used: list[bool]) -> Non
     cluster, leader = filled()
     answers = begin(cluster, leader)
     others = []
-    while leader.replica.store.prepared and not leader.replica.store.prepared.is_due:
+    while leader.replica.store.precomputed and not leader.replica.store.precomputed.is_due:
         others.append(leader.write(b"other/%d" % len(others)))
         cluster.run(0.0005)
         assert len(others) < 1000
@@ -190,7 +190,7 @@ def test_deposed_leader_requeues_its_deferred_deletes() -> None:
     cluster.until(lambda: forwarded.calls and own.calls and lost)
     assert (forwarded.error, own.error, lost) == (None, None, [None])
     release(leader)
-    cluster.until(lambda: leader.replica.store.prepared is None)
+    cluster.until(lambda: leader.replica.store.precomputed is None)
     assert_identical(cluster)
 
 
@@ -210,9 +210,9 @@ def test_delete_is_proposed_even_if_its_precomputation_is_abandoned(
     cluster, leader = filled()
     answers = begin(cluster, leader)
     last = leader.replica.raft.log.last_index
-    monkeypatch.setattr(store_module, "WRITE_AT_ONCE", 0)
+    monkeypatch.setattr(store_module, "SMALL_BATCH_ROWS_MAX", 0)
     leader.write(b"other")
-    cluster.until(lambda: leader.replica.store.prepared is None)
+    cluster.until(lambda: leader.replica.store.precomputed is None)
     release(leader)
     cluster.until(lambda: answers.calls)
     assert used == []
@@ -289,7 +289,7 @@ def test_writes_proposed_on_a_tick_do_not_overshoot_the_reserved_index(used: lis
     cluster, leader = filled()
     answers = begin(cluster, leader)
     replica = leader.replica
-    prepared = replica.store.prepared
+    prepared = replica.store.precomputed
     assert prepared is not None
     others = []
     while prepared.at - replica.raft.log.last_index > 30:
@@ -312,7 +312,7 @@ def test_leader_waits_for_a_follower_that_precomputes_slowly(then: str) -> None:
     slow.worker.queue.hold = True
     answers = leader.ask(KvDeleteTree(b"big/"))
     cluster.run(0.5)
-    assert leader.replica.store.prepared.is_ready
+    assert leader.replica.store.precomputed.is_ready
     assert not answers.calls
     written, read = leader.write(b"other"), slow.read()
     cluster.until(lambda: written.calls and read.calls)
@@ -331,7 +331,7 @@ def test_slow_follower_keeps_its_precomputation() -> None:
     asked = [leader.ask(KvDeleteTree(prefix)) for prefix in (b"big/1", b"big/2")]
     cluster.until(lambda: all(answers.calls for answers in asked))
     cluster.run(0.1)
-    prepared = slow.replica.store.prepared
+    prepared = slow.replica.store.precomputed
     assert prepared is not None
     assert (prepared.prefix, prepared.is_ready) == (b"big/1", True)
     slow.journal.queue.hold = False

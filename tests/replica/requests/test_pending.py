@@ -18,21 +18,21 @@ from kvnode.replica.requests.pending import (
 from kvnode.store.commands.acl import RULES_CHANGED
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.results import RefusalReason, Refused, Result
-from tests.replica.harness import Answers, patches_classes
+from tests.replica.harness import Completion, patches_classes
 
 COMMAND = KvSet(b"k", b"v")
 DONE = Result(True, 1)
 
 
-def write(pending, deadline: float = 7.0, *, local_only: bool = False) -> tuple[Any, Answers]:
-    answers = Answers()
+def write(pending, deadline: float = 7.0, *, local_only: bool = False) -> tuple[Any, Completion]:
+    answers = Completion()
     request = WriteRequest(COMMAND, b"data", answers, deadline, local_only=local_only)
     pending.admit(request)
     return request, answers
 
 
-def read(pending, deadline: float = 7.0, *, local_only: bool = False) -> tuple[Any, Answers]:
-    answers = Answers()
+def read(pending, deadline: float = 7.0, *, local_only: bool = False) -> tuple[Any, Completion]:
+    answers = Completion()
     request = ReadRequest(answers, deadline, local_only=local_only)
     pending.admit(request)
     return request, answers
@@ -139,7 +139,7 @@ def test_sweep_before_the_first_deadline_visits_no_request(pending) -> None:
         def deadline(self, value: float) -> None: ...
 
     write(pending, 7.0)
-    pending._open[Untouchable(COMMAND, b"", Answers(), 0.0)] = None
+    pending._open[Untouchable(COMMAND, b"", Completion(), 0.0)] = None
     pending.sweep(6.9)
     with pytest.raises(AssertionError):
         pending.sweep(7.0)
@@ -163,7 +163,7 @@ def test_requeued_writes_precede_newer_ones(pending) -> None:
 def test_short_writes_are_taken_before_long_ones_that_came_earlier(pending) -> None:
     long = []
     for _ in range(4):
-        request = WriteRequest(COMMAND, bytes(5000), Answers(), 7.0)
+        request = WriteRequest(COMMAND, bytes(5000), Completion(), 7.0)
         pending.admit(request)
         long.append(request)
     short = write(pending)[0]
@@ -176,7 +176,7 @@ def test_short_writes_are_taken_before_long_ones_that_came_earlier(pending) -> N
 def test_queued_long_write_times_out_as_overloaded_if_there_is_a_leader(
     pending,
 ) -> None:
-    answers = [Answers(), Answers()]
+    answers = [Completion(), Completion()]
     pending.admit(WriteRequest(COMMAND, bytes(5000), answers[0], 1.0))
     pending.admit(WriteRequest(COMMAND, bytes(5000), answers[1], 2.0))
     pending.sweep(1.0, has_leader=True)

@@ -10,7 +10,7 @@ from kvnode.errors import KvnodeError, MembershipRefused, NotLeader, RemoteProto
 from kvnode.ports import Hello
 from kvnode.raft.types import NodeId
 from kvnode.replica.requests.service import FOR_MEMBERS
-from tests.replica.harness import Answers, Cluster
+from tests.replica.harness import Cluster, Completion
 
 
 @pytest.fixture
@@ -21,9 +21,9 @@ def cluster() -> Cluster:
     return found
 
 
-def ask(cluster: Cluster, number: int, method: str, payload: Any, **sender: Any) -> Answers:
+def ask(cluster: Cluster, number: int, method: str, payload: Any, **sender: Any) -> Completion:
     machine = cluster.machines[number]
-    answers = Answers()
+    answers = Completion()
     hello: Hello = cluster.machines[1].transport.hello._replace(**sender)
     machine.replica.service.handle(
         hello,
@@ -113,7 +113,7 @@ def test_transfer_without_a_target_picks_another_voter(cluster: Cluster, payload
 
 def test_stopped_node_rejects_requests(cluster: Cluster) -> None:
     cluster.machines[0].replica.stopped = True
-    answers = Answers()
+    answers = Completion()
     cluster.machines[1].transport.request(NodeId("n0"), "who", None, 1.0, answers)
     cluster.until(lambda: answers.calls)
     assert answers.effect == "no"

@@ -12,7 +12,7 @@ from kvnode.store import store as store_module
 from kvnode.store.commands.kv import KvDeleteTree
 from kvnode.store.commands.kv_extra import KvCopy
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
-from tests.replica.harness import Answers, Cluster, Machine
+from tests.replica.harness import Cluster, Completion, Machine
 from tests.store.checks import check
 from tests.store.memory import MemoryEngine
 from tests.store.reads import list_keys
@@ -21,7 +21,7 @@ from tests.store.reads import list_keys
 @pytest.fixture(autouse=True)
 def every_batch_is_large(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make the engine pass part of every batch to the worker, where a test can hold it."""
-    monkeypatch.setattr(store_module, "WRITE_AT_ONCE", 0)
+    monkeypatch.setattr(store_module, "SMALL_BATCH_ROWS_MAX", 0)
 
 
 def start_cluster(**settings: int) -> tuple[Cluster, Machine]:
@@ -33,7 +33,7 @@ def start_cluster(**settings: int) -> tuple[Cluster, Machine]:
     return cluster, leader
 
 
-def begin(cluster: Cluster, leader: Machine) -> Answers:
+def begin(cluster: Cluster, leader: Machine) -> Completion:
     """Run until every node is in the middle of deleting a tree, with no effect visible yet."""
     for machine in cluster.machines:
         machine.worker.queue.hold = True
@@ -61,7 +61,7 @@ def test_heartbeats_and_stale_reads_continue_during_a_slow_entry() -> None:
     cluster, leader = start_cluster()
     term = leader.replica.raft.term
     answers = begin(cluster, leader)
-    behind, read, stale = leader.write(b"behind"), leader.read(), Answers()
+    behind, read, stale = leader.write(b"behind"), leader.read(), Completion()
     cluster.run(5.0)
     leader.replica.read(Consistency.STALE, stale)
     cluster.run(0.1)
@@ -168,9 +168,9 @@ def test_precomputation_waits_for_the_entries_in_progress() -> None:
     replica = leader.replica
     replica.precomputer.prepare(KvDeleteTree(b"big/"), Index(replica.raft.log.last_index + 50))
     cluster.run(0.5)
-    assert replica.store.prepared is None
+    assert replica.store.precomputed is None
     release(cluster)
-    cluster.until(lambda: replica.store.prepared is not None)
+    cluster.until(lambda: replica.store.precomputed is not None)
     assert not replica.store.count()
 
 

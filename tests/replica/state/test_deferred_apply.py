@@ -6,7 +6,7 @@ import pytest
 
 from kvnode.replica.facade import Consistency
 from kvnode.replica.state.applier import DEFERRED_MAX
-from tests.replica.harness import Answers, Cluster, Machine
+from tests.replica.harness import Cluster, Completion, Machine
 
 TICK_S = 1.0
 
@@ -91,14 +91,14 @@ def test_new_leader_applies_deferred_entries_before_starting_its_timers(cluster:
         begin()
 
     follower.replica.check_timers.begin = spy  # type: ignore[method-assign]
-    leader.replica.transfer_leadership(follower.record.node_id, Answers())
+    leader.replica.transfer_leadership(follower.record.node_id, Completion())
     cluster.until(lambda: begun)
     assert begun == [True]
 
 
 def test_pod_listing_does_not_show_deferred_entries_as_lag(cluster: Cluster) -> None:
     write(cluster, 3)
-    answers = Answers()
+    answers = Completion()
     cluster.machines[1].replica.pods((), answers)
     cluster.until(lambda: answers.calls)
     assert [row.lag for row in answers.value] == [0, 0, 0]

@@ -10,7 +10,7 @@ from kvnode.errors import StateDiverged
 from kvnode.ports import Hello
 from kvnode.raft.types import NodeId
 from kvnode.store.encoding.records import DIGEST_MASK
-from tests.replica.harness import Answers, Cluster, Machine
+from tests.replica.harness import Cluster, Completion, Machine
 
 
 def start(count: int = 3, **settings: Any) -> Cluster:
@@ -19,8 +19,8 @@ def start(count: int = 3, **settings: Any) -> Cluster:
     return cluster
 
 
-def report_divergence(machine: Machine, sender: Hello, payload: Any) -> Answers:
-    answers = Answers()
+def report_divergence(machine: Machine, sender: Hello, payload: Any) -> Completion:
+    answers = Completion()
     machine.replica.digest_checker.serve_diverged(sender, payload, answers)
     return answers
 
@@ -131,7 +131,7 @@ def test_only_a_valid_report_from_the_leader_stops_a_node(payload: Any) -> None:
     index = n1.replica.store.applied_index
     assert report_divergence(n1, follower, [index, "00"]).calls, "not the leader"
     assert n1.fatal is None
-    answers = Answers()
+    answers = Completion()
     cluster.machines[0].transport.request(NodeId("n1"), "diverged", payload, 1.0, answers)
     cluster.until(lambda: answers.calls)
     assert n1.fatal is None

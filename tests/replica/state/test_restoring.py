@@ -18,7 +18,7 @@ from kvnode.store.commands.restore import PIECES, PIECES_END, RestoreDrop, Resto
 from kvnode.store.commands.sessions import SessionCreate
 from kvnode.store.encoding.records import RELEASE, Session, encode_session
 from kvnode.store.snapshot import LOAD_ROWS_MAX
-from tests.replica.harness import Answers, Cluster, Died, Machine
+from tests.replica.harness import Cluster, Completion, Machine, SimulatedCrash
 from tests.store.checks import check
 from tests.store.reads import list_keys
 from tests.store.restores import HOLDER, OTHER, RESTORE, key_row, pieces, session_row
@@ -83,7 +83,7 @@ def staged() -> tuple[Cluster, Machine, RestoreFinish]:
     return cluster, leader, finish
 
 
-def begin(cluster: Cluster, leader: Machine, finish: RestoreFinish) -> Answers:
+def begin(cluster: Cluster, leader: Machine, finish: RestoreFinish) -> Completion:
     """Propose the final entry, and run until every node is about to build the new state."""
     for machine in cluster.machines:
         machine.worker.queue.hold = True
@@ -102,7 +102,7 @@ def test_later_entries_wait_for_the_rebuild() -> None:
     cluster, leader, finish = staged()
     answers = begin(cluster, leader, finish)
     after = [leader.write(b"new/after"), cluster.machines[1].write(b"new/after too")]
-    read, stale = leader.read(), Answers()
+    read, stale = leader.read(), Completion()
     leader.replica.read(Consistency.STALE, stale)
     cluster.run(1.0)
     assert leader.replica.is_leader, "heartbeats continue"
@@ -123,7 +123,7 @@ def test_renewal_of_an_archived_session_waits_for_the_rebuild() -> None:
     """Another node may already have returned the session, and an error would make its client abandon it."""
     cluster, leader, finish = staged()
     answers = begin(cluster, leader, finish)
-    renewal = Answers()
+    renewal = Completion()
     leader.replica.renew_session(HOLDER, renewal)
     cluster.run(0.1)
     assert not renewal.calls
@@ -139,7 +139,7 @@ def test_existing_sessions_are_renewed_during_the_rebuild(through: int) -> None:
     ask(cluster, leader, [SessionCreate(HOLDER, "", "n0", 0, RELEASE, "10s", 10 * 10**9, (), ())])
     answers = begin(cluster, leader, finish)
     for _ in range(6):
-        renewal = Answers()
+        renewal = Completion()
         cluster.machines[through].replica.renew_session(HOLDER, renewal)
         cluster.until(lambda: renewal.calls, 1.0)  # noqa: B023  # called here and now
         assert isinstance(renewal.value, Session)
@@ -195,7 +195,7 @@ class Dying:
 
     def _die(self, moment: str) -> None:
         if moment == self._when:
-            raise Died(self._machine)
+            raise SimulatedCrash(self._machine)
 
 
 @pytest.mark.parametrize("when", ["created", "built", "switched"])
@@ -208,7 +208,7 @@ def test_crash_during_the_rebuild_leaves_the_old_or_the_new_state(when: str, who
         victim.replica.restorer.close()  # as after a restart, nothing is prepared
     victim.replica.restorer._engines = Dying(victim, when)  # type: ignore[assignment]
     leader.ask(finish)
-    with pytest.raises(Died):
+    with pytest.raises(SimulatedCrash):
         cluster.run(10.0)
     victim.kill()
     victim.start()
@@ -226,7 +226,7 @@ def test_node_that_crashes_while_preparing_still_completes_the_restore(who: int)
     victim.replica.restorer._engines = Dying(victim, "created")  # type: ignore[assignment]
     commands = pieces(ROWS, 3)
     cluster.machines[2].ask(commands[0])
-    with pytest.raises(Died):
+    with pytest.raises(SimulatedCrash):
         cluster.run(10.0)
     victim.kill()
     victim.start()
@@ -510,7 +510,7 @@ def test_final_entry_waits_until_the_voters_have_prepared(slow: int, recovers: b
     queue = cluster.machines[slow].worker.queue
     queue.hold = True
     ask(cluster, cluster.machines[1], pieces(ROWS, 3)[:-1])
-    answers = Answers()
+    answers = Completion()
     cluster.machines[1].replica.await_restore_prepared(3.0, answers)
     cluster.run(2.0)
     assert answers.calls == 0
@@ -533,7 +533,7 @@ def test_a_voter_without_space_is_reported_before_the_final_entry(
     leader = cluster.found().led_by(0)
     cluster.machines[2].replica.write_refusal = "the volume is nearly full"
     ask(cluster, leader, pieces([key_row(b"%02d" % number) for number in range(count)], 1)[:-1])
-    answers = Answers()
+    answers = Completion()
     leader.replica.await_restore_prepared(3.0, answers)
     cluster.run(4.0)
     assert answers.calls == 1
@@ -592,7 +592,7 @@ def test_keys_that_cannot_be_deferred_need_free_space(ttl_ns: int, is_rejected: 
     cluster, leader, _ = tight(lambda: RESERVE + 1)
     rows = [key_row(b"%02d" % number, ttl_ns=ttl_ns) for number in range(20)]
     ask(cluster, leader, pieces(rows, 1)[:-1])
-    answers = Answers()
+    answers = Completion()
     leader.replica.await_restore_prepared(3.0, answers)
     cluster.until(lambda: answers.calls)
     assert isinstance(answers.error, DiskNearlyFull) == is_rejected

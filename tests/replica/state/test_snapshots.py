@@ -18,7 +18,7 @@ from kvnode.errors import (
 from kvnode.raft.messages import Heartbeat, InstallSnapshot
 from kvnode.raft.types import HardState, Index, LogId, Member, NodeId, SnapshotMeta, Term
 from kvnode.replica.facade import Consistency
-from tests.replica.harness import Answers, Cluster, Machine
+from tests.replica.harness import Cluster, Completion, Machine
 
 
 def behind(count: int = 3, **settings: Any) -> tuple[Cluster, Machine, Machine]:
@@ -69,7 +69,7 @@ def test_nothing_is_applied_and_no_read_is_released_while_a_snapshot_is_loaded()
     cluster.until(lambda: len(late.worker.queue))
     before = late.replica.store.applied_index
     until_loading(cluster, late)
-    answers, stale = late.read(), Answers()
+    answers, stale = late.read(), Completion()
     late.replica.read(Consistency.STALE, stale)
     cluster.run(0.5)
     assert late.replica.store.applied_index == before
@@ -268,7 +268,7 @@ def test_a_deposed_leader_ends_its_stream() -> None:
     leader.replica.sender.start(InstallSnapshot(raft.id, late_id, raft.term, meta))
     higher = Heartbeat(NodeId("n1"), raft.id, Term(raft.term + 1), Index(0), 0)
     raft.step(higher)
-    answers = Answers()
+    answers = Completion()
     asked[0](answers)
     cluster.run(0.01)
     assert isinstance(answers.error, PeerUnreachable)
@@ -401,7 +401,7 @@ def test_writes_skipped_by_a_snapshot_have_an_unknown_outcome() -> None:
     answers = n0.write(b"k")
     cluster.run(0.01)
     raft = n0.replica.raft
-    committed = Answers()
+    committed = Completion()
     n0.replica.commits.wait(raft.log.last, 100.0, lambda e: committed(None, e))
     term = Term(raft.term + 1)
     meta = SnapshotMeta(LogId(Index(50), term), raft.membership)

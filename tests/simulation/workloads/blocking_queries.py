@@ -15,10 +15,10 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from kvnode.errors import KvnodeError
-from kvnode.http.admission import Gate
-from kvnode.http.blocking import Blocking
+from kvnode.http.admission import AdmissionControl
+from kvnode.http.blocking import BlockingQueryManager
 from kvnode.http.context import HttpSettings
-from kvnode.http.listing.list_builder import Lists
+from kvnode.http.listing.list_builder import ListBuilder
 from kvnode.http.messages import Response, header_pairs
 from kvnode.http.routes import kv
 from kvnode.http.runner import Runner
@@ -91,7 +91,7 @@ class BlockingQueries(Workload):
     def __init__(self, bench: Bench) -> None:
         super().__init__(bench)
         self._runners: dict[tuple[str, int], Runner] = {}
-        self._gates: dict[tuple[str, int], Gate] = {}
+        self._gates: dict[tuple[str, int], AdmissionControl] = {}
         self._watchers: list[_Watcher] = []
         self._reaped = False
         """Whether tombstones have been reaped."""
@@ -140,12 +140,12 @@ class BlockingQueries(Workload):
     def started(self, node: SimNode) -> None:
         assert node.clock is not None
         assert node.replica is not None
-        gate = Gate(connections_max=100, requests_max=1000, bytes_max=1 << 20)
+        gate = AdmissionControl(connections_max=100, requests_max=1000, bytes_max=1 << 20)
         rng = derive(self.bench.seed, f"jitter/{node.name}/{node.life}")
         one_at_a_turn = derive(self.bench.seed, f"turns/{node.name}/{node.life}").random() < 0.5
         turn_s = 0.0 if one_at_a_turn else 1e9  # Keep wall-clock time out of the run.
-        lists = Lists(SETTINGS, node.clock)
-        blocking = Blocking(node.replica, gate, lists, node.clock, rng, turn_s)
+        lists = ListBuilder(SETTINGS, node.clock)
+        blocking = BlockingQueryManager(node.replica, gate, lists, node.clock, rng, turn_s)
         self._runners[node.name, node.life] = Runner(node.replica, lists, blocking, SETTINGS)
         self._gates[node.name, node.life] = gate
 

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from kvnode.errors import Compacted, KvnodeError
 from kvnode.store.commands.base import Command
-from kvnode.store.commands.history import Change, Changes, Position, TrimHistory
+from kvnode.store.commands.history import Changes, HistoryChange, Position, TrimHistory
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.records import KV, KVPair, decode_key, key_range
@@ -272,7 +272,7 @@ def _changes(store: Store, since: Position, prefix: bytes, rows_max: int) -> _Re
     return _Read(part, store.history_floor(), store.applied_index)
 
 
-def _plain(change: Change) -> tuple[int, bytes, KVPair | None, KVPair | None]:
+def _plain(change: HistoryChange) -> tuple[int, bytes, KVPair | None, KVPair | None]:
     return change.index, change.key, change.old, change.new
 
 

@@ -16,8 +16,8 @@ from kvnode.store.commands.cluster import (
     EVENTS_KEPT,
     AutopilotConfiguration,
     AutopilotSet,
-    Event,
     EventFire,
+    UserEvent,
 )
 from kvnode.store.results import Value
 from kvnode.store.store import Store
@@ -43,7 +43,7 @@ class Control(Workload):
         self._parameters: AutopilotConfiguration | None = None
         self._told: dict[str, int] = {}
         """The latest event that each node's watch has seen."""
-        self._compared: dict[str, tuple[int, tuple[Event, ...]]] = {}
+        self._compared: dict[str, tuple[int, tuple[UserEvent, ...]]] = {}
         """For each node, the event count and contents that were last verified."""
 
     def turn(self, client: Client) -> None:

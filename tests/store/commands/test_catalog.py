@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from kvnode.store.changes import CheckChange, RegistryChange
+from kvnode.store.changes import CheckChange, IndexChange
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
 from kvnode.store.commands.kv import KvSet
@@ -30,7 +30,7 @@ from kvnode.store.encoding.records import (
     SESSIONS,
     key_range,
 )
-from kvnode.store.readable import Moment
+from kvnode.store.readable import DataVersion
 from kvnode.store.results import RefusalReason, Refused
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
@@ -63,9 +63,7 @@ class Applied:
         self.store = Store(MemoryEngine())
         self.touched: list[tuple[int, bytes]] = []
         self.checks: list[Check | None] = []
-        self.store.listeners[RegistryChange] = lambda index, name: self.touched.append(
-            (index, name)
-        )
+        self.store.listeners[IndexChange] = lambda index, name: self.touched.append((index, name))
         self.store.listeners[CheckChange] = self.checks.append
 
     def __call__(self, command: Command) -> object:
@@ -325,7 +323,7 @@ def test_snapshot_includes_the_catalog(applied: Applied) -> None:
 def test_every_catalog_change_advances_the_catalog_version(seed: int) -> None:
     """Catalog responses are cached for as long as this version is unchanged."""
     store = Store(MemoryEngine())
-    known: dict[Moment, object] = {}
+    known: dict[DataVersion, object] = {}
     for entry in entries(seed, 400):
         store.apply_batch([entry])
         for moment, tables in (

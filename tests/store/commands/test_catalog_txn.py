@@ -11,7 +11,12 @@ from kvnode.replica.codec import decode, decode_result, encode, encode_result
 from kvnode.store.commands import catalog_txn
 from kvnode.store.commands.base import check_command
 from kvnode.store.commands.catalog import Register
-from kvnode.store.commands.idempotency import IDEMPOTENCY_KEYS, Kept, decode_kept, encode_kept
+from kvnode.store.commands.idempotency import (
+    IDEMPOTENCY_KEYS,
+    StoredResult,
+    decode_stored_result,
+    encode_stored_result,
+)
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import PASSING, AnyRecord, Check, Node, Record, Service
 from kvnode.store.results import Result, TxnErrorReason, TxnOutcome
@@ -125,9 +130,9 @@ def test_only_catalog_operations_require_feature_level_1(filled: Store) -> None:
     assert level_of(Txn((TxnOp(Verb.SET, b"a"),), 0)) == 0
     assert level_of(Txn((op(Verb.GET, NODE),), 0)) == 1
     for outcome in (run(filled, op(Verb.GET, WEB)), run(filled, TxnOp(Verb.SET, b"a"))):
-        kept = Kept(2, 0, b"f" * 16, outcome)
+        kept = StoredResult(2, 0, b"f" * 16, outcome)
         raw = IDEMPOTENCY_KEYS + b"k"
-        assert decode_kept(raw, encode_kept(raw, kept, 9999)) == kept
+        assert decode_stored_result(raw, encode_stored_result(raw, kept, 9999)) == kept
         assert len(encode_result(Result(outcome, 2))[0]) > 0
 
 

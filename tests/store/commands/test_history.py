@@ -8,7 +8,7 @@ from kvnode.errors import Compacted, CorruptLog
 from kvnode.store.commands import history
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.cluster import RaiseLevel
-from kvnode.store.commands.history import Change, Position, TrimHistory
+from kvnode.store.commands.history import HistoryChange, Position, TrimHistory
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.commands.sessions import KvLock, KvUnlock, SessionCreate, SessionDestroy
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
@@ -33,8 +33,8 @@ def session(behavior: int) -> SessionCreate:
     return SessionCreate(WHO, "", "n1", 10**9, behavior, "", 0, (), ())
 
 
-def all_changes(store: Store, since: Position = START, prefix: bytes = b"") -> list[Change]:
-    found: list[Change] = []
+def all_changes(store: Store, since: Position = START, prefix: bytes = b"") -> list[HistoryChange]:
+    found: list[HistoryChange] = []
     while True:
         part = store.changes(since, prefix, rows_max=3)
         found += part.found
@@ -43,7 +43,9 @@ def all_changes(store: Store, since: Position = START, prefix: bytes = b"") -> l
             return found
 
 
-def summarize(changes: list[Change]) -> list[tuple[int, bytes, int, bytes | None, bytes | None]]:
+def summarize(
+    changes: list[HistoryChange],
+) -> list[tuple[int, bytes, int, bytes | None, bytes | None]]:
     return [
         (c.index, c.key, c.cause, c.old and c.old.value, c.new and c.new.value) for c in changes
     ]
@@ -320,7 +322,7 @@ def test_large_entry_leaves_the_history_immediately_and_the_disk_gradually(
     store: Store, monkeypatch: pytest.MonkeyPatch, level: int, trims: list[int]
 ) -> None:
     """Otherwise trimming the history of a deleted tree would delay writes as long as the delete itself."""
-    monkeypatch.setattr(history, "FORGOTTEN_MAX", 4)
+    monkeypatch.setattr(history, "TRIM_ROWS_MAX", 4)
     fill(store, *[KvSet(b"t/%d" % number, b"old") for number in range(10)], TrimHistory(4))
     fill(store, TrimHistory(10), RaiseLevel(level), KvDeleteTree(b"t/"), KvSet(b"t/9", b"new"))
     deleted_at, forgotten = store.applied_index - 1, []

@@ -11,10 +11,10 @@ from kvnode.store.commands import idempotency
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.idempotency import (
     Idempotent,
-    Kept,
     ReapIdempotencyKeys,
-    decode_kept,
-    encode_kept,
+    StoredResult,
+    decode_stored_result,
+    encode_stored_result,
 )
 from kvnode.store.commands.kv import KvDelete, KvSet
 from kvnode.store.commands.kv_extra import KvAdd, KvCopy
@@ -105,8 +105,8 @@ def test_retry_of_a_write_with_an_oversized_result_fails_without_executing(store
 
 def test_result_size_limit_is_exact_and_huge_results_are_not_packed() -> None:
     def kept(pair: KVPair, count: int, bytes_max: int) -> object:
-        write = Kept(1, 1, bytes(16), TxnOutcome((pair,) * count, ()))
-        return decode_kept(b"ik", encode_kept(b"ik", write, bytes_max)).value
+        write = StoredResult(1, 1, bytes(16), TxnOutcome((pair,) * count, ()))
+        return decode_stored_result(b"ik", encode_stored_result(b"ik", write, bytes_max)).value
 
     shortest, size = KVPair(b"", b"", 0, 0, 0, 0, ""), 44 * 100 + 26
     assert kept(shortest, 100, size) == TxnOutcome((shortest,) * 100, ())
@@ -172,7 +172,7 @@ def test_corrupt_results_either_decode_or_raise_corrupt_log() -> None:
     rng = random.Random(5)
     pair = KVPair(b"k", b"v" * 9, 1, 2, 3, 4, "s")
     good = [
-        idempotency.encode_kept(b"ik", idempotency.Kept(7, 3, PRINT, value), 4096)
+        idempotency.encode_stored_result(b"ik", idempotency.StoredResult(7, 3, PRINT, value), 4096)
         for value in (
             TxnOutcome((pair, pair), ()),
             Refused(RefusalReason.OVERFLOW, 5, b"x"),
@@ -188,7 +188,7 @@ def test_corrupt_results_either_decode_or_raise_corrupt_log() -> None:
             record[rng.randrange(len(record))] = rng.randrange(256)
         del record[rng.randrange(len(record) // 2, len(record) + 1) :]
         try:
-            idempotency.decode_kept(b"ik", bytes(record))
+            idempotency.decode_stored_result(b"ik", bytes(record))
         except CorruptLog:
             refused += 1
     assert refused > 2000
@@ -196,12 +196,12 @@ def test_corrupt_results_either_decode_or_raise_corrupt_log() -> None:
 
 def test_record_with_an_unknown_format_is_rejected() -> None:
     pair = KVPair(b"k", b"v", 1, 2, 3, 4, "")
-    kept = idempotency.Kept(7, 3, PRINT, TxnOutcome((pair,), ()))
-    record = idempotency.encode_kept(b"ik", kept, 4096)
-    assert idempotency.decode_kept(b"ik", record) == kept
+    kept = idempotency.StoredResult(7, 3, PRINT, TxnOutcome((pair,), ()))
+    record = idempotency.encode_stored_result(b"ik", kept, 4096)
+    assert idempotency.decode_stored_result(b"ik", record) == kept
     for bad in (record[:20], record[:16] + b"\x09" + record[17:], record[:-3]):
         with pytest.raises(CorruptLog):
-            idempotency.decode_kept(b"ik", bad)
+            idempotency.decode_stored_result(b"ik", bad)
     assert idempotency.decode_count(None) == (0, 0)
     with pytest.raises(CorruptLog):
         idempotency.decode_count(record)

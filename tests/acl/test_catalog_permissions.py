@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from kvnode.acl.authorizer import Authorizer
-from kvnode.acl.permissions import NEEDS, OperationsDenied, judge_operations, visible
+from kvnode.acl.permissions import PERMISSIONS, OperationsDenied, authorize_operations, visible
 from kvnode.acl.rules import Access, Rule
 from kvnode.replica.facade import Consistency
 from kvnode.store import catalog_reads
@@ -18,7 +18,7 @@ from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import AnyRecord, Check, Node, Service
 from kvnode.store.results import TxnOutcome, TxnRecord
 from kvnode.store.store import Store
-from tests.acl.conftest import Ruled
+from tests.acl.conftest import AclClient
 from tests.store.memory import MemoryEngine
 
 PATH = "/v1/catalog/register"
@@ -46,7 +46,7 @@ MINE = {"ID": "m", "Service": "mine"}
     ids=repr,
 )
 async def test_registration_requires_write_on_the_replaced_records(
-    ruled: Ruled, body: Any, status: int
+    ruled: AclClient, body: Any, status: int
 ) -> None:
     theirs = {
         "Service": {"ID": "y", "Service": "yours"},
@@ -93,7 +93,7 @@ Y = {"ID": "y", "Service": "mine"}
     ids=repr,
 )
 async def test_transaction_requires_write_on_the_replaced_records(
-    ruled: Ruled, operations: Any, status: int
+    ruled: AclClient, operations: Any, status: int
 ) -> None:
     theirs = {
         "Service": {"ID": "y", "Service": "yours"},
@@ -124,7 +124,7 @@ def test_transaction_results_are_filtered_before_they_are_returned() -> None:
     assert outcome.records == (records[0], records[2], records[4])
 
 
-async def test_skip_node_update_cannot_create_a_node_without_permission(ruled: Ruled) -> None:
+async def test_skip_node_update_cannot_create_a_node_without_permission(ruled: AclClient) -> None:
     secret = (await ruled.token('service "mine" { policy = "write" }'))["SecretID"]
     body = {"Node": "new", "Address": "10.0.0.1", "SkipNodeUpdate": True}
     assert (await ruled.ask("PUT", PATH, json.dumps(body).encode(), secret)).status == 403
@@ -141,7 +141,7 @@ async def test_skip_node_update_cannot_create_a_node_without_permission(ruled: R
     ids=repr,
 )
 async def test_lagging_node_authorizes_against_the_latest_names(
-    ruled: Ruled, monkeypatch: pytest.MonkeyPatch, path: str, body: Any
+    ruled: AclClient, monkeypatch: pytest.MonkeyPatch, path: str, body: Any
 ) -> None:
     """The service was renamed, but this node has not applied that entry yet."""
     service = {"Service": Y, "Check": {"CheckID": "c", "ServiceID": "y"}}
@@ -173,7 +173,7 @@ def test_node_ids_are_resolved_with_one_scan_and_without_decoding(
     store.apply_batch([(at, Register(node.name, node)) for at, node in enumerate(nodes, 1)])
     decode = Mock(wraps=catalog_reads.decode_node)
     monkeypatch.setattr(catalog_reads, "decode_node", decode)
-    needs = NEEDS[Register](Register("new", Node("Id-7", "new", "")), store)
+    needs = PERMISSIONS[Register](Register("new", Node("Id-7", "new", "")), store)
     assert [need.name for need in needs] == [b"new", b"n7"]
     assert decode.call_count == 1
 
@@ -185,6 +185,6 @@ def test_node_ids_are_resolved_with_one_scan_and_without_decoding(
     ops = [TxnOp(verb, b"", record=AnyRecord(Node(id_, "new", ""))) for verb, id_ in asked]
     authorizer = Authorizer([Rule("node", "n7", False, Access.DENY)], default_allow=True)
     with pytest.raises(OperationsDenied) as denied:
-        judge_operations(authorizer, Txn(tuple(ops), 1000), store)
+        authorize_operations(authorizer, Txn(tuple(ops), 1000), store)
     assert denied.value.positions == (0, 4)
     assert len(scans) == 1

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import json
 
-from tests.acl.conftest import Ruled
+from tests.acl.conftest import AclClient
 
 SERVICE = {"Service": "web"}
 
 
-async def make(ruled: Ruled, secret: str, **members: object) -> int:
+async def make(ruled: AclClient, secret: str, **members: object) -> int:
     body = json.dumps({"Service": SERVICE, **members}).encode()
     return (await ruled.ask("POST", "/v1/query", body, secret)).status
 
 
-async def test_query_rules_control_reads_and_writes(ruled: Ruled) -> None:
+async def test_query_rules_control_reads_and_writes(ruled: AclClient) -> None:
     owner = (await ruled.token('query_prefix "a" { policy = "write" }'))["SecretID"]
     reader = (await ruled.token('query "ab" { policy = "read" }'))["SecretID"]
     assert [await make(ruled, owner, Name=name) for name in ("ab", "ac", "b")] == [200, 200, 403]
@@ -34,7 +34,7 @@ async def test_query_rules_control_reads_and_writes(ruled: Ruled) -> None:
     assert (await ruled.ask("DELETE", path, secret=owner)).status == 200
 
 
-async def test_query_results_are_filtered_by_the_callers_token(ruled: Ruled) -> None:
+async def test_query_results_are_filtered_by_the_callers_token(ruled: AclClient) -> None:
     registered = json.dumps({"Node": "n", "Address": "a", "Service": SERVICE}).encode()
     assert (await ruled.ask("PUT", "/v1/catalog/register", registered)).status == 200
     assert (

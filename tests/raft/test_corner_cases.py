@@ -261,12 +261,12 @@ def test_write_started_before_a_snapshot_does_not_count_after_it() -> None:
     """RC-5: the log was reset to a snapshot below the entries that were being written."""
     log = RaftLog(lid(0, 0), membership([1]), log_of(1))
     log.append_after(lid(1, 1), [command(index, 1) for index in range(2, 21)])
-    log.hand_out()
+    log.take_unstable()
     log.reset(lid(15, 2), membership([1]))
     log.append_after(lid(15, 2), [command(index, 2) for index in range(16, 19)])
     log.stable_to()
     assert log.stable_index < 15
-    log.hand_out()
+    log.take_unstable()
     log.stable_to()
     assert log.stable_index == 18
 

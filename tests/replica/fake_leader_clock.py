@@ -9,7 +9,7 @@ from typing import Any, cast
 from kvnode.replica.clocks.leader_clock import LeaderClock, Timers
 
 
-class LeadingClock(LeaderClock):
+class FakeLeaderClock(LeaderClock):
     """A ``LeaderClock`` driven by ``time``. The node is the leader until ``lose`` is called."""
 
     def __init__(self, time: Callable[[], float]) -> None:
