@@ -232,7 +232,13 @@ async def test_large_tables_are_not_read_on_the_event_loop(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     threads: dict[str, threading.Thread] = {}
-    names = ("select_catalog", "has_rules", "encode_record", "rows_with", "report_ended_sessions")
+    names = (
+        "select_catalog",
+        "has_rules",
+        "encode_record",
+        "rows_to_write",
+        "report_ended_sessions",
+    )
 
     def noting(name: str, real: Any) -> Any:
         def call(*arguments: Any, **options: Any) -> Any:

@@ -75,9 +75,9 @@ class _Loader(SourceFileLoader):
 
     def get_code(self, fullname: str) -> Any:
         path = self.get_filename(fullname)
-        return self.source_to_code(
-            _IMPORT.sub(rb"\1" + RELEASED.encode(), self.get_data(path)), path
-        )
+        source = _IMPORT.sub(rb"\1" + RELEASED.encode(), self.get_data(path))
+        # ``Membership`` is shared between the versions, and this method has a new name.
+        return self.source_to_code(source.replace(b".keeping_out(", b".with_ban("), path)
 
 
 class _Finder(MetaPathFinder):

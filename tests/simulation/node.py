@@ -336,7 +336,9 @@ class SimNode:
         identities = build.module("disk.identity")
         rng = derive(around.seed, f"life/{self.name}/{self.life}")
         latency = derive(around.seed, f"latency/{self.name}/{self.life}")
-        build.module("disk.quarantine").check_mark(disk, DATA)
+        quarantine = build.module("disk.quarantine")
+        check = quarantine.check_corruption_marker if build.is_current else quarantine.check_mark
+        check(disk, DATA)
         opened = identities.open_identity(
             disk,
             DATA,
