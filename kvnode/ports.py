@@ -285,7 +285,9 @@ class Hello(NamedTuple):
     """
     term: int = 0
     last_index: int = 0
-    """With ``term``, the state that this process found on disk at startup (RC-54)."""
+    """The last log index that this process found on disk at startup; ``term`` dates from then too
+    (RC-54).
+    """
     level: int = 0
     """The highest feature level that this node supports (``kvnode.feature_levels``)."""
     cluster_level: int = 0
@@ -355,7 +357,7 @@ class TransportHandler(Protocol):
     def on_snapshot_chunk(
         self, sender: Hello, chunk: bytes, done: Callable[[KvnodeError | None], None]
     ) -> None:
-        """Handle the next chunk. For backpressure, the following one is requested only after ``done``."""
+        """Handle the next chunk. For backpressure, the following one is delivered only after ``done``."""
         ...
 
     def on_snapshot_end(
@@ -385,10 +387,10 @@ class Transport(Protocol):
         ...
 
     def send(self, to: NodeId, messages: Sequence[Message]) -> None:
-        """Send Raft messages in one frame, best effort.
+        """Send Raft messages, best effort.
 
-        They are dropped if the peer is not connected or its queue is full. Heartbeats, votes and their
-        replies take the fast lane (RC-69).
+        They are dropped if the peer is not connected or its queue is full. Heartbeats, votes and all
+        Raft responses take the fast lane (RC-69).
         """
         ...
 

@@ -103,7 +103,7 @@ class Core:
         self.leader_id: NodeId | None = None
         self.tick_count = 0
         self.elapsed = 0
-        """Ticks since the last valid message from the leader, granted vote or own campaign."""
+        """Ticks since this node last heard from the leader, granted a vote or started a campaign."""
         self.timeout = 0
         self.votes: dict[NodeId, bool] = {}
 
@@ -130,9 +130,9 @@ class Core:
         self.lease_is_over = False
         """Leader only: TimeoutNow was sent, so there is no lease for the rest of the term."""
         self.promise_ms = config.promise_ms
-        """The longest promise that this node may give."""
+        """The longest lease promise that this node may give."""
         self.promise_wanted_ms = 0
-        """The longest promise that a leader has requested."""
+        """The longest lease promise that a leader has requested."""
         self.promised_until = self._ticks_of(config.promise_ms)
         """Before this tick the node neither campaigns nor votes, except in a leadership transfer."""
 

@@ -93,7 +93,7 @@ def handle_pre_vote(core: Core, message: PreVote) -> None:
 
 
 def handle_pre_vote_reply(core: Core, message: PreVoteReply) -> None:
-    """Count a pre-vote response, but only in the pre-vote that it belongs to (RC-16)."""
+    """Count a pre-vote response. A grant from the pre-vote for another term is ignored (RC-16)."""
     if core.role is not Role.PRE_CANDIDATE:
         return
     if message.granted and message.term != core.term + 1:
@@ -111,8 +111,8 @@ def handle_vote(core: Core, message: Vote) -> None:
     assert message.term == core.term
     if core.has_promised and not message.transfer:
         return  # the promise also holds in a term learned from another node
-    free = core.vote is None and core.leader_id is None
-    granted = (free or core.vote == message.sender) and core.log.is_up_to_date(message.last)
+    can_vote = core.vote is None and core.leader_id is None
+    granted = (can_vote or core.vote == message.sender) and core.log.is_up_to_date(message.last)
     if granted:
         core.vote = message.sender
         core.elapsed = 0
@@ -202,8 +202,8 @@ def send_timeout_now_to_successor(core: Core) -> None:
 
     This saves the cluster an election timeout. Losing the message is harmless.
     """
-    held = [(core.progress[voter].match_index, voter) for voter in core.other_voters()]
-    core.send(TimeoutNow(core.id, max(held)[1], core.term))
+    voters_by_index = [(core.progress[voter].match_index, voter) for voter in core.other_voters()]
+    core.send(TimeoutNow(core.id, max(voters_by_index)[1], core.term))
 
 
 def tick_transfer(core: Core) -> None:

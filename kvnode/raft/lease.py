@@ -64,6 +64,6 @@ def since(core: Core) -> int:
         or core.log.commit_index < core.term_start
     ):
         return 0
-    asked = {node: Index(progress.lease_us) for node, progress in core.progress.items()}
-    asked[core.id] = Index(core.lease_us)
-    return majority_index(core.membership.voters, asked)
+    granted_at = {node: Index(progress.lease_us) for node, progress in core.progress.items()}
+    granted_at[core.id] = Index(core.lease_us)
+    return majority_index(core.membership.voters, granted_at)

@@ -207,10 +207,10 @@ class RaftLog:
             self._memberships.pop()
         # Writes in progress no longer count from this index on. The same index may be written again,
         # even with the same term, and the earlier write must not mark it as stable (RC-5).
-        kept = Index(start - 1)
-        self.stable_index = min(self.stable_index, kept)
-        self.handed_index = min(self.handed_index, kept)
-        self._pending_writes = [min(index, kept) for index in self._pending_writes]
+        last_kept = Index(start - 1)
+        self.stable_index = min(self.stable_index, last_kept)
+        self.handed_index = min(self.handed_index, last_kept)
+        self._pending_writes = [min(index, last_kept) for index in self._pending_writes]
 
     def _account_for(self, entry: Entry) -> None:
         self.bytes += len(entry.data) + ENTRY_OVERHEAD
@@ -235,8 +235,9 @@ class RaftLog:
     # -- persisting and applying --------------------------------------------------------------
 
     def take_unstable(self) -> tuple[Entry, ...]:
-        """Start a disk write and return the entries not yet passed to the disk. ``stable_to`` completes
-        it.
+        """Start a disk write, and return the entries that have not been passed to the disk yet.
+
+        Call ``stable_to`` when the write has completed.
         """
         entries = tuple(self._entries[self.handed_index - self.base.index :])
         self.handed_index = self.last_index
@@ -245,8 +246,8 @@ class RaftLog:
 
     def stable_to(self) -> None:
         """Mark the entries of the oldest write in progress as stable."""
-        proven = self._pending_writes.pop(0)
-        self.stable_index = max(self.stable_index, proven)
+        durable_index = self._pending_writes.pop(0)
+        self.stable_index = max(self.stable_index, durable_index)
 
     def take_committed(self, bytes_max: int) -> tuple[Entry, ...]:
         """Take the next entries to apply: those that are both committed and locally stable."""

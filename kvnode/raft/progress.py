@@ -26,7 +26,7 @@ class ProgressState(Enum):
 
 
 class Progress:
-    """The leader's view of one follower. Its size is limited, however slow the follower is."""
+    """The leader's view of one follower. Its memory use is bounded, however slow the follower is."""
 
     __slots__ = (
         "answered",

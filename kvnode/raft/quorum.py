@@ -34,8 +34,8 @@ def majority_index(voters: frozenset[NodeId], match_index: Mapping[NodeId, Index
         earlier result, so the caller keeps the maximum. The entry can be *committed* only if it also
         belongs to the leader's term, which the caller checks (Raft §5.4.2).
     """
-    held = sorted((match_index.get(voter, Index(0)) for voter in voters), reverse=True)
-    return held[majority(len(voters)) - 1]
+    indexes = sorted((match_index.get(voter, Index(0)) for voter in voters), reverse=True)
+    return indexes[majority(len(voters)) - 1]
 
 
 def vote_result(voters: frozenset[NodeId], votes: Mapping[NodeId, bool]) -> VoteResult:

@@ -85,7 +85,7 @@ class Ready:
 
     @property
     def needs_disk(self) -> bool:
-        """Whether the driver must call ``advance`` after the disk write. If False, it must not call it."""
+        """Whether the driver must write to disk and then call ``advance``; otherwise it must not."""
         return bool(self.snapshot or self.hard_state or self.entries or self.held)
 
 

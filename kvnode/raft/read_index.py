@@ -31,9 +31,9 @@ def start_round(core: Core) -> None:
     core.read_round += 1
     core.open_rounds.append((core.read_round, core.log.commit_index, core.waiting_reads))
     core.waiting_reads = []
-    asked = core.read_quorum
+    last_quorum = core.read_quorum
     replication.send_heartbeats(
-        core, asked if has_majority(core.membership.voters, asked) else None
+        core, last_quorum if has_majority(core.membership.voters, last_quorum) else None
     )
     confirm_rounds(core)
 

@@ -53,8 +53,8 @@ def _is_paused(core: Core, progress: Progress) -> bool:
 
 def keeps_pace(core: Core, progress: Progress) -> bool:
     """Whether a follower is a read replica that lags only because it is waiting for its tick."""
-    is_known = progress.state is ProgressState.REPLICATE
-    return progress.pace > 0 and is_known and not _is_paused(core, progress)
+    is_replicating = progress.state is ProgressState.REPLICATE
+    return progress.pace > 0 and is_replicating and not _is_paused(core, progress)
 
 
 def _last_for(core: Core, progress: Progress) -> Index:
@@ -204,7 +204,7 @@ def handle_append_reply(core: Core, message: AppendEntriesReply) -> None:
             _send_append(core, message.sender, progress)
         return
     if message.match_index > core.log.last_index:
-        return  # The peer is confusing terms: it cannot match more entries than the leader has.
+        return  # Invalid: a follower cannot match more entries than the leader has.
     advanced = progress.acknowledged(message.match_index)
     if progress.state is ProgressState.PROBE or (
         progress.state is ProgressState.SNAPSHOT

@@ -132,9 +132,9 @@ class Membership(NamedTuple):
     def with_learner(self, member: Member, *, read_replica: bool = False) -> Membership:
         """Return a copy with ``member`` added as a learner, and optionally marked as a read replica."""
         members = tuple(sorted((*(m for m in self.members if m.node_id != member.node_id), member)))
-        lasting = self.read_replicas | ({member.node_id} if read_replica else frozenset())
+        read_replicas = self.read_replicas | ({member.node_id} if read_replica else frozenset())
         return self._replace(
-            learners=self.learners | {member.node_id}, members=members, read_replicas=lasting
+            learners=self.learners | {member.node_id}, members=members, read_replicas=read_replicas
         )
 
     def with_voter(self, node_id: NodeId) -> Membership:
@@ -158,9 +158,9 @@ class Membership(NamedTuple):
 
     def with_ban(self, name: str, seconds: int) -> Membership:
         """Return a copy in which ``name`` may not rejoin for ``seconds``. 0 lifts the ban."""
-        others = tuple(kept for kept in self.kept_out if kept[0] != name)
-        mine = ((name, seconds),) if seconds else ()
-        return self._replace(kept_out=tuple(sorted((*others, *mine)))[:KEPT_OUT_MAX])
+        others = tuple(ban for ban in self.kept_out if ban[0] != name)
+        new_ban = ((name, seconds),) if seconds else ()
+        return self._replace(kept_out=tuple(sorted((*others, *new_ban)))[:KEPT_OUT_MAX])
 
     def encode(self) -> bytes:
         """Return the canonical JSON encoding, so that equal memberships yield equal bytes."""
@@ -173,7 +173,7 @@ class Membership(NamedTuple):
         if self.read_replicas:  # omitted when empty, as in older versions
             value["read_replicas"] = sorted(self.read_replicas)
         if self.kept_out:
-            value["kept_out"] = [list(kept) for kept in self.kept_out]
+            value["kept_out"] = [list(ban) for ban in self.kept_out]
         return json.dumps(value, sort_keys=True, separators=(",", ":")).encode()
 
     @staticmethod

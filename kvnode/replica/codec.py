@@ -167,18 +167,18 @@ def decoding_result(value: Any) -> Steps[Result]:
         RemoteProtocolError: The value is not a valid result.
     """
     if isinstance(value, (list, tuple)) and len(value) == 3:
-        answer, index, modify_index = value
+        outcome, index, modify_index = value
         if type(index) is int and type(modify_index) is int:
-            if answer is None or isinstance(answer, int) or is_session_id(answer):
-                return Result(answer, index, modify_index)
-            if _is_refusal(answer):
-                return Result(Refused(*answer), index, modify_index)
-            if type(answer) is bytes:
-                return Result((yield from _decoding_outcome(answer)), index, modify_index)
+            if outcome is None or isinstance(outcome, int) or is_session_id(outcome):
+                return Result(outcome, index, modify_index)
+            if _is_encoded_refused(outcome):
+                return Result(Refused(*outcome), index, modify_index)
+            if type(outcome) is bytes:
+                return Result((yield from _decoding_outcome(outcome)), index, modify_index)
     raise RemoteProtocolError("the result of a forwarded write is malformed")
 
 
-def _is_refusal(answer: Any) -> bool:
+def _is_encoded_refused(answer: Any) -> bool:
     return isinstance(answer, (list, tuple)) and tuple(map(type, answer)) == (int, int, bytes)
 
 
@@ -187,12 +187,12 @@ def _decoding_outcome(data: bytes) -> Steps[TxnOutcome]:
     unpacker.feed(data)
     pairs: list[KVPair] = []
     try:
-        members, count = unpacker.read_array_header(), unpacker.read_array_header()
+        field_count, count = unpacker.read_array_header(), unpacker.read_array_header()
         for at in range(count):
             if count > PAIRS_AT_ONCE and at % PAIRS_AT_ONCE == 0:
                 yield
             pairs.append(_pair(unpacker.unpack()))
-        errors, *more = [unpacker.unpack() for _ in range(members - 1)]
+        errors, *more = [unpacker.unpack() for _ in range(field_count - 1)]
         outcome = TxnOutcome(
             tuple(pairs),
             tuple([TxnError(*item) for item in errors]),

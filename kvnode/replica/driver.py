@@ -167,7 +167,7 @@ class Driver:
             self._receiver.accepted(ready.snapshot)
             self._peers.refresh()
         if ready.committed:
-            # replicate new entries without waiting for older ones to be applied
+            # Replicate new entries without waiting for older ones to be applied.
             self._send_outbox()
             self._apply(ready.committed)
         for index, reads in ready.reads:

@@ -124,7 +124,7 @@ class UpgradeStatus(NamedTuple):
     waiting_for: str
     """A description of what blocks the upgrade. Empty if there is no higher level."""
     remaining_s: int
-    """Seconds until the leader raises the level automatically, or -1 if it waits for more than time."""
+    """Seconds until the leader raises the level automatically, or -1 if no automatic raise is scheduled."""
 
 
 class ServerHealth(NamedTuple):

@@ -48,7 +48,7 @@ def ask(
     wanted = list(dict.fromkeys((own, *addresses, *names)))[:ADDRESSES_MAX]
     rows: dict[str, PodStatus] = {}
 
-    def first(address: str, value: tuple[Hello, Any] | None, error: KvnodeError | None) -> None:
+    def on_status(address: str, value: tuple[Hello, Any] | None, error: KvnodeError | None) -> None:
         row = _row(address, value, error)
         # An unreachable node cannot report its name, so take it from the membership.
         rows[address] = row if row.reachable else row._replace(name=names.get(address, ""))
@@ -59,7 +59,7 @@ def ask(
         if address == own:
             read(
                 Consistency.STALE,
-                lambda _view, _error: first(own, (node.transport.hello, describe(node)), None),
+                lambda _view, _error: on_status(own, (node.transport.hello, describe(node)), None),
             )
             continue
         node.transport.request_address(
@@ -67,16 +67,16 @@ def ask(
             "pod",
             None,
             ASK_TIMEOUT_S,
-            partial(first, address),
+            partial(on_status, address),
         )
 
 
 def _row(address: str, value: tuple[Hello, Any] | None, error: KvnodeError | None) -> PodStatus:
     if value is None:
         return UNREACHABLE._replace(address=address, error=str(error))
-    hello, answer = value
+    hello, response = value
     try:
-        role, term, applied, keys = answer
+        role, term, applied, keys = response
         return PodStatus(
             address=address, reachable=True, error="", name=hello.name, node_id=hello.node_id,
             cluster_id=hello.cluster_id, role=str(role), term=int(term),
@@ -106,7 +106,9 @@ def _compare(node: NodeContext, rows: list[PodStatus], done: Done[list[PodStatus
     newest = max(row.applied_index for row in ours)
     digests: dict[str, str] = {}
 
-    def second(address: str, value: tuple[Hello, Any] | None, _error: KvnodeError | None) -> None:
+    def on_digest(
+        address: str, value: tuple[Hello, Any] | None, _error: KvnodeError | None
+    ) -> None:
         digest = value[1] if value is not None else ""
         digests[address] = digest if isinstance(digest, str) else ""
         if len(digests) == len(ours):
@@ -116,14 +118,14 @@ def _compare(node: NodeContext, rows: list[PodStatus], done: Done[list[PodStatus
         if row.node_id == node.raft.id:
             digest = node.store.digest_at(common) or ""
             own = (node.transport.hello, digest)
-            node.scheduler.call_soon(second, row.address, own, None)
+            node.scheduler.call_soon(on_digest, row.address, own, None)
             continue
         node.transport.request_address(
             row.address,
             "digest",
             common,
             ASK_TIMEOUT_S,
-            partial(second, row.address),
+            partial(on_digest, row.address),
         )
 
 
@@ -146,17 +148,17 @@ def ask_values(
     """Fetch the local value of a key from every member of this cluster that ``ask_pods`` finds."""
     found: dict[str, PodValue] = {}
 
-    def each(rows: list[PodStatus] | None, _error: KvnodeError | None) -> None:
+    def on_pods(rows: list[PodStatus] | None, _error: KvnodeError | None) -> None:
         assert rows is not None, "listing pods never fails"
         # Skip nodes of other clusters, which would reject the request.
         pods = [pod for pod in rows if not pod.reachable or pod.cluster_id == node.cluster_id]
 
-        def answered(
+        def on_response(
             address: str, value: tuple[Hello, Any] | None, error: KvnodeError | None
         ) -> None:
-            held = value[1] if value is not None else None
+            stored = value[1] if value is not None else None
             found[address] = PodValue(
-                address, held if isinstance(held, bytes) else None, str(error) if error else ""
+                address, stored if isinstance(stored, bytes) else None, str(error) if error else ""
             )
             if len(found) == len(pods):
                 done([found[pod.address] for pod in pods], None)
@@ -164,21 +166,21 @@ def ask_values(
         for pod in pods:
             if not pod.reachable:
                 error = PeerUnreachable(f"unreachable: {pod.error}", took_effect="no")
-                node.scheduler.call_soon(answered, pod.address, None, error)
+                node.scheduler.call_soon(on_response, pod.address, None, error)
             elif pod.node_id == node.raft.id:
                 own = (node.transport.hello, value_of(node, key))
-                node.scheduler.call_soon(answered, pod.address, own, None)
+                node.scheduler.call_soon(on_response, pod.address, own, None)
             elif pod.level < LEVELS["value"]:
                 error = PeerUnreachable(
                     f"kvnode {pod.version} does not support this query", took_effect="no"
                 )
-                node.scheduler.call_soon(answered, pod.address, None, error)
+                node.scheduler.call_soon(on_response, pod.address, None, error)
             else:
                 node.transport.request_address(
-                    pod.address, "value", key, ASK_TIMEOUT_S, partial(answered, pod.address)
+                    pod.address, "value", key, ASK_TIMEOUT_S, partial(on_response, pod.address)
                 )
 
-    ask_pods(addresses, each)
+    ask_pods(addresses, on_pods)
 
 
 def value_of(node: NodeContext, key: bytes) -> bytes | None:

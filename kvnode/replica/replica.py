@@ -103,7 +103,7 @@ from kvnode.store.store import Store
 FIRST_CAMPAIGN_TICKS = 4
 VOLUME_FULL = "the volume is full: no log entries are accepted until space is freed"
 SWEEP_TICKS = 5
-"""Deadlines are checked once per this many ticks, so a timeout may be reported that much late."""
+"""Deadlines are checked at this interval in ticks, so a timeout may be reported up to one interval late."""
 
 
 class Replica:
@@ -240,7 +240,7 @@ class Replica:
             self.invitations,
             discover=discover,
             tried=tried,
-            write_first=self._found_cluster,
+            write_first=self._bootstrap_cluster,
         )
         self.rollback = RollbackDetector(node)
         self.outage = OutageReport(node, self.contact)
@@ -351,7 +351,7 @@ class Replica:
             TtlChange: self.key_timers.changed,
             SessionChange: self._session_changed,
             EventFired: lambda index: self.event_watches.changed(index, b"", True),
-            IndexChange: self._registry_changed,
+            IndexChange: self._catalog_changed,
             CheckChange: self.check_timers.changed,
             StagingChange: self.restorer.staging_changed,
         }
@@ -614,7 +614,7 @@ class Replica:
             node.trace("loop_stalled", {"seconds": round(stalled, 3)})
 
     def _watch_disk(self, stalled_s: float) -> None:
-        """Transfer leadership if the disk hangs: the node would stay leader but serve no write (RC-69)."""
+        """Transfer leadership if the disk hangs, because this leader could complete no write (RC-69)."""
         node = self.node
         if (
             stalled_s > node.settings.disk_stall_s
@@ -625,7 +625,9 @@ class Replica:
             self.leadership.transfer_here(None, lambda _value, _error: None)
 
     def _watch_isolation(self, stalled_s: float) -> None:
-        """Notify long waits and stale reads when new entries no longer reach this node's store."""
+        """Notify blocking queries, change feeds and stale reads when new entries stop reaching the
+        store.
+        """
         hung_s = stalled_s if stalled_s > self.node.settings.disk_stall_s else 0.0
         # A leader's data is never behind an acknowledged write.
         behind_s = 0.0 if self.node.is_leader else max(hung_s, self.lag.own_stuck_s)
@@ -651,7 +653,7 @@ class Replica:
         self.session_watches.changed(index, session_id.encode(), not session_id)
         self.sessions.changed(index, session_id, session)
 
-    def _registry_changed(self, index: int, name: bytes) -> None:
+    def _catalog_changed(self, index: int, name: bytes) -> None:
         self.registry_watches.changed(index, name, not name)
 
     def _applied(self, membership_changed: bool) -> None:
@@ -688,7 +690,7 @@ class Replica:
         self.renewals.fail_all()
         self.commits.fail_all()
 
-    def _found_cluster(self, entries: list[Entry], then: Callable[[], None]) -> None:
+    def _bootstrap_cluster(self, entries: list[Entry], then: Callable[[], None]) -> None:
         """Write the first entries of a new cluster (RC-55)."""
         node = self.node
         assert node.is_empty, "only an empty node can bootstrap a cluster"

@@ -19,7 +19,7 @@ class ReplicaSettings(Config):
     """How long a follower waits for a read index from the leader before it retries."""
     waiting_requests_max: int = 20_000
     waiting_bytes_max: int = 64 << 20
-    """With ``waiting_requests_max``, the limit on all pending requests together (RC-67)."""
+    """Maximum total size of the pending requests. ``waiting_requests_max`` limits their number (RC-67)."""
     long_write_bytes: int = 4 << 10
     """A write with more data is a *long write*, which shorter writes may overtake."""
     unapplied_bytes_max: int = 2 << 20
@@ -45,10 +45,12 @@ class ReplicaSettings(Config):
     prepared_keys_min: int = 1000
     """A delete of fewer keys is not precomputed, because it delays other writes by at most about 20 ms."""
     unprepared_bytes_max: int = 16 * 1024 * 1024
-    """A delete that needs more memory than this is precomputed at apply time, if it was not before."""
+    """A delete that needs more memory than this is always precomputed, at apply time if necessary."""
     promote_lag_entries: int = 200
     promote_stable_s: float = 1.0
-    """A learner is promoted once it has stayed within this lag for this long (RC-44)."""
+    """A learner is promoted once its lag has stayed within ``promote_lag_entries`` for this long
+    (RC-44).
+    """
     commit_spread_s: float = 0.01
     """Maximum delay before followers learn a commit index that no other message carries."""
     tombstone_age_s: float = 900.0
@@ -61,11 +63,13 @@ class ReplicaSettings(Config):
     disk_stall_s: float = 5.0
     """The leader transfers leadership if a save to its disk takes longer than this."""
     stop_wait_s: float = 3.0
-    """How long a stopping leader waits for its successor."""
+    """How long a stopping node waits for a new leader, and then for its pending requests."""
     scale_interval_s: float = 5.0
     """The interval at which the StatefulSet's size is read while a member is unreachable."""
     scale_check_s: float = 60.0
-    """The interval while all members are reachable. It reveals missing permissions early."""
+    """The interval at which the StatefulSet's size is read otherwise, to reveal missing permissions
+    early.
+    """
 
     @property
     def tick_s(self) -> float:

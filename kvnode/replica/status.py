@@ -34,7 +34,7 @@ def describe(
     """
     raft, log = node.raft, node.raft.log
     leader = raft.membership.member(raft.leader_id) if raft.leader_id is not None else None
-    reasons = (node.reason, *problems, _role_differs(node))
+    reasons = (node.reason, *problems, _role_mismatch_warning(node))
     behind = lag.problem
     connected = node.transport.connected()
     return Status(
@@ -67,17 +67,17 @@ def describe(
     )
 
 
-def _role_differs(node: NodeContext) -> str:
+def _role_mismatch_warning(node: NodeContext) -> str:
     """Return a warning if ``read_replica`` differs from the role with which the node joined."""
     membership, own = node.raft.membership, node.raft.id
     wanted = node.settings.read_replica
     if membership.member(own) is None or wanted == (own in membership.read_replicas):
         return ""
-    differs = "not a read replica, but is configured as one"
+    mismatch = "not a read replica, but is configured as one"
     if not wanted:
-        differs = "a read replica, but is not configured as one"
+        mismatch = "a read replica, but is not configured as one"
     return (
-        f"this node is {differs}: it keeps the role it joined with. To change it, remove the node (kvnode "
+        f"this node is {mismatch}: it keeps the role it joined with. To change it, remove the node (kvnode "
         "operator raft remove-peer) and start it again"
     )
 

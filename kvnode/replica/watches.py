@@ -32,7 +32,7 @@ class Watcher:
 
 
 class Watches:
-    """A limited set of watchers (RC-67), and the recent changes to the keys they can watch."""
+    """A size-limited set of watchers (RC-67), and the recent changes to the keys they can watch."""
 
     def __init__(self, count_max: int, known_from: int) -> None:
         """Allow ``count_max`` watchers. All changes after index ``known_from`` will be reported."""
@@ -119,8 +119,8 @@ class Watches:
         recent.append((index, key, tree))
         self._recent_bytes += len(key)
         while len(recent) > RECENT_MAX or self._recent_bytes > RECENT_BYTES_MAX:
-            self._known_from, forgotten, _ = recent.popleft()
-            self._recent_bytes -= len(forgotten)
+            self._known_from, evicted_key, _ = recent.popleft()
+            self._recent_bytes -= len(evicted_key)
         if not self.count:
             return
         change = (index, self._next_sequence)
@@ -149,10 +149,10 @@ class Watches:
         """
         while self._hit:
             hit, self._hit = self._hit, {}
-            spent = [
+            triggered = [
                 self._take(key, is_prefix, before) for (key, is_prefix), (_, before) in hit.items()
             ]
-            for group, (index, _) in zip(spent, hit.values(), strict=True):
+            for group, (index, _) in zip(triggered, hit.values(), strict=True):
                 for watcher in group:
                     watcher.callback(index)
         self.settled = max(self.settled, applied)

@@ -62,7 +62,10 @@ def check_peer(
 
 
 def _other_cluster(ours: Hello, theirs: Hello) -> str:
-    """Explain the rejection. Versions before 0.3.0 do not recognize a recovered cluster, but log this."""
+    """Return the rejection message for a node of another cluster.
+
+    Versions before 0.3.0 do not recognize a recovered cluster, but they log this message.
+    """
     if is_successor(ours.cluster_id, theirs.cluster_id):
         return (
             f"the cluster of {theirs.name} was replaced by kvnode operator recover; to join the "

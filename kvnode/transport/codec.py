@@ -116,7 +116,7 @@ def _entries(rows: tuple[Any, ...], prev: LogId, term_max: int) -> tuple[Entry, 
     """
     entries: list[Entry] = []
     append = entries.append
-    make = tuple.__new__
+    new_tuple = tuple.__new__
     kinds, membership = _KINDS, int(EntryKind.MEMBERSHIP)
     index, term = int(prev.index), int(prev.term)
     if prev.index + len(rows) >= INT_LIMIT:
@@ -131,7 +131,7 @@ def _entries(rows: tuple[Any, ...], prev: LogId, term_max: int) -> tuple[Entry, 
             if type(got_term) is not int or not term < got_term <= term_max:
                 raise RemoteProtocolError(f"entry {index} has an impossible term")
             term = got_term
-        entry = make(Entry, (index, term, kinds[kind], data))
+        entry = new_tuple(Entry, (index, term, kinds[kind], data))
         if kind == membership:
             _membership(data)
         append(entry)
@@ -213,13 +213,13 @@ def _decoder(kind: Any) -> Callable[[Any], Message]:
     checks = [_CHECKS[hint] for hint in get_type_hints(kind).values()]
     size = 1 + len(checks)
     numbered = list(enumerate(checks, 1))
-    make: Any = tuple.__new__
+    new_tuple: Any = tuple.__new__
 
     def decode(raw: Any) -> Message:
         if len(raw) != size:
             raise RemoteProtocolError(f"a message with {len(raw)} fields instead of {size}")
         # ``tuple.__new__`` takes half the time of ``kind(...)``.
-        message: Message = make(kind, [check(raw[at]) for at, check in numbered])
+        message: Message = new_tuple(kind, [check(raw[at]) for at, check in numbered])
         return message
 
     return decode
@@ -247,7 +247,7 @@ _NOT_NOW: Final[dict[str, type[NotNow]]] = {
         errors.PeerUnreachable,
     )
 }
-_REFUSALS: Final[dict[str, type[KvnodeError]]] = {
+_PERMANENT_ERRORS: Final[dict[str, type[KvnodeError]]] = {
     cls.__name__: cls
     for cls in (
         errors.BadRequest,
@@ -282,8 +282,8 @@ def decode_error(raw: tuple[Any, ...]) -> KvnodeError:
     name, message, took_effect, leader_id = raw
     if name == NotLeader.__name__:
         return NotLeader(leader_id or None)
-    if name in _REFUSALS:
-        return _REFUSALS[name](message)
+    if name in _PERMANENT_ERRORS:
+        return _PERMANENT_ERRORS[name](message)
     effect: TookEffect = "no" if took_effect == "no" else "unknown"
     if name in _NOT_NOW:
         return _NOT_NOW[name](message, took_effect=effect)

@@ -268,8 +268,8 @@ class PeerConnection(asyncio.Protocol):
                 if not self.is_open:
                     return
         except RemoteProtocolError as error:
-            foreign = self.peer is None and data[:2] == _TLS_RECORD
-            violation = RemoteProtocolError(SPEAKS_TLS) if foreign else error
+            is_tls = self.peer is None and data[:2] == _TLS_RECORD
+            violation = RemoteProtocolError(SPEAKS_TLS) if is_tls else error
             self.hub.reports.protocol_violated(self.node_id or self.host, violation)
             self.abort(f"protocol violation: {violation}")
 
@@ -313,9 +313,9 @@ class PeerConnection(asyncio.Protocol):
             self.lane = greeting.lane
         elif greeting.lane is not self.lane:
             raise RemoteProtocolError("the peer responded for a different lane")
-        refusal = self.hub.greet(self, greeting)
-        if refusal is not None:
-            self.refuse(*refusal)
+        rejection = self.hub.greet(self, greeting)
+        if rejection is not None:
+            self.refuse(*rejection)
             return
         if not self.dialed or self._sent_hello != self.hub.hello:
             self._send_hello()  # a dialer resends a Hello that changed while it was dialing
@@ -326,11 +326,11 @@ class PeerConnection(asyncio.Protocol):
         self.hub.greeted(self)
 
     def _on_refused(self, frame: tuple[Any, ...], *, proven: bool) -> None:
-        refused = parse_refused(frame)
+        rejection = parse_refused(frame)
         if not self.outcome.done():
-            self.outcome.set_result(PeerUnreachable(f"refused: {refused.text}", took_effect="no"))
-        self.hub.refused(self, refused, proven=proven)
-        self.abort(f"refused: {refused.text}")
+            self.outcome.set_result(PeerUnreachable(f"refused: {rejection.text}", took_effect="no"))
+        self.hub.refused(self, rejection, proven=proven)
+        self.abort(f"refused: {rejection.text}")
 
     def _on_frame(self, frame: tuple[Any, ...]) -> None:
         if self.counters is not None:
@@ -366,13 +366,13 @@ class PeerConnection(asyncio.Protocol):
             raise RemoteProtocolError("malformed request")
         framing.check_plain(payload)
         self.serving += 1
-        answer = Responder(request_id, self._respond)
+        responder = Responder(request_id, self._respond)
         if self.serving > self.hub.settings.requests_max:
             # Not a protocol violation: the peer may have timed out on requests that the driver still
             # holds.
-            answer.fail(Overloaded("too many pending requests from one peer"))
+            responder.fail(Overloaded("too many pending requests from one peer"))
         else:
-            self.hub.requested(self, method, payload, answer)
+            self.hub.requested(self, method, payload, responder)
 
     def _on_pong(self) -> None:
         if self._ping_sent_at is not None and self.counters is not None and self.lane is Lane.FAST:
@@ -384,9 +384,9 @@ class PeerConnection(asyncio.Protocol):
         assert self.peer is not None, "the handshake is not complete"
         if greeting.hello.node_id != self.peer.node_id or greeting.hello.boot != self.peer.boot:
             raise RemoteProtocolError("the peer changed its identity")
-        refusal = self.hub.greet(self, greeting)
-        if refusal is not None:
-            self.refuse(*refusal)
+        rejection = self.hub.greet(self, greeting)
+        if rejection is not None:
+            self.refuse(*rejection)
             return
         self.peer = greeting.hello
         self.hub.greeted(self)
@@ -472,9 +472,9 @@ class PeerConnection(asyncio.Protocol):
                         (framing.ANSWER, request_id, value), self.hub.settings.frame_bytes_max
                     )
                 )
-            except LocalProtocolError as broken:
+            except LocalProtocolError as failure:
                 # Send an error instead, so that the peer does not wait until its deadline.
-                error = PeerUnreachable(f"the response {broken}", took_effect="unknown")
+                error = PeerUnreachable(f"the response {failure}", took_effect="unknown")
         if error is not None:
             self.send_soon(pack_frame((framing.FAILURE, request_id, *encode_error(error))))
 

@@ -98,14 +98,16 @@ class Dialer:
         try:
             async with asyncio.timeout_at(deadline):
                 connection = await self.dial([address], Lane.ASK, "")
-            answer: asyncio.Future[tuple[Any, KvnodeError | None]] = self._hub.loop.create_future()
+            response: asyncio.Future[tuple[Any, KvnodeError | None]] = (
+                self._hub.loop.create_future()
+            )
 
-            def answered(value: Any, problem: KvnodeError | None) -> None:
-                if not answer.done():
-                    answer.set_result((value, problem))
+            def on_response(value: Any, problem: KvnodeError | None) -> None:
+                if not response.done():
+                    response.set_result((value, problem))
 
-            connection.request(method, payload, deadline, answered)
-            value, problem = await answer
+            connection.request(method, payload, deadline, on_response)
+            value, problem = await response
             if problem is None:
                 assert connection.peer is not None, "dial returns greeted connections"
                 done((connection.peer, value), None)

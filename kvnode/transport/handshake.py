@@ -155,7 +155,7 @@ def parse_refused(frame: tuple[Any, ...]) -> RefusedFrame:
         raise RemoteProtocolError("malformed REFUSED frame")
     _, reason, text, cluster_id = frame[:4]
     try:
-        refusal = RejectReason(reason)
+        known_reason = RejectReason(reason)
     except ValueError:
-        refusal = None
-    return RefusedFrame(refusal, text, cluster_id)
+        known_reason = None
+    return RefusedFrame(known_reason, text, cluster_id)

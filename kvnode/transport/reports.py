@@ -33,8 +33,7 @@ class Reports:
     def _may_log(self, key: str) -> bool:
         return self._limiter.allows(key, self._time())
 
-    # -- persistent peers
-    # -------------------------------------------------------------------------------
+    # -- persistent peers --------------------------------------------------------------------------
 
     def peer_connected(self, node_id: NodeId) -> None:
         """Report that both lanes to a peer are up."""
@@ -55,8 +54,7 @@ class Reports:
         if self._may_log(f"unsendable {node_id}"):
             log.error("message_unsendable", peer=node_id)
 
-    # -- handshakes
-    # -------------------------------------------------------------------------------------
+    # -- handshakes --------------------------------------------------------------------------------
 
     def handshake_failed(self, refusal: HandshakeRefusal) -> None:
         """Report a failed TLS handshake."""

@@ -41,11 +41,11 @@ ALLOW_NONE: Final = "allow-none"
 SECRET_CHARS_MIN: Final = 16
 SECRET_CHARS_MAX: Final = 1024
 BOM_COMMENT: Final = BYTE_ORDER_MARK + "#"
-"""A comment after a byte-order mark. Version 0.1.0 reads a long one as a secret, so it is accepted as
-one.
+"""The prefix of a comment line after a byte-order mark. Version 0.1.0 reads such a line as a secret if
+it is long enough, so this version accepts it too.
 """
 SECRETS_MAX: Final = 16
-"""Limited because every proof is checked against all secrets."""
+"""Maximum number of secrets. The limit exists because every proof is checked against all of them."""
 NONCE_BYTES: Final = 32
 MAC_BYTES: Final = 32
 VERSION: Final = 1
@@ -272,7 +272,7 @@ class SecretExchange:
         A dialer sends its ``HELLO`` next.
 
         Raises:
-            Unproven: This node has no secret.
+            SecretNotProven: This node has no secret.
             RemoteProtocolError: The challenge is malformed or unexpected.
         """
         if self._dialed:
@@ -292,7 +292,7 @@ class SecretExchange:
         """Verify a handshake frame and return the ``HELLO`` or ``REFUSED``, unwrapped from its proof.
 
         Raises:
-            Unproven: A required proof is missing or wrong.
+            SecretNotProven: A required proof is missing or wrong.
             RemoteProtocolError: The frame is malformed or unexpected.
         """
         if frame[0] == framing.PROOF:
@@ -314,8 +314,8 @@ class SecretExchange:
         proof = self._proof
         if proof is None:
             return frame
-        waits = proof.is_challenged and not self._proven if self._dialed else self._proven
-        return proof.prove(frame) if waits else frame
+        expects_proof = proof.is_challenged and not self._proven if self._dialed else self._proven
+        return proof.prove(frame) if expects_proof else frame
 
     def _begin(self) -> Proof:
         self._proof = Proof(self._secrets, dialed=self._dialed, channel=self._channel)

@@ -46,8 +46,9 @@ class TransportSettings:
     timer, so a pause of this process closes no connection.
     """
     bulk_silent_pings_max: int = 15
-    """The limit for bulk and snapshot lanes, where queued data can delay a ping. A shrinking write
-    buffer counts as activity, and the bulk lane is also closed when the fast lane breaks.
+    """Replaces ``silent_pings_max`` on bulk and snapshot lanes, where queued data can delay a ping. A
+    shrinking write buffer counts as activity, and the bulk lane is also closed when the fast lane
+    breaks.
     """
     snapshot_window: int = 64
     """Maximum number of unacknowledged snapshot chunks."""

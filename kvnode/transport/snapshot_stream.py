@@ -116,16 +116,16 @@ class SnapshotStreamSender:
 
     async def _next(self, next_chunk: Callable[[Done[bytes]], None]) -> bytes:
         """Get the next chunk from the driver. Fails early if the peer aborts or the connection is lost."""
-        given: list[bytes | KvnodeError] = []
+        results: list[bytes | KvnodeError] = []
 
         def done(chunk: bytes | None, error: KvnodeError | None) -> None:
-            given.append(error if error is not None else chunk or b"")
+            results.append(error if error is not None else chunk or b"")
             self._changed.set()
 
         next_chunk(done)
-        await self._until(lambda: bool(given), self._settings.snapshot_stall_s)
+        await self._until(lambda: bool(results), self._settings.snapshot_stall_s)
         self._check(self._finished)
-        chunk = given[0]
+        chunk = results[0]
         if isinstance(chunk, KvnodeError):
             raise chunk
         return chunk

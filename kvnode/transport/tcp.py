@@ -139,7 +139,7 @@ class TcpTransport:
         self._listener = (
             PlainListener(lambda: PeerConnection(self))
             if self.tls is None
-            else self._make_tls_listener(self.tls)
+            else self._create_tls_listener(self.tls)
         )
         await self._listener.start(*self._bind)
         self.port = self._listener.port
@@ -257,8 +257,8 @@ class TcpTransport:
         else:
             try:
                 connection.request(method, payload, self.loop.time() + timeout_s, done)
-            except LocalProtocolError as broken:
-                error = broken
+            except LocalProtocolError as failure:
+                error = failure
             else:
                 return
         self.loop.call_soon(done, None, error)
@@ -288,7 +288,7 @@ class TcpTransport:
                 task = self.spawn(
                     self.dialer.ask(target, method, payload, deadline, done), f"ask {address}"
                 )
-                task.add_done_callback(self._asked)
+                task.add_done_callback(self._address_request_done)
                 return
             error = Overloaded("too many pending requests to addresses")
         self.loop.call_soon(done, None, error)
@@ -328,7 +328,7 @@ class TcpTransport:
         """Return for each peer whether both lanes are up; see ``kvnode.ports.Transport``."""
         return {node_id: peer.is_connected for node_id, peer in self._peers.items()}
 
-    def _asked(self, _: object) -> None:
+    def _address_request_done(self, _: object) -> None:
         self._asks -= 1
 
     # --- sending ----------------------------------------------------------------------------------
@@ -356,7 +356,7 @@ class TcpTransport:
         if not self._closing and self.handler is not None:
             self.handler.on_unreachable(node_id)
 
-    # --- Hub: callbacks from connections ----------------------------------------------------------
+    # --- ConnectionOwner: callbacks from connections ----------------------------------------------
 
     def opened(self, connection: PeerConnection) -> None:
         """Register a new connection and enforce the limits on incoming ones."""
@@ -386,8 +386,8 @@ class TcpTransport:
     ) -> tuple[RejectReason, str] | None:
         """Accept or reject a peer's ``Hello``, and record the boot number of an accepted peer."""
         theirs = greeting.hello
-        refusal = None if connection.dialed else check_expected_node(self._hello, greeting)
-        refusal = refusal or check_peer(
+        rejection = None if connection.dialed else check_expected_node(self._hello, greeting)
+        rejection = rejection or check_peer(
             self._hello,
             theirs,
             lane=greeting.lane,
@@ -396,15 +396,15 @@ class TcpTransport:
             rolled_back=self.is_rolled_back(theirs),
         )
         if self.tls is not None and not connection.dialed:  # a dialer has checked the name already
-            refusal = self.tls.check_certificate(connection.certificate, theirs) or refusal
-        if refusal is None:
+            rejection = self.tls.check_certificate(connection.certificate, theirs) or rejection
+        if rejection is None:
             if connection.peer is None:
-                refusal = self._boots.enter(theirs)
+                rejection = self._boots.enter(theirs)
             else:
                 self._boots.update(theirs)
-        if refusal is not None:
-            self.reports.refused(connection.host, theirs, *refusal)
-        return refusal
+        if rejection is not None:
+            self.reports.refused(connection.host, theirs, *rejection)
+        return rejection
 
     def greeted(self, connection: PeerConnection) -> None:
         """Handle an accepted ``Hello``: close connections of older processes and notify the driver."""
@@ -458,7 +458,7 @@ class TcpTransport:
                 raise RemoteProtocolError("a Raft message with a wrong sender or receiver")
         if self._closing or not messages:
             return
-        if self._listens_to(sender):
+        if self._accepts_raft_from(sender):
             self.handler.on_messages(sender, messages)
         else:
             self.metrics.messages_foreign += len(messages)
@@ -481,23 +481,23 @@ class TcpTransport:
         sender = connection.peer
         assert sender is not None, "greeted"
         assert self.handler is not None, "started"
-        refusal = ""
-        if self._closing or not self._listens_to(sender):
-            refusal = "the sender is not in the receiver's cluster"
+        rejection = ""
+        if self._closing or not self._accepts_raft_from(sender):
+            rejection = "the sender is not in the receiver's cluster"
         elif self._incoming is not None:
-            refusal = f"a snapshot from {self._incoming.sender.node_id} is being received"
+            rejection = f"a snapshot from {self._incoming.sender.node_id} is being received"
             if self._incoming.sender.node_id == sender.node_id:
                 # The sender has abandoned that stream. Close it so that the next attempt can start.
                 self._incoming.connection.abort("replaced by a newer stream from the same sender")
         incoming = SnapshotStreamReceiver(connection, sender, self.handler, self._stream_finished)
-        incoming.begin(frame, refusal)
-        if connection.is_open and not refusal:
+        incoming.begin(frame, rejection)
+        if connection.is_open and not rejection:
             self._incoming = incoming
         return incoming
 
     # --- helpers ----------------------------------------------------------------------------------
 
-    def _listens_to(self, sender: Hello) -> bool:
+    def _accepts_raft_from(self, sender: Hello) -> bool:
         ours = self._hello.cluster_id
         if ours:
             return sender.cluster_id == ours
@@ -509,7 +509,7 @@ class TcpTransport:
             self._incoming = None
         self.metrics.snapshots_received += ok
 
-    def _make_tls_listener(self, tls: PeerTls) -> TlsListener:
+    def _create_tls_listener(self, tls: PeerTls) -> TlsListener:
         def plaintext_rejection() -> bytes:
             return pack_frame(refused_frame(RejectReason.TLS, PLAIN_REFUSED, self._hello))
 

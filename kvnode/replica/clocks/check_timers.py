@@ -108,8 +108,9 @@ class CheckTimers:
             self._critical.drop(key)
 
     def appended(self, command: Command, index: int) -> None:
-        """Record a command that this leader appended. Checks that it updates cannot expire until it
-        applies.
+        """Record a command that this leader appended.
+
+        The checks that it updates cannot expire until it has been applied.
         """
         if isinstance(command, Idempotent):
             command = command.command

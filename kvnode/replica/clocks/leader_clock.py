@@ -121,8 +121,8 @@ class LeaderClock:
         """
         term = self.term
 
-        def decided(_result: Result | None, error: KvnodeError | None) -> None:
+        def on_result(_result: Result | None, error: KvnodeError | None) -> None:
             if self.term == term:
                 done(error is None)
 
-        return decided
+        return on_result

@@ -105,8 +105,8 @@ class LockDelays:
         locks = [(at, op) for at, op in enumerate(command.ops) if op.verb == Verb.LOCK]
         delayed = [at for at, op in locks if self.is_running(op.key)]
         if delayed:
-            problems = tuple([TxnError(at, int(TxnErrorReason.LOCK_DELAY)) for at in delayed])
-            return Result(TxnOutcome((), problems), index)
+            errors = tuple([TxnError(at, int(TxnErrorReason.LOCK_DELAY)) for at in delayed])
+            return Result(TxnOutcome((), errors), index)
         return command._replace(as_of=index) if locks else command
 
     def _stamp(self, command: Command) -> Command:

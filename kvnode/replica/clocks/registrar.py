@@ -136,15 +136,16 @@ class Registrar:
     def _sweep(self, registry: CatalogReader, named: dict[str, list[Member]]) -> None:
         """Scan the next page of catalog nodes, and deregister former members."""
         page = registry.nodes_after(self._swept, SWEEP_PAGE_SIZE)
-        left = [
+        former_members = [
             node.name for node in page if node.name not in named and _is_member(node.name, registry)
         ]
-        for name in left:
+        for name in former_members:
             self._propose(name, Deregister(name, keeps_unbound=True))
-        # Repeat this page until they are gone: the proposal may fail or be skipped for one in flight.
-        if not left:
+        # Repeat this page until its former members are gone. A proposal may fail, or be skipped because
+        # another one for the same node is in flight.
+        if not former_members:
             self._swept = page[-1] if len(page) == SWEEP_PAGE_SIZE else None
-        self._is_sweeping = bool(left) or self._swept is not None
+        self._is_sweeping = bool(former_members) or self._swept is not None
 
     def _is_due(self, number: int, count: int) -> bool:
         """Whether the stable member at position ``number`` is reconciled in this round."""
@@ -178,7 +179,7 @@ class Registrar:
     def _register(
         self, name: str, members: list[Member], registry: CatalogReader, status: str
     ) -> Register:
-        member = self._chosen(members)
+        member = self._preferred_member(members)
         host, port = self._address(member)
         before = registry.node(name)
         node = CatalogNode(
@@ -200,16 +201,16 @@ class Registrar:
         )
         return Register(name, node, service, (check,), forced=True)
 
-    def _chosen(self, members: list[Member]) -> Member:
+    def _preferred_member(self, members: list[Member]) -> Member:
         is_reachable = self._node.raft.is_reachable
         return next((member for member in members if is_reachable(member.node_id)), members[0])
 
     def _address(self, member: Member) -> tuple[str, int]:
-        shown = current_address(self._node, self._book, member)
+        advertised = current_address(self._node, self._book, member)
         with suppress(ValueError):
-            address = parse_address(shown, 0)
+            address = parse_address(advertised, 0)
             return address.host, address.port
-        return shown, 0
+        return advertised, 0
 
     # -- proposing ----------------------------------------------------------------------------------
 

@@ -47,7 +47,7 @@ REQUESTS_MAX: Final = 8
 RESPONSE_BYTES_MAX: Final = 1 << 20
 """Maximum size of the sessions in one response. The remaining renewals are retried."""
 RETRY_LATER: Final = False
-"""In a response, means "retry this renewal", in place of a session or None."""
+"""The result for a renewal that must be retried. Any other result is a session or None."""
 
 _NO_LEADER: Final = "No cluster leader"
 
@@ -166,7 +166,9 @@ class Renewals:
         elif not self._node.is_leader:
             done(None, NotLeader(self._node.raft.leader_id))
         else:
-            self._renew_confirmed(list(payload), lambda found, error: done(_portable(found), error))
+            self._renew_confirmed(
+                list(payload), lambda found, error: done(_encode_for_peer(found), error)
+            )
 
     def _renew_confirmed(self, ids: list[str], done: Done[Any]) -> None:
         """Renew the sessions once this leader is confirmed and its store has caught up."""
@@ -218,22 +220,22 @@ class Renewals:
         self._sent -= len(batch)
         if not isinstance(found, (list, tuple)) or len(found) != len(batch):
             found = [RETRY_LATER] * len(batch)  # retrying is safe whatever the outcome was
-        back: list[_Renewal] = []
+        to_retry: list[_Renewal] = []
         for renewal, item in zip(batch, found, strict=True):
             if item is RETRY_LATER:
-                back.append(renewal)
+                to_retry.append(renewal)
                 continue
             try:
                 self._finish(renewal, _parse(item), None)
             except RemoteProtocolError as failure:
                 self._finish(renewal, None, failure)
         if self._node.stopped:
-            for renewal in back:
+            for renewal in to_retry:
                 self._finish(renewal, None, NoLeader(STOPPING))
             return
-        self._waiting.extendleft(reversed(back))
-        if back:  # they are about to be resent, so no sweep would ever find them in the queue
-            self._fail_late(self._node.scheduler.time())
+        self._waiting.extendleft(reversed(to_retry))
+        if to_retry:  # they are about to be resent, so no sweep would ever find them in the queue
+            self._fail_expired(self._node.scheduler.time())
         if self._waiting and error is None:
             self._node.wake()
 
@@ -248,18 +250,18 @@ class Renewals:
     def sweep(self, now: float) -> None:
         """Fail the renewals whose deadline has passed. Called periodically."""
         while self._confirmed and self._confirmed[0].deadline <= now:
-            behind = Timeout("the leader could not catch up in time", took_effect="no")
-            self._confirmed.popleft().done(None, behind)
-        self._fail_late(now)
+            timeout = Timeout("the leader could not catch up in time", took_effect="no")
+            self._confirmed.popleft().done(None, timeout)
+        self._fail_expired(now)
 
-    def _fail_late(self, now: float) -> None:
-        late = [renewal for renewal in self._waiting if renewal.deadline <= now]
-        if late:
+    def _fail_expired(self, now: float) -> None:
+        expired = [renewal for renewal in self._waiting if renewal.deadline <= now]
+        if expired:
             self._waiting = deque(r for r in self._waiting if r.deadline > now)
         error: KvnodeError = NoLeader(_NO_LEADER)
         if self._node.raft.leader_id is not None:
             error = Timeout("the leader did not respond in time", took_effect="no")
-        for renewal in late:
+        for renewal in expired:
             self._finish(renewal, None, error)
 
     def fail_all(self) -> None:
@@ -271,7 +273,7 @@ class Renewals:
             self._finish(renewal, None, NoLeader(STOPPING))
 
 
-def _portable(found: list[Any] | None) -> list[Any] | None:
+def _encode_for_peer(found: list[Any] | None) -> list[Any] | None:
     """Prepare results for a peer: a session with more checks than an array allows is sent as bytes."""
     return found and [
         msgpack.packb(session)

@@ -22,7 +22,7 @@ RETRY_S: Final = 1.0
 """The delay before a failed expiry is proposed again."""
 WALK_AT_ONCE: Final = 200
 ENDS_AT_ONCE: Final = 200
-"""With ``WALK_AT_ONCE``, the maximum number of sessions expired and scanned per tick."""
+"""Maximum number of sessions expired per tick. ``WALK_AT_ONCE`` limits the sessions scanned per tick."""
 
 
 class SessionTimers:
@@ -62,7 +62,7 @@ class SessionTimers:
         self._walked = None
 
     def members_changed(self) -> None:
-        """Rescan all sessions, because the node of some may be gone."""
+        """Rescan all sessions, because some may belong to a node that has left."""
         self._walked = ""
 
     def created(self, session: Session) -> None:

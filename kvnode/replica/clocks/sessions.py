@@ -55,17 +55,17 @@ class SessionManager:
         """
         scheduler = self._node.scheduler
         self._foreign_until = scheduler.time() + FOREIGN_S
-        scheduler.call_later(FOREIGN_S + 1, self._end_foreign)
+        scheduler.call_later(FOREIGN_S + 1, self._end_unknown_node_grace)
         if self._clock.term is not None:
             self.timers.begin()
 
-    def _end_foreign(self) -> None:
+    def _end_unknown_node_grace(self) -> None:
         if self._clock.term is not None and not self._node.stopped:
             self.timers.members_changed()
 
     def begin(self) -> None:
         """Start the timers, because this node has become the leader."""
-        self._learn_names()
+        self._load_member_names()
         self.timers.begin()
 
     def stop(self) -> None:
@@ -77,12 +77,14 @@ class SessionManager:
         self.timers.run()
 
     def members_changed(self) -> None:
-        """Rescan the sessions after a membership was committed, because the node of some may be gone."""
+        """Rescan the sessions after a membership change, because some may belong to a node that has
+        left.
+        """
         if self._clock.term is not None:
-            self._learn_names()
+            self._load_member_names()
             self.timers.members_changed()
 
-    def _learn_names(self) -> None:
+    def _load_member_names(self) -> None:
         log = self._node.raft.log
         # Use the committed membership, because an uncommitted removal may still be rolled back.
         membership = log.membership_at(log.commit_index)

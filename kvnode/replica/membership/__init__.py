@@ -27,6 +27,6 @@ Leaving:
 Discovery only supplies addresses to try; it never adds, removes or counts a member (RC-56). A cluster's
 first entry is written only after every expected node has durably pledged to join it (RC-55).
 
-Each class receives the ``Node`` and its other dependencies through its constructor. None depends on
-``Replica``.
+Each class receives the ``NodeContext`` and its other dependencies through its constructor. None depends
+on ``Replica``.
 """

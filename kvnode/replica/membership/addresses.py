@@ -70,7 +70,9 @@ class AddressBook:
         return self._heard.get(node_id)
 
     def recently_seen(self, cluster_id: str) -> frozenset[NodeId]:
-        """Return the most recently seen nodes of a cluster, which this node may still be joining."""
+        """Return the most recently seen nodes of a cluster, even if they are not in the local
+        membership.
+        """
         hellos = (hello for hello in reversed(self._heard.values()) if hello.cluster_id)
         last = islice(hellos, SEEN_LATELY_MAX)
         return frozenset(hello.node_id for hello in last if hello.cluster_id == cluster_id)

@@ -60,10 +60,10 @@ class Admission:
             self._admit(request, done)
         else:
             leader = self._book.hello_of(node.raft.leader_id or node.raft.id)
-            hop = list(payload)
+            forwarded = list(payload)
             if leader is not None and leader.level >= LEVELS["join_hop with a version"]:
-                hop = [*request.member, *request[1:]]
-            self._leadership.ask("join_hop", hop, done)
+                forwarded = [*request.member, *request[1:]]
+            self._leadership.ask("join_hop", forwarded, done)
 
     def serve_join_hop(self, _sender: Hello, payload: Any, done: Done[Any]) -> None:
         """Handle a join request forwarded by a follower."""
@@ -76,8 +76,8 @@ class Admission:
     def _admit(self, request: _JoinRequest, done: Done[Any]) -> None:
         level = self._upgrade.level_needed()
         if request.level < level:
-            text = version_too_old_message(request.member.name, request.version, level)
-            done(None, MembershipRefused(text))
+            message = version_too_old_message(request.member.name, request.version, level)
+            done(None, MembershipRefused(message))
         else:
             self._manager.admit(request.member, done, read_replica=request.read_replica)
 
@@ -96,7 +96,7 @@ def _parse(payload: Any) -> _JoinRequest | None:
     """
     match payload:
         case (str(node_id), str(name), str(address), *rest) if all(
-            0 < len(text) <= 512 for text in (node_id, name, address)
+            0 < len(message) <= 512 for message in (node_id, name, address)
         ):
             member = Member(NodeId(node_id), name, address)
         case _:

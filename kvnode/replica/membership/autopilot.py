@@ -100,11 +100,11 @@ class Autopilot:
             return
         voters = raft.membership.voters
         silent_voters = len(voters.intersection(self._silent))
-        needed = silent_voters >= max(1, len(voters) // 2) or len(voters) - 1 < max(
+        must_keep_voters = silent_voters >= max(1, len(voters) // 2) or len(voters) - 1 < max(
             1, parameters.min_quorum
         )
         for node_id, silent_since in sorted(self._silent.items()):
-            if now - silent_since >= grace_s and not (needed and node_id in voters):
+            if now - silent_since >= grace_s and not (must_keep_voters and node_id in voters):
                 self._removing = True
                 self._manager.remove_lost("dead_member_removed", node_id, {}, self._removed)
                 return  # one at a time; a later run sees the result

@@ -60,8 +60,8 @@ class Pledge(NamedTuple):
         except (TypeError, RecursionError) as error:
             raise ValueError(f"not a pledge: {error}") from error
         ids = {member.node_id for member in found}
-        texts = isinstance(cluster_id, str) and isinstance(bootstrapper, str)
-        if not texts or not cluster_id or bootstrapper not in ids or len(ids) != len(found):
+        are_strings = isinstance(cluster_id, str) and isinstance(bootstrapper, str)
+        if not are_strings or not cluster_id or bootstrapper not in ids or len(ids) != len(found):
             raise ValueError("not a pledge: invalid cluster id, bootstrapper or member list")
         return Pledge(cluster_id, NodeId(bootstrapper), found)
 
@@ -88,13 +88,13 @@ class Pledge(NamedTuple):
         name, responds that it is empty and does not hold the pledge.
         """
         return self.bootstrapper == own or any(
-            answer.empty
-            and answer.pledged_to != self.cluster_id
+            response.empty
+            and response.pledged_to != self.cluster_id
             and (
-                answer.hello.node_id == self.bootstrapper
-                or answer.hello.name == self.bootstrapper_name
+                response.hello.node_id == self.bootstrapper
+                or response.hello.name == self.bootstrapper_name
             )
-            for answer in answers
+            for response in answers
         )
 
 
@@ -145,6 +145,6 @@ def first_entries(members: tuple[Member, ...], level: int) -> list[Entry]:
     data = Membership(voters=voters, members=tuple(sorted(members))).encode()
     entries = [Entry(Index(1), FIRST_TERM, EntryKind.MEMBERSHIP, data)]
     if level:
-        raised = encode(RaiseLevel(level))
-        entries.append(Entry(Index(2), FIRST_TERM, EntryKind.COMMAND, raised))
+        raise_level = encode(RaiseLevel(level))
+        entries.append(Entry(Index(2), FIRST_TERM, EntryKind.COMMAND, raise_level))
     return entries

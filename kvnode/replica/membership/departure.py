@@ -116,22 +116,22 @@ class Departure:
         node.transport.hello = node.transport.hello._replace(stopping=True)
         now = node.scheduler.time()
         self._wait_max_s = node.settings.majority_wait_s if patient else 0.0
-        self._ask_scale()
+        self._fetch_scale()
         known_by = now + SCALE_WAIT_S if self._scaling.is_on and node.cluster_id else now
         self._await_scale(known_by)
 
     # -- checking for a scale-down ------------------------------------------------------------------
 
-    def _ask_scale(self) -> None:
+    def _fetch_scale(self) -> None:
         if not self._scaling.is_on or not self._node.cluster_id or self._asking_scale:
             return
         self._asking_scale = True
 
-        def known(scale: Scale | None, _error: KvnodeError | None) -> None:
+        def on_scale(scale: Scale | None, _error: KvnodeError | None) -> None:
             self._asking_scale = False
             self._scale, self._scale_at = scale, self._node.scheduler.time()
 
-        self._scaling.ask(known)
+        self._scaling.ask(on_scale)
 
     def _await_scale(self, known_by: float) -> None:
         node, now = self._node, self._node.scheduler.time()
@@ -153,8 +153,8 @@ class Departure:
         """
         node, now = self._node, self._node.scheduler.time()
         self._waited_s = now - began
-        over = node.stopped or self._waited_s >= self._wait_max_s
-        if over or self._is_surplus or not self._quorum.is_possible:
+        must_stop = node.stopped or self._waited_s >= self._wait_max_s
+        if must_stop or self._is_surplus or not self._quorum.is_possible:
             self._stop_waiting("majority_not_reached")
             return
         missing = self._quorum.missing()
@@ -194,10 +194,10 @@ class Departure:
         """Transfer leadership. Requests are still accepted, and are forwarded to the new leader."""
         node = self._node
         self._transfer()
-        handed_over = not node.is_leader and node.raft.leader_id is not None
+        transferred = not node.is_leader and node.raft.leader_id is not None
         # There is no successor in a single-node cluster, or if the whole cluster is stopping.
         alone = not node.cluster_id or not any(node.transport.connected().values())
-        if not (handed_over or alone or node.stopped) and node.scheduler.time() < deadline:
+        if not (transferred or alone or node.stopped) and node.scheduler.time() < deadline:
             node.scheduler.call_later(node.settings.tick_s, self._await_transfer, deadline)
         elif alone or node.stopped:
             self._finish()
@@ -213,11 +213,11 @@ class Departure:
     def _successor(self) -> NodeId | None:
         """Return the most up-to-date voter that is known to stay, or None to let ``Leadership`` choose."""
         raft, scale = self._node.raft, self._scale
-        there = self._quorum.staying() & raft.reachable()
+        available = self._quorum.staying() & raft.reachable()
         staying = [
             member.node_id
             for member in raft.membership.members
-            if member.node_id in there and not (scale and scale.is_surplus(member.name))
+            if member.node_id in available and not (scale and scale.is_surplus(member.name))
         ]
         return max(staying, key=raft.match_index, default=None)
 
@@ -228,21 +228,21 @@ class Departure:
         self._was_surplus |= self._is_surplus
         # If the size cannot be read, neither request the removal nor give up on it.
         wanted_again = self._scale is not None and not self._is_surplus
-        waits = self._asking_scale or (self._was_surplus and not wanted_again)
-        if node.stopped or self._removal.is_stored or not waits or now >= deadline:
-            if waits and not self._removal.is_stored:
+        should_wait = self._asking_scale or (self._was_surplus and not wanted_again)
+        if node.stopped or self._removal.is_stored or not should_wait or now >= deadline:
+            if should_wait and not self._removal.is_stored:
                 node.trace("removal_not_reached", {"reason": node.reason})
             self._finish()
             return
         if node.is_leader:
             self._transfer()
         elif self._scaling.is_on and now - self._scale_at >= SCALE_AGE_S:
-            self._ask_scale()
+            self._fetch_scale()
         elif self._is_surplus and not self._asking_removal and not self._removal.is_known:
-            self._ask_removal()
+            self._request_removal()
         node.scheduler.call_later(REMOVAL_PAUSE_S, self._await_removal, deadline)
 
-    def _ask_removal(self) -> None:
+    def _request_removal(self) -> None:
         node = self._node
         self._asking_removal = True
 
@@ -264,7 +264,7 @@ class Departure:
             node.close_requests(True)  # the leader no longer accepts requests from this node
         drained = False
 
-        def was_drained() -> None:
+        def on_drained() -> None:
             nonlocal drained
             drained = True
 
@@ -275,7 +275,7 @@ class Departure:
             else:
                 self._end()
 
-        self._drain(was_drained)
+        self._drain(on_drained)
         end_when_done(node.scheduler.time() + node.settings.stop_wait_s)
 
     def _end(self) -> None:

@@ -135,12 +135,12 @@ class Formation:
         if addresses:
             self._book.seeds = list(wanted)
         pledge = own_pledge(self._node)
-        promised = [member.address for member in pledge.members] if pledge is not None else []
-        wanted = list(dict.fromkeys((*wanted, *self._invitations.addresses, *promised)))
+        pledged = [member.address for member in pledge.members] if pledge is not None else []
+        wanted = list(dict.fromkeys((*wanted, *self._invitations.addresses, *pledged)))
         if not wanted:
             self._wait("" if error is not None else "discovery returned no addresses yet")
             return
-        answers: list[WhoResponse] = []
+        responses: list[WhoResponse] = []
         saved_before = self._saved
         missing = len(wanted)
 
@@ -152,12 +152,12 @@ class Formation:
             self._tried(address, "" if error is None else str(error))
             found = WhoResponse.parse(*value) if value is not None else None
             if found is not None:
-                answers.append(found)
+                responses.append(found)
             if missing == 0 and (self._saves or self._saved != saved_before):
                 # The responses predate a change of this node's pledge, so ask again.
                 self._wait()
             elif missing == 0:
-                self._decide(answers, asked=len(wanted))
+                self._decide(responses, asked=len(wanted))
 
         for address in wanted:
             self._node.transport.request_address(
@@ -171,8 +171,12 @@ class Formation:
         own, settings = self._node.own_member(), self._node.settings
         pledge = own_pledge(self._node)
         for hello, _, _ in answers:
-            theirs, who = hello.cluster_id, hello.node_id
-            if theirs and who != own.node_id and (pledge is None or pledge.allows(theirs, who)):
+            their_cluster, node_id = hello.cluster_id, hello.node_id
+            if (
+                their_cluster
+                and node_id != own.node_id
+                and (pledge is None or pledge.allows(their_cluster, node_id))
+            ):
                 self._join(hello)
                 return
         if pledge is not None:
@@ -181,8 +185,8 @@ class Formation:
             else:
                 self._wait(f"pledged to a cluster that {pledge.bootstrapper_name} is bootstrapping")
         elif not settings.bootstrap_expect:
-            why = settings.founding_ruled_out or "not configured to bootstrap one"
-            self._wait(f"no cluster found among {asked} addresses; {why}")
+            reason = settings.founding_ruled_out or "not configured to bootstrap one"
+            self._wait(f"no cluster found among {asked} addresses; {reason}")
         else:
             found = initial_members(own, settings.bootstrap_expect, answers)
             if isinstance(found, str):
@@ -197,25 +201,25 @@ class Formation:
         own = self._node.raft.id
         pledge = Pledge(cluster_id_of(own, members), own, members)
         self.reason = "collecting pledges"
-        self._save("", pledge.encode(), lambda: self._ask_pledges(pledge))
+        self._save("", pledge.encode(), lambda: self._request_pledges(pledge))
 
-    def _ask_pledges(self, pledge: Pledge) -> None:
+    def _request_pledges(self, pledge: Pledge) -> None:
         others = [m for m in pledge.members if m.node_id != pledge.bootstrapper]
         missing = len(others)
-        refused: list[str] = []
+        rejected_by: list[str] = []
         level = self._node.transport.hello.level
 
         def on_response(name: str, value: Any, error: KvnodeError | None) -> None:
             nonlocal missing, level
             missing -= 1
             if error is not None or value is None or value[1] is not True:
-                refused.append(name)
+                rejected_by.append(name)
             else:
                 level = min(level, value[0].level)
-            if missing == 0 and not refused:
+            if missing == 0 and not rejected_by:
                 self._create_cluster(pledge, level)
             elif missing == 0:
-                self._wait(f"no pledge from {', '.join(sorted(refused))}")
+                self._wait(f"no pledge from {', '.join(sorted(rejected_by))}")
 
         if not others:
             self._create_cluster(pledge, level)
@@ -249,7 +253,7 @@ class Formation:
         except ValueError:
             pledge = None
         expect = self._node.settings.bootstrap_expect
-        mine = own_pledge(self._node)
+        current_pledge = own_pledge(self._node)
         if (
             pledge is None
             or self._saves
@@ -260,7 +264,7 @@ class Formation:
             or len(pledge.members) != expect
             or self._node.raft.id not in {m.node_id for m in pledge.members}
             # The same bootstrapper may retry, because it has not created the cluster of the old pledge.
-            or (mine is not None and mine.bootstrapper != pledge.bootstrapper)
+            or (current_pledge is not None and current_pledge.bootstrapper != pledge.bootstrapper)
         ):
             done(False, None)
             return

@@ -1,9 +1,11 @@
-"""Detects nodes that lag behind the leader and do not catch up: this one, and on a leader each member.
+"""Detects nodes that lag behind the leader and do not catch up.
 
-A node is behind if it has not synced the entries that were committed at the previous check, and it gains if
-fewer are missing than then. It is *stuck* after several consecutive checks without a gain, until it has
-caught up. Checks are counted in this node's ticks, so a pause or a clock jump does not count. A quorum holds
-every committed entry, so a quorum is never stuck, however busy the cluster is.
+A follower monitors itself, and the leader monitors every other member.
+
+A node is *behind* if it has not synced the entries that were committed at the previous check. It is
+*stuck* once its lag has not shrunk for several consecutive checks, and stays so until it has caught up.
+Checks are counted in this node's ticks, so a pause or a clock jump does not count. A quorum holds every
+committed entry, so a quorum is never stuck, however busy the cluster is.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ from kvnode.replica.node import NodeContext
 
 CHECK_INTERVAL_S: Final = 3.0
 STUCK_CHECKS: Final = 4
-"""A node is stuck after this many consecutive checks without a gain."""
+"""A node is stuck after this many consecutive checks in which its lag did not shrink."""
 DISK_HUNG_S: Final = STUCK_CHECKS * CHECK_INTERVAL_S
 """A node is not ready while a write to its log has been pending for this long."""
 
@@ -34,7 +36,7 @@ class Lag:
         self.entries = 0
         """Number of committed entries that the node lacked at the last check."""
         self.checks = 0
-        """Consecutive checks in which the node was behind and did not gain."""
+        """Consecutive checks in which the node was behind and its lag did not shrink."""
         self.is_stuck = False
 
     def check(self, position: int, goal: int | None) -> bool:
@@ -54,7 +56,7 @@ class Lag:
 
     @property
     def stuck_s(self) -> float:
-        """Seconds without a gain if the node is stuck, otherwise 0."""
+        """How long the lag has not shrunk, in seconds, if the node is stuck; otherwise 0."""
         return self.checks * CHECK_INTERVAL_S if self.is_stuck else 0.0
 
 
@@ -93,12 +95,12 @@ class LagMonitor:
             return
         self._asking = True
 
-        def known(view: ReadView | None, _error: KvnodeError | None) -> None:
+        def on_read(view: ReadView | None, _error: KvnodeError | None) -> None:
             self._asking = False
             if view is not None:
                 self.start_index = Index(max(1, self._node.store.applied_index))
 
-        self._read(Consistency.CONSISTENT, known)
+        self._read(Consistency.CONSISTENT, on_read)
 
     def tick(self, ticks: int, stalled_s: float) -> None:
         """Advance by ``ticks`` and run a check if due. ``stalled_s`` is the age of the oldest pending
@@ -123,17 +125,17 @@ class LagMonitor:
     def _on_read_index(self, index: Any, _error: KvnodeError | None) -> None:
         node = self._node
         if not node.stopped and not node.is_leader:
-            known = index if type(index) is int else None
+            commit_index = index if type(index) is int else None
             log = node.raft.log
             # The commit index alone would also advance over entries that are not synced yet.
-            if self._own.check(min(log.commit_index, log.stable_index), known):
+            if self._own.check(min(log.commit_index, log.stable_index), commit_index):
                 self._report(node.raft.id, self._own)
 
     def _check_members(self) -> None:
         raft = self._node.raft
-        known, self._members = self._members, {}
+        previous, self._members = self._members, {}
         for node_id in raft.reachable() - {raft.id}:
-            lag = self._members[node_id] = known.get(node_id) or Lag()
+            lag = self._members[node_id] = previous.get(node_id) or Lag()
             if self._is_copying_to(node_id):
                 continue
             if lag.check(raft.match_index(node_id), raft.log.commit_index):

@@ -88,9 +88,9 @@ class MembershipManager:
             if now - since >= stable_s
         ]
         changes += [
-            ("read_replica_removed", reader, membership.without(reader))
-            for reader in sorted(membership.read_replicas)
-            if self._is_lost(reader)
+            ("read_replica_removed", read_replica, membership.without(read_replica))
+            for read_replica in sorted(membership.read_replicas)
+            if self._is_lost(read_replica)
         ]
         changes += [
             ("name_let_in_again", raft.id, membership.with_ban(name, 0))
@@ -102,8 +102,8 @@ class MembershipManager:
     def _ban_remaining_s(self, name: str) -> float:
         """Return the seconds until a name may rejoin, or 0 if it is not banned."""
         now = self._node.scheduler.time()
-        for kept, seconds in self._node.raft.membership.kept_out:
-            if kept == name:
+        for banned_name, seconds in self._node.raft.membership.kept_out:
+            if banned_name == name:
                 return max(0.0, self._banned_since.get(name, now) + seconds - now)
         return 0.0
 
@@ -133,12 +133,12 @@ class MembershipManager:
         try:
             self._propose(event, node_id, membership)
         except (MembershipRefused, NotLeader) as error:
-            self._note_refusal(event, node_id, str(error))
+            self._log_rejection(event, node_id, str(error))
             return False
         self._refusals.clear()
         return True
 
-    def _note_refusal(self, event: str, node_id: NodeId, reason: str) -> None:
+    def _log_rejection(self, event: str, node_id: NodeId, reason: str) -> None:
         """Log why a change was rejected, but only once, because it is retried several times a second."""
         if self._refusals.get(node_id) != reason:
             self._refusals[node_id] = reason
@@ -163,16 +163,18 @@ class MembershipManager:
             return
         wait_s = self._ban_remaining_s(member.name)
         if wait_s > 0:
-            text = f"{member.name} was removed before a shutdown and can rejoin in {wait_s:.0f} s"
-            done(None, MembershipRefused(text))
+            message = (
+                f"{member.name} was removed before a shutdown and can rejoin in {wait_s:.0f} s"
+            )
+            done(None, MembershipRefused(message))
             return
-        namesakes = [m.node_id for m in membership.members if m.name == member.name]
-        if raft.reachable().intersection(namesakes):
-            text = f"a live member is already named {member.name}: two nodes cannot share a name"
-            done(None, MembershipRefused(text))
+        same_name = [m.node_id for m in membership.members if m.name == member.name]
+        if raft.reachable().intersection(same_name):
+            message = f"a live member is already named {member.name}: two nodes cannot share a name"
+            done(None, MembershipRefused(message))
             return
         wanted = membership.with_ban(member.name, 0)
-        for node_id in namesakes:
+        for node_id in same_name:
             if node_id in membership.learners:
                 wanted = wanted.without(node_id)
         wanted = wanted.with_learner(member, read_replica=read_replica)
@@ -187,7 +189,7 @@ class MembershipManager:
         node = self._node
         payload = [node_id, round(readmit_s)] if readmit_s else node_id
 
-        def handed_over(_successor: NodeId | None, error: KvnodeError | None) -> None:
+        def on_transferred(_successor: NodeId | None, error: KvnodeError | None) -> None:
             if error is not None:
                 done(None, error)
             else:
@@ -196,7 +198,7 @@ class MembershipManager:
         if not node.is_leader:
             self._leadership.ask("remove", payload, done)
         elif node_id == node.raft.id and len(node.raft.membership.voters) > 1:
-            self._leadership.transfer_here(None, handed_over)
+            self._leadership.transfer_here(None, on_transferred)
         else:
             self.remove_here(node_id, done, readmit_s=readmit_s)
 
@@ -241,20 +243,24 @@ class MembershipManager:
         if raft.role is not Role.LEADER or node.stopped:
             done(None, NotLeader(raft.leader_id))
             return
-        left = raft.membership.without(node_id)
+        remaining = raft.membership.without(node_id)
         member = raft.membership.member(node_id)
         if ban_s and member is not None:
-            left = left.with_ban(member.name, ban_s)
-        unchanged = left.voters == raft.membership.voters
+            remaining = remaining.with_ban(member.name, ban_s)
+        unchanged = remaining.voters == raft.membership.voters
         # The core rejects the removal of the last voter.
-        if unchanged or not left.voters or has_majority(left.voters, raft.heard_since(asked_at)):
-            self._change("member_removed", node_id, left, done)
+        if (
+            unchanged
+            or not remaining.voters
+            or has_majority(remaining.voters, raft.heard_since(asked_at))
+        ):
+            self._change("member_removed", node_id, remaining, done)
         elif raft.ticks - asked_at > node.settings.election_ticks:
-            text = "a majority of the remaining voters is not responding"
-            done(None, MembershipRefused(text))
+            message = "a majority of the remaining voters is not responding"
+            done(None, MembershipRefused(message))
         else:
-            again = self._remove_when_safe
-            node.scheduler.call_later(node.settings.tick_s, again, node_id, ban_s, asked_at, done)
+            retry = self._remove_when_safe
+            node.scheduler.call_later(node.settings.tick_s, retry, node_id, ban_s, asked_at, done)
 
     def remove_lost(
         self, event: str, node_id: NodeId, about: dict[str, Any], done: Done[Any]
@@ -267,7 +273,7 @@ class MembershipManager:
             if error is None:
                 self._node.trace(event, {"member": node_id, **about})
             else:
-                self._note_refusal(event, node_id, str(error))
+                self._log_rejection(event, node_id, str(error))
             done(value, error)
 
         self.remove_here(node_id, removed)
@@ -283,9 +289,9 @@ class MembershipManager:
             self._leadership.ask("force_leave", name, done)
             return
         found = [m.node_id for m in raft.membership.members if name in (m.name, m.node_id)]
-        gone = [node_id for node_id in found if not raft.is_reachable(node_id)]
-        if gone:
-            self._remove_all(gone, done)
+        unreachable = [node_id for node_id in found if not raft.is_reachable(node_id)]
+        if unreachable:
+            self._remove_all(unreachable, done)
         else:
             node.scheduler.call_soon(done, bool(found), None)
 

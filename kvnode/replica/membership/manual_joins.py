@@ -52,15 +52,15 @@ class ManualJoins:
         except ValueError as error:
             node.scheduler.call_soon(done, None, BadRequest(str(error)))
             return
-        beside = peer_address_for_serf(given, own.port, node.settings.serf_port)
-        self._ask(str(given), str(beside) if beside not in (None, own) else "", done)
+        fallback = peer_address_for_serf(given, own.port, node.settings.serf_port)
+        self._contact(str(given), str(fallback) if fallback not in (None, own) else "", done)
 
-    def _ask(self, address: str, fallback: str, done: Done[str]) -> None:
+    def _contact(self, address: str, fallback: str, done: Done[str]) -> None:
         transport = self._node.transport
 
         def on_response(value: tuple[Hello, Any] | None, error: KvnodeError | None) -> None:
             if value is None and fallback:
-                self._ask(fallback, "", done)
+                self._contact(fallback, "", done)
                 return
             if value is None:
                 done(None, error)

@@ -32,13 +32,13 @@ class OutageReport:
         membership = node.raft.membership
         connected = node.transport.connected()
         others = [
-            each
-            for each in membership.members
-            if each.node_id in membership.voters - {node.raft.id}
+            member
+            for member in membership.members
+            if member.node_id in membership.voters - {node.raft.id}
         ]
         fields = {
             "seconds": lost_ms // 1000,
-            "not_reached": [each.name for each in others if not connected.get(each.node_id)],
+            "not_reached": [member.name for member in others if not connected.get(member.node_id)],
             "voters": len(membership.voters),
             "needed": len(membership.voters) // 2 + 1,
         }

@@ -46,23 +46,23 @@ class PeerFinder:
         missing = [peer for peer in needed if not connected.get(peer)]
         if needed and not missing:
             return
-        self._ask(missing, [peer for peer in needed if connected.get(peer)])
+        self._request_addresses(missing, [peer for peer in needed if connected.get(peer)])
         if not node.settings.has_discovery:
             self._next_search_at = now + self._pause()
             return
         self._discovering = True
 
-        def found(addresses: list[str] | None, _error: KvnodeError | None) -> None:
+        def on_discovered(addresses: list[str] | None, _error: KvnodeError | None) -> None:
             self._discovering = False
             self._next_search_at = node.scheduler.time() + self._pause()
             if addresses and not node.stopped:
                 self._book.seeds = list(addresses)
                 self.refresh()
-                self._ask_to_join_again(addresses)
+                self._repeat_join_request(addresses)
 
-        self._discover(found)
+        self._discover(on_discovered)
 
-    def _ask_to_join_again(self, addresses: list[str]) -> None:
+    def _repeat_join_request(self, addresses: list[str]) -> None:
         """Repeat the join request if this node was admitted but has had no contact with the cluster
         since.
 
@@ -83,7 +83,7 @@ class PeerFinder:
     def _pause(self) -> float:
         return self._node.settings.discovery_interval_s * (1 + 2 * self._node.rng.random())
 
-    def _ask(self, missing: list[NodeId], connected: list[NodeId]) -> None:
+    def _request_addresses(self, missing: list[NodeId], connected: list[NodeId]) -> None:
         """Ask a random connected peer for the addresses of the unreachable ones."""
         node = self._node
         if not missing or not connected:
@@ -94,8 +94,8 @@ class PeerFinder:
                 self.refresh()
 
         payload = [str(peer) for peer in missing[:WHERE_MAX]]
-        asked = node.rng.choice(connected)
-        node.transport.request(asked, "where", payload, WHERE_TIMEOUT_S, on_response)
+        target = node.rng.choice(connected)
+        node.transport.request(target, "where", payload, WHERE_TIMEOUT_S, on_response)
 
     def refresh(self) -> None:
         """Pass the current peers and their candidate addresses to the transport."""

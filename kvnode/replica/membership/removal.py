@@ -25,7 +25,7 @@ class Removal:
         self.is_stored = False
 
     def removed(self, cluster_id: str) -> None:
-        """Handle the news that ``cluster_id`` removed this node: persist it, then stop."""
+        """Handle a report that ``cluster_id`` has removed this node: persist the removal, then stop."""
         node = self._node
         if node.stopped or self.is_known:
             return

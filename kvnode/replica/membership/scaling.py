@@ -67,13 +67,13 @@ class Scaling:
         if self._source is None or self._asking:
             return
         settings = self._node.settings
-        busy = bool(self._silent() or self.problem)
+        busy = bool(self._unreachable_members() or self.problem)
         if now - self._asked_at >= (settings.scale_interval_s if busy else settings.scale_check_s):
             self._asked_at = now
             self._asking = True
             self.ask(self._remove_surplus)
 
-    def _silent(self) -> list[Member]:
+    def _unreachable_members(self) -> list[Member]:
         """Return the members that have been unreachable for the grace period; empty on a non-leader."""
         node = self._node
         settings, raft = node.settings, node.raft
@@ -88,15 +88,17 @@ class Scaling:
         self._asking = False
         if scale is None:
             return
-        surplus = [m for m in self._silent() if scale.is_surplus(m.name)]
+        surplus = [m for m in self._unreachable_members() if scale.is_surplus(m.name)]
         if not surplus:
             return
         voters = self._node.raft.membership.voters
         # Learners go first, because they do not affect quorum. Then highest ordinal first, like a
         # StatefulSet.
         first = min(surplus, key=lambda m: (m.node_id in voters, -(scale.ordinal(m.name) or 0)))
-        about = {"name": first.name, "replicas": scale.replicas}
-        self._manager.remove_lost("scaled_away_member_removed", first.node_id, about, self._removed)
+        fields = {"name": first.name, "replicas": scale.replicas}
+        self._manager.remove_lost(
+            "scaled_away_member_removed", first.node_id, fields, self._removed
+        )
 
     def _removed(self, _value: Any, error: KvnodeError | None) -> None:
         if error is None:

@@ -21,8 +21,9 @@ from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.service import LEVELS
 
 ASK_S: Final = 2.0
-"""Seconds between two rounds of requests, and before the first one. If all volumes fill at the same rate, the
-other voters notice it in the meantime."""
+"""Seconds between two rounds of ``has_room`` requests, and before the first one. If all volumes fill at
+the same rate, this gives the other voters time to notice that theirs are nearly full too.
+"""
 COOLDOWN_S: Final = 60.0
 COOLDOWN_MAX_S: Final = 3600.0
 """After a transfer because of a slow disk, this node starts no other one for ``COOLDOWN_S``, doubling up to

@@ -115,8 +115,8 @@ class Upgrade:
         """Return the feature level that a joining node must support, including a raise in progress."""
         node = self._node
         level, since = self._raising
-        waits_s = (node.raft.ticks - since) * node.settings.tick_s
-        return max(node.store.level(), level if waits_s < node.settings.request_timeout_s else 0)
+        elapsed_s = (node.raft.ticks - since) * node.settings.tick_s
+        return max(node.store.level(), level if elapsed_s < node.settings.request_timeout_s else 0)
 
     # -- levels of the members ------------------------------------------------------------------------
 
@@ -158,14 +158,14 @@ class Upgrade:
                 this node is the leader.
         """
         if type(command) is RaiseLevel:
-            needed, refused = command.level, bool(self._too_old(command.level))
+            needed, rejected = command.level, bool(self._too_old(command.level))
             if reader is not None:
-                refused = self._level_of(reader) < level_of(command)
+                rejected = self._level_of(reader) < level_of(command)
         else:
             known = self._node.store.level() if reader is None else self._level_of(reader)
             needed = level_of(command) if known < LEVEL else 0  # slow: inspects each operation
-            refused = needed > known
-        if not refused:
+            rejected = needed > known
+        if not rejected:
             if type(command) is RaiseLevel and reader is None:
                 self._raising = needed, self._node.raft.ticks
             return None
@@ -223,8 +223,8 @@ class Upgrade:
                 case (int(level), int(next_level), str(waiting_for), int(remaining_s)):
                     done(UpgradeStatus(level, next_level, waiting_for, remaining_s), None)
                 case _:
-                    broken = RemoteProtocolError("malformed upgrade status from the leader")
-                    done(None, error or broken)
+                    malformed = RemoteProtocolError("malformed upgrade status from the leader")
+                    done(None, error or malformed)
 
         self._leadership.ask("upgrade", None, on_response)
 

@@ -42,7 +42,7 @@ _CHECKED: Final = (
     | MAY_BE_NEW
 )
 """Commands that may lock keys, change many rows, grow the catalog or require a higher feature level."""
-_REPORTS: Final = frozenset({UpdateCheck, Register, Txn, Idempotent})
+_CHECK_UPDATES: Final = frozenset({UpdateCheck, Register, Txn, Idempotent})
 """Commands that may restart the TTL of a health check."""
 STRAGGLER_RATIO: Final = 4
 """Queued writes are stragglers if at least this many times as many writes are in flight."""
@@ -51,7 +51,7 @@ STRAGGLER_IN_FLIGHT_MAX: Final = 256
 _FEW: Final = 3
 """Up to this many requests are dispatched without waiting for more."""
 _GATHERING_CYCLES_MAX: Final = 4
-_READS_AT_ONCE: Final = 8
+_READS_PER_STEP: Final = 8
 """The number of reads served between checks of the time budget."""
 
 
@@ -192,8 +192,8 @@ class Dispatcher:
         Under load they wait. Otherwise the core would start the next round with a few reads while many
         more are arriving.
         """
-        waiting, under_way = len(self._pending.reads), self._node.raft.read_load
-        return bool(waiting) and (waiting + under_way <= _FEW or not under_way or self._has_lease())
+        waiting, in_flight = len(self._pending.reads), self._node.raft.read_load
+        return bool(waiting) and (waiting + in_flight <= _FEW or not in_flight or self._has_lease())
 
     @property
     def _are_stragglers(self) -> bool:
@@ -203,12 +203,14 @@ class Dispatcher:
         A separate batch for these few would cost every node an extra sync and reply, so they join the
         next batch or wait for the next tick.
         """
-        late = len(self._pending.writes)
-        if not late or self._pending.long_writes:
+        queued = len(self._pending.writes)
+        if not queued or self._pending.long_writes:
             return False
         log = self._node.raft.log
         return (
-            late * STRAGGLER_RATIO <= log.last_index - log.applied_index <= STRAGGLER_IN_FLIGHT_MAX
+            queued * STRAGGLER_RATIO
+            <= log.last_index - log.applied_index
+            <= STRAGGLER_IN_FLIGHT_MAX
         )
 
     def _capacity_for_long_writes(self) -> int:
@@ -259,7 +261,7 @@ class Dispatcher:
             pending.set_deadline(request, deadline)
             pending.proposed(Index(first + offset), last.term, request)
             command = without_permit(request.command)
-            if type(command) in _REPORTS:
+            if type(command) in _CHECK_UPDATES:
                 self.on_report(command, first + offset)
 
     def _check(self, batch: list[WriteRequest]) -> tuple[list[WriteRequest], list[bytes]]:
@@ -270,34 +272,36 @@ class Dispatcher:
             The requests that remain, and the data to propose for each.
         """
         pending = self._pending
-        kept: list[WriteRequest] = []
+        accepted: list[WriteRequest] = []
         data: list[bytes] = []
         for request in batch:
             command = request.command
             if type(command) in MAY_BE_NEW:
-                refusal = self._refusal(command)
-                if refusal is not None:
-                    pending.finish(request, None, refusal)
+                error = self._refusal(command)
+                if error is not None:
+                    pending.finish(request, None, error)
                     continue
-            excess = self._growth.admit(command, self._node.raft.log.last_index + len(kept) + 1)
-            if excess is not None:
-                pending.finish(request, None, excess)
+            limit_error = self._growth.admit(
+                command, self._node.raft.log.last_index + len(accepted) + 1
+            )
+            if limit_error is not None:
+                pending.finish(request, None, limit_error)
                 continue
             if self._deletions.defer(request):
                 continue
             inner = without_permit(command)
             if isinstance(inner, (KvLock, Txn, KvPut, Idempotent)):
-                verdict = self._judge_lock(inner)
-                if isinstance(verdict, Result):
-                    pending.finish(request, verdict)
+                checked = self._judge_lock(inner)
+                if isinstance(checked, Result):
+                    pending.finish(request, checked)
                     continue
-                if verdict is not inner:
+                if checked is not inner:
                     if isinstance(command, Permitted):
-                        verdict = command._replace(command=verdict)
-                    request.command = verdict
+                        checked = command._replace(command=checked)
+                    request.command = checked
             data.append(request.data if request.command is command else encode(request.command))
-            kept.append(request)
-        return kept, data
+            accepted.append(request)
+        return accepted, data
 
     def propose_now(self, command: Command, done: Done[Result]) -> None:
         """Append a command from the leader's timers immediately, ahead of all queued writes.
@@ -313,9 +317,9 @@ class Dispatcher:
         except NotNow as error:
             node.scheduler.call_soon(done, None, error)
             return
-        refusal = self._refusal(command) if type(command) in MAY_BE_NEW else None
-        if refusal is not None:
-            pending.finish(request, None, refusal)
+        level_error = self._refusal(command) if type(command) in MAY_BE_NEW else None
+        if level_error is not None:
+            pending.finish(request, None, level_error)
             return
         try:
             position = node.raft.propose([request.data])
@@ -366,6 +370,6 @@ class Dispatcher:
 
     def _completing_reads(self, reads: list[ReadRequest]) -> Steps[None]:
         for number, read in enumerate(reads):
-            if number and not number % _READS_AT_ONCE:
+            if number and not number % _READS_PER_STEP:
                 yield
             self._pending.finish(read, LINEARIZABLE)

@@ -71,7 +71,10 @@ _CODES: dict[str, type[NotNow]] = {
     "leadership_lost": LeadershipLost,
     "timeout": Timeout,
 }
-_REFUSED: dict[str, type[BadRequest]] = {"level_too_low": LevelTooLow, "refused": BadRequest}
+_PERMANENT_ERRORS: dict[str, type[BadRequest]] = {
+    "level_too_low": LevelTooLow,
+    "refused": BadRequest,
+}
 """Error codes for writes that the leader would reject again if they were retried."""
 
 
@@ -194,9 +197,9 @@ class Forwarder:
             if not self._pending.is_open(request):
                 continue
             if type(request.command) in MAY_BE_NEW:
-                refusal = self._refusal(request.command, leader)
-                if refusal is not None:
-                    self._pending.finish(request, None, refusal)
+                error = self._refusal(request.command, leader)
+                if error is not None:
+                    self._pending.finish(request, None, error)
                     continue
             request.stage = SENT
             batch.append(request)
@@ -235,13 +238,13 @@ class Forwarder:
                     if (response and response[0] == "ok") or not self._is_retryable(request)
                 ]
             if error is not None:
-                back = self._batch_failed([request for request, _ in pairs], error)
+                to_retry = self._batch_failed([request for request, _ in pairs], error)
             else:
-                back = [
+                to_retry = [
                     request for request, response in pairs if not self._settle(request, response)
                 ]
-            self._pending.put_back(back)
-            if not back:
+            self._pending.put_back(to_retry)
+            if not to_retry:
                 self._on_progress()
 
         payload = [request.data for request in batch]
@@ -254,12 +257,12 @@ class Forwarder:
         if code == "ok":
             self._run_sliced(self._finishing(request, rest[0]))
             return True
-        text, took_effect = str(rest[0]), rest[1]
+        message, took_effect = str(rest[0]), rest[1]
         if code == "not_leader" and took_effect == "no":
             request.forward_alone = may_be_large(request)
             return False
-        if code in _REFUSED:
-            self._pending.finish(request, None, _REFUSED[code](text))
+        if code in _PERMANENT_ERRORS:
+            self._pending.finish(request, None, _PERMANENT_ERRORS[code](message))
             return True
         kind = _CODES.get(code, Timeout)
         if kind is NotLeader:
@@ -268,7 +271,7 @@ class Forwarder:
         if effect == "unknown" and self._is_retryable(request):
             request.may_have_run = True
             return False
-        self._pending.finish(request, None, kind(text, took_effect=effect))  # type: ignore[arg-type]
+        self._pending.finish(request, None, kind(message, took_effect=effect))  # type: ignore[arg-type]
         return True
 
     def _finishing(self, request: WriteRequest, encoded: Any) -> Steps[None]:
@@ -284,16 +287,16 @@ class Forwarder:
         """Handle a batch that received no valid response. Return the writes that may be retried."""
         if isinstance(error, NotNow) and error.took_effect == "no":
             return batch
-        text = f"no response from the leader; the outcome is unknown ({error})"
+        message = f"no response from the leader; the outcome is unknown ({error})"
         kind = PeerUnreachable if isinstance(error, PeerUnreachable) else Timeout
-        back = []
+        to_retry = []
         for request in batch:
             if self._is_retryable(request):
                 request.may_have_run = True
-                back.append(request)
+                to_retry.append(request)
             else:
-                self._pending.finish(request, None, kind(text, took_effect="unknown"))
-        return back
+                self._pending.finish(request, None, kind(message, took_effect="unknown"))
+        return to_retry
 
     def _send_reads(self, window: _Window, leader: NodeId, reads: list[ReadRequest]) -> None:
         window.reads.append(reads)
@@ -386,7 +389,7 @@ def _encoding_long_results(responses: list[Any], long: dict[int, Result]) -> Ste
     """Encode the long results into ``responses``, releasing each one afterwards."""
     for position in list(long):
         responses[position] = ("ok", (yield from encoding_result(long.pop(position))))
-        yield  # freeing them used part of the time budget, and so will sending
+        yield  # freeing the results took time, so send the response in a later slice
     return responses
 
 
@@ -397,7 +400,7 @@ def _encode_response(result: Result | None, error: KvnodeError | None) -> Sequen
     effect = error.took_effect if isinstance(error, NotNow) else "unknown"
     if isinstance(error, BadRequest):
         effect = "no"
-    for code, kind in (*_REFUSED.items(), *_CODES.items()):
+    for code, kind in (*_PERMANENT_ERRORS.items(), *_CODES.items()):
         if isinstance(error, kind):
             return (code, str(error), effect)
     if effect == "no":

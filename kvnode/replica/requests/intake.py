@@ -158,8 +158,8 @@ class Intake:
         else:
             try:
                 self._pending.admit(request)
-            except NotNow as refusal:
-                error = refusal
+            except NotNow as rejection:
+                error = rejection
             else:
                 self._node.wake()
                 return

@@ -95,7 +95,7 @@ class LargeDeletions:
         return len(self._waiting)
 
     def defer(self, request: WriteRequest) -> bool:
-        """Take over a write that is about to be proposed if it is a large delete. Return whether it was."""
+        """Queue a write if it is a large delete. Return True if the caller must not propose it now."""
         # Nothing is precomputed on a nearly full volume; see ``Precomputer.resume``.
         if request is self._due or self._node.write_refusal or not self.is_large(request):
             return False
@@ -144,12 +144,12 @@ class LargeDeletions:
                 self._began = self._others_until = now
                 self._preparing = set()
                 if part is not None:  # otherwise it has shrunk, and the next cycle proposes it
-                    self._prepare(part)
+                    self._start_precomputation(part)
                 node.wake()
             return []
         missing = self._at - 1 - log.last_index
         queued = len(pending.writes) + len(pending.long_writes)
-        if self._is_being_prepared(now) and missing > queued + MARGIN_ENTRIES and now < self._until:
+        if self._is_precomputing(now) and missing > queued + MARGIN_ENTRIES and now < self._until:
             return []
         if self._is_worth_filling(missing):
             if missing > FILL_BATCH_ENTRIES + queued + MARGIN_ENTRIES:
@@ -174,7 +174,7 @@ class LargeDeletions:
         keys = max(4 * rows_max, store.count()) if size is None else 4 * size
         return min(AHEAD_MIN + round(max(self._rate, _RATE_MIN) * _S_PER_KEY * keys), AHEAD_MAX)
 
-    def _is_being_prepared(self, now: float) -> bool:
+    def _is_precomputing(self, now: float) -> bool:
         """Whether this node or a reachable voter that is not overdue is still precomputing."""
         if self._precomputer.is_working(self._at):
             self._others_until = now + (now - self._began) + VOTER_GRACE_S
@@ -183,10 +183,10 @@ class LargeDeletions:
 
     def _is_worth_filling(self, missing: int) -> bool:
         """Whether the reserved index has a precomputation that saves more than filling the gap costs."""
-        prepared = self._node.store.precomputed
-        if prepared is None or prepared.at != self._at:
+        precomputed = self._node.store.precomputed
+        if precomputed is None or precomputed.at != self._at:
             return False
-        return 0 < missing <= AHEAD_MIN + FILL_PER_KEY_MAX * prepared.keys
+        return 0 < missing <= AHEAD_MIN + FILL_PER_KEY_MAX * precomputed.keys
 
     def _fill(self, count: int) -> None:
         """Append empty entries, and exclude them from the measured growth rate."""
@@ -194,13 +194,13 @@ class LargeDeletions:
         since, last = self._seen
         self._seen = since, Index(last + count)
 
-    def _prepare(self, command: Command) -> None:
+    def _start_precomputation(self, command: Command) -> None:
         """Start the precomputation locally and on every reachable peer that supports it."""
         node, at = self._node, self._at
         self._precomputer.prepare(command, at)
-        method, what = "prepare_command", encode(command)
+        method, data = "prepare_command", encode(command)
         if isinstance(command, KvDeleteTree):
-            method, what = "prepare", command.prefix
+            method, data = "prepare", command.prefix
         raft = node.raft
         for peer in sorted(raft.reachable() - {raft.id}):
             hello = self._hello_of(peer)
@@ -209,7 +209,7 @@ class LargeDeletions:
                     self._preparing.add(peer)
                 done = partial(self._on_peer_response, self._preparing, peer)
                 wait_s = node.settings.deletion_wait_s
-                node.transport.request(peer, method, (what, at, raft.term), wait_s, done)
+                node.transport.request(peer, method, (data, at, raft.term), wait_s, done)
 
     def _on_peer_response(
         self, preparing: set[NodeId], peer: NodeId, _value: None, _error: KvnodeError | None
@@ -222,15 +222,15 @@ class LargeDeletions:
         """Return the queued deletes to the pending requests, because this node can no longer propose
         them.
         """
-        kept, self._waiting = self._waiting, deque()
+        deferred, self._waiting = self._waiting, deque()
         self._at = Index(0)
         deadline = self._node.scheduler.time() + self._node.settings.request_timeout_s
-        for request in kept:
+        for request in deferred:
             request.deadline = min(request.deadline, deadline)
             if request.local_only:
                 leader = None if self._node.is_leader else self._node.raft.leader_id
                 self._pending.finish(request, None, NotLeader(leader))
-        self._pending.put_back([request for request in kept if not request.local_only])
+        self._pending.put_back([request for request in deferred if not request.local_only])
 
 
 def may_be_large(request: WriteRequest) -> bool:

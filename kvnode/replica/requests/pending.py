@@ -302,7 +302,7 @@ class PendingRequests:
             self.finish(former[1], None, lost)
 
     def at(self, index: Index, term: Term) -> WriteRequest | None:
-        """Return the request behind a log entry, or None if no local request is waiting for it."""
+        """Return the request that proposed a log entry, or None if no local request is waiting for it."""
         found = self._proposed.get(index)
         return found[1] if found is not None and found[0] == term else None
 
@@ -367,22 +367,24 @@ class PendingRequests:
         """
         if now < self._earliest:
             return
-        certain = {r for index, (_, r) in self._proposed.items() if index <= committed}
-        timed = [r for r in self._open if r not in certain and not _is_sent_write(r)]
-        late = [r for r in timed if r.deadline <= now]
-        gone = set(late)
-        long = gone.intersection(self.long_writes)
-        self._earliest = min((r.deadline for r in timed if r not in gone), default=float("inf"))
-        if not late:
+        committed_writes = {r for index, (_, r) in self._proposed.items() if index <= committed}
+        timed = [r for r in self._open if r not in committed_writes and not _is_sent_write(r)]
+        expired = [r for r in timed if r.deadline <= now]
+        expired_set = set(expired)
+        long = expired_set.intersection(self.long_writes)
+        self._earliest = min(
+            (r.deadline for r in timed if r not in expired_set), default=float("inf")
+        )
+        if not expired:
             return
-        self._keep(lambda request: request not in gone)
-        for index in [i for i, (_, request) in self._proposed.items() if request in gone]:
+        self._keep(lambda request: request not in expired_set)
+        for index in [i for i, (_, request) in self._proposed.items() if request in expired_set]:
             del self._proposed[index]
         for _, _, reads in self._awaiting_store:
-            reads[:] = [read for read in reads if read not in gone]
+            reads[:] = [read for read in reads if read not in expired_set]
         self._awaiting_store = [item for item in self._awaiting_store if item[2]]
         heapq.heapify(self._awaiting_store)
-        for request in late:
+        for request in expired:
             if has_leader and request in long:
                 error: KvnodeError = Overloaded("too many large writes are waiting")
             else:
@@ -428,25 +430,25 @@ def _after_uncertain_attempt(
 ) -> tuple[Any, KvnodeError | None]:
     """Adjust the outcome of a retried write whose earlier attempt may have taken effect."""
     if error is None:
-        answer = value.value
-        if isinstance(answer, Refused) and answer.reason == RefusalReason.NOT_KEPT:
-            text = f"the write was executed at index {answer.number}, but its result is lost"
-        elif isinstance(answer, Refused) and answer.reason == RULES_CHANGED:
-            text = "an earlier attempt may have taken effect (the ACLs have changed since)"
+        result = value.value
+        if isinstance(result, Refused) and result.reason == RefusalReason.NOT_KEPT:
+            message = f"the write was executed at index {result.number}, but its result is lost"
+        elif isinstance(result, Refused) and result.reason == RULES_CHANGED:
+            message = "an earlier attempt may have taken effect (the ACLs have changed since)"
         else:
             return value, None
     elif isinstance(error, NotNow) and error.took_effect == "unknown":
         return None, error
     else:
-        text = f"an earlier attempt may have taken effect ({error})"
-    return None, Timeout(text, took_effect="unknown")
+        message = f"an earlier attempt may have taken effect ({error})"
+    return None, Timeout(message, took_effect="unknown")
 
 
 def _timeout(request: PendingRequest, *, has_leader: bool) -> KvnodeError:
     """Return the error for a request that timed out, which depends on its stage."""
     if request.stage == IN_LOG:
-        text = "the write was not confirmed in time; its outcome is unknown"
-        return Timeout(text, took_effect="unknown")
+        message = "the write was not confirmed in time; its outcome is unknown"
+        return Timeout(message, took_effect="unknown")
     if request.stage == DEFERRED:
         return Timeout("other large writes took too long; nothing was changed", took_effect="no")
     if request.stage == AWAITS_STORE:

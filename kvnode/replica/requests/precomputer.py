@@ -43,7 +43,7 @@ class Precomputer:
     def serve_prepare(self, sender: Hello, payload: Any, done: Done[Any]) -> None:
         """Precompute a tree delete that the leader announces, and respond when done."""
         if self._is_announcement(sender, payload):
-            self._prepare_asked(KvDeleteTree(payload[0]), Index(payload[1]), done)
+            self._precompute_for_leader(KvDeleteTree(payload[0]), Index(payload[1]), done)
         else:
             done(None, None)
 
@@ -56,19 +56,19 @@ class Precomputer:
                 done(None, error)
                 return
             if extent_of(command) is not None:
-                self._prepare_asked(command, Index(payload[1]), done)
+                self._precompute_for_leader(command, Index(payload[1]), done)
                 return
         done(None, None)
 
-    def _prepare_asked(self, command: Command, at: Index, done: Done[Any]) -> None:
+    def _precompute_for_leader(self, command: Command, at: Index, done: Done[Any]) -> None:
         self._respond_to_leader()
         self.prepare(command, at)
         self._asked = at, done
 
     def _respond_to_leader(self) -> None:
-        asked, self._asked = self._asked, None
-        if asked is not None:
-            asked[1](None, None)
+        request, self._asked = self._asked, None
+        if request is not None:
+            request[1](None, None)
 
     def _is_announcement(self, sender: Hello, payload: Any) -> bool:
         """Whether ``payload`` is a ``(data, index, term)`` announcement from the current leader."""

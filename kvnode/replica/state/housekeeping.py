@@ -154,12 +154,14 @@ class Housekeeper:
     def _drop_staging(self, now: float) -> None:
         """Propose to drop a staged restore that makes no progress, because its client is gone."""
         node = self._node
-        note = node.store.staging()
-        if note is None:
+        staging = node.store.staging()
+        if staging is None:
             self._staging = None
-        elif self._staging is None or self._staging[1] != note:
-            self._staging = (now, note)
+        elif self._staging is None or self._staging[1] != staging:
+            self._staging = (now, staging)
         elif now - self._staging[0] >= node.settings.restore_idle_s:
-            node.trace("restore_given_up", {"restore": note.restore_id, "pieces": note.number})
-            self._staging = (now, note)
-            self._intake.write(RestoreDrop(note.restore_id), lambda _result, _error: None)
+            node.trace(
+                "restore_given_up", {"restore": staging.restore_id, "pieces": staging.number}
+            )
+            self._staging = (now, staging)
+            self._intake.write(RestoreDrop(staging.restore_id), lambda _result, _error: None)

@@ -48,8 +48,8 @@ def recover(
             hard_state = HardState(meta.last.term, None)
             journal.save(hard_state, (), _ignore_result)
         position = meta.last.index - base.last.index - 1
-        held = position < 0 or (position < len(entries) and entries[position].id == meta.last)
-        if meta.last.index > base.last.index and not held:
+        is_in_log = position < 0 or (position < len(entries) and entries[position].id == meta.last)
+        if meta.last.index > base.last.index and not is_in_log:
             base, entries = LogBase(meta.last, meta.membership), []
             journal.reset(base, _ignore_result)
     store = Store(engine)

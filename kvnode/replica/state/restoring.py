@@ -4,7 +4,7 @@ Writes pause while the final entry of a restore is applied, so most of the work 
 piece is written to the new engine while later pieces arrive. A node that restarted or received a snapshot in
 the meantime has more to do at the final entry, with the same result.
 
-That stores the keys twice. From feature level 2 on, a node that lacks the space *defers* them instead: it
+The keys are then on disk twice. From feature level 2 on, a node that lacks the space *defers* them: it
 only validates the pieces, and moves the keys at the final entry, freeing the pieces as it goes. Each node
 decides this for itself, because the result is the same.
 """
@@ -35,10 +35,10 @@ Rebuilt = tuple[Engine | None, str]
 """The new engine, which is now current; or None and the reason why the staged rows are inconsistent."""
 
 UNPREPARED_PIECES_MAX: Final = 16
-"""A node that is short of disk space can still build this many pieces (8 MiB) in its reserve."""
+"""Maximum number of pieces (8 MiB) that a node may build in its reserved disk space."""
 _SPACE_RETRY_S: Final = 0.1
 _SPACE_RETRIES: Final = 600
-"""How often one move of deferred keys pauses for free space, in total."""
+"""Maximum number of pauses for free space while the deferred keys of one restore are moved."""
 
 
 class Volume(NamedTuple):
@@ -69,10 +69,12 @@ class Restorer:
         self._incomplete: Engine | None = None
         """The new engine while deferred keys are moved into it."""
         self._prepared = 0
-        """The number of pieces in ``_rebuild``, for the event loop."""
+        """The number of pieces in ``_rebuild``. The event loop reads this copy instead of ``_rebuild``."""
         self._ran_out_of_space = False
         self._discards = 0
-        """Counts the stagings that ended, so that a late job does not report on the next one."""
+        """Incremented when a restore ends, so that a late job's result is not attributed to the next
+        one.
+        """
         self._waiting: list[Done[Any]] = []
 
     def staging_changed(self, is_gone: bool) -> None:
@@ -111,7 +113,7 @@ class Restorer:
                 rebuild = self._prepare_pieces(source, since, can_defer=can_defer)
                 rebuild.engine.flush()  # otherwise the final entry would have to sync all of it
             except BaseException:
-                self.close()  # it is half written, and the next job may be the final entry
+                self.close()  # the engine is half written, and the next job must not reuse it
                 raise
             return rebuild.prepared
 
@@ -157,9 +159,9 @@ class Restorer:
         return free - self._unsettled_bytes() >= margin
 
     def when_prepared(self, done: Done[Any]) -> None:
-        """Complete when this node has stopped preparing the pieces that it has applied.
+        """Call ``done`` once this node is no longer preparing the pieces that it has applied.
 
-        The value is None, or the node's name if it lacks the disk space for the restored state.
+        The result is None, or the node's name if it lacks the disk space for the restored state.
         """
         self._waiting.append(done)
         self._notify_waiting()
@@ -206,7 +208,7 @@ class Restorer:
             incomplete.close()
 
     def finish(self, index: Index, command: RestoreFinish, done: Done[Rebuilt]) -> None:
-        """Complete the state after the entry at ``index``, and make it the current one on disk."""
+        """Finish building the restored state as of log index ``index``, and make it current on disk."""
         self._is_behind = self._has_begun = False
         self._reset_progress()
         old, can_defer = self._node.store.engine, self._can_defer()
@@ -285,7 +287,10 @@ def await_prepared(
     wait_s: float,
     done: Done[None],
 ) -> None:
-    """See ``ReplicaFacade.await_restore_prepared``; ``here`` waits for this node."""
+    """Implement ``ReplicaFacade.await_restore_prepared``.
+
+    ``here`` calls back once this node has prepared its own pieces.
+    """
     raft = node.raft
     peers = [
         peer

@@ -21,7 +21,7 @@ ErrorCallback = Callable[[KvnodeError | None], None]
 
 
 class SnapshotSender:
-    """Streams the leader's store to a follower that is behind the log."""
+    """Streams the leader's store to a follower that needs entries that have been compacted."""
 
     def __init__(self, node: NodeContext, applier: Applier) -> None:
         """Start with no stream in progress."""
@@ -163,8 +163,10 @@ class SnapshotReceiver:
         return ""
 
     def begin(self, sender: Hello, term: int, meta: SnapshotMeta) -> bool:
-        """Return whether a stream is accepted. It must be ahead of the log; a newer term replaces a
-        stream.
+        """Return whether to accept a stream.
+
+        The snapshot must be beyond the commit index. A stream from a newer term replaces the current
+        one.
         """
         node = self._node
         if self._applier.is_replacing_store or term < node.raft.term:
@@ -288,13 +290,13 @@ class SnapshotReceiver:
     def discard_loaded(self) -> None:
         """Delete the file of a loaded snapshot as soon as the reset of the log is durable too."""
 
-        def settled(error: KvnodeError | None) -> None:
+        def on_durable(error: KvnodeError | None) -> None:
             if error is not None:
                 self._node.fail_disk(error)
             else:
                 self._discard()
 
-        self._node.journal.save(None, (), settled)
+        self._node.journal.save(None, (), on_durable)
 
     def _discard(self) -> None:
         def finished(_value: None, error: KvnodeError | None) -> None:
