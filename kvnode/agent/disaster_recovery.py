@@ -37,7 +37,14 @@ from kvnode.replica.codec import decode
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.replica.state.recovery import recover
 from kvnode.scheduling.steps import finish
-from kvnode.store.commands.restore import Rebuild, RestoreDrop, RestoreFinish
+from kvnode.store.commands.restore import LEVELS as RESTORE_LEVELS
+from kvnode.store.commands.restore import (
+    Rebuild,
+    RestoreDrop,
+    RestoreFinish,
+    has_deferred_keys,
+    move_keys,
+)
 from kvnode.store.commands.sessions import SessionDestroy
 from kvnode.store.engine import EngineFactory
 from kvnode.store.index_jump import jump_to
@@ -45,6 +52,7 @@ from kvnode.store.store import Store
 from kvnode.transport.handshake import TEXT_LEN_MAX
 
 _SESSIONS_AT_ONCE: Final = 100
+_MOVE_STEP_BYTES: Final = 16 << 20
 
 
 class SurvivorReport(NamedTuple):
@@ -223,15 +231,28 @@ class Survivor:
         store.apply_batch([(entry.index, command)])
 
     def _finish_restore(self, index: int, command: RestoreFinish) -> bool:
-        """Switch to the staged state. Return False if it is inconsistent."""
-        store = self._store
-        with ExitStack() as unused, closing(store.engine.snapshot()) as source:
+        """Switch to the staged state. Return False if it is inconsistent.
+
+        Keys are deferred if the feature level allows it, because the volume may not hold them twice.
+        """
+        store, old = self._store, self._store.engine
+        can_defer = store.level() >= RESTORE_LEVELS["MOVE_KEY"]
+        with ExitStack() as unused, closing(old.snapshot()) as source:
             engine = unused.enter_context(closing(self._engines.create_next()))
-            if Rebuild(engine, store.data_index).finish(source, index, command):
+            rebuild = Rebuild(engine, store.data_index, defers_keys=can_defer)
+            if rebuild.finish(source, index, command):
                 return False
             engine.flush()
+            old.flush()  # after the switch, the log cannot replay lost pieces
             unused.pop_all()  # closing would delete it, and a failed switch may have taken effect
+        self._engines.retain_previous(True)
         self._engines.switch_to_next()
+        with ExitStack() as on_error:
+            on_error.callback(engine.close)
+            while has_deferred_keys(engine):
+                move_keys(old, engine, _MOVE_STEP_BYTES)
+            on_error.pop_all()
+        self._engines.retain_previous(False)
         store.replace(engine).close()
         return True
 

@@ -10,6 +10,7 @@ import sys
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
+from random import Random
 from typing import Any, Final
 
 import pytest
@@ -27,13 +28,15 @@ from kvnode.net.cluster_ids import is_successor, new_successor_id
 from kvnode.raft.types import Entry, EntryKind, Index
 from kvnode.replica.codec import encode
 from kvnode.store.commands.base import Command
+from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.commands.history import Position
 from kvnode.store.commands.kv import KvSet
-from kvnode.store.commands.restore import RestoreFinish, RestorePiece
+from kvnode.store.commands.restore import RestoreFinish, RestorePiece, header_row
 from kvnode.store.encoding.records import KV, encode_key
 from kvnode.store.snapshot import encode_rows
 from kvnode.store.store import Store
 from tests.chaos.processes import running
+from tests.store.restores import key_row, pieces
 from tests.upgrades import released
 from tests.upgrades.volumes import Record, nodes_on, unpack
 
@@ -138,6 +141,33 @@ def test_unapplied_entries_take_effect_including_a_restore(tmp_path: Path) -> No
         assert store.count() == 2
         assert store.get(b"restored") is not None
         assert store.get(b"last") is not None
+
+
+def test_unapplied_restore_needs_no_space_for_a_second_copy_of_the_keys(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    data, highest = volume("0.2.0-three", tmp_path), 5 * BUMP
+    values = {b"%02d" % at: Random(at).randbytes(100_000) for at in range(16)}
+    rows = [header_row(highest), *[key_row(key, value) for key, value in values.items()]]
+    append(data, RaiseLevel(2), *pieces(rows, 5))
+    images: list[Path] = []
+
+    def switch(engines: RocksEngineFactory, real: Any = RocksEngineFactory.switch_to_next) -> None:
+        real(engines)
+        images.append(shutil.copytree(data, tmp_path / "killed"))
+
+    with monkeypatch.context() as patch:
+        patch.setattr(RocksEngineFactory, "switch_to_next", switch)
+        recover(data)
+    (killed,) = images
+    assert sum(path.stat().st_size for path in (killed / "state/2").iterdir()) < 400_000
+    recover(killed)
+    for directory in (data, killed):
+        assert sorted(path.name for path in (directory / "state").iterdir()) == ["2", "CURRENT"]
+        with open_store(directory) as store:
+            assert {key: pair.value for key in values if (pair := store.get(key))} == values
+            assert store.kv_index() > highest
+    assert outcome(killed) == outcome(data)
 
 
 @pytest.mark.slow
