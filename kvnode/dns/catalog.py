@@ -24,18 +24,19 @@ from kvnode.store.readable import DataVersion, ReadableStore
 T = TypeVar("T")
 
 _BEGUN_MIN: Final = 4
-"""The number of lookups that may start in every iteration, however late. One simple query needs this
-many.
+"""The number of lookups that may start in an event-loop iteration even if its time budget is used up.
+One simple query needs this many.
 """
 _STEPS: Final = 32
 """The number of steps between two checks of the time budget."""
 _FRESH_FACTOR: Final = 10
-"""The result of a sliced lookup stays fresh for this multiple of its cost, even if the catalog changes.
-Otherwise a large service with constantly changing checks would use much of the node's CPU time.
+"""The result of a lookup that needed several slices stays fresh for this multiple of the lookup's
+duration, even if the catalog changes. Otherwise a large service with constantly changing checks would
+use much of the node's CPU time.
 """
 _STALE_FACTOR: Final = 20
-"""An outdated result is served during its refresh up to this multiple of its cost. After that, queries
-wait.
+"""While it is being refreshed, an outdated result is served until its age is this multiple of the
+lookup's duration. After that, queries wait.
 """
 _CACHE_TTL_S: Final = 30.0
 """The maximum age of a cached result if nothing changes, in seconds."""

@@ -35,7 +35,7 @@ _SERVERS_MAX: Final = 3
 _INVALID_HOST_CHAR: Final = re.compile(r"[^A-Za-z0-9\\-]")
 _TEXT_BYTES: Final = 255
 _TTL_MAX: Final = 2**31 - 1
-"""RFC 2181 §8."""
+"""The largest valid TTL in seconds (RFC 2181 §8)."""
 ExternalRecords = Mapping[str, Sequence[ResourceRecord]]
 """The records that upstream servers returned for external names."""
 Resolve = Callable[[str], Sequence[ResourceRecord]]
@@ -203,8 +203,8 @@ class Zone:
         return self._no_such_name()  # service mesh lookups are not supported
 
     def _resolver(self, external: Resolve, depth: int) -> Resolve:
-        """Return a function that resolves aliases. Chains within the cluster are followed ``depth``
-        times.
+        """Return a function that resolves aliases, following at most ``depth`` aliases within the
+        cluster.
 
         Each name is resolved only once, because all instances of a service may have the same one.
         """
@@ -277,8 +277,9 @@ class Zone:
         return self._catalog.find((text, kind), (chosen.mark, ttl_s), begin)
 
     def _first_names(self, items: Iterable[AnswerItem]) -> Steps[tuple[str, ...]]:
-        """Return the first external aliases, and the first internal ones, which may lead to external
-        names.
+        """Return up to ``EXTERNAL_NAMES_MAX`` external aliases, and as many internal ones.
+
+        The internal ones are included because they may lead to external names.
         """
         external: dict[str, None] = {}
         internal: dict[str, None] = {}

@@ -28,9 +28,9 @@ takes a ``Request`` and returns an operation, which ``runner`` executes::
 - ``Read(options, answer, watch)`` calls ``answer`` to read the store. The runner handles consistency,
   staleness, blocking (``watch``), headers and errors.
 - ``Write(command, answer)`` replicates the command and passes its result to ``answer``.
-- ``Ask(ask, answer)`` calls another method of the replica, for example to renew a session.
+- ``ReplicaCall(ask, answer)`` calls another method of the replica, for example to renew a session.
 - A handler that needs several steps is a coroutine that returns a ``Response`` or a ``Stream``.
-- A handler rejects an invalid request by raising ``Refusal``.
+- A handler rejects an invalid request by raising ``ApiError``.
 
 The declared parameters and the first line of the handler's docstring appear in ``/openapi.json`` and in
 ``docs/reference/routes.md`` (``make docs``). The schemas of the bodies are in the file

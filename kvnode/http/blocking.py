@@ -35,8 +35,8 @@ from kvnode.scheduling.budget import TimeBudget
 from kvnode.scheduling.steps import drain
 
 _LATER_S = 0.00005
-"""The time that a response costs later, in the aiohttp server's tasks. It is charged to the current
-budget.
+"""The estimated CPU time that a response uses in later iterations, in the aiohttp server's tasks. It is
+charged to the current time budget.
 """
 JITTER = 16
 """Each wait is extended by up to 1/JITTER of its length, so that clients do not all return together."""

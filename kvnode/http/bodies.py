@@ -19,7 +19,7 @@ NO_SPACE_ADVICE = (
     "A restore keeps the current data until it is complete, so enlarge the volumes, "
     "delete keys first, or restore into a new cluster"
 )
-"""Ends the error message of a restore that lacks disk space."""
+"""The advice that is appended to the error message of a restore that lacks disk space."""
 
 
 class Stream(NamedTuple):

@@ -18,11 +18,11 @@ from kvnode.http.query_options import parse_options
 _SELECTORS: Final = frozenset(
     {"filter", "node", "node-meta", "peer", "sameness-group", "segment", "service", "sg", "tag"}
 )
-"""Without a value these select everything. Some clients always send them."""
+"""Parameters that narrow a result. An empty value selects everything, and some clients always send one."""
 _SWITCHES: Final = frozenset({"connect", "passing", "wan"})
-"""These are on unless their value is false."""
+"""Boolean parameters, which are on unless their value is false."""
 _PRECONDITIONS: Final = frozenset({"acquire", "cas", "if-index", "release"})
-"""These apply to writes."""
+"""Parameters that make a write conditional. They are ignored on GET and HEAD."""
 _CONDITIONS: Final = _SELECTORS | _SWITCHES | _PRECONDITIONS
 _EVERYWHERE: Final = frozenset({"dc", "ns", "partition", "token"})
 """Parameters that select the data or the caller without being declared by each route."""

@@ -52,13 +52,17 @@ class HttpSettings(Config):
     long_lists_max: int = 2
     """Long lists that are built concurrently. Further ones wait."""
     idle_timeout_s: float = 120.0
-    """Longer than the 90 s idle timeout of Go clients, so that the client closes the connection first."""
+    """How long an idle connection stays open. It exceeds the 90 s of Go clients, so that the client
+    closes first.
+    """
     receive_timeout_s: float = 30.0
     """The time limit from the first byte of a request to its last."""
     write_timeout_s: float = 60.0
     """How long a client may go without reading its response."""
     ready_leader_grace_s: float = 15.0
-    """How long a node stays ready without a leader, so that an election does not empty the Service."""
+    """How long a node stays ready without a leader, so that an election does not remove all endpoints
+    of the Kubernetes Service.
+    """
     pods_timeout_s: float = 3.0
     """The time limit for discovering the pods."""
     fast_path: bool = True

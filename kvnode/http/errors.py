@@ -158,9 +158,10 @@ def _cause(error: errors.NotNow) -> str:
 
 
 def admit(response: Response, gate: AdmissionControl, *, v1: bool) -> Response:
-    """Count a large response against the buffer limit, or replace it by an overload error.
+    """Count a large response against the buffer limit, or replace it with an overload error.
 
-    Only reads have large responses, so the error never concerns a write.
+    The error is built as for a read, even if the response is the large result of a committed
+    transaction.
     """
     refusal = gate.reserve_response(len(response.body))
     return response if refusal is None else error_response(refusal, v1=v1, write=False)

@@ -20,7 +20,9 @@ async def while_allowed(
     caller: Caller,
     needs: Sequence[Permission],
 ) -> AsyncGenerator[bytes, None]:
-    """Yield the chunks of an endless stream. Each is authorized, and an idle stream ends as well."""
+    """Yield the chunks of an endless stream until the token loses a permission, even if the stream is
+    idle then.
+    """
     waiting: asyncio.Timeout | None = None
 
     def missing() -> PermissionDenied | None:

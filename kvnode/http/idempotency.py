@@ -23,7 +23,7 @@ from kvnode.store.commands.idempotency import (
 
 HEADER: Final = "Idempotency-Key"
 RESULT_BYTES_MAX: Final = 16 * 1024
-"""A larger result, such as that of a transaction that reads many keys, is not retained."""
+"""The largest result that is retained for retries. A transaction that reads many keys may exceed it."""
 
 
 Stamp = Callable[["Command"], "Command"]
@@ -39,7 +39,7 @@ def make_stamp(
     PUT.
 
     Raises:
-        Refusal: The key is empty, too long, or not printable ASCII.
+        ApiError: The key is empty, too long, or not printable ASCII.
     """
     given = key.strip(" \t")
     if (

@@ -21,7 +21,7 @@ JSON_TYPE: Final = b"Content-Type: application/json\r\n"
 TEXT_TYPE: Final = b"Content-Type: text/plain; charset=utf-8\r\n"
 HTML_TYPE: Final = b"Content-Type: text/html; charset=utf-8\r\n"
 RETRY_AFTER: Final = b"Retry-After: 1\r\n"
-"""One second, because a leader election usually takes one or two."""
+"""Tells clients to retry after one second, because a leader election usually takes one or two."""
 
 _ERROR_NAME: Final = ERROR_HEADER.encode() + b": "
 _ERROR_HEADS: Final = {code: b"%b%b\r\n" % (_ERROR_NAME, code.encode()) for code in ErrorCode}

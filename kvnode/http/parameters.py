@@ -37,7 +37,7 @@ class Parameter(NamedTuple):
 
 PRETTY: Final = Parameter("pretty", "Indent the JSON response.", FLAG)
 DC: Final = Parameter("dc", "The datacenter. Only the node's own is accepted.")
-"""The runner rejects any other datacenter on routes that declare this."""
+"""The runner rejects any other datacenter on routes that declare this parameter."""
 CONSISTENT: Final = Parameter(
     "consistent",
     "Confirm leadership with a quorum first. This is the default unless `read_mode` is `lease`.",

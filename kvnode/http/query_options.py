@@ -45,7 +45,7 @@ class QueryOptions(NamedTuple):
         """Return a numeric parameter, or None if it is absent.
 
         Raises:
-            Refusal: The value is not an integer from 0 to 2^64-1. The status is 500, as in Consul.
+            ApiError: The value is not an integer from 0 to 2^64-1. The status is 500, as in Consul.
         """
         found = self.values.get(name)
         if found is None:
@@ -63,7 +63,7 @@ class QueryOptions(NamedTuple):
         """Validate the read options and return them.
 
         Raises:
-            Refusal: A consistency or blocking option is invalid.
+            ApiError: A consistency or blocking option is invalid.
         """
         if self.error:
             raise ApiError(400, self.error)
@@ -73,7 +73,7 @@ class QueryOptions(NamedTuple):
         """Check the ``dc`` parameter.
 
         Raises:
-            Refusal: It names a datacenter other than ``datacenter``.
+            ApiError: It names a datacenter other than ``datacenter``.
         """
         if (self.first("dc") or datacenter) != datacenter:
             raise ApiError(500, "No path to datacenter")
@@ -148,7 +148,7 @@ def reject_namespace(headers: Mapping[str, str]) -> None:
     """Reject a header that selects a namespace or a partition. ``QueryOptions.enterprise`` covers the query.
 
     Raises:
-        Refusal: One of the two headers has a value.
+        ApiError: One of the two headers has a value.
     """
     for header, feature in _ENTERPRISE_HEADERS:
         if headers.get(header):

@@ -1,7 +1,8 @@
 """The ACL permissions that a route requires in addition to those for the data it reads and writes.
 
-Every route declares one of these. Most need nothing more, because reads see an ACL-filtered store and
-each command is authorized separately (``kvnode.auth.enforcer``).
+Every route declares a ``RoutePermissions`` function as its ``needs``. Most require nothing more,
+because reads see an ACL-filtered store and each command is authorized separately
+(``kvnode.auth.enforcer``).
 """
 
 from __future__ import annotations

@@ -83,7 +83,7 @@ class Runner:
         """Authorize a request, call its route's handler, and wait for the response.
 
         Raises:
-            Refusal: The request is invalid.
+            ApiError: The request is invalid.
             KvnodeError: The request failed.
         """
         if route.namespaced:
@@ -164,10 +164,11 @@ class Runner:
         return self._replica.store if self._access is None else self._access.store(secret)
 
     async def judge(self, route: Route, request: Request) -> None:
-        """Authorize the permissions that a route declares in addition to those for its data.
+        """Check that the caller has the permissions that a route declares in addition to those for its
+        data.
 
         Raises:
-            PermissionDenied: A permission is missing, or the route declares none.
+            PermissionDenied: A permission is missing, or the route has no ``needs``.
             StaleAcls: The read is stale, and the node's ACLs have not been confirmed for too long.
         """
         access = self._access

@@ -21,7 +21,7 @@ Encoder = Callable[[bytes, bytes], bytes]
 
 _WHOLE = PageRequest()
 UNREADABLE: Final = "unreadable"
-"""``Listed.summary`` if the token may read no key under the prefix."""
+"""The value of ``ListResult.summary`` if the token may read no key under the prefix."""
 
 
 class KeyListQuery(NamedTuple):

@@ -131,7 +131,9 @@ class ListBuilder:
         return len(self._active) < self._settings.long_lists_max
 
     def _is_any_due(self) -> bool:
-        """Return whether a queued list needs only time to start. If so, ``_begin_due`` is scheduled."""
+        """Return whether a queued list is waiting only for the time budget. If so, ``_begin_due`` is
+        already scheduled.
+        """
         return bool(self._late or (self._waiting and self._has_free_slot()))
 
     def _begin_due(self) -> None:

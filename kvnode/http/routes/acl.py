@@ -177,7 +177,9 @@ class AclRoutes:
         return self._rows.change(plan)
 
     def _is_reset(self, index: int) -> bool:
-        """Whether the reset file holds ``index``, which allows another bootstrap. The file is deleted."""
+        """Return whether the reset file holds ``index``, which allows another bootstrap. This deletes
+        the file.
+        """
         try:
             is_asked = self._reset_file.read_text().strip() == str(index)
             self._reset_file.unlink()

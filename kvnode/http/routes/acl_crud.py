@@ -90,7 +90,7 @@ class AclChange(NamedTuple):
 AclPlan = Callable[[Engine], AclChange]
 """Validates a request against the current rows, and returns its change."""
 SlicedAclPlan = Callable[[Engine], AclChange | Steps[AclChange]]
-"""A ``AclPlan`` that may instead return steps, one per row. No scan may stay open between two steps."""
+"""An ``AclPlan`` that may instead return steps, one per row. No scan may stay open between two steps."""
 _ReadIndex = Callable[[Callable[[bytes], bytes | None]], int]
 
 
@@ -98,7 +98,9 @@ class AclRows:
     """Unfiltered access to the ACL rows. The routes are responsible for authorization."""
 
     def __init__(self, replica: ReplicaFacade, read_index: _ReadIndex = read_acl_index) -> None:
-        """``read_index`` returns the index of the last change to the rows in question."""
+        """``read_index`` returns the index of the last change to the rows: ACL rows by default, or
+        prepared queries.
+        """
         self._read_index = read_index
         self._replica = replica
         self._in_thread = asyncio.Lock()

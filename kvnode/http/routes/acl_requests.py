@@ -32,7 +32,7 @@ _ZERO_TIME: Final = datetime(1, 1, 1, tzinfo=UTC)
 
 _TENANCY: Final = {"Namespace": "Namespaces", "Partition": "Partitions"}
 _ECHOED: Final = "Hash CreateIndex ModifyIndex CreateTime Namespace Partition AuthMethod"
-"""Clients send these fields back as they received them."""
+"""Read-only fields that are accepted because clients send objects back as they received them."""
 _GRANTS: Final = "Policies ServiceIdentities NodeIdentities TemplatedPolicies"
 _FIELDS: Final = {
     kind: frozenset(names.lower().split())
@@ -52,14 +52,14 @@ _FIELDS: Final = {
     }.items()
 }
 _ANONYMOUS_BODIES: Final = ("Login", "Bootstrap")
-"""A client can send these without a token."""
+"""The kinds of body that a client can send without a token."""
 
 
 def decode_body(body: bytes, what: str) -> JsonFields:
     """Decode a body of the kind ``what``, such as ``Policy`` or ``Login``.
 
     Raises:
-        Refusal: It is malformed or has an unknown field, which might have been meant as a restriction.
+        ApiError: It is malformed or has an unknown field, which might have been meant as a restriction.
     """
     with decoding(what):
         if what in _ANONYMOUS_BODIES:
@@ -86,7 +86,7 @@ def failed(what: str, error: ValueError) -> ApiError:
 
 @contextmanager
 def decoding(what: str) -> Iterator[None]:
-    """Turn a ``ValueError`` in the block into ``failed``."""
+    """Convert a ``ValueError`` in the block into the ``ApiError`` that ``failed`` builds."""
     try:
         yield
     except ValueError as error:
@@ -125,7 +125,7 @@ def read_policy(members: JsonFields, engine: Engine, row_id: str) -> Policy:
     """Build a policy from a body.
 
     Raises:
-        Refusal: The body is not a valid policy.
+        ApiError: The body is not a valid policy.
     """
     name = _name(members, engine, Policy, row_id)
     with decoding("Policy"):
@@ -144,7 +144,7 @@ def read_role(members: JsonFields, engine: Engine, row_id: str) -> Role:
     """Build a role from a body.
 
     Raises:
-        Refusal: The body is not a valid role.
+        ApiError: The body is not a valid role.
     """
     name = _name(members, engine, Role, row_id)
     with decoding("Role"):
@@ -179,7 +179,7 @@ def read_token(members: JsonFields, engine: Engine, former: Token) -> Token:
     """Return ``former`` with the description and the permissions from a body.
 
     Raises:
-        Refusal: The body is not a valid token.
+        ApiError: The body is not a valid token.
     """
     with decoding("Token"):
         if members.text("AuthMethod") not in ("", former.auth_method):
@@ -198,7 +198,7 @@ def read_expiry(members: JsonFields, now: datetime) -> str:
     """Return the expiration time of a new token as it is stored, or "" if it does not expire.
 
     Raises:
-        Refusal: The lifetime is malformed, shorter than a minute, or longer than a day.
+        ApiError: The lifetime is malformed, shorter than a minute, or longer than a day.
     """
     ttl_ns, at = _expiration(members)
     if at is not None:
@@ -230,7 +230,7 @@ def read_clone_description(members: JsonFields) -> str:
     """Return the description for a clone.
 
     Raises:
-        Refusal: The body sets a field that a clone takes from the original.
+        ApiError: The body sets a field that a clone takes from the original.
     """
     ttl_ns, at = _expiration(members)
     given = {"ExpirationTTL": ttl_ns, "ExpirationTime": at}
@@ -321,7 +321,7 @@ def variable_of(members: JsonFields, name: str) -> str:
 
 
 def checked_variable(template: str, name: str) -> str:
-    """Call ``template_variable``, and raise its error as a ``ApiError``."""
+    """Call ``template_variable``, and raise its error as an ``ApiError``."""
     try:
         return template_variable(template, name)
     except ValueError as error:

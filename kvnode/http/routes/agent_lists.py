@@ -64,14 +64,16 @@ def _is_own(service: Service) -> bool:
 def service_needs(
     node: str, access: Access, request: Request, store: ReadableStore
 ) -> Iterator[Permission]:
-    """Require access to the service whose ID is in the path, so that it is not reported as missing."""
+    """Require access to the service whose ID is in the path, so that a denied request gets 403 instead
+    of 404.
+    """
     found = store.registry().service(node, request.rest.decode("utf-8", "surrogateescape"))
     if found is not None:
         yield Permission("service", access, found.name.encode())
 
 
 def name_needs(request: Request, _store: ReadableStore) -> Iterator[Permission]:
-    """Require read on the service whose name is in the path."""
+    """Require read access to the service whose name is in the path."""
     yield Permission("service", Access.READ, request.rest)
 
 

@@ -81,7 +81,7 @@ class CatalogRead(NamedTuple):
     """The declaration of one catalog read and its route."""
 
     path: str
-    """A path with a trailing slash is followed by a name."""
+    """The route's path. If it ends with a slash, a name follows it in the request."""
     summary: str
     answer: Callable[[CatalogReader, CatalogQuery], Items]
     item: Field
@@ -90,8 +90,9 @@ class CatalogRead(NamedTuple):
     watch: Callable[[CatalogQuery], bytes]
     """Returns the name of the index to watch, or an empty name to watch all."""
     parameters: tuple[Parameter, ...]
-    """With ``_CACHED``, the response may come from this node's local state. Replication keeps that up
-    to date, like the cache of a Consul agent, so ``Cache-Control`` is ignored, as it is there.
+    """The route's parameters. If they include ``_CACHED``, the response may come from this node's local
+    state. Replication keeps that up to date, like the cache of a Consul agent, so ``Cache-Control`` is
+    ignored, as it is there.
     """
     missing: str = ""
     """What the name in the path denotes, for the error message if it is missing."""

@@ -192,7 +192,7 @@ class Feeds:
         self._resume_soon()
 
     async def wait_for_turn(self) -> None:
-        """Yield to the other waiting feeds and to the event loop."""
+        """Wait at the back of the queue of feeds, and then until the time budget allows more work."""
         woken: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         self.resume(woken, False)
         await woken
@@ -472,8 +472,8 @@ class _Feed:
             view.close()
 
     async def _park(self) -> bytes:
-        """Wait for a change under the prefix or for a heartbeat. Return the heartbeat's text, if it is
-        one.
+        """Wait for a change under the prefix or for a heartbeat. Return the heartbeat's text, or empty
+        bytes after a change.
         """
         feeds = self._feeds
         if feeds.replica.store.data_index > self.position.index:
@@ -514,7 +514,7 @@ class _Feed:
 
 
 def _change_event(change: HistoryChange) -> bytes:
-    """Encode a change without its id."""
+    """Encode a change as a server-sent event without its ID."""
     index, key, cause, old, new = change
     return b'event: %b\ndata: {"Index":%d,"By":%b,"Key":%b,"New":%b,"Old":%b}\n\n' % (
         b"delete" if new is None else b"set",

@@ -181,7 +181,7 @@ def parse_decoded(
     """Parse a request whose path ``paths.resolve`` has already decoded and checked.
 
     Raises:
-        Refusal: The request is invalid.
+        ApiError: The request is invalid.
     """
     v1 = path.startswith(V1_PREFIX)
     key = path[7:] if v1 else path[4:]

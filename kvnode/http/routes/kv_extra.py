@@ -111,7 +111,7 @@ def parse_page(options: QueryOptions) -> PageRequest | None:
     """Parse the pagination and range parameters. Return None if there are none.
 
     Raises:
-        Refusal: A parameter is invalid.
+        ApiError: A parameter is invalid.
     """
     values = options.values
     if LISTS.isdisjoint(values):
@@ -159,7 +159,7 @@ def parse_put(key: bytes, options: QueryOptions, body: bytes, settings: HttpSett
     """Parse a PUT that has one of ``WRITE_PARAMETERS``.
 
     Raises:
-        Refusal: A parameter is invalid, or the parameters conflict.
+        ApiError: A parameter is invalid, or the parameters conflict.
     """
     values = options.values
     verbs = [name for name in _VERBS if name in values]
@@ -271,7 +271,7 @@ def parse_as_of(options: QueryOptions) -> int | None:
     """Return the ``as_of`` index, or None if it is absent.
 
     Raises:
-        Refusal: The value is not a valid index.
+        ApiError: The value is not a valid index.
     """
     raw = options.first("as_of")
     if raw is None:
@@ -286,7 +286,7 @@ def parse_limit(options: QueryOptions) -> int:
     """Return the requested number of revisions.
 
     Raises:
-        Refusal: The value is not an integer from 1 to ``LIMIT_MAX``.
+        ApiError: The value is not an integer from 1 to ``LIMIT_MAX``.
     """
     raw = options.first("limit")
     try:

@@ -62,7 +62,7 @@ from kvnode.store.engine import Engine
 _WRITE: Final = (PRETTY, DC)
 _OF_METHOD: Final = Parameter("authmethod", "Only rules of this auth method.")
 _TOKEN_TTL_MIN_NS: Final = 10**9
-"""Catches a number of seconds where nanoseconds are expected."""
+"""The minimum ``MaxTokenTTL``. It catches a number of seconds where nanoseconds are expected."""
 _POLICY_BINDING_LEVEL: Final = 2
 """The feature level of ``BindType: policy``. Earlier releases fail a login that such a rule selects."""
 
@@ -145,11 +145,12 @@ class LoginRoutes:
         return _VerifiedLogin(method, rules, identity, found)
 
     def _grant(self, token: Token, login: _VerifiedLogin, engine: Engine) -> Token | None:
-        """Give a token the rights and lifetime of a login. Return None if the method or its rules changed.
+        """Give a token the permissions and lifetime of a login. Return None if the method or its rules
+        changed.
 
         Raises:
-            PermissionDenied: The binding rules give it nothing.
-            LimitError: They give it too much.
+            PermissionDenied: The binding rules grant nothing.
+            LimitError: The granted permissions exceed a size limit.
         """
         method, name = login.method, login.method.row_id
         if (find(engine, AuthMethod, name), binding_rule_rows(engine, name)) != (

@@ -67,7 +67,7 @@ _HASH: Final = Parameter(
 
 
 class RegistrationRoutes:
-    """The handlers for registering services and checks, and for reading this node's."""
+    """The handlers that register services and checks, and that read those of this node."""
 
     def __init__(self, settings: HttpSettings) -> None:
         self._node, self._datacenter = settings.node_name, settings.datacenter
@@ -203,7 +203,7 @@ class RegistrationRoutes:
         """Return the operation for a catalog command, and record its index for later local reads.
 
         Raises:
-            Refusal: A name contains a NUL or an unpaired surrogate.
+            ApiError: A name contains a NUL or an unpaired surrogate.
         """
         try:
             check_command(command)

@@ -16,7 +16,7 @@ def canonical(shown: str) -> str:
     """Return a session ID in its stored, lower-case form.
 
     Raises:
-        Refusal: The string is not a UUID.
+        ApiError: The string is not a UUID.
     """
     if len(shown.encode("utf-8", "surrogateescape")) != SESSION_ID_CHARACTERS:
         raise ApiError(500, _LOOKUP_ERROR + "UUID must be 36 characters")
@@ -39,7 +39,7 @@ def session_in_query(options: QueryOptions, name: str) -> str:
     """Return the session ID in the query parameter ``name``.
 
     Raises:
-        Refusal: The parameter is empty or not a UUID.
+        ApiError: The parameter is empty or not a UUID.
     """
     shown = options.first(name)
     if not shown:

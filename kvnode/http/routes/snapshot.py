@@ -119,7 +119,7 @@ class SnapshotRoutes:
 
     def _require_leader(self) -> None:
         if self._replica.status().leader_id is None:
-            # Other routes wait for a leader.
+            # Fail immediately, unlike other routes, which wait for a leader.
             raise ApiError(500, "No cluster leader", ErrorCode.NO_LEADER)
 
     # -- saving ---------------------------------------------------------------------------------

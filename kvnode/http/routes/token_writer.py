@@ -23,10 +23,12 @@ from kvnode.store.engine import Engine
 from kvnode.store.results import Refused, Result
 
 _BATCH_TOKENS_MAX: Final = 50
-"""Fewer than ``expired_token_rows`` examines, so that the removal of expired tokens keeps up."""
+"""The maximum number of tokens per batch. It is below the number that ``expired_token_rows`` examines,
+so that the removal of expired tokens keeps up.
+"""
 _BATCH_BYTES: Final = 128 * 1024
 _BATCH_CPU_S: Final = 0.005
-"""A batch is closed once it has reached this size, or has taken this long to build."""
+"""A batch is closed once it has reached ``_BATCH_BYTES``, or has used this much CPU time."""
 
 Build = Callable[[Engine], Token | None]
 """Builds a token from the current ACLs, or returns None to withdraw it. It may be called several times."""

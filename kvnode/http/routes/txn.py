@@ -122,7 +122,7 @@ class _TxnBuilder:
         """Add one operation. An operation of an unknown type is skipped, as in Consul.
 
         Raises:
-            ValueError, Refusal: The operation is malformed or exceeds a limit.
+            ValueError, ApiError: The operation is malformed or exceeds a limit.
         """
         self._fields.check(item, TXN)
         members = JsonFields(item, "", "api.TxnOp")
@@ -214,7 +214,7 @@ class _TxnBuilder:
         """Return the read or write that executes the transaction.
 
         Raises:
-            Refusal: The transaction is read-only and its read options are invalid.
+            ApiError: The transaction is read-only and its read options are invalid.
         """
         ops, invalid = tuple(self._ops), tuple(self._invalid)
         reads = any(op.verb in _READING or op.record is not None for op in ops)

@@ -11,5 +11,5 @@ requests back to back, the event loop polls instead of sleeping (``busy_poll``).
 (``streams``) and request bodies spooled to a file (``uploads``). Large bodies are parsed within a time
 budget (``kvnode.scheduling.budget``).
 
-Both servers share one ``Gate`` and one ``Runner``, so a client cannot tell them apart.
+Both servers share one ``AdmissionControl`` and one ``Runner``, so a client cannot tell them apart.
 """

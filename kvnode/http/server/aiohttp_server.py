@@ -192,7 +192,7 @@ class AiohttpHandler:
         """Apply the checks that precede reading the body.
 
         Raises:
-            Refusal: The node's settings forbid the request.
+            ApiError: The node's settings forbid the request.
             LimitExceeded: The client has exceeded its rate limit.
         """
         self._perimeter.check(request.method, found.path, request.headers, request.remote or "")
@@ -240,7 +240,7 @@ class AiohttpHandler:
         """Receive the body, then run the handler.
 
         Raises:
-            Refusal, KvnodeError: The body cannot be received.
+            ApiError, KvnodeError: The body cannot be received.
         """
         if found.route.upload:
             # Authorize before the upload uses disk space.
@@ -423,7 +423,8 @@ class AiohttpConnection(web.RequestHandler):
             return False
         if transport.get_write_buffer_size() or not give_back(transport, self.client, data):
             return False
-        self.transport, self.client = None, ""  # keeps it open and counted for its client
+        # so that connection_lost neither closes it nor releases its per-client count
+        self.transport, self.client = None, ""
         self._gate.connections += 1
         self.connection_lost(None)
         return True
@@ -557,8 +558,9 @@ class AiohttpConnection(web.RequestHandler):
 
 
 class _Server(web.Server):
-    """Releases closed connections from the ``AdmissionControl``, where ``fast_path.FastPathConnection``
-    counted them.
+    """aiohttp's protocol factory, extended to release closed connections from admission control.
+
+    Each connection was counted when it started on the fast path.
     """
 
     def __init__(self, app: AiohttpHandler, gate: AdmissionControl, **settings: Any) -> None:

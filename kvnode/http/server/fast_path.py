@@ -51,7 +51,9 @@ _STARTS: Final = tuple(
 )
 _LIVE: Final = b"/health/live"
 _CROWD: Final = 64
-"""With more requests in progress, new ones are batched, because thousands may arrive in one iteration."""
+"""Above this many requests in progress, new ones are batched, because thousands may arrive in one
+iteration.
+"""
 _START_BYTES: Final = max(map(len, _STARTS))
 _BUFFER_PAUSE_BYTES: Final = 64 * 1024
 """Reading pauses when more than this is buffered behind requests in progress."""
@@ -680,12 +682,12 @@ class FastPathConnection(asyncio.Protocol):
             self._transport.pause_reading()
 
     def _count_received(self, size: int) -> None:
-        """Update the gate with the size of the receive buffer."""
+        """Report the size of the receive buffer to admission control."""
         self.hub.gate.body_bytes += size - self._held
         self._held = size
 
     def _count_unsent(self, size: int) -> None:
-        """Update the gate with the size of the write buffer."""
+        """Report the size of the write buffer to admission control."""
         self.hub.gate.answer_bytes += size - self._owed
         self._owed = size
 

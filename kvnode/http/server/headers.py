@@ -35,7 +35,7 @@ _CACHED_BLOCK_BYTES_MAX: Final = 768
 LINES_MAX = 1000
 """The limit on the header lines of a request. Both servers respond with 431 above it."""
 PART_OF_END: Final = len(b"\r\n\r")
-"""The bytes of incomplete headers that may belong to the terminator, and so count toward no limit."""
+"""The length of an incomplete CRLF CRLF terminator. That many bytes do not count toward the size limits."""
 SLOW = Response(408, TEXT_TYPE, b"the request did not arrive in time; nothing was stored\n")
 URL_TOO_LONG = Response(
     414, TEXT_TYPE, b"the request line is too long; the setting is url_bytes_max\n"

@@ -50,7 +50,7 @@ class Perimeter:
         """Check a request before its body is read. ``path`` is decoded and normalized.
 
         Raises:
-            Refusal: The request is forbidden (403). The first two messages are Consul's.
+            ApiError: The request is forbidden (403). The first two messages are Consul's.
         """
         if self._blocked and self._is_blocked(path):
             raise ApiError(403, "Endpoint is blocked by agent configuration")

@@ -41,7 +41,7 @@ class Uploads:
         """Receive the body into a file, which is closed at the end of the block.
 
         Raises:
-            Refusal: The body is too large, malformed or too slow.
+            ApiError: The body is too large, malformed or too slow.
             Overloaded: Too many uploads are in progress.
             DiskNearlyFull: The body does not fit on the volume.
         """
