@@ -23,11 +23,11 @@ from kvnode.store.readable import DataVersion, ReadableStore
 
 T = TypeVar("T")
 
-_BEGUN_MIN: Final = 4
+_STARTS_MIN: Final = 4
 """The number of lookups that may start in an event-loop iteration even if its time budget is used up.
 One simple query needs this many.
 """
-_STEPS: Final = 32
+_STEPS_PER_CHECK: Final = 32
 """The number of steps between two checks of the time budget."""
 _FRESH_FACTOR: Final = 10
 """The result of a lookup that needed several slices stays fresh for this multiple of the lookup's
@@ -74,14 +74,14 @@ class _Lookup:
 
     def advance(self, clock: Callable[[], float], time_s: float) -> bool:
         """Run for about ``time_s`` seconds. Return True if the lookup is complete."""
-        began = clock()
+        started = clock()
         try:
-            run_slice(self.steps, UNLIMITED, deadline(time_s, clock), _STEPS)
+            run_slice(self.steps, UNLIMITED, deadline(time_s, clock), _STEPS_PER_CHECK)
         except StopIteration as end:
             self.value = end.value
             return True
         finally:
-            self.took_s += clock() - began
+            self.took_s += clock() - started
         return False
 
     def finish(self) -> None:
@@ -112,7 +112,7 @@ class CatalogCache:
         """The unfinished lookups, in round-robin order."""
         self._next_slice: asyncio.Handle | None = None
         """The scheduled callback for the next slice."""
-        self._share = TimeBudget(budget_table.DNS_CATALOG_S, at_least=_BEGUN_MIN)
+        self._share = TimeBudget(budget_table.DNS_CATALOG_S, at_least=_STARTS_MIN)
         self._later = TimeBudget(budget_table.DNS_CATALOG_S)
         """The time budget for continuing unfinished lookups."""
         self._store: ReadableStore | None = None
@@ -125,17 +125,17 @@ class CatalogCache:
         if store is not self._store:  # an ACL change produces a different filtered store
             self.forget()
             self._store, self._moment = store, None
-        moment = store.moment
-        if moment != self._moment:
-            self._moment, self._registry = moment, store.registry()
+        version = store.moment
+        if version != self._moment:
+            self._moment, self._registry = version, store.registry()
             self._version = self._registry.newest_index()
 
     def forget(self) -> None:
         """Clear the cache and cancel all unfinished lookups."""
         self._cache.clear()
-        for work in self._pending.values():
-            work.steps.close()
-            work.finish()
+        for lookup in self._pending.values():
+            lookup.steps.close()
+            lookup.finish()
         self._pending.clear()
 
     def find(self, question: object, version: object, begin: Callable[[], Steps[T]]) -> T:
@@ -157,19 +157,19 @@ class CatalogCache:
             or (cached.version == version and age_s < _CACHE_TTL_S)
         ):
             return cast("T", cached.value)
-        work = self._pending.get(question)
-        if work is None:
-            work = _Lookup(version, begin())
-            if self._share.has_time() and work.advance(self._clock, self._share.left_s()):
-                self._store_result(question, work, 0.0)
-                return cast("T", work.value)
-            self._pending[question] = work
+        lookup = self._pending.get(question)
+        if lookup is None:
+            lookup = _Lookup(version, begin())
+            if self._share.has_time() and lookup.advance(self._clock, self._share.left_s()):
+                self._store_result(question, lookup, 0.0)
+                return cast("T", lookup.value)
+            self._pending[question] = lookup
             self._schedule_slice()
         if cached is not None and age_s < _STALE_FACTOR * cached.took_s:
             return cast("T", cached.value)
-        if work.end is None:
-            work.end = asyncio.get_running_loop().create_future()
-        raise Unfinished(work.end)
+        if lookup.end is None:
+            lookup.end = asyncio.get_running_loop().create_future()
+        raise Unfinished(lookup.end)
 
     def _schedule_slice(self) -> None:
         if self._next_slice is None:
@@ -181,24 +181,24 @@ class CatalogCache:
         if not self._pending:
             return
         question = next(iter(self._pending))
-        work = self._pending.pop(question)
+        lookup = self._pending.pop(question)
         is_done = True
         try:
-            is_done = work.advance(self._clock, self._later.left_s())
+            is_done = lookup.advance(self._clock, self._later.left_s())
             if is_done:
-                self._store_result(question, work, work.took_s)
+                self._store_result(question, lookup, lookup.took_s)
         except KvnodeError:
             pass  # the state was replaced; the waiting queries start again
         finally:
             if is_done:
-                work.finish()
+                lookup.finish()
             else:
-                self._pending[question] = work
+                self._pending[question] = lookup
             self._schedule_slice()
 
     def _store_result(self, question: object, work: _Lookup, took_s: float) -> None:
         if len(self._cache) >= _CACHE_ENTRIES_MAX:
-            self._cache = {one: cached for one, cached in self._cache.items() if cached.took_s}
+            self._cache = {key: cached for key, cached in self._cache.items() if cached.took_s}
         if len(self._cache) >= _CACHE_ENTRIES_MAX:
             self._cache.clear()
         self._cache[question] = _CacheEntry(work.value, work.version, self._clock(), took_s)
@@ -209,11 +209,11 @@ class CatalogCache:
         store = self._store
         assert store is not None, "call look_at first"
 
-        def begin() -> Steps[T]:
+        def steps() -> Steps[T]:
             with closing(store.view()) as view:
                 return (yield from read(view.registry()))
 
-        return self.find(question, self._version, begin)
+        return self.find(question, self._version, steps)
 
     def healthy(self, service: str) -> HealthyInstances:
         """Return the healthy instances of a service. May raise ``Unfinished``."""

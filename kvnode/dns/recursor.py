@@ -18,7 +18,7 @@ from kvnode.net.addresses import parse_address
 
 _LOG = structlog.get_logger("kvnode.dns")
 _TIMEOUT_S: Final = 2.0
-_ANSWERED: Final = frozenset({wire.NO_ERROR, wire.NO_SUCH_NAME})
+_FINAL_CODES: Final = frozenset({wire.NO_ERROR, wire.NO_SUCH_NAME})
 
 
 class Recursor:
@@ -32,16 +32,16 @@ class Recursor:
 
     async def forward(self, message: bytes, *, is_tcp: bool) -> bytes | None:
         """Forward a query, and return the first NOERROR or NXDOMAIN response unchanged, or None."""
-        ask = _query_tcp if is_tcp else _query_udp
+        query = _query_tcp if is_tcp else _query_udp
         for host, port in self._addresses:
             try:
                 async with asyncio.timeout(self._timeout_s):
-                    answer = await ask(host, port, message)
+                    response = await query(host, port, message)
             except (OSError, EOFError) as error:  # a timeout is an OSError too
                 _LOG.debug("recursor_failed", server=host, error=str(error) or "timed out")
                 continue
-            if answer[3] & 0xF in _ANSWERED:
-                return answer
+            if response[3] & 0xF in _FINAL_CODES:
+                return response
         return None
 
     async def addresses(self, names: Sequence[str]) -> dict[str, Sequence[ResourceRecord]]:
@@ -102,9 +102,9 @@ async def _query_tcp(host: str, port: int, message: bytes) -> bytes:
     reader, writer = await asyncio.open_connection(host, port)
     try:
         writer.write(struct.pack("!H", len(message)) + message)
-        answer = await reader.readexactly(int.from_bytes(await reader.readexactly(2), "big"))
+        response = await reader.readexactly(int.from_bytes(await reader.readexactly(2), "big"))
     finally:
         writer.close()
-    if not _is_response(answer, message):
+    if not _is_response(response, message):
         raise ConnectionError("the response does not match the query")
-    return answer
+    return response

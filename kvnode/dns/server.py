@@ -27,9 +27,9 @@ from kvnode.scheduling.budget import TimeBudget
 from kvnode.store.readable import ReadableStore
 
 _LOG = structlog.get_logger("kvnode.dns")
-_QUESTIONS_MAX: Final = 4_000
+_CACHED_QUERIES_MAX: Final = 4_000
 """The number of parsed queries to cache, because clients repeat the same ones."""
-_QUESTION_BYTES_MAX: Final = 1_232
+_CACHED_QUERY_BYTES_MAX: Final = 1_232
 """Longer queries are not cached."""
 _TEN_YEARS_S: Final = 315_360_000
 """A ``dns_max_stale_s`` of ten years or more disables the staleness check."""
@@ -87,10 +87,10 @@ class DnsServer:
         self.port = port
         try:
             for host in listen_hosts(hosts):
-                rows = await loop.getaddrinfo(
+                addresses = await loop.getaddrinfo(
                     host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
                 )
-                for family, _, _, _, address in dict.fromkeys(rows):
+                for family, _, _, _, address in dict.fromkeys(addresses):
                     await self._listen(family, str(address[0]))
         except OSError:
             await self.close()
@@ -122,17 +122,17 @@ class DnsServer:
 
     def take(self, message: bytes, send: Callable[[bytes], None]) -> None:
         """Handle a UDP datagram. ``send`` is called with the response, immediately or later."""
-        answer = self.answer(message, is_tcp=False)
-        if isinstance(answer, bytes):
-            send(answer)
-        elif answer is not None:
+        response = self.answer(message, is_tcp=False)
+        if isinstance(response, bytes):
+            send(response)
+        elif response is not None:
             if len(self._tasks) >= self._settings.forwarded_max:
-                answer.close()
+                response.close()
                 send(wire.write_error(message, wire.REFUSED))
                 return
 
             async def finish() -> None:
-                send(await answer)
+                send(await response)
 
             task = asyncio.get_running_loop().create_task(finish(), name="dns question")
             self._tasks.add(task)
@@ -160,10 +160,10 @@ class DnsServer:
                 length = int.from_bytes(await reader.readexactly(2), "big")
                 message = await reader.readexactly(length)
             await self._tcp_share.wait()
-            answer = self.answer(message, is_tcp=True)
-            if answer is None:
+            response = self.answer(message, is_tcp=True)
+            if response is None:
                 return
-            body = answer if isinstance(answer, bytes) else await answer
+            body = response if isinstance(response, bytes) else await response
             async with asyncio.timeout(self._settings.tcp_idle_s):
                 writer.write(struct.pack("!H", len(body)) + body)
                 await writer.drain()
@@ -180,32 +180,32 @@ class DnsServer:
         if message[2] & 0x78 not in (0, _NOTIFY >> 8):
             return wire.write_error(message, wire.NOT_IMPLEMENTED)
         try:
-            question = self._read(message)
+            question = self._parse_cached(message)
         except Malformed:
             return wire.write_error(message, wire.FORMAT_ERROR)
         is_ours = self._zone.owns(question.text)
         if not is_ours and not question.text.endswith(_ARPA):
             if not self._settings.dns_recursors:
-                return self._write(
+                return self._encode(
                     message, question._replace(udp_bytes=None), DnsReply(wire.REFUSED), 0
                 )
             return self._forward(message, question, is_tcp=is_tcp)
         if not self._allows_any_staleness:
-            return self._answer_fresh(message, question, is_tcp=is_tcp)
-        return self._answer(message, question, is_tcp=is_tcp)
+            return self._respond_when_fresh(message, question, is_tcp=is_tcp)
+        return self._respond(message, question, is_tcp=is_tcp)
 
-    def _read(self, message: bytes) -> Question:
-        rest = message[2:]
-        question = self._questions.get(rest)
+    def _parse_cached(self, message: bytes) -> Question:
+        cache_key = message[2:]
+        question = self._questions.get(cache_key)
         if question is None:
             question = wire.read_question(message)
-            if len(rest) <= _QUESTION_BYTES_MAX:
-                if len(self._questions) >= _QUESTIONS_MAX:
+            if len(cache_key) <= _CACHED_QUERY_BYTES_MAX:
+                if len(self._questions) >= _CACHED_QUERIES_MAX:
                     self._questions.clear()
-                self._questions[rest] = question
+                self._questions[cache_key] = question
         return question
 
-    def _answer(
+    def _respond(
         self, message: bytes, question: Question, *, is_tcp: bool
     ) -> bytes | Coroutine[Any, Any, bytes]:
         """Respond from the local state."""
@@ -214,23 +214,23 @@ class DnsServer:
         except Unresolved as unresolved:
             return self._resolve(message, question, unresolved.names, is_tcp=is_tcp)
         except Unfinished as unfinished:
-            return self._answer_later(message, question, unfinished.end, is_tcp=is_tcp)
+            return self._respond_later(message, question, unfinished.end, is_tcp=is_tcp)
         except KvnodeError as error:
             _LOG.debug("question_failed", name=question.text, error=str(error))
             reply = DnsReply(wire.SERVER_FAILURE)
         if reply is None:
             return self._forward(message, question, is_tcp=is_tcp)
-        return self._write(message, question, reply, wire.AUTHORITATIVE, is_tcp=is_tcp)
+        return self._encode(message, question, reply, wire.AUTHORITATIVE, is_tcp=is_tcp)
 
-    async def _answer_later(
+    async def _respond_later(
         self, message: bytes, question: Question, end: asyncio.Future[None], *, is_tcp: bool
     ) -> bytes:
         """Respond once a long catalog lookup has finished."""
         await asyncio.wait([end])
         if is_tcp:
             await self._tcp_share.wait()
-        answer = self._answer(message, question, is_tcp=is_tcp)
-        return answer if isinstance(answer, bytes) else await answer
+        response = self._respond(message, question, is_tcp=is_tcp)
+        return response if isinstance(response, bytes) else await response
 
     def _lookup(
         self, question: Question, known: ExternalRecords | None, *, is_tcp: bool
@@ -239,7 +239,7 @@ class DnsServer:
             return self._zone.answer(question, self._visible(), known, is_tcp=is_tcp)
         return self._zone.reverse(question, self._visible())
 
-    def _write(
+    def _encode(
         self,
         message: bytes,
         question: Question,
@@ -266,7 +266,9 @@ class DnsServer:
             out = wire.write_reply(message[:2], question, reply, flags | self._flags)
         return out
 
-    async def _answer_fresh(self, message: bytes, question: Question, *, is_tcp: bool) -> bytes:
+    async def _respond_when_fresh(
+        self, message: bytes, question: Question, *, is_tcp: bool
+    ) -> bytes:
         """Respond once the local state is as fresh as the settings require."""
         try:
             age_s = 0.0
@@ -276,51 +278,51 @@ class DnsServer:
                 await self._read_replica(Consistency.DEFAULT)
         except KvnodeError:
             reply = DnsReply(wire.SERVER_FAILURE)
-            return self._write(message, question, reply, wire.AUTHORITATIVE)
+            return self._encode(message, question, reply, wire.AUTHORITATIVE)
         if is_tcp:
             await self._tcp_share.wait()
-        answer = self._answer(message, question, is_tcp=is_tcp)
-        return answer if isinstance(answer, bytes) else await answer
+        response = self._respond(message, question, is_tcp=is_tcp)
+        return response if isinstance(response, bytes) else await response
 
     async def _read_replica(self, consistency: Consistency) -> ReadView:
-        found: asyncio.Future[ReadView] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[ReadView] = asyncio.get_running_loop().create_future()
 
         def done(view: ReadView | None, error: KvnodeError | None) -> None:
-            if found.done():
+            if future.done():
                 return
             if error is not None:
-                found.set_exception(error)
+                future.set_exception(error)
             elif view is not None:
-                found.set_result(view)
+                future.set_result(view)
 
         self._replica.read(consistency, done)
-        return await found
+        return await future
 
     # -- upstream servers -----------------------------------------------------------------------------
 
     async def _forward(self, message: bytes, question: Question, *, is_tcp: bool) -> bytes:
-        answer = await self._recursor.forward(message, is_tcp=is_tcp)
-        if answer is not None:
-            return answer
+        response = await self._recursor.forward(message, is_tcp=is_tcp)
+        if response is not None:
+            return response
         reply = DnsReply(wire.SERVER_FAILURE)
-        return self._write(message, question, reply, wire.RECURSION_AVAILABLE)
+        return self._encode(message, question, reply, wire.RECURSION_AVAILABLE)
 
     async def _resolve(
         self, message: bytes, question: Question, names: tuple[str, ...], *, is_tcp: bool
     ) -> bytes:
         """Resolve external names upstream, then respond."""
-        known = await self._recursor.addresses(names[:EXTERNAL_NAMES_MAX])
+        external = await self._recursor.addresses(names[:EXTERNAL_NAMES_MAX])
         reply = None
         while reply is None:
             if is_tcp:
                 await self._tcp_share.wait()
             try:
-                reply = self._lookup(question, known, is_tcp=is_tcp)
+                reply = self._lookup(question, external, is_tcp=is_tcp)
             except Unfinished as unfinished:
                 await asyncio.wait([unfinished.end])
             except KvnodeError:
                 reply = DnsReply(wire.SERVER_FAILURE)
-        return self._write(message, question, reply, wire.AUTHORITATIVE, is_tcp=is_tcp)
+        return self._encode(message, question, reply, wire.AUTHORITATIVE, is_tcp=is_tcp)
 
 
 class _Datagrams(asyncio.DatagramProtocol):
@@ -348,15 +350,15 @@ def _bind(family: int, kind: int, host: str, port: int) -> socket.socket:
     Raises:
         OSError: The address cannot be bound.
     """
-    made = socket.socket(family, kind)
+    sock = socket.socket(family, kind)
     try:
-        made.setblocking(False)
+        sock.setblocking(False)
         if kind == socket.SOCK_STREAM:
-            made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family == socket.AF_INET6:
-            made.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        made.bind((host, port))
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        sock.bind((host, port))
     except OSError:
-        made.close()
+        sock.close()
         raise
-    return made
+    return sock

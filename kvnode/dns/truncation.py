@@ -25,8 +25,8 @@ _TCP_SRV_MAX: Final = 1024
 _HEADER_BYTES: Final = 12
 _RECORD_BYTES_MIN: Final = 16
 _POINTER_BYTES: Final = 2
-_UDP_SPARE: Final = 7
-_TCP_SPARE: Final = 12
+_UDP_MARGIN_BYTES: Final = 7
+_TCP_MARGIN_BYTES: Final = 12
 
 
 class AnswerItem(NamedTuple):
@@ -78,11 +78,11 @@ def choose(
         total = min(total, limits.a_records)
     is_plain = False
     if is_tcp:
-        free = TCP_BYTES_MAX - _TCP_SPARE
+        free = TCP_BYTES_MAX - _TCP_MARGIN_BYTES
         count_max = total = min(total, _TCP_SRV_MAX if question.kind == SRV else _TCP_ANSWERS_MAX)
     else:
         size = max(UDP_BYTES, min(question.udp_bytes or 0, limits.udp_bytes))
-        free, count_max = size - _UDP_SPARE, size // _RECORD_BYTES_MIN
+        free, count_max = size - _UDP_MARGIN_BYTES, size // _RECORD_BYTES_MIN
         if size == UDP_BYTES and total > limits.udp_answers:
             count_max, is_plain = limits.udp_answers, True
     count_max = min(total, count_max)
@@ -93,14 +93,14 @@ def choose(
         first = random.choice(own)
         chosen = [first, *[item for item in chosen if item is not first]][:count_max]
     chosen = [item._replace(additional=follow(item)) if item.alias else item for item in chosen]
-    begin = _HEADER_BYTES + len(question.raw)
-    if len(chosen) == total and begin + _whole_length(chosen, begin) <= free:
+    offset = _HEADER_BYTES + len(question.raw)
+    if len(chosen) == total and offset + _total_length(chosen, offset) <= free:
         additional = [record for item in chosen for record in item.additional]
         return DnsReply(answer=[item.answer for item in chosen], additional=additional)
     return _trimmed(chosen, question, free, total, limits, is_plain=is_plain)
 
 
-def _whole_length(items: list[AnswerItem], begin: int) -> int:
+def _total_length(items: list[AnswerItem], begin: int) -> int:
     """Return the encoded length of all items, if the first answer starts at offset ``begin``."""
     answers = additional = 0
     for answer, added, _, _ in items:
@@ -130,12 +130,12 @@ def _trimmed(
     additional: dict[bytes, ResourceRecord] = {}
     end = _HEADER_BYTES + len(question.raw)
     free -= end
-    named = len(question.name) if is_plain else _POINTER_BYTES
+    owner_length = len(question.name) if is_plain else _POINTER_BYTES
     # This loop runs up to 4,096 times. Most items have no additional records and skip the first branch.
     for record, more, _, _ in chosen:
         length = record.length
         end += length + _POINTER_BYTES
-        free -= length + named
+        free -= length + owner_length
         added = None
         if more and more[0].owner == record.target and record.target not in additional:
             added = more[0]

@@ -36,7 +36,7 @@ _QUESTION_AT: Final = 12
 _SUBNET: Final = 8
 """The code of the EDNS Client Subnet option (RFC 7871)."""
 _HEADER = struct.Struct("!6H")
-_ROW = struct.Struct("!HHIH")
+_RECORD_HEADER = struct.Struct("!HHIH")
 _ESCAPED: Final = frozenset(b".\\\"'@;() ")
 """The printable characters that are escaped with a backslash in the text form of a name."""
 
@@ -81,7 +81,7 @@ class ResourceRecord(NamedTuple):
     @property
     def length(self) -> int:
         """The encoded length without the owner name."""
-        return _ROW.size + len(self.data)
+        return _RECORD_HEADER.size + len(self.data)
 
 
 # -- names ----------------------------------------------------------------------------------------
@@ -89,15 +89,15 @@ class ResourceRecord(NamedTuple):
 
 def split_name(text: str) -> list[str]:
     """Split a name into labels. A dot that is escaped with a backslash is not a separator."""
-    labels, begin, at = [], 0, 0
+    labels, start, at = [], 0, 0
     while at < len(text):
         if text[at] == "\\":
             at += 1
         elif text[at] == ".":
-            labels.append(text[begin:at])
-            begin = at + 1
+            labels.append(text[start:at])
+            start = at + 1
         at += 1
-    return [*labels, text[begin:]] if begin < len(text) else labels
+    return [*labels, text[start:]] if start < len(text) else labels
 
 
 def encode_name(text: str) -> bytes:
@@ -149,13 +149,13 @@ def read_question(message: bytes) -> Question:
     udp_bytes, subnet = None, b""
     for _ in range(answers + authorities + additional):
         _, at = _read_labels(message, at)
-        row_kind, size, _, length = _unpack(_ROW.format, message, at)
-        at += _ROW.size
+        record_kind, size, _, length = _unpack(_RECORD_HEADER.format, message, at)
+        at += _RECORD_HEADER.size
         data = message[at : at + length]
         if len(data) != length:
             raise Malformed("a record is truncated")
         at += length
-        if row_kind == OPT:
+        if record_kind == OPT:
             udp_bytes, subnet = size, _read_subnet(data)
     name = raw[:-4]
     return Question(flags, name, _text_of(labels), kind, raw, udp_bytes, subnet)
@@ -170,13 +170,13 @@ def _unpack(form: str, message: bytes, at: int) -> tuple[int, ...]:
 def _read_labels(message: bytes, at: int) -> tuple[list[bytes], int]:
     """Return a name's labels and its end offset. Compression pointers are rejected; queries need none."""
     labels: list[bytes] = []
-    begin = at
+    start = at
     while at < len(message):
         length = message[at]
         at += 1
         if not length:
             return labels, at
-        if length > _LABEL_BYTES_MAX or at + length - begin >= _NAME_BYTES_MAX:
+        if length > _LABEL_BYTES_MAX or at + length - start >= _NAME_BYTES_MAX:
             break
         labels.append(message[at : at + length])
         at += length
@@ -214,20 +214,20 @@ def write_reply(message_id: bytes, question: Question, reply: DnsReply, flags: i
     """Serialize a response, with name compression."""
     out = bytearray(_QUESTION_AT)
     out += question.raw
-    places = {question.name: _QUESTION_AT, b"": _QUESTION_AT}
+    offsets = {question.name: _QUESTION_AT, b"": _QUESTION_AT}
     for records in (reply.answer, reply.authority, reply.additional):
         for owner, kind, ttl, data, target in records:
-            place = places.get(owner)
-            if place is None:
+            offset = offsets.get(owner)
+            if offset is None:
                 if len(out) < POINTED_MAX:
-                    places[owner] = len(out)
+                    offsets[owner] = len(out)
                 out += owner
             else:
-                out += (_POINTER | place).to_bytes(2, "big")
-            out += _ROW.pack(kind, IN, ttl, len(data))
+                out += (_POINTER | offset).to_bytes(2, "big")
+            out += _RECORD_HEADER.pack(kind, IN, ttl, len(data))
             out += data
             if target and len(out) - len(target) < POINTED_MAX:
-                places.setdefault(target, len(out) - len(target))
+                offsets.setdefault(target, len(out) - len(target))
     extra = len(reply.additional)
     if question.udp_bytes is not None:
         extra += 1
@@ -248,11 +248,11 @@ def _opt(question: Question) -> bytes:
         # Set the scope prefix length to 0: the response is valid for all networks.
         subnet = subnet[:3] + b"\0" + subnet[4:]
         option = struct.pack("!HH", _SUBNET, len(subnet)) + subnet
-    return b"\0" + _ROW.pack(OPT, question.udp_bytes or 0, 0, len(option)) + option
+    return b"\0" + _RECORD_HEADER.pack(OPT, question.udp_bytes or 0, 0, len(option)) + option
 
 
 def write_error(message: bytes, code: int) -> bytes:
     """Build a header-only error response to a malformed or rejected query."""
     flags = int.from_bytes(message[2:4], "big")
-    kept = flags & (OPCODE | RECURSION_DESIRED | CHECKING_DISABLED)
-    return message[:2] + struct.pack("!5H", RESPONSE | kept | code, 0, 0, 0, 0)
+    copied_flags = flags & (OPCODE | RECURSION_DESIRED | CHECKING_DISABLED)
+    return message[:2] + struct.pack("!5H", RESPONSE | copied_flags | code, 0, 0, 0, 0)

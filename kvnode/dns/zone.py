@@ -77,8 +77,8 @@ class Zone:
         self._catalog = CatalogCache(only_passing=settings.dns_only_passing)
         self._datacenter = settings.datacenter.lower()
         self.domain = settings.dns_domain.strip(".").lower() + "."
-        other = settings.dns_alt_domain.strip(".").lower() + "."
-        names = {self.domain, other} - {"."}
+        alt_domain = settings.dns_alt_domain.strip(".").lower() + "."
+        names = {self.domain, alt_domain} - {"."}
         self._domains = sorted(names, key=len, reverse=True)
         self._apex = encode_name(self.domain)
         self._node_ttl = int(settings.dns_node_ttl_s)
@@ -180,25 +180,25 @@ class Zone:
         domain = next(name for name in self._domains if f".{text}".endswith(f".{name}"))
         labels = wire.split_name(text.removesuffix(domain))
         for at in reversed(range(len(labels))):
-            what, parts, rest = labels[at], labels[:at], labels[at + 1 :]
-            if what in _KINDS:
+            lookup_kind, parts, rest = labels[at], labels[:at], labels[at + 1 :]
+            if lookup_kind in _KINDS:
                 break
-            if kind == wire.SRV and what.startswith("_"):  # the "service" label is optional
-                what, parts = "service", labels[: at + 1]
+            if kind == wire.SRV and lookup_kind.startswith("_"):  # the "service" label is optional
+                lookup_kind, parts = "service", labels[: at + 1]
                 break
         else:
             return self._no_such_name()
-        if what == "addr":
+        if lookup_kind == "addr":
             return self._address(parts, text.removesuffix(domain) + self.domain)
-        if what == "node" and parts and len(rest) < 2 and kind not in _NODE_TYPES:
+        if lookup_kind == "node" and parts and len(rest) < 2 and kind not in _NODE_TYPES:
             return DnsReply()
         if not parts or rest not in ([], [self._datacenter]):
             return self._no_such_name()
-        if what == "node":
+        if lookup_kind == "node":
             return self._node(".".join(parts), kind, self._resolver(external, depth))
-        if what == "service":
+        if lookup_kind == "service":
             return self._service(text, *_service_and_tag(parts), kind)
-        if what == "query":
+        if lookup_kind == "query":
             return self._query(text, ".".join(parts), kind)
         return self._no_such_name()  # service mesh lookups are not supported
 
@@ -208,12 +208,12 @@ class Zone:
 
         Each name is resolved only once, because all instances of a service may have the same one.
         """
-        known: dict[str, Sequence[ResourceRecord]] = {}
+        resolved: dict[str, Sequence[ResourceRecord]] = {}
 
         def resolve(name: str) -> Sequence[ResourceRecord]:
-            if name not in known:
-                known[name] = lookup(name)
-            return known[name]
+            if name not in resolved:
+                resolved[name] = lookup(name)
+            return resolved[name]
 
         def lookup(name: str) -> Sequence[ResourceRecord]:
             if not self.owns(name.lower()):
@@ -224,8 +224,8 @@ class Zone:
             if isinstance(found, DnsReply):
                 records = list(found.answer)
             else:
-                some = random.sample(found.items, min(self._limits.udp_answers, len(found.items)))
-                records = [item.answer for item in some]
+                sample = random.sample(found.items, min(self._limits.udp_answers, len(found.items)))
+                records = [item.answer for item in sample]
             owner = encode_name(name)
             return [record._replace(owner=record.owner or owner) for record in records]
 
@@ -261,7 +261,7 @@ class Zone:
         TTL.
         """
 
-        def begin() -> Steps[_ServiceRecords]:
+        def steps() -> Steps[_ServiceRecords]:
             ttl = self._service_ttl(name) if ttl_s is None else min(ttl_s, _TTL_MAX)
             matching = (one for one in chosen.instances if not tag or _has_tag(one, tag))
             if kind == wire.SRV:
@@ -274,7 +274,7 @@ class Zone:
                 names=(yield from self._first_names(found.items or found.aliases))
             )
 
-        return self._catalog.find((text, kind), (chosen.mark, ttl_s), begin)
+        return self._catalog.find((text, kind), (chosen.mark, ttl_s), steps)
 
     def _first_names(self, items: Iterable[AnswerItem]) -> Steps[tuple[str, ...]]:
         """Return up to ``EXTERNAL_NAMES_MAX`` external aliases, and as many internal ones.
@@ -303,11 +303,11 @@ class Zone:
         items: dict[ResourceRecord, AnswerItem] = {}
         aliases = []
         for instance in instances:
-            place, _ = _instance_address(instance, text, kind)
-            if isinstance(place, str):
-                if records := _alias(place, ttl, lambda _: ()):
-                    aliases.append(AnswerItem(records[0], alias=_fqdn(place)))
-            elif place is not None and (record := _address_record(place, kind, ttl)):
+            host, _ = _instance_address(instance, text, kind)
+            if isinstance(host, str):
+                if records := _alias(host, ttl, lambda _: ()):
+                    aliases.append(AnswerItem(records[0], alias=_fqdn(host)))
+            elif host is not None and (record := _address_record(host, kind, ttl)):
                 items.setdefault(record, AnswerItem(record, node=instance.node.name))
             yield
         return _ServiceRecords(tuple(items.values()), tuple(aliases))
@@ -320,17 +320,17 @@ class Zone:
         for instance in instances:
             yield
             node, service = instance.node, instance.service
-            place, is_node_address = _instance_address(instance, text, wire.SRV)
+            host, is_node_address = _instance_address(instance, text, wire.SRV)
             more: list[ResourceRecord] = []
             alias = ""
-            if place is None:
+            if host is None:
                 continue
-            if isinstance(place, str):
-                target, alias = _name(place), _fqdn(place)
+            if isinstance(host, str):
+                target, alias = _name(host), _fqdn(host)
             else:
-                label = f"{node.name}.node" if is_node_address else f"{place.packed.hex()}.addr"
+                label = f"{node.name}.node" if is_node_address else f"{host.packed.hex()}.addr"
                 target = _name(f"{label}.{self._datacenter}.{self.domain}")
-                record = _address_record(place, wire.SRV, ttl)
+                record = _address_record(host, wire.SRV, ttl)
                 if target is not None and record is not None:
                     more = [record._replace(owner=target)]
                     more += _txt_records(node, ttl, target) if is_node_address else []
@@ -357,11 +357,11 @@ class Zone:
 
     def _of_node(self, node: Node, kind: int, resolve: Resolve) -> list[ResourceRecord]:
         """Return a node's address record, or a CNAME if its address is a host name."""
-        address = _translated(node.address, node.tagged_addresses, kind)
-        place = _parse_ip(address)
-        if place is None:
+        address = _tagged_address(node.address, node.tagged_addresses, kind)
+        host = _parse_ip(address)
+        if host is None:
             return _alias(address, self._node_ttl, resolve) if address else []
-        record = _address_record(place, kind, self._node_ttl)
+        record = _address_record(host, kind, self._node_ttl)
         return [record] if record is not None else []
 
     def _address(self, parts: list[str], text: str) -> DnsReply:
@@ -380,10 +380,10 @@ class Zone:
     # -- the zone itself ------------------------------------------------------------------------------
 
     def _soa(self) -> ResourceRecord:
-        least = int(self._settings.dns_soa_min_ttl_s)
+        min_ttl = int(self._settings.dns_soa_min_ttl_s)
         names = b"\x02ns" + self._apex + b"\x0ahostmaster" + self._apex
-        numbers = struct.pack("!5I", int(time.time()), 3600, 600, 86400, least)
-        return ResourceRecord(self._apex, wire.SOA, least, names + numbers)
+        numbers = struct.pack("!5I", int(time.time()), 3600, 600, 86400, min_ttl)
+        return ResourceRecord(self._apex, wire.SOA, min_ttl, names + numbers)
 
     def _name_servers(self) -> tuple[list[ResourceRecord], list[ResourceRecord]]:
         """Return NS records for up to three healthy members, and their glue records."""
@@ -402,7 +402,7 @@ class Zone:
 
 
 def _has_tag(instance: Instance, tag: str) -> bool:
-    return tag in [mine.lower() for mine in instance.service.tags]
+    return tag in [own_tag.lower() for own_tag in instance.service.tags]
 
 
 def _service_and_tag(parts: list[str]) -> tuple[str, str]:
@@ -437,7 +437,7 @@ def _name(text: str) -> bytes | None:
         return None
 
 
-def _translated(address: str, tagged: Iterable[tuple[str, str]], kind: int) -> str:
+def _tagged_address(address: str, tagged: Iterable[tuple[str, str]], kind: int) -> str:
     """Return the tagged address for a query type, or else the default address, whatever its family."""
     tags = {wire.A: ("lan_ipv4",), wire.AAAA: ("lan_ipv6",)}.get(kind, ("lan_ipv6", "lan_ipv4"))
     others = dict(tagged)
@@ -448,8 +448,8 @@ def _instance_address(instance: Instance, text: str, kind: int) -> tuple[Ip | st
     """Return an instance's IP address or host name, and whether that is its node's address."""
     node, service = instance.node, instance.service
     tagged = [(name, address) for name, address, _ in service.tagged_addresses]
-    of_service = _translated(service.address, tagged, kind)
-    of_node = _translated(node.address, node.tagged_addresses, kind)
+    of_service = _tagged_address(service.address, tagged, kind)
+    of_node = _tagged_address(node.address, node.tagged_addresses, kind)
     node_ip = _parse_ip(of_node)
     if of_service and not (_fqdn(of_service).lower() == text and node_ip is not None):
         return _parse_ip(of_service) or of_service, False
@@ -507,6 +507,6 @@ def _address_of(text: str) -> str:
         and all(len(one) == 1 for one in labels[:32])
     ):
         digits = "".join(reversed(labels[:32]))
-        place = _parse_ip(":".join(digits[at : at + 4] for at in range(0, 32, 4)))
-        return str(place) if place is not None else ""
+        host = _parse_ip(":".join(digits[at : at + 4] for at in range(0, 32, 4)))
+        return str(host) if host is not None else ""
     return ""

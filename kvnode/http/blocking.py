@@ -34,7 +34,7 @@ from kvnode.scheduling import budget_table
 from kvnode.scheduling.budget import TimeBudget
 from kvnode.scheduling.steps import drain
 
-_LATER_S = 0.00005
+_DEFERRED_COST_S = 0.00005
 """The estimated CPU time that a response uses in later iterations, in the aiohttp server's tasks. It is
 charged to the current time budget.
 """
@@ -132,9 +132,9 @@ class BlockingQueryManager:
         Returns:
             A handle to pass to ``cancel`` if the client disconnects.
         """
-        parked = BlockingQuery(options, watch, done, secret)
-        self._replica.read(options.consistency, partial(self._begin, parked))
-        return parked
+        query = BlockingQuery(options, watch, done, secret)
+        self._replica.read(options.consistency, partial(self._begin, query))
+        return query
 
     def cancel(self, parked: BlockingQuery) -> None:
         """Drop a query whose client has disconnected. Idempotent."""
@@ -145,13 +145,13 @@ class BlockingQueryManager:
     def close(self) -> None:
         """Respond to all parked queries with the current state, because the server is stopping."""
         self._closing = True
-        for parked in list(self._parked):
-            self._expire(parked)
+        for query in list(self._parked):
+            self._expire(query)
 
     # -- evaluation -------------------------------------------------------------------------------
 
     def _has_time(self) -> bool:
-        return self._share.has_time(_LATER_S)
+        return self._share.has_time(_DEFERRED_COST_S)
 
     def _begin(
         self, parked: BlockingQuery, view: ReadView | None, error: KvnodeError | None
@@ -159,7 +159,7 @@ class BlockingQueryManager:
         """Handle the completion of a query's first read. Queries that are already queued go first."""
         is_behind = parked.options.consistency in self._due
         if error is None and (is_behind or not self._has_time()):
-            self._look_later(parked)
+            self._enqueue(parked)
         else:
             self._look(parked, view, error)
 
@@ -173,9 +173,9 @@ class BlockingQueryManager:
         try:
             if not (error or parked.final or self._closing) and self._park_if_unchanged(parked):
                 return
-        except KvnodeError as problem:
-            view, error = None, problem
-        self._answer(parked, view, error)
+        except KvnodeError as failure:
+            view, error = None, failure
+        self._complete(parked, view, error)
 
     def _park_if_unchanged(self, parked: BlockingQuery) -> bool:
         """Park the query and return True, unless its result has changed.
@@ -183,12 +183,14 @@ class BlockingQueryManager:
         If checking that requires a scan, the query is parked while the scan runs.
         """
         store = self._replica.store
-        news = parked.watch.has_news(store, self._replica.watches.changed_since)
-        if news and not isinstance(news, Listing):
+        changed = parked.watch.has_news(store, self._replica.watches.changed_since)
+        if changed and not isinstance(changed, Listing):
             return False
         self._park(parked)
-        if isinstance(news, Listing):
-            self._lists.build(news.store or store, news.wanted, partial(self._on_scan_done, parked))
+        if isinstance(changed, Listing):
+            self._lists.build(
+                changed.store or store, changed.wanted, partial(self._on_scan_done, parked)
+            )
         return True
 
     def _on_scan_done(
@@ -197,7 +199,7 @@ class BlockingQueryManager:
         if not parked.settled and (listed is None or listed.index > parked.options.index):
             self._expire(parked)
 
-    def _answer(
+    def _complete(
         self, parked: BlockingQuery, view: ReadView | None, error: KvnodeError | None
     ) -> None:
         self._unpark(parked)
@@ -245,27 +247,27 @@ class BlockingQueryManager:
         parked.watcher = None
         if parked.watch.patient or index > parked.options.index:
             parked.final = not parked.watch.patient
-            self._look_later(parked)
+            self._enqueue(parked)
             return
         try:
             self._park(parked)  # the client's index is ahead of this node, so keep waiting
         except Overloaded as error:
-            self._answer(parked, None, error)
+            self._complete(parked, None, error)
 
     def _isolated(self) -> None:
         """Evaluate every parked query again, so that its client learns of the outage."""
-        for parked in list(self._parked):
-            parked.final |= parked.options.consistency is Consistency.STALE
-            self._unwatch(parked)
-            self._look_later(parked)
+        for query in list(self._parked):
+            query.final |= query.options.consistency is Consistency.STALE
+            self._unwatch(query)
+            self._enqueue(query)
 
     def _expire(self, parked: BlockingQuery) -> None:
         """Stop waiting, and respond with the current state."""
         self._unpark(parked)
         parked.final = True
-        self._look_later(parked)
+        self._enqueue(parked)
 
-    def _look_later(self, parked: BlockingQuery) -> None:
+    def _enqueue(self, parked: BlockingQuery) -> None:
         """Queue a query for evaluation. All queries that are queued before a read completes share that
         read.
         """

@@ -53,22 +53,22 @@ def document() -> dict[str, Any]:
 def lines() -> Iterator[str]:
     """Return the page's lines."""
     yield from _INTRODUCTION.splitlines()
-    meanings: dict[tuple[str, str], list[str]] = {}
+    used_by: dict[tuple[str, str], list[str]] = {}
     yield from ("", "| Request | Description | Parameters |", "|---|---|---|")
     for path, operations in document()["paths"].items():
-        shown = path.replace("{", "<").replace("}", ">")
+        display_path = path.replace("{", "<").replace("}", ">")
         for method, operation in operations.items():
             if method == "parameters":
                 continue
-            request = f"`{method.upper()} {shown}`"
+            request = f"`{method.upper()} {display_path}`"
             names = []
             for parameter in operation["parameters"]:
                 names.append(f"`{parameter['name']}`")
-                known = meanings.setdefault((parameter["name"], parameter["description"]), [])
-                known.append(request)
+                users = used_by.setdefault((parameter["name"], parameter["description"]), [])
+                users.append(request)
             yield f"| {request} | {operation['summary']} | {', '.join(names)} |"
     yield from ("", "## Parameters", "", "| Parameter | Description | Used by |", "|---|---|---|")
-    for (name, description), requests in sorted(meanings.items()):
+    for (name, description), requests in sorted(used_by.items()):
         where = ", ".join(requests) if len(requests) < 5 else f"{len(requests)} routes"
         yield f"| `{name}` | {description} | {where} |"
     yield from _ERROR_CODES.splitlines()

@@ -34,7 +34,7 @@ _SETTINGS = {"kv_max_value_size": "value_bytes_max", "txn_max_req_len": "txn_byt
 """Maps Consul's setting names to kvnode's."""
 _NOTHING_STORED = "nothing was stored, try again"
 INTERNAL = "internal error"
-_REFUSED_CODES: dict[int, ErrorCode] = {
+_REJECTION_CODES: dict[int, ErrorCode] = {
     RefusalReason.REGISTRY: ErrorCode.CONFLICT,
     RefusalReason.NOT_KEPT: ErrorCode.ALREADY_APPLIED,
 }
@@ -57,10 +57,10 @@ def error_response(error: BaseException, *, v1: bool, write: bool) -> Response:
         # newlines.
         status = 400 if error.status >= 500 else error.status
         return own_text(status, str(error).rstrip("\n"), head=head)
-    tell = text if v1 else own_text
+    build = text if v1 else own_text
     if isinstance(error, errors.LimitExceeded):
-        return tell(429, str(error), head=RETRY_AFTER)
-    status, message, again = _describe(error, write=write)
+        return build(429, str(error), head=RETRY_AFTER)
+    status, message, retryable = _describe(error, write=write)
     head = error_head(error_code(error, write=write))
     if isinstance(error, OperationsDenied):
         failed = [{"OpIndex": position, "What": message} for position in error.positions]
@@ -69,7 +69,7 @@ def error_response(error: BaseException, *, v1: bool, write: bool) -> Response:
         # Consul responds with 500 to everything that is not the client's mistake, and its clients retry
         # on that status.
         status = 400 if isinstance(error, errors.LevelTooLow) else 500
-    return tell(status, message, head=head + RETRY_AFTER if again else head)
+    return build(status, message, head=head + RETRY_AFTER if retryable else head)
 
 
 def error_code(error: BaseException, *, write: bool) -> ErrorCode:
@@ -126,11 +126,11 @@ def _describe(error: BaseException, *, write: bool) -> tuple[int, str, bool]:
         case errors.NoLeader() | errors.NotLeader():
             return 503, "No cluster leader", True
         case errors.Overloaded():
-            return 429, f"server overloaded, {_again(write)}: {error}", True
+            return 429, f"server overloaded, {_retry_advice(write)}: {error}", True
         case errors.Timeout():
-            return 503, f"timed out, {_again(write)}: {error}", True
+            return 503, f"timed out, {_retry_advice(write)}: {error}", True
         case errors.NotNow():
-            return 503, f"{_cause(error)}: {_again(write)}", True
+            return 503, f"{_cause(error)}: {_retry_advice(write)}", True
         case errors.MembershipRefused():
             return 409, str(error), False
         case errors.MustStop():
@@ -141,7 +141,7 @@ def _describe(error: BaseException, *, write: bool) -> tuple[int, str, bool]:
             return 500, INTERNAL, False
 
 
-def _again(write: bool) -> str:
+def _retry_advice(write: bool) -> str:
     return _NOTHING_STORED if write else "try again"
 
 
@@ -163,18 +163,18 @@ def admit(response: Response, gate: AdmissionControl, *, v1: bool) -> Response:
     The error is built as for a read, even if the response is the large result of a committed
     transaction.
     """
-    refusal = gate.reserve_response(len(response.body))
-    return response if refusal is None else error_response(refusal, v1=v1, write=False)
+    overload = gate.reserve_response(len(response.body))
+    return response if overload is None else error_response(overload, v1=v1, write=False)
 
 
 def too_large(length: int | None, limit: int, setting: str) -> ApiError:
     """Return Consul's error for a body above ``limit``. ``length`` is None if the client did not
     declare it.
     """
-    announced = "" if length is None else f"({length} bytes)"
+    declared = "" if length is None else f"({length} bytes)"
     return ApiError(
         413,
-        f"Request body{announced} too large, max size: {limit} bytes. "
+        f"Request body{declared} too large, max size: {limit} bytes. "
         "See https://developer.hashicorp.com/consul/docs/agent/config/config-files"
         f"#{setting}. The setting is {_SETTINGS.get(setting, setting)}.",
     )
@@ -187,12 +187,12 @@ def key_too_long(length: int, settings: HttpSettings) -> str:
 
 def rejected_write_response(refusal: Refused, command: Command, *, v1: bool) -> Response:
     """Build the response for a write that the store rejected because of its current state."""
-    status, message = _describe_refused(refusal, command)
-    code = _REFUSED_CODES.get(refusal.reason) or default_code(status)
+    status, message = _describe_rejected(refusal, command)
+    code = _REJECTION_CODES.get(refusal.reason) or default_code(status)
     return (text if v1 else own_text)(status, message, head=error_head(code))
 
 
-def _describe_refused(refusal: Refused, command: Command) -> tuple[int, str]:
+def _describe_rejected(refusal: Refused, command: Command) -> tuple[int, str]:
     key = quote(refusal.key.decode("utf-8", "replace"))
     match refusal.reason:
         case RefusalReason.NOT_A_NUMBER:

@@ -25,21 +25,25 @@ async def while_allowed(
     """
     waiting: asyncio.Timeout | None = None
 
-    def missing() -> PermissionDenied | None:
+    def denial() -> PermissionDenied | None:
         try:
-            lacking = [str(need) for need in needs if not access.allows(caller.secret, need)]
+            lacking = [
+                str(permission)
+                for permission in needs
+                if not access.allows(caller.secret, permission)
+            ]
         except PermissionDenied as denied:
             return denied
         return PermissionDenied(lacks=lacking[0]) if lacking else None
 
     def interrupt() -> None:
-        if waiting is not None and not waiting.expired() and missing() is not None:
+        if waiting is not None and not waiting.expired() and denial() is not None:
             waiting.reschedule(0)
 
     revocations.subscribe(caller.secret, chunks, interrupt)
     try:
         async with aclosing(chunks):
-            while missing() is None:
+            while denial() is None:
                 scope = waiting = asyncio.timeout(None)
                 try:
                     async with scope:
@@ -50,10 +54,10 @@ async def while_allowed(
                     break
                 finally:
                     waiting = None
-                if chunk is None or missing() is not None:
+                if chunk is None or denial() is not None:
                     break
                 yield chunk
     finally:
         revocations.unsubscribe(caller.secret, chunks)
-    if (denied := missing()) is not None:
+    if (denied := denial()) is not None:
         access.refused(caller, denied)

@@ -41,19 +41,19 @@ def make_stamp(
     Raises:
         ApiError: The key is empty, too long, or not printable ASCII.
     """
-    given = key.strip(" \t")
+    stripped = key.strip(" \t")
     if (
-        not given
-        or len(given) > IDEMPOTENCY_KEY_BYTES_MAX
-        or not (given.isascii() and given.isprintable())
+        not stripped
+        or len(stripped) > IDEMPOTENCY_KEY_BYTES_MAX
+        or not (stripped.isascii() and stripped.isprintable())
     ):
         message = f"Invalid {HEADER}: expected 1 to {IDEMPOTENCY_KEY_BYTES_MAX} printable ASCII characters"
         raise ApiError(400, message)
     verb = b"PUT" if method == "POST" else method.encode()
-    whole = blake2b(digest_size=FINGERPRINT_BYTES)
+    fingerprint = blake2b(digest_size=FINGERPRINT_BYTES)
     for part in (verb, path, raw_query, body):
-        whole.update(len(part).to_bytes(8, "big") + part)
-    return partial(_once, given.encode(), whole.digest(), settings.idempotency_keys_max)
+        fingerprint.update(len(part).to_bytes(8, "big") + part)
+    return partial(_once, stripped.encode(), fingerprint.digest(), settings.idempotency_keys_max)
 
 
 def _once(key: bytes, fingerprint: bytes, keys_max: int, command: Command) -> Command:

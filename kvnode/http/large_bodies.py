@@ -31,10 +31,10 @@ class _AnyName(Permission):
 
 def if_large(access: Access, *resources: str) -> RoutePermissions:
     """Require ``access`` to some name of one of the resource types if the body is large."""
-    need = _AnyName("|".join(resources), access)
+    permission = _AnyName("|".join(resources), access)
 
     def needs(request: Request, _store: ReadableStore) -> Iterator[Permission]:
         if len(request.body) > LARGE_BODY_BYTES:
-            yield need
+            yield permission
 
     return needs

@@ -134,15 +134,15 @@ def _gauges(status: Status, store: Store) -> Iterable[tuple[str, str, float]]:
 
 
 def _versions(status: Status) -> Metric:
-    found = GaugeMetricFamily(
+    family = GaugeMetricFamily(
         "kvnode_member_feature_level",
         "Highest feature level that a member's kvnode version supports.",
         labels=("member", "version"),
     )
     for member in status.members:
         if member.version:
-            found.add_metric((member.name, member.version), member.level)
-    return found
+            family.add_metric((member.name, member.version), member.level)
+    return family
 
 
 class ReplicaCollector(Collector):
@@ -211,8 +211,8 @@ def build_registry(
 
 def is_scraper(headers: Mapping[str, str]) -> bool:
     """Whether the ``Accept`` header names a Prometheus format, as Prometheus' own requests do."""
-    for wanted in headers.get("Accept", "").lower().split(","):
-        kind, *parameters = [part.strip() for part in wanted.split(";")]
+    for media_range in headers.get("Accept", "").lower().split(","):
+        kind, *parameters = [part.strip() for part in media_range.split(";")]
         if kind == "application/openmetrics-text":
             return True
         if kind == "text/plain" and any(part.startswith("version=0.") for part in parameters):
@@ -248,11 +248,11 @@ def consul_document(registry: CollectorRegistry) -> dict[str, Any]:
                 })  # fmt: skip
     samples = [
         {
-            "Name": name, "Count": int(found["count"]), "Rate": 0, "Sum": found["sum"], "Min": 0,
-            "Max": 0, "Mean": found["sum"] / found["count"] if found["count"] else 0, "Stddev": 0,
+            "Name": name, "Count": int(totals["count"]), "Rate": 0, "Sum": totals["sum"], "Min": 0,
+            "Max": 0, "Mean": totals["sum"] / totals["count"] if totals["count"] else 0, "Stddev": 0,
             "Labels": labels,
         }
-        for name, labels, found in summed.values()
+        for name, labels, totals in summed.values()
     ]  # fmt: skip
     stamp = time.strftime("%Y-%m-%d %H:%M:%S +0000 UTC", time.gmtime())
     return {

@@ -43,9 +43,9 @@ def with_description(routes: tuple[Route, ...]) -> tuple[Route, ...]:
     def response() -> Response:
         return Response(200, JSON_TYPE, dump_json(describe(added)))
 
-    def answer(_request: object) -> Response:
+    def handler(_request: object) -> Response:
         """Read the OpenAPI description of this API."""
         return response()
 
-    added = (*routes, Route("GET", "/openapi.json", answer, needs=no_permission))
+    added = (*routes, Route("GET", "/openapi.json", handler, needs=no_permission))
     return added

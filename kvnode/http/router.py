@@ -99,7 +99,7 @@ class Router:
         path = resolve(method, raw_path, raw_query)
         if isinstance(path, Response):
             return "redirect" if path.status in {301, 307} else "bad_path", path
-        methods = self._look_up(path)
+        methods = self._lookup(path)
         if methods is None:
             if path + b"/" in self._prefixes:
                 return "redirect", redirect(method, path + b"/", raw_query)
@@ -123,7 +123,7 @@ class Router:
             return ""
         return ineffective_condition(method, raw_query, self._declared[method, path])
 
-    def _look_up(self, path: bytes) -> dict[str, Route] | None:
+    def _lookup(self, path: bytes) -> dict[str, Route] | None:
         found = self._paths.get(path)
         if found is not None:
             return found

@@ -50,11 +50,11 @@ _SNAPSHOT_ROUTE: Final = "/v1/snapshot"
 
 def read_head(index: int, view: ReadView, options: QueryOptions, more: bytes = b"") -> bytes:
     """Build the headers of a read response, followed by ``more``. An index of 0 is reported as 1."""
-    known = b"true" if view.known_leader else b"false"
+    known_leader = b"true" if view.known_leader else b"false"
     return (  # mypyc optimizes only a literal format string
         b"%bX-Consul-Index: %d\r\nX-Consul-KnownLeader: %b\r\nX-Consul-LastContact: %d\r\n"
         b"X-Consul-Effective-Consistency: %b\r\nX-Consul-Query-Backend: blocking-query\r\n%b"
-        % (VARY, index or 1, known, view.last_contact_ms, options.effective, more)
+        % (VARY, index or 1, known_leader, view.last_contact_ms, options.effective, more)
     )
 
 
@@ -104,7 +104,7 @@ class Runner:
         request = request._replace(store=partial(self._store, request.secret))
         operation = route.handler(request)
         if self._access is not None and isinstance(operation, Read):
-            operation = self._judged_again(route, request, operation)
+            operation = self._reauthorized(route, request, operation)
         if DC in route.parameters:  # errors of the handler take precedence, as in Consul
             try:
                 request.options.check_datacenter(self._settings.datacenter)
@@ -112,16 +112,16 @@ class Runner:
                 if isinstance(operation, Coroutine):
                     operation.close()  # it was never started
                 raise
-        answer: Response | Stream
+        response: Response | Stream
         if isinstance(operation, Response):
-            answer = operation
+            response = operation
         elif isinstance(operation, Coroutine):
-            answer = await operation
+            response = await operation
         else:
-            answer = await self._wait_for(operation, route, request)
-        if request.options.pretty and isinstance(answer, Response):
-            return prettified(answer)
-        return self._guarded(answer, route, request) if isinstance(answer, Stream) else answer
+            response = await self._wait_for(operation, route, request)
+        if request.options.pretty and isinstance(response, Response):
+            return prettified(response)
+        return self._guarded(response, route, request) if isinstance(response, Stream) else response
 
     def _guarded(self, stream: Stream, route: Route, request: Request) -> Stream:
         """End an endless stream when its token loses the permissions that the route declares.
@@ -152,12 +152,12 @@ class Runner:
             if not future.done():  # the client may have disconnected
                 future.set_result(response)
 
-        parked = self.start(operation, respond, stamp, request.caller)
+        query = self.start(operation, respond, stamp, request.caller)
         try:
             return await future
         finally:
-            if parked is not None:
-                self.cancel(parked)
+            if query is not None:
+                self.cancel(query)
 
     def _store(self, secret: str) -> ReadableStore:
         """Return the store, filtered by the current ACLs of a token."""
@@ -200,16 +200,16 @@ class Runner:
                 access.refused(request.caller, denied)
                 raise
 
-    def _judged_again(self, route: Route, request: Request, read: Read) -> Read:
+    def _reauthorized(self, route: Route, request: Request, read: Read) -> Read:
         """Wrap a read so that it is authorized again when it runs, because only then are the ACLs up to
         date.
 
         An ACL change that has to be retried is authorized again as well.
         """
-        answer = partial(self._answer_if_allowed, route, request, read)
-        return Read(read.options, answer, read.watch, read.v1)
+        guarded = partial(self._read_if_allowed, route, request, read)
+        return Read(read.options, guarded, read.watch, read.v1)
 
-    def _answer_if_allowed(
+    def _read_if_allowed(
         self,
         route: Route,
         request: Request,
@@ -220,15 +220,15 @@ class Runner:
     ) -> Any:
         assert route.needs is not None, "a route without needs is denied earlier"
         require_permissions(store, route.needs(request, self._replica.store))
-        found = read.answer(store, view, options)
-        if isinstance(found, Write) and found.anew is not None:
+        result = read.answer(store, view, options)
+        if isinstance(result, Write) and result.anew is not None:
             access = self._access
             if access is not None and route.needs is no_permission:  # bootstrap and logout
                 action = route.path.rpartition("/")[2]
                 access.audit.performed(request.caller, access.accessor(request.secret), action)
-            again = self._judged_again(route, request, read)
-            return Write(found.command, found.answer, found.v1, again)
-        return found
+            retry = self._reauthorized(route, request, read)
+            return Write(result.command, result.answer, result.v1, retry)
+        return result
 
     def start(
         self,
@@ -246,7 +246,7 @@ class Runner:
             disconnects; ``respond`` is then not called.
         """
         if isinstance(operation, Read):
-            done = self._reading(operation, respond, caller)
+            done = self._read_callback(operation, respond, caller)
             watch = operation.watch
             if watch is not None:
                 if self._access is not None:
@@ -258,9 +258,9 @@ class Runner:
             if self._access is not None and operation.anew is None:
                 self._write(self._access, caller, operation, command, respond)
             else:
-                self._replica.write(command, self._doing(operation, respond, caller))
+                self._replica.write(command, self._result_callback(operation, respond, caller))
         else:
-            operation.ask(self._replica, self._doing(operation, respond, caller))
+            operation.ask(self._replica, self._result_callback(operation, respond, caller))
         return None
 
     def respond_now(self, operation: Operation, respond: Respond, caller: Caller) -> bool:
@@ -280,12 +280,12 @@ class Runner:
 
         ``is_sure`` means that this node's ACLs are up to date, so that a denial is final.
         """
-        again = partial(self._write_again, access, caller, write, command, respond)
+        retry = partial(self._write_again, access, caller, write, command, respond)
         try:
             permitted, authorizer = access.permit(caller, command, is_sure=is_sure)
         except PermissionDenied as denied:
             if not is_sure:
-                self._replica.read(Consistency.CONSISTENT, again)
+                self._replica.read(Consistency.CONSISTENT, retry)
             elif (result := access.result_if_absent(caller.secret, command)) is not None:
                 self._done(write, respond, caller, result, None)
             else:
@@ -295,8 +295,8 @@ class Runner:
         except BadRequest as error:
             respond(errors.error_response(error, v1=write.v1, write=True))
             return
-        done = self._doing(write, respond, caller)
-        self._replica.write(permitted, partial(self._written, authorizer, again, done))
+        done = self._result_callback(write, respond, caller)
+        self._replica.write(permitted, partial(self._written, authorizer, retry, done))
 
     def _write_again(
         self, access: AccessControl, caller: Caller, write: Write, command: Command, respond: Respond,
@@ -326,10 +326,12 @@ class Runner:
 
     # -- callbacks of the replica, which must not raise -----------------------------------------------
 
-    def _reading(self, read: Read, respond: Respond, caller: Caller) -> Done[ReadView]:
+    def _read_callback(self, read: Read, respond: Respond, caller: Caller) -> Done[ReadView]:
         return lambda view, error: self._read(read, respond, caller, view, error)
 
-    def _doing(self, operation: Write | ReplicaCall, respond: Respond, caller: Caller) -> Done[Any]:
+    def _result_callback(
+        self, operation: Write | ReplicaCall, respond: Respond, caller: Caller
+    ) -> Done[Any]:
         return lambda value, error: self._done(operation, respond, caller, value, error)
 
     def _read(
@@ -347,29 +349,29 @@ class Runner:
                 view = value_or_raise(view, error)
             access = self._access
             if access is not None and _is_stale(options) and not access.is_current(caller.secret):
-                access.freshness.confirm(self._reading(read, respond, caller))
+                access.freshness.confirm(self._read_callback(read, respond, caller))
                 return
             if 0 < options.max_stale_ms < view.last_contact_ms:
                 # The local state is too old, so repeat the read with default consistency.
                 self.start(read.fresh(), respond, None, caller)
                 return
             store = self._store(caller.secret)
-            found = read.answer(store, view, options)
-            if isinstance(found, ReadResult):
-                response = _found(read, view, found)
-            elif isinstance(found, Listing):
-                if access is not None and isinstance(found.wanted, KeyListQuery):
+            result = read.answer(store, view, options)
+            if isinstance(result, ReadResult):
+                response = _read_response(read, view, result)
+            elif isinstance(result, Listing):
+                if access is not None and isinstance(result.wanted, KeyListQuery):
                     require_permissions(
-                        store, [Permission("key", Access.LIST, found.wanted.prefix)]
+                        store, [Permission("key", Access.LIST, result.wanted.prefix)]
                     )
-                done = partial(self._listed, read, found, view, respond, caller)
-                find = partial(self._store, caller.secret) if found.store is None else None
-                self._lists.build(found.store or store, found.wanted, done, find)
+                done = partial(self._listed, read, result, view, respond, caller)
+                find = partial(self._store, caller.secret) if result.store is None else None
+                self._lists.build(result.store or store, result.wanted, done, find)
                 return
-            elif isinstance(found, Response):
-                response = found
+            elif isinstance(result, Response):
+                response = result
             else:
-                self.start(found, respond, None, caller)
+                self.start(result, respond, None, caller)
                 return
         except PermissionDenied as denied:
             if options.consistency is Consistency.STALE:  # this node's ACLs may be out of date
@@ -378,8 +380,8 @@ class Runner:
             if self._access is not None:
                 self._access.refused(caller, denied)
             response = errors.error_response(denied, v1=read.v1, write=False)
-        except Exception as problem:  # noqa: BLE001  # any error becomes the response
-            response = errors.error_response(problem, v1=read.v1, write=False)
+        except Exception as failure:  # noqa: BLE001  # any error becomes the response
+            response = errors.error_response(failure, v1=read.v1, write=False)
         respond(response)
 
     def _listed(
@@ -400,10 +402,12 @@ class Runner:
         ):
             access.refused(caller, unreadable_prefix(wanted.prefix))
         try:
-            found = listing.answer(value_or_raise(listed, error))
-            response = _found(read, view, found) if isinstance(found, ReadResult) else found
-        except Exception as problem:  # noqa: BLE001
-            response = errors.error_response(problem, v1=read.v1, write=False)
+            result = listing.answer(value_or_raise(listed, error))
+            response = (
+                _read_response(read, view, result) if isinstance(result, ReadResult) else result
+            )
+        except Exception as failure:  # noqa: BLE001
+            response = errors.error_response(failure, v1=read.v1, write=False)
         respond(response)
 
     def _done(
@@ -426,22 +430,22 @@ class Runner:
                     value.value, operation.command, v1=operation.v1
                 )
             else:
-                answer = operation.answer(value)
-                if not isinstance(answer, Response):
-                    self._long_answers.begin(_answering(answer, operation.v1, respond))
+                built = operation.answer(value)
+                if not isinstance(built, Response):
+                    self._long_answers.begin(_respond_in_steps(built, operation.v1, respond))
                     return
-                response = answer
-        except Exception as problem:  # noqa: BLE001
-            response = errors.error_response(problem, v1=operation.v1, write=writes)
+                response = built
+        except Exception as failure:  # noqa: BLE001
+            response = errors.error_response(failure, v1=operation.v1, write=writes)
         respond(response)
 
 
-def _answering(answer: Steps[Response], v1: bool, respond: Respond) -> Steps[None]:
+def _respond_in_steps(answer: Steps[Response], v1: bool, respond: Respond) -> Steps[None]:
     """Build a large response to a write in steps."""
     try:
         response = yield from answer
-    except Exception as problem:  # noqa: BLE001
-        response = errors.error_response(problem, v1=v1, write=True)
+    except Exception as failure:  # noqa: BLE001
+        response = errors.error_response(failure, v1=v1, write=True)
     respond(response)
 
 
@@ -450,7 +454,7 @@ def _is_stale(options: QueryOptions) -> bool:
     return options.effective == b"stale" and options is not LOCAL
 
 
-def _found(read: Read, view: ReadView, found: ReadResult) -> Response:
+def _read_response(read: Read, view: ReadView, found: ReadResult) -> Response:
     """Build the response to a read, with Consul's read headers if the route is under ``/v1``."""
     head = read_head(found.index, view, read.options, found.head) if read.v1 else found.head
     return Response(found.status, head, found.body)

@@ -28,7 +28,7 @@ class Layout(NamedTuple):
     """Whether the items are the fields of an object instead of the elements of an array."""
 
 
-_ENCODED_AT_ONCE: Final = 8
+_ENCODE_BATCH_ITEMS: Final = 8
 """Items are encoded in groups of this size, because starting the encoder costs as much as a small item."""
 ARRAY: Final = Layout()
 PRETTY_ARRAY: Final = Layout(b"[\n    ", b",\n    ", b"\n]\n", b"[]\n", pretty=True)
@@ -152,16 +152,16 @@ class Document:
 
 
 def _steps(index: int, items: Items, body: Body) -> Steps[int]:
-    new: list[Any] = []
+    batch: list[Any] = []
     for item in items.each:
         if item is not None:
-            new.append(item)
-            if len(new) == _ENCODED_AT_ONCE:
-                body.add(_encode(new, named=items.named))
-                new.clear()
+            batch.append(item)
+            if len(batch) == _ENCODE_BATCH_ITEMS:
+                body.add(_encode(batch, named=items.named))
+                batch.clear()
         yield
-    if new:
-        body.add(_encode(new, named=items.named))
+    if batch:
+        body.add(_encode(batch, named=items.named))
     return index
 
 
@@ -180,7 +180,7 @@ def _layout(items: Items, *, pretty: bool) -> Layout:
     one = dump_json(around({"": 0} if items.named else [0]))
     if pretty:
         empty, one = prettify(empty), prettify(one)
-    known = (b'"": 0' if pretty else b'"":0') if items.named else b"0"
-    opening, _, closing = one.rpartition(known)
+    placeholder = (b'"": 0' if pretty else b'"":0') if items.named else b"0"
+    opening, _, closing = one.rpartition(placeholder)
     comma = b",\n" + opening.rpartition(b"\n")[2] if pretty else b","
     return Layout(opening, comma, closing, empty, pretty, items.named)

@@ -76,7 +76,7 @@ class KeyListQuery(NamedTuple):
         encode = self._encoder()
         count = 0
 
-        def take(raw: bytes, record: bytes) -> bool:
+        def add_item(raw: bytes, record: bytes) -> bool:
             """Add an item to the page. If it does not fit, return False; it then starts the next page."""
             nonlocal count
             count += 1
@@ -87,7 +87,7 @@ class KeyListQuery(NamedTuple):
                 body.add(item)
             return True
 
-        yield from walk.steps(take)
+        yield from walk.steps(add_item)
         if self.counted:
             body.layout = body.layout._replace(empty=b"%d" % count)
         body.next_after = walk.next_after

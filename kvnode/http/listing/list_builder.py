@@ -98,7 +98,7 @@ class ListBuilder:
         ``store`` is reused.
         """
         callbacks = [done]
-        if self._joins(store, wanted, callbacks):
+        if self._attach(store, wanted, callbacks):
             return
         find = find or (lambda: store)
         if not self._is_any_due():
@@ -108,21 +108,21 @@ class ListBuilder:
             self._loop.call_soon(self._begin_due)
         self._late.append((find, wanted, callbacks))
 
-    def _joins(self, store: ReadableStore, wanted: ListQuery, callbacks: list[Done]) -> bool:
+    def _attach(self, store: ReadableStore, wanted: ListQuery, callbacks: list[Done]) -> bool:
         """Attach the callbacks to an equal list that is cached, queued or running. Return whether one
         exists.
         """
-        moment = wanted.moment(store)
-        listed: ListResult | None = self._finished[moment.rows].find(moment, wanted)
-        if listed is not None:
-            self._notify(deque(callbacks), listed, None)
+        version = wanted.moment(store)
+        result: ListResult | None = self._finished[version.rows].find(version, wanted)
+        if result is not None:
+            self._notify(deque(callbacks), result, None)
             return True
         waiting = self._waiting.get((store.viewer, wanted))
         if waiting is not None:
             waiting[2].extend(callbacks)
             return True
         for active in self._active:
-            if active.wanted == wanted and active.at == moment:
+            if active.wanted == wanted and active.at == version:
                 active.callbacks += callbacks
                 return True
         return False
@@ -141,14 +141,14 @@ class ListBuilder:
         try:
             while self._is_any_due() and self._share.has_time():
                 if self._waiting and self._has_free_slot():
-                    find, wanted, callbacks = self._waiting.pop(next(iter(self._waiting)))
+                    find, query, callbacks = self._waiting.pop(next(iter(self._waiting)))
                 else:
-                    find, wanted, callbacks = self._late.popleft()
+                    find, query, callbacks = self._late.popleft()
                 try:
                     store = find()
-                    if self._joins(store, wanted, callbacks):
+                    if self._attach(store, query, callbacks):
                         continue
-                    job = _Job(store, wanted, self._settings, callbacks)
+                    job = _Job(store, query, self._settings, callbacks)
                 except Exception as error:  # noqa: BLE001  # any error becomes the response
                     self._notify(deque(callbacks), None, error)
                 else:
@@ -180,10 +180,10 @@ class ListBuilder:
 
     def _deliver(self, job: _Job) -> None:
         """Cache the result of a finished job, and pass it to the callbacks."""
-        listed, error = job.result()
-        if listed is not None:
-            self._finished[job.at.rows].keep(job.at, job.wanted, listed, len(listed.body))
-        self._notify(deque(job.callbacks), listed, error)
+        result, error = job.result()
+        if result is not None:
+            self._finished[job.at.rows].keep(job.at, job.wanted, result, len(result.body))
+        self._notify(deque(job.callbacks), result, error)
 
     def _has_time_to_notify(self) -> bool:
         return self._notify_budget.left_s() > 0
@@ -216,7 +216,7 @@ class _Job:
         except BaseException:
             self.view.close()
             raise
-        self._steps = _in_strides(steps, self._body)
+        self._steps = _grouped_steps(steps, self._body)
 
     def advance(self, turn_s: float) -> bool:
         """Run for about ``turn_s`` seconds. Return True if the list is complete or has failed."""
@@ -251,7 +251,7 @@ class _Job:
         return ListResult(body, count, self._index, self._body.next_after, self._body.summary), None
 
 
-def _in_strides(steps: Steps[int], body: Body) -> Steps[int]:
+def _grouped_steps(steps: Steps[int], body: Body) -> Steps[int]:
     """Combine ``body.stride`` steps into one, or fewer if their rows are large."""
     step = steps.__next__
     try:

@@ -150,9 +150,9 @@ class AclRoutes:
 
     def bootstrap(self, request: Request) -> Read:
         """Create the first management token. This succeeds only once."""
-        members = acl_requests.decode_body(request.body or b"{}", "Bootstrap")
+        fields = acl_requests.decode_body(request.body or b"{}", "Bootstrap")
         with acl_requests.decoding("Bootstrap"):
-            secret = _chosen_id(members, "BootstrapSecret")
+            secret = _chosen_id(fields, "BootstrapSecret")
         token = new_token(secret)._replace(
             description="Bootstrap Token (Global Management)", grants=Grants((MANAGEMENT_ID,))
         )
@@ -181,11 +181,11 @@ class AclRoutes:
         the file.
         """
         try:
-            is_asked = self._reset_file.read_text().strip() == str(index)
+            matches = self._reset_file.read_text().strip() == str(index)
             self._reset_file.unlink()
         except (OSError, ValueError):
             return False
-        return is_asked
+        return matches
 
     def own_token(self, request: Request) -> Read:
         """Read the token that the request was sent with."""
@@ -204,29 +204,29 @@ class AclRoutes:
     def tokens(self, request: Request) -> Read:
         """List the tokens that have not expired, without their secrets."""
         acl_requests.reject_parameters(request, "authmethod-ns", "authmethod-partition")
-        wanted = tuple([(request.options.first(one.name) or "").lower() for one in _TOKEN_FILTERS])
+        filters = tuple([(request.options.first(one.name) or "").lower() for one in _TOKEN_FILTERS])
 
         def each(view: View) -> Iterator[Any]:
             now, built_in = datetime.now(UTC), self._access.built_in()
             others = [token for token in built_in if find(view, Token, token.row_id) is None]
             for token in chain(find_all(view, Token), others):
-                is_listed = _matches(token, *wanted) and not token.is_over(now)
+                is_listed = _matches(token, *filters) and not token.is_over(now)
                 yield token_json(view, token) if is_listed else None
 
         # Tokens expire without a change of the index, so a cached list is valid for one second only.
-        return self._rows.list(request, ("tokens", wanted, int(time.time())), each)
+        return self._rows.list(request, ("tokens", filters, int(time.time())), each)
 
     def token(self, request: Request) -> Read:
         """Read a token by its accessor ID. The secret is hidden."""
         accessor = acl_requests.require_id(request, "token")
 
-        def show(engine: Engine, token: Token) -> dict[str, Any]:
-            shown = token_json(engine, token)
+        def to_json(engine: Engine, token: Token) -> dict[str, Any]:
+            document = token_json(engine, token)
             if _EXPANDED.name in request.options.values:
-                shown |= expansion_json(engine, token) | self._agent_json
-            return shown
+                document |= expansion_json(engine, token) | self._agent_json
+            return document
 
-        return self._rows.read(request, lambda engine: self._find_token(engine, accessor), show)
+        return self._rows.read(request, lambda engine: self._find_token(engine, accessor), to_json)
 
     def _find_token(self, engine: Engine, accessor: str) -> Token | None:
         """Return a stored or built-in token, unless it has expired."""
@@ -236,20 +236,20 @@ class AclRoutes:
 
     def create_token(self, request: Request) -> Read:
         """Create a token. Its secret is in the response, and is never shown again."""
-        members = acl_requests.decode_body(request.body, "Token")
+        fields = acl_requests.decode_body(request.body, "Token")
         now = datetime.now(UTC)
         with acl_requests.decoding("Token"):
-            accessor, secret = _chosen_id(members, "AccessorID"), _chosen_id(members, "SecretID")
-        made = Token(
+            accessor, secret = _chosen_id(fields, "AccessorID"), _chosen_id(fields, "SecretID")
+        created = Token(
             accessor,
             hashed(secret),
             created=acl_requests.stamp(now),
-            expires=acl_requests.read_expiry(members, now),
+            expires=acl_requests.read_expiry(fields, now),
         )
 
         def plan(engine: Engine) -> AclChange:
             self._check_unused(engine, accessor, secret)
-            token = acl_requests.read_token(members, engine, made)
+            token = acl_requests.read_token(fields, engine, created)
             return AclChange(
                 token_rows(token),
                 expired_token_rows(engine, now, accessor),
@@ -271,25 +271,25 @@ class AclRoutes:
     def update_token(self, request: Request) -> Read:
         """Update a token, or clone it (``…/clone``)."""
         accessor, slash, verb = request.name.partition("/")
-        members = acl_requests.decode_body(request.body or b"{}", "Token")
+        fields = acl_requests.decode_body(request.body or b"{}", "Token")
         if verb == "clone":
-            return self._clone(accessor, acl_requests.read_clone_description(members))
+            return self._clone(accessor, acl_requests.read_clone_description(fields))
         if slash and verb:
             raise ApiError(400, "Bad request: only /clone may follow the AccessorID in the path")
         with acl_requests.decoding("Token"):
-            given, secret = members.text("AccessorID"), members.text("SecretID")
+            given, secret = fields.text("AccessorID"), fields.text("SecretID")
         if given and given != accessor:
             raise ApiError(400, "Bad request: Token Accessor ID in URL and payload do not match")
 
         def plan(engine: Engine) -> AclChange:
-            former = self._find_token(engine, accessor)
-            if former is None:
+            existing = self._find_token(engine, accessor)
+            if existing is None:
                 raise ApiError(500, f"Cannot find token {quote(accessor)}")
-            if secret and secret != HIDDEN and hashed(secret) != former.secret:
+            if secret and secret != HIDDEN and hashed(secret) != existing.secret:
                 raise ApiError(500, "Changing a tokens SecretID is not permitted")
-            acl_requests.check_expiry_unchanged(members, former)
-            token = acl_requests.read_token(members, engine, former)
-            if token.local != former.local:
+            acl_requests.check_expiry_unchanged(fields, existing)
+            token = acl_requests.read_token(fields, engine, existing)
+            if token.local != existing.local:
                 raise ApiError(500, f"cannot toggle local mode of {accessor}")
             return AclChange(
                 token_rows(token), (), lambda index: token_json(engine, with_indexes(token, index))
@@ -299,18 +299,18 @@ class AclRoutes:
 
     def _clone(self, accessor: str, description: str) -> Read:
         secret = str(uuid.uuid4())
-        made = new_token(secret)
+        created = new_token(secret)
 
         def plan(engine: Engine) -> AclChange:
-            former = self._find_token(engine, accessor)
-            if former is None:
+            existing = self._find_token(engine, accessor)
+            if existing is None:
                 raise PermissionDenied("ACL not found")
-            token = former._replace(
-                row_id=made.row_id,
-                secret=made.secret,
-                created=made.created,
+            token = existing._replace(
+                row_id=created.row_id,
+                secret=created.secret,
+                created=created.created,
                 create_index=0,
-                description=description or former.description,
+                description=description or existing.description,
             )
             return AclChange(
                 token_rows(token),
@@ -327,16 +327,16 @@ class AclRoutes:
             raise ApiError(500, "Delete operation not permitted on the anonymous token")
 
         def plan(engine: Engine) -> AclChange:
-            former = find(engine, Token, accessor)
+            existing = find(engine, Token, accessor)
             configured = [token.secret for token in self._access.built_in()]
             # Removing the row of a configured secret would leave that secret with all rights.
-            if former.secret in configured if former else accessor == MANAGEMENT_ID:
+            if existing.secret in configured if existing else accessor == MANAGEMENT_ID:
                 raise ApiError(
                     500,
                     "Delete operation not permitted on the initial management token: remove "
                     "acl_initial_management from the settings of every node and restart them",
                 )
-            return AclChange((), [] if former is None else rows_of(former), lambda _: True)
+            return AclChange((), [] if existing is None else rows_of(existing), lambda _: True)
 
         return self._rows.change(plan)
 
@@ -370,27 +370,27 @@ class AclRoutes:
 
     def write_policy(self, request: Request) -> Coroutine[Any, Any, Response]:
         """Create or update a policy."""
-        members = acl_requests.decode_body(request.body, "Policy")
-        row_id, is_new = acl_requests.row_id(members, request, "Policy", "policy")
+        fields = acl_requests.decode_body(request.body, "Policy")
+        row_id, is_new = acl_requests.row_id(fields, request, "Policy", "policy")
         if row_id == MANAGEMENT_ID:
-            what = "Changing the Rules for the builtin global-management policy"
-            raise ApiError(500, f"{what} is not permitted")
+            message = "Changing the Rules for the builtin global-management policy"
+            raise ApiError(500, f"{message} is not permitted")
 
         def plan(engine: Engine) -> AclChange | Steps[AclChange]:
-            former = find(engine, Policy, row_id)
-            if former is None and not is_new:
+            existing = find(engine, Policy, row_id)
+            if existing is None and not is_new:
                 raise ApiError(500, f"cannot find policy {row_id}")
-            policy = acl_requests.read_policy(members, engine, row_id)
-            return _within_limits(engine, former, policy, plan_put(former, policy, policy_json))
+            policy = acl_requests.read_policy(fields, engine, row_id)
+            return _within_limits(engine, existing, policy, plan_put(existing, policy, policy_json))
 
-        return self._rows.change_after(partial(acl_requests.read_ahead, members), request, plan)
+        return self._rows.change_after(partial(acl_requests.read_ahead, fields), request, plan)
 
     def delete_policy(self, request: Request) -> Read:
         """Delete a policy. Tokens and roles that link it lose its rules."""
         row_id = acl_requests.require_id(request, "policy")
         if row_id == MANAGEMENT_ID:
-            what = "Delete operation not permitted on the builtin global-management policy"
-            raise ApiError(500, what)
+            message = "Delete operation not permitted on the builtin global-management policy"
+            raise ApiError(500, message)
         return self._rows.change(lambda _: AclChange((), [(KINDS[Policy], row_id)], lambda _: True))
 
     # -- roles ----------------------------------------------------------------------------------------
@@ -401,8 +401,8 @@ class AclRoutes:
 
         def each(view: View) -> Iterator[Any]:
             for role in find_all(view, Role):
-                is_wanted = not policy or policy in role.grants.policies
-                yield role_json(view, role) if is_wanted else None
+                matches = not policy or policy in role.grants.policies
+                yield role_json(view, role) if matches else None
 
         return self._rows.list(request, ("roles", policy), each)
 
@@ -422,16 +422,16 @@ class AclRoutes:
 
     def write_role(self, request: Request) -> Coroutine[Any, Any, Response]:
         """Create or update a role."""
-        members = acl_requests.decode_body(request.body, "Role")
-        row_id, is_new = acl_requests.row_id(members, request, "Role", "role")
+        fields = acl_requests.decode_body(request.body, "Role")
+        row_id, is_new = acl_requests.row_id(fields, request, "Role", "role")
 
         def plan(engine: Engine) -> AclChange | Steps[AclChange]:
-            former = find(engine, Role, row_id)
-            if former is None and not is_new:
+            existing = find(engine, Role, row_id)
+            if existing is None and not is_new:
                 raise ApiError(500, f"cannot find role {row_id}")
-            role = acl_requests.read_role(members, engine, row_id)
-            change = plan_put(former, role, partial(role_json, engine))
-            return _within_limits(engine, former, role, change)
+            role = acl_requests.read_role(fields, engine, row_id)
+            change = plan_put(existing, role, partial(role_json, engine))
+            return _within_limits(engine, existing, role, change)
 
         return self._rows.change_in_slices(request, plan)
 

@@ -83,8 +83,8 @@ class AclChange(NamedTuple):
 
     def answer(self, result: Result) -> Response:
         """Build the response to the applied change."""
-        answer = self.document(result.index)
-        return answer if isinstance(answer, Response) else json_response(answer)
+        document = self.document(result.index)
+        return document if isinstance(document, Response) else json_response(document)
 
 
 AclPlan = Callable[[Engine], AclChange]
@@ -118,14 +118,14 @@ class AclRows:
         """Respond with one object as JSON. If it does not exist, raise ``missing``, or else deny access."""
         options = request.options.validated()
 
-        def answer(*_: object) -> ReadResult:
+        def respond(*_: object) -> ReadResult:
             engine = self._replica.store.engine
             found = find(engine)
             if found is None:
                 raise missing or PermissionDenied("ACL not found")
             return ReadResult(self._read_index(engine.get), dump_json(show(engine, found)))
 
-        return Read(options, answer, self._watch(options))
+        return Read(options, respond, self._watch(options))
 
     def list(
         self, request: Request, question: Hashable, each: Callable[[View], Iterator[Any]]
@@ -136,29 +136,29 @@ class AclRows:
             question, lambda view: (self._read_index(view.get), Items(each(view))), options.pretty
         )
 
-        def answer(*_: object) -> Listing:
+        def respond(*_: object) -> Listing:
             return Listing(document, store=self._replica.store)
 
-        return Read(options, answer, self._watch(options))
+        return Read(options, respond, self._watch(options))
 
     def _watch(self, options: QueryOptions) -> WatchCondition | None:
-        def has_news(*_: object) -> bool:
+        def has_changed(*_: object) -> bool:
             return self._read_index(self._replica.store.engine.get) > options.index
 
         # The prefix also matches the index of prepared queries, so a wake-up may be spurious.
-        watch = WatchCondition(CATALOG_WATCHES, ACL_INDEX.encode(), True, has_news, patient=True)
+        watch = WatchCondition(CATALOG_WATCHES, ACL_INDEX.encode(), True, has_changed, patient=True)
         return watch if options.index else None
 
     def change(self, plan: AclPlan) -> Read:
         """Plan a change from the current rows and propose it. It is planned again after a conflict."""
 
-        def answer(*_: object) -> Write:
+        def propose(*_: object) -> Write:
             engine = self._replica.store.engine
             as_of = self._read_index(engine.get)
             change = plan(engine)
             return Write(change.command(as_of), change.answer, anew=self.change(plan))
 
-        return Read(NO_OPTIONS, answer)
+        return Read(NO_OPTIONS, propose)
 
     async def change_in_slices(self, request: Request, plan: SlicedAclPlan) -> Response:
         """Like ``change``, but plan in slices. The request must have ``ACL_WRITE``, checked on every
@@ -195,11 +195,11 @@ class AclRows:
         """Run a plan to completion. Return None if the rows changed or the engine was replaced
         meanwhile.
         """
-        store, share = self._replica.store, TimeBudget(budget_table.ACL_CHANGE_S)
+        store, budget = self._replica.store, TimeBudget(budget_table.ACL_CHANGE_S)
         engine, as_of = store.engine, self._read_index(store.engine.get)
         while store.engine is engine and self._read_index(engine.get) == as_of:
             try:
-                run_slice(steps, _ROWS_PER_SLICE, share.has_time)
+                run_slice(steps, _ROWS_PER_SLICE, budget.has_time)
             except StopIteration as end:
                 change: AclChange = end.value
                 await asyncio.sleep(0)  # proposing thousands of rows needs its own iteration
@@ -228,8 +228,8 @@ def plan_method_removal(name: str, engine: Engine) -> Steps[AclChange]:
 
 def plan_put(former: D | None, value: D, show: Callable[[D], Any]) -> AclChange:
     """Plan a write of ``value`` that replaces ``former``, if any, and responds with the stored value."""
-    made = value._replace(create_index=former.create_index if former else 0)
-    return AclChange([put(value)], (), lambda index: show(with_indexes(made, index)))
+    stored = value._replace(create_index=former.create_index if former else 0)
+    return AclChange([put(value)], (), lambda index: show(with_indexes(stored, index)))
 
 
 def new_token(secret: str) -> Token:
@@ -243,11 +243,11 @@ def expired_token_rows(engine: Engine, now: datetime, near: str) -> list[tuple[s
     Only a few tokens are checked: those whose IDs follow ``near``, the new token's ID. IDs are random,
     so every token is checked eventually.
     """
-    some = islice(
+    sample = islice(
         chain(find_all(engine, Token, near), find_all(engine, Token)), _EXPIRY_SCAN_TOKENS
     )
     return list(
-        dict.fromkeys([row for token in some if token.is_over(now) for row in rows_of(token)])
+        dict.fromkeys([row for token in sample if token.is_over(now) for row in rows_of(token)])
     )
 
 

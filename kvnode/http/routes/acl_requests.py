@@ -68,15 +68,15 @@ def decode_body(body: bytes, what: str) -> JsonFields:
 
 
 def _object(value: Any, where: str, what: str) -> JsonFields:
-    members = JsonFields(value, where, f"structs.ACL{what}")
+    fields = JsonFields(value, where, f"structs.ACL{what}")
     for name in value or ():
         if name.lower() not in _FIELDS[what]:
             raise ValueError(f"json: unknown field {quote(name[:256])}")
     for name, feature in _TENANCY.items():
-        if members.text(name) not in ("", "default"):
+        if fields.text(name) not in ("", "default"):
             problem = f"{feature} are a Consul Enterprise feature"
             raise ValueError(f"json: unknown field {quote(name)} - {problem}")
-    return members
+    return fields
 
 
 def failed(what: str, error: ValueError) -> ApiError:
@@ -163,15 +163,17 @@ def check_name(what: str, name: str) -> None:
 
 def _name(members: JsonFields, engine: Engine, kind: type[D], row_id: str) -> str:
     """Return the name of a policy or role after checking that it is valid and unique."""
-    what = kind.__name__
+    kind_name = kind.__name__
     try:
         name = members.text("Name")
     except ValueError as error:
-        raise failed(what, error) from error
-    check_name(what, name)
+        raise failed(kind_name, error) from error
+    check_name(kind_name, name)
     other = find_named(engine, kind, name)
     if other is not None and other.row_id != row_id:
-        raise ApiError(500, f"Invalid {what}: A {what} with Name {quote(name)} already exists")
+        raise ApiError(
+            500, f"Invalid {kind_name}: A {kind_name} with Name {quote(name)} already exists"
+        )
     return name
 
 

@@ -27,16 +27,16 @@ from kvnode.store.engine import RowSource
 
 def policy_json(policy: Policy, *, rules: bool = True) -> dict[str, Any]:
     """Return a policy as JSON. Lists omit the rules."""
-    shown: dict[str, Any] = {
+    document: dict[str, Any] = {
         "ID": policy.row_id,
         "Name": policy.name,
         "Description": policy.description,
     }
     if rules:
-        shown["Rules"] = policy.rules
+        document["Rules"] = policy.rules
     if policy.datacenters or not rules:
-        shown["Datacenters"] = list(policy.datacenters) or None
-    return shown | _hash_and_indexes(policy)
+        document["Datacenters"] = list(policy.datacenters) or None
+    return document | _hash_and_indexes(policy)
 
 
 def role_json(source: RowSource, role: Role) -> dict[str, Any]:
@@ -47,17 +47,17 @@ def role_json(source: RowSource, role: Role) -> dict[str, Any]:
 
 def token_json(source: RowSource, token: Token, secret: str = "") -> dict[str, Any]:
     """Return a token as JSON. The secret is hidden unless the caller supplies it."""
-    shown: dict[str, Any] = {"AccessorID": token.row_id}
-    shown["SecretID"] = secret or (ANONYMOUS if token.row_id == ANONYMOUS_ID else HIDDEN)
-    shown["Description"] = token.description
-    shown |= _grants(source, token.grants, token.roles)
-    shown["Local"] = token.local
+    document: dict[str, Any] = {"AccessorID": token.row_id}
+    document["SecretID"] = secret or (ANONYMOUS if token.row_id == ANONYMOUS_ID else HIDDEN)
+    document["Description"] = token.description
+    document |= _grants(source, token.grants, token.roles)
+    document["Local"] = token.local
     if token.auth_method:
-        shown["AuthMethod"] = token.auth_method
+        document["AuthMethod"] = token.auth_method
     if token.expires:
-        shown["ExpirationTime"] = token.expires
-    shown["CreateTime"] = token.created or "0001-01-01T00:00:00Z"
-    return shown | _hash_and_indexes(token)
+        document["ExpirationTime"] = token.expires
+    document["CreateTime"] = token.created or "0001-01-01T00:00:00Z"
+    return document | _hash_and_indexes(token)
 
 
 def expansion_json(source: RowSource, token: Token) -> dict[str, Any]:
@@ -94,24 +94,24 @@ def synthetic_policy(template: str, name: str) -> Policy:
 
 def method_json(method: AuthMethod, *, config: bool = True) -> dict[str, Any]:
     """Return an auth method as JSON. Lists omit the configuration."""
-    shown: dict[str, Any] = {}
+    document: dict[str, Any] = {}
     if method.token_ttl_ns:
-        shown["MaxTokenTTL"] = format_duration(method.token_ttl_ns)
-    shown |= {"Name": method.row_id, "Type": method.type}
+        document["MaxTokenTTL"] = format_duration(method.token_ttl_ns)
+    document |= {"Name": method.row_id, "Type": method.type}
     if method.display_name:
-        shown["DisplayName"] = method.display_name
+        document["DisplayName"] = method.display_name
     if method.description:
-        shown["Description"] = method.description
+        document["Description"] = method.description
     if method.locality:
-        shown["TokenLocality"] = method.locality
+        document["TokenLocality"] = method.locality
     if config:
-        shown["Config"] = json.loads(method.config)
-    return shown | {"CreateIndex": method.create_index, "ModifyIndex": method.modify_index}
+        document["Config"] = json.loads(method.config)
+    return document | {"CreateIndex": method.create_index, "ModifyIndex": method.modify_index}
 
 
 def binding_rule_json(rule: BindingRule) -> dict[str, Any]:
     """Return a binding rule as JSON."""
-    shown: dict[str, Any] = {
+    document: dict[str, Any] = {
         "ID": rule.row_id,
         "Description": rule.description,
         "AuthMethod": rule.method,
@@ -120,14 +120,14 @@ def binding_rule_json(rule: BindingRule) -> dict[str, Any]:
         "BindName": rule.bind_name,
     }
     if rule.bind_variable:
-        shown["BindVars"] = {"name": rule.bind_variable}
-    return shown | {"CreateIndex": rule.create_index, "ModifyIndex": rule.modify_index}
+        document["BindVars"] = {"name": rule.bind_variable}
+    return document | {"CreateIndex": rule.create_index, "ModifyIndex": rule.modify_index}
 
 
 def _grants(source: RowSource, grants: Grants, roles: tuple[str, ...] = ()) -> dict[str, Any]:
     """Return the linked policies, roles and identities. Links to deleted objects are omitted."""
     policies = [find_policy(source, policy_id) for policy_id in grants.policies]
-    members = {
+    fields = {
         "Policies": [{"ID": p.row_id, "Name": p.name} for p in policies if p is not None],
         "Roles": [
             {"ID": role.row_id, "Name": role.name}
@@ -148,7 +148,7 @@ def _grants(source: RowSource, grants: Grants, roles: tuple[str, ...] = ()) -> d
             for template, name, *datacenters in grants.templates
         ],
     }
-    return {name: member for name, member in members.items() if member}
+    return {name: value for name, value in fields.items() if value}
 
 
 def _hash_and_indexes(value: Policy | Role | Token) -> dict[str, Any]:

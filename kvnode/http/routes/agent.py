@@ -205,19 +205,19 @@ class AgentRoutes:
         if (options.first("segment") or "_all") != "_all":
             raise ApiError(500, "Network segments are not supported in this version of Consul")
         expression = options.first("filter")
-        wanted = parse_filter(expression, MEMBER) if expression else None
+        matches = parse_filter(expression, MEMBER) if expression else None
         suffix = f".{self._settings.datacenter}" if "wan" in options.values else ""
 
         def list_members(store: ReadableStore, *_: object) -> Response:
             listed = []
             for member in self._replica.status().members:
-                shown = self._member(member)
-                shown["Name"] += suffix
-                need = Permission(
+                document = self._member(member)
+                document["Name"] += suffix
+                permission = Permission(
                     "node", Access.READ, member.name.encode("utf-8", "surrogateescape")
                 )
-                if has_permission(store, need) and (wanted is None or wanted(shown)):
-                    listed.append(shown)
+                if has_permission(store, permission) and (matches is None or matches(document)):
+                    listed.append(document)
             return json_response(listed)
 
         return Read(LOCAL, list_members)
@@ -265,13 +265,13 @@ class AgentRoutes:
         name = request.name
         local = name.removesuffix(f".{self._settings.datacenter}")
 
-        def answer(is_known: bool) -> Response:
+        def respond(is_known: bool) -> Response:
             if not is_known:
                 raise ApiError(500, f"agent: No node found with name '{name}'")
             return Response(200, VARY)
 
         return ReplicaCall(
-            lambda replica, done: replica.force_leave(local, done), answer, writes=True
+            lambda replica, done: replica.force_leave(local, done), respond, writes=True
         )
 
     def version(self, request: Request) -> Response:
@@ -291,10 +291,10 @@ class AgentRoutes:
     async def monitor(self, request: Request) -> Stream:
         """Stream the node's log."""
         options = request.options
-        wanted = options.first("loglevel") or "info"
-        level = _LOG_LEVELS.get(wanted.lower())
+        requested = options.first("loglevel") or "info"
+        level = _LOG_LEVELS.get(requested.lower())
         if level is None:
-            raise ApiError(400, f"Unknown log level: {wanted}")
+            raise ApiError(400, f"Unknown log level: {requested}")
         if self._follow_log is None:
             raise ApiError(500, "log streaming is not available on this node")
         chunks = self._follow_log(level, "logjson" in options.values)
@@ -414,17 +414,17 @@ class AgentRoutes:
 
 def _count_registered(name: str, view: View) -> tuple[int, Items]:
     """Count the services and checks of a node, excluding the built-in ones."""
-    registry = unfiltered_catalog(view)
+    catalog = unfiltered_catalog(view)
 
     def counts() -> Iterator[tuple[str, int] | None]:
         monitors = ttls = checks = services = 0
-        for check in registry.each_check(name):
+        for check in catalog.each_check(name):
             if check is not None and check.check_id != MEMBER_CHECK:
                 checks += 1
                 monitors += bool(check.definition.http or check.definition.tcp)
                 ttls += bool(check.definition.ttl_ns)
             yield None
-        for service in registry.each_service(name):
+        for service in catalog.each_service(name):
             services += service is not None and service.service_id != MEMBER_SERVICE
             yield None
         yield from (
@@ -439,14 +439,14 @@ def _count_registered(name: str, view: View) -> tuple[int, Items]:
 
 def _gossip(status: Status) -> dict[str, str]:
     """Return Consul's gossip statistics, approximated from the Raft state."""
-    silent = sum(not member.connected for member in status.members)
+    disconnected = sum(not member.connected for member in status.members)
     zeros = (
         "coordinate_resets", "event_queue", "health_score", "intent_queue", "left", "query_queue",
     )  # fmt: skip
     return dict.fromkeys(zeros, "0") | {
         "encrypted": "false",
         "event_time": str(status.applied_index),
-        "failed": str(silent),
+        "failed": str(disconnected),
         "member_time": str(status.term),
         "members": str(len(status.members)),
         "query_time": "1",

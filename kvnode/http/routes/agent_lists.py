@@ -182,18 +182,18 @@ class _HealthOfName(NamedTuple):
         return body, self._steps(view.registry(), body)
 
     def _steps(self, registry: CatalogReader, body: Body) -> Steps[int]:
-        asked = self.asked
-        of_node = _node_checks(asked, registry)
+        query = self.asked
+        of_node = _node_checks(query, registry)
         found: set[str] = set()
-        for service in registry.each_service_named(asked.node, asked.name):
+        for service in registry.each_service_named(query.node, query.name):
             if service is not None:
-                own = registry.checks_of(asked.node, service.service_id)
+                own = registry.checks_of(query.node, service.service_id)
                 state = _state(service, own + of_node)
                 found.add(state["AggregatedStatus"])
-                if not asked.as_text:
+                if not query.as_text:
                     body.add(dump_json(state))
             yield
-        body.summary = _worst(found) if found else f"ServiceName {asked.name} Not Found"
+        body.summary = _worst(found) if found else f"ServiceName {query.name} Not Found"
         return 0
 
 

@@ -130,8 +130,8 @@ def _names(registry: CatalogReader, asked: CatalogQuery) -> Iterator[tuple[str, 
         # A hidden node does not hide the names of its services. A filter sees it without any data.
         if its_node is None:
             its_node, service = Node("", "", ""), service._replace(node="")
-        shown = Instance(its_node, service, ())
-        if asked.wanted is None or asked.wanted(instance_json(shown, asked.datacenter)):
+        instance = Instance(its_node, service, ())
+        if asked.wanted is None or asked.wanted(instance_json(instance, asked.datacenter)):
             found.setdefault(service.name, {}).update(dict.fromkeys(service.tags))
     for name, tags in sorted(found.items()):
         yield name, list(tags)
@@ -171,13 +171,13 @@ def _node(registry: CatalogReader, asked: CatalogQuery) -> Items:
     node = registry.node(asked.name)
     if node is None:
         return Items((), around=lambda _services: None)
-    shown = node_json(node, asked.datacenter)
+    node_document = node_json(node, asked.datacenter)
     services = (
         None if service is None else (service.service_id, service_json(service))
         for service in registry.each_service(node.name)
     )
     return Items(
-        services, named=True, around=lambda services: {"Node": shown, "Services": services}
+        services, named=True, around=lambda services: {"Node": node_document, "Services": services}
     )
 
 
@@ -185,12 +185,14 @@ def _node_services(registry: CatalogReader, asked: CatalogQuery) -> Items:
     node = registry.node(asked.name)
     if node is None:
         return Items((), around=lambda _services: {"Node": None, "Services": None})
-    shown = node_json(node, asked.datacenter)
+    node_document = node_json(node, asked.datacenter)
     services = (
         None if service is None else service_json(service)
         for service in registry.each_service(node.name)
     )
-    return Items(services, around=lambda services: {"Node": shown, "Services": services or None})
+    return Items(
+        services, around=lambda services: {"Node": node_document, "Services": services or None}
+    )
 
 
 def _checks(registry: CatalogReader, asked: CatalogQuery, checks: Iterable[Check | None]) -> Items:
@@ -369,16 +371,16 @@ class CatalogRoutes:
         if kind.missing and not name:
             raise ApiError(400, f"Missing {kind.missing}")
         expression = options.first("filter")
-        wanted = parse_filter(expression, kind.item) if expression else None
+        matches = parse_filter(expression, kind.item) if expression else None
         if options.first("peer"):  # there is no cluster peering, so nothing is imported
-            name, wanted = _NO_SUCH_NAME, lambda _item: False
+            name, matches = _NO_SUCH_NAME, lambda _item: False
         if _is_cached(kind, options):
             options = options._replace(consistency=Consistency.STALE, effective=b"stale")
         passing = options.first("passing") if kind.answer is _health_service else None
         if passing and passing not in TRUE | FALSE:
             raise ApiError(400, "Invalid value for ?passing")
         near = (options.first("near") or "") if _NEAR in kind.parameters else ""
-        asked = CatalogQuery(
+        query = CatalogQuery(
             kind,
             name.decode("utf-8", "surrogateescape"),
             self._datacenter,
@@ -386,16 +388,18 @@ class CatalogRoutes:
             tuple([tag.lower() for tag in options.values.get("tag", ()) if tag]),
             tuple([_meta_pair(item) for item in options.values.get("node-meta", ()) if item]),
             fold(self._node_name if near == "_agent" else near),
-            wanted,
+            matches,
         )
         watch = None
         if options.index:
-            key = kind.watch(asked)
-            has_news = partial(self._has_news, asked, options.index)
-            watch = WatchCondition(CATALOG_WATCHES, key, not key, has_news, patient=True)
-        return Read(options, partial(self._listing, asked), watch)
+            key = kind.watch(query)
+            has_changed = partial(self._has_changed, query, options.index)
+            watch = WatchCondition(CATALOG_WATCHES, key, not key, has_changed, patient=True)
+        return Read(options, partial(self._listing, query), watch)
 
-    def _has_news(self, asked: CatalogQuery, index: int, store: ReadableStore, _: object) -> bool:
+    def _has_changed(
+        self, asked: CatalogQuery, index: int, store: ReadableStore, _: object
+    ) -> bool:
         return self._index(asked, store) > index
 
     def _index(self, asked: CatalogQuery, store: ReadableStore) -> int:
@@ -424,15 +428,15 @@ class CatalogRoutes:
 
 
 def _read(asked: CatalogQuery, view: View) -> tuple[int, Items]:
-    registry = view.registry()
-    items = asked.kind.answer(registry, asked)
+    catalog = view.registry()
+    items = asked.kind.answer(catalog, asked)
     if asked.near:  # two passes, so that a long list is still built in small steps
         first = items.kept(lambda item: _node_of(item) == asked.near)
-        others = asked.kind.answer(registry, asked).kept(lambda item: _node_of(item) != asked.near)
+        others = asked.kind.answer(catalog, asked).kept(lambda item: _node_of(item) != asked.near)
         items = items._replace(each=chain(first.each, others.each))
     if asked.wanted is not None and asked.kind.answer is not _services:
         items = items.kept(asked.wanted)
-    return asked.kind.index_of(registry, asked), items
+    return asked.kind.index_of(catalog, asked), items
 
 
 def _node_of(item: dict[str, Any]) -> bytes:

@@ -121,15 +121,15 @@ class EventRoutes:
         def read(store: ReadableStore, *_: object) -> Listing:
             query = self._query(name, store)
 
-            def answer(listed: ListResult) -> ReadResult:
+            def respond(listed: ListResult) -> ReadResult:
                 if len(self._listed) >= _LISTED_MAX:
                     self._listed.clear()
                 self._listed[store.viewer, name, query.newest] = listed.index
                 return ReadResult(listed.index, listed.body)
 
-            return Listing(query, answer)
+            return Listing(query, respond)
 
-        def has_news(store: ReadableStore, _: object) -> bool:
+        def has_changed(store: ReadableStore, _: object) -> bool:
             query = self._query(name, store)
             index = query.index_at_once(store)
             if index is None:
@@ -139,7 +139,9 @@ class EventRoutes:
             return index != options.index
 
         # Event indexes are not monotonic, so every change must be checked.
-        watch = WatchCondition(EVENTS, b"", True, has_news, patient=True) if options.index else None
+        watch = (
+            WatchCondition(EVENTS, b"", True, has_changed, patient=True) if options.index else None
+        )
         return Read(options, read, watch)
 
     def _query(self, name: str, store: ReadableStore) -> _EventQuery:
@@ -194,11 +196,11 @@ def _validate_filters(node: str, service: str, tag: str) -> None:
     if tag and not service:
         raise ApiError(500, "Cannot provide tag filter without service filter")
     budget = PatternBudget()
-    for what, pattern in (("node", node), ("service", service), ("tag", tag)):
+    for name, pattern in (("node", node), ("service", service), ("tag", tag)):
         try:
             budget.compile(pattern)
         except ValueError as error:
-            raise ApiError(500, f"Invalid {what} filter: {error}") from error
+            raise ApiError(500, f"Invalid {name} filter: {error}") from error
 
 
 def _document(parts: tuple[str, str, bytes, str, str, str], fired_at: int) -> dict[str, Any]:

@@ -79,7 +79,7 @@ _BYTES_MAX: Final = 64 * 1024
 """The amount of history that is read at a time. One large change can exceed it."""
 _CHUNK_BYTES: Final = 256 * 1024
 """The maximum size of one write to the socket."""
-_SHARED_MAX: Final = 64
+_CACHED_PARTS_MAX: Final = 64
 """The number of encoded history parts that are cached for other feeds at the same position."""
 RESUMED_AT_ONCE: Final = 32
 """The number of feeds that resume per event-loop iteration."""
@@ -173,18 +173,18 @@ class Feeds:
         Raises:
             Compacted: The history does not reach back to the position.
         """
-        if self._shared_at != store.data_index or len(self._shared) >= _SHARED_MAX:
+        if self._shared_at != store.data_index or len(self._shared) >= _CACHED_PARTS_MAX:
             self._shared.clear()
             self._shared_at = store.data_index
-        known = self._shared.get((since, prefix, store.viewer))
-        if known is None:
+        part = self._shared.get((since, prefix, store.viewer))
+        if part is None:
             changes = store.changes(since, prefix, rows_max=_ROWS_MAX, bytes_max=_BYTES_MAX)
-            told = tuple(
+            encoded = tuple(
                 [EncodedChange(change.index, _change_event(change)) for change in changes.found]
             )
-            known = HistoryPart(told, changes.position, changes.complete, changes.whole)
-            self._shared[since, prefix, store.viewer] = known
-        return known
+            part = HistoryPart(encoded, changes.position, changes.complete, changes.whole)
+            self._shared[since, prefix, store.viewer] = part
+        return part
 
     def resume(self, woken: asyncio.Future[bool], beat: bool) -> None:
         """Queue a feed to be resumed. ``beat`` requests a heartbeat."""
@@ -240,12 +240,12 @@ class Feeds:
             if loop.time() - self._confirmed_s < _CONFIRM_S:
                 return True
             self._confirming = loop.create_future()
-            begun = loop.time()
+            started = loop.time()
 
             def done(_view: ReadView | None, error: Exception | None) -> None:
                 confirming, self._confirming = self._confirming, None
                 if error is None:
-                    self._confirmed_s = begun
+                    self._confirmed_s = started
                 if confirming is not None and not confirming.done():
                     confirming.set_result(error is None)
 
@@ -282,10 +282,10 @@ def parse_event_id(raw: str) -> ResumePoint | None:
     match = _ID.fullmatch(raw)
     if match is None or int(match[1]) > _INDEX_MAX:
         return None
-    index, told = int(match[1]), match[2]
-    if told is not None and not index:
+    index, sequence = int(match[1]), match[2]
+    if sequence is not None and not index:
         return None
-    return ResumePoint(index, -1 if told is None else int(told))
+    return ResumePoint(index, -1 if sequence is None else int(sequence))
 
 
 class _Feed:
@@ -413,16 +413,16 @@ class _Feed:
         """
         point = self._point
         skip = point.told if point is not None and point.told >= 0 else 0
-        told = self._held + part.told
-        is_open = bool(told) and not part.whole and told[-1].index == part.position.index
-        self._held = told[-1:] if is_open else ()
-        for number, (index, event) in enumerate(told[:-1] if is_open else told, 1):
+        changes = self._held + part.told
+        is_open = bool(changes) and not part.whole and changes[-1].index == part.position.index
+        self._held = changes[-1:] if is_open else ()
+        for number, (index, event) in enumerate(changes[:-1] if is_open else changes, 1):
             if index != self._entry:
                 self._entry, self._entry_sent = index, 0
             self._entry_sent += 1
             if point is not None and index == point.index and self._entry_sent <= skip:
                 continue
-            if number == len(told) or told[number].index != index:
+            if number == len(changes) or changes[number].index != index:
                 yield b"id: %d\n%b" % (index, event)
             else:
                 yield b"id: %d.%d\n%b" % (index, self._entry_sent, event)
@@ -440,22 +440,22 @@ class _Feed:
         deadline = time() + limit_s
         view = store.view()
         self.position = Position(view.meta.data_index, None)
-        gathered: list[bytes] = []
+        events: list[bytes] = []
         size = 0
 
         def visit(raw: bytes, record: bytes) -> None:
             nonlocal size
             pair = decode_key(raw, record)
-            gathered.append(b"event: entry\ndata: %b\n\n" % entry_json(pair))
-            size += len(gathered[-1])
+            events.append(b"event: entry\ndata: %b\n\n" % entry_json(pair))
+            size += len(events[-1])
 
         try:
             yield self._notice(b"start", with_id=False)
             for step, _ in enumerate(view.walk(self._prefix, visit), 1):
                 # A step may produce no event, for example at a tombstone.
                 if size >= _BYTES_MAX or step % _ROWS_MAX == 0:
-                    data = b"".join(gathered)
-                    gathered.clear()
+                    data = b"".join(events)
+                    events.clear()
                     size = 0
                     yield data
                     await self._feeds.wait_for_turn()
@@ -463,7 +463,7 @@ class _Feed:
                         raise NotNow(
                             f"the client did not read the initial state within {limit_s:g} s"
                         )
-            yield b"".join(gathered)
+            yield b"".join(events)
         except InvariantBroken:
             # A snapshot has replaced the storage engine.
             newest = store.data_index

@@ -171,8 +171,8 @@ def parse(
         return path
     try:
         return parse_decoded(method, path, raw_query, body, settings)
-    except ApiError as refusal:
-        return errors.error_response(refusal, v1=path.startswith(V1_PREFIX), write=False)
+    except ApiError as error:
+        return errors.error_response(error, v1=path.startswith(V1_PREFIX), write=False)
 
 
 def parse_decoded(
@@ -301,10 +301,10 @@ def _reject_conflict(options: QueryOptions, names: tuple[str, ...]) -> None:
 
 def _watch(key: bytes, options: QueryOptions, *, is_list: bool) -> WatchCondition:
     """Return a watch that waits until the read's index exceeds the client's."""
-    return WatchCondition(KEYS, key, is_list, partial(_has_news, key, options.index, is_list))
+    return WatchCondition(KEYS, key, is_list, partial(_has_changed, key, options.index, is_list))
 
 
-def _has_news(
+def _has_changed(
     key: bytes, index: int, is_list: bool, store: ReadableStore, changed_since: ChangedSince
 ) -> bool | Listing:
     if index >= store.kv_index():
@@ -371,7 +371,7 @@ def _list(
 ) -> Listing:  # fmt: skip
     """List the entries under a prefix if ``cut`` is None, otherwise the names truncated after ``cut``."""
     values = options.values
-    wanted = KeyListQuery(
+    query = KeyListQuery(
         key,
         cut is None,
         cut or b"",
@@ -380,7 +380,7 @@ def _list(
         page,
         page is not None and "count" in values,
     )
-    return Listing(wanted, partial(_listed, v1, wanted))
+    return Listing(query, partial(_listed, v1, query))
 
 
 def _listed(v1: bool, wanted: KeyListQuery, listed: ListResult) -> ReadResult:

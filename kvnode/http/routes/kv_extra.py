@@ -164,11 +164,11 @@ def parse_put(key: bytes, options: QueryOptions, body: bytes, settings: HttpSett
     values = options.values
     verbs = [name for name in _VERBS if name in values]
     conditions = [name for name in _CONDITIONS if name in values]
-    clash = len(verbs) > 1 or len(conditions) > 1
+    conflicts = len(verbs) > 1 or len(conditions) > 1
     for name in (*verbs, "keep"):
         if name in values:
-            clash = clash or any(other in values for other in _NOT_WITH.get(name, ()))
-    if clash:
+            conflicts = conflicts or any(other in values for other in _NOT_WITH.get(name, ()))
+    if conflicts:
         raise ApiError(400, f"Conflicting flags: {encode_query(values)}\n")
     verb = verbs[0] if verbs else ""
     if verb in ("copy", "move"):
@@ -207,32 +207,32 @@ def _parse_general(
 
 
 def _ttl_ns(options: QueryOptions, settings: HttpSettings) -> int:
-    shown = options.first("ttl")
-    if shown is None:
+    raw = options.first("ttl")
+    if raw is None:
         return 0
     try:
-        ttl_ns = parse_duration_ns(shown)
+        ttl_ns = parse_duration_ns(raw)
     except ValueError as error:
         raise ApiError(400, f"Invalid ttl: {error}") from error
-    least = max(1, round(settings.key_ttl_min_s * 10**9))
-    if ttl_ns < least:
-        shortest = f"the minimum is {format_duration(least)} (setting key_ttl_min_s)"
-        raise ApiError(400, f"Invalid ttl {quote(shown)}: {shortest}")
+    min_ns = max(1, round(settings.key_ttl_min_s * 10**9))
+    if ttl_ns < min_ns:
+        shortest = f"the minimum is {format_duration(min_ns)} (setting key_ttl_min_s)"
+        raise ApiError(400, f"Invalid ttl {quote(raw)}: {shortest}")
     if ttl_ns > TTL_MAX_NS:
         longest = f"the maximum is {format_duration(TTL_MAX_NS)}"
-        raise ApiError(400, f"Invalid ttl {quote(shown)}: {longest}")
+        raise ApiError(400, f"Invalid ttl {quote(raw)}: {longest}")
     return ttl_ns
 
 
 def _parse_add(key: bytes, options: QueryOptions, body: bytes, settings: HttpSettings) -> KvAdd:
-    shown = options.values["add"][0]
+    raw = options.values["add"][0]
     if body:
         raise ApiError(400, "?add changes the stored number, so the request takes no body")
     # A plus sign in a query string is decoded as a space.
-    found = _INTEGER(shown.strip(" "))
+    found = _INTEGER(raw.strip(" "))
     delta = int(found[0]) if found else INT64_MAX + 1
     if not INT64_MIN <= delta <= INT64_MAX:
-        raise ApiError(400, f"Invalid add {quote(shown)}: must be an integer from -2^63 to 2^63-1")
+        raise ApiError(400, f"Invalid add {quote(raw)}: must be an integer from -2^63 to 2^63-1")
     return KvAdd(key, delta, options.number("cas"), _ttl_ns(options, settings))
 
 

@@ -111,11 +111,11 @@ class LoginRoutes:
 
     async def login(self, request: Request) -> Response:
         """Exchange a bearer token for an ACL token."""
-        members = acl_requests.decode_body(request.body, "Login")
+        fields = acl_requests.decode_body(request.body, "Login")
         with acl_requests.decoding("Login"):
-            name = acl_requests.limited_text(members, "AuthMethod", limits.ACL_NAME)
-            bearer = acl_requests.limited_text(members, "BearerToken", limits.BEARER_TOKEN)
-            description = _login_description(members)
+            name = acl_requests.limited_text(fields, "AuthMethod", limits.ACL_NAME)
+            bearer = acl_requests.limited_text(fields, "BearerToken", limits.BEARER_TOKEN)
+            description = _login_description(fields)
         secret = str(uuid.uuid4())
         blank = new_token(secret)._replace(description=description)
         try:
@@ -199,28 +199,28 @@ class LoginRoutes:
         """Read an auth method. Its credentials are shown only to a token that may write ACLs."""
         name = acl_requests.require_name(request, "auth method name")
 
-        def show(_: Engine, method: AuthMethod) -> dict[str, Any]:
-            shown = method_json(method)
+        def to_json(_: Engine, method: AuthMethod) -> dict[str, Any]:
+            document = method_json(method)
             needs = ACL_WRITE(request, self._replica.store)
-            if not all(self._access.allows(request.secret, need) for need in needs):
-                shown["Config"] = without_credentials(shown["Config"])
-            return shown
+            if not all(self._access.allows(request.secret, permission) for permission in needs):
+                document["Config"] = without_credentials(document["Config"])
+            return document
 
         return self._rows.read(
-            request, lambda engine: find(engine, AuthMethod, name), show, ApiError(404, "")
+            request, lambda engine: find(engine, AuthMethod, name), to_json, ApiError(404, "")
         )
 
     def write_method(self, request: Request) -> Read:
         """Create or update an auth method."""
-        members = acl_requests.decode_body(request.body, "AuthMethod")
-        given, config = _read_method(members, request.name), members.get("Config") or {}
+        fields = acl_requests.decode_body(request.body, "AuthMethod")
+        given, config = _read_method(fields, request.name), fields.get("Config") or {}
 
         def plan(engine: Engine) -> AclChange:
-            former = find(engine, AuthMethod, given.row_id)
-            kind = given.type or (former.type if former else "")
+            existing = find(engine, AuthMethod, given.row_id)
+            kind = given.type or (existing.type if existing else "")
             if kind not in METHOD_TYPES:
                 raise ApiError(500, "Invalid Auth Method: Type should be one of: [jwt kubernetes]")
-            if former is not None and former.type != kind:
+            if existing is not None and existing.type != kind:
                 raise ApiError(500, "the Type field of an Auth Method is immutable")
             try:
                 validate_config(kind, config)
@@ -229,7 +229,7 @@ class LoginRoutes:
             except ValueError as error:
                 raise ApiError(500, f"Invalid Auth Method: {error}") from error
             method = given._replace(type=kind, config=json.dumps(config, sort_keys=True))
-            return plan_put(former, method, method_json)
+            return plan_put(existing, method, method_json)
 
         return self._rows.change(plan)
 
@@ -264,29 +264,29 @@ class LoginRoutes:
 
     def write_rule(self, request: Request) -> Read:
         """Create or update a binding rule."""
-        members = acl_requests.decode_body(request.body, "BindingRule")
-        row_id, is_new = acl_requests.row_id(members, request, "BindingRule", "binding rule")
+        fields = acl_requests.decode_body(request.body, "BindingRule")
+        row_id, is_new = acl_requests.row_id(fields, request, "BindingRule", "binding rule")
         with acl_requests.decoding("BindingRule"):
             given = BindingRule(
                 row_id,
-                acl_requests.limited_text(members, "AuthMethod", limits.ACL_NAME),
-                acl_requests.limited_text(members, "BindType", limits.ACL_NAME),
-                acl_requests.limited_text(members, "BindName", limits.BIND_NAME),
-                acl_requests.limited_text(members, "Selector", limits.SELECTOR),
-                acl_requests.description_of(members),
-                acl_requests.variable_of(members, "BindVars"),
+                acl_requests.limited_text(fields, "AuthMethod", limits.ACL_NAME),
+                acl_requests.limited_text(fields, "BindType", limits.ACL_NAME),
+                acl_requests.limited_text(fields, "BindName", limits.BIND_NAME),
+                acl_requests.limited_text(fields, "Selector", limits.SELECTOR),
+                acl_requests.description_of(fields),
+                acl_requests.variable_of(fields, "BindVars"),
             )
 
         def plan(engine: Engine) -> AclChange:
-            former = find(engine, BindingRule, row_id)
-            if former is None and not is_new:
+            existing = find(engine, BindingRule, row_id)
+            if existing is None and not is_new:
                 raise ApiError(500, f"cannot find binding rule {row_id}")
-            rule = given._replace(method=given.method or (former.method if former else ""))
+            rule = given._replace(method=given.method or (existing.method if existing else ""))
             _check_rule(engine, rule, self._replica.store.level())
-            if former is None or former.method != rule.method:
+            if existing is None or existing.method != rule.method:
                 with acl_requests.decoding("BindingRule"):
                     limits.BINDING_RULES.check(len(binding_rule_rows(engine, rule.method)) + 1)
-            return plan_put(former, rule, binding_rule_json)
+            return plan_put(existing, rule, binding_rule_json)
 
         return self._rows.change(plan)
 
@@ -339,8 +339,8 @@ def _read_method(members: JsonFields, name_in_path: str) -> AuthMethod:
         raise ApiError(400, "Bad request: AuthMethod Name in URL and payload do not match")
     acl_requests.check_name("Auth Method", name)
     if method.token_ttl_ns and method.token_ttl_ns < _TOKEN_TTL_MIN_NS:
-        ttl, least = format_duration(method.token_ttl_ns), format_duration(_TOKEN_TTL_MIN_NS)
-        raise ApiError(500, f"MaxTokenTTL {ttl} cannot be less than {least}")
+        ttl, minimum = format_duration(method.token_ttl_ns), format_duration(_TOKEN_TTL_MIN_NS)
+        raise ApiError(500, f"MaxTokenTTL {ttl} cannot be less than {minimum}")
     if method.locality not in ("", "local", "global"):
         problem = "TokenLocality should be one of 'local' or 'global'"
         raise ApiError(500, f"Invalid Auth Method: {problem}")

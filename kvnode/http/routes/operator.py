@@ -129,7 +129,7 @@ class OperatorRoutes:
     def configuration(self, request: Request) -> Read:
         """List the members of the Raft configuration."""
 
-        def answer(*_: object) -> Response:
+        def respond(*_: object) -> Response:
             status = self._replica.status()
             servers = [
                 {
@@ -145,12 +145,12 @@ class OperatorRoutes:
             ]
             return json_response({"Servers": servers, "Index": 0})
 
-        return Read(request.options.validated(), answer)
+        return Read(request.options.validated(), respond)
 
     def remove_peer(self, request: Request) -> ReplicaCall:
         """Remove a member from the Raft configuration."""
         options = request.options.validated()
-        given = [(what, options.first(what) or "") for what in ("id", "address", "name")]
+        given = [(name, options.first(name) or "") for name in ("id", "address", "name")]
         given = [pair for pair in given if pair[1]]
         if not given:
             raise ApiError(
@@ -185,8 +185,8 @@ class OperatorRoutes:
 
     def _find(self, what: str, wanted: str) -> MemberStatus:
         members = self._replica.status().members
-        named = {"id": "node_id", "address": "address", "name": "name"}[what]
-        found = [member for member in members if getattr(member, named) == wanted]
+        attribute = {"id": "node_id", "address": "address", "name": "name"}[what]
+        found = [member for member in members if getattr(member, attribute) == wanted]
         if len(found) == 1:
             return found[0]
         if found:  # an old and a new incarnation of the same node
@@ -199,14 +199,14 @@ class OperatorRoutes:
     def autopilot(self, request: Request) -> Read:
         """Read the autopilot configuration."""
 
-        def answer(_store: ReadableStore, _view: ReadView, options: QueryOptions) -> Response:
+        def respond(_store: ReadableStore, _view: ReadView, options: QueryOptions) -> Response:
             found = self._replica.autopilot_configuration()
             document: dict[str, Any] = dict(zip(_AUTOPILOT_FIELDS, found, strict=True))
             for name in ("LastContactThreshold", "ServerStabilizationTime"):
                 document[name] = format_duration(document[name])
             return json_response(document)
 
-        return Read(request.options.validated(), answer)
+        return Read(request.options.validated(), respond)
 
     def set_autopilot(self, request: Request) -> Write:
         """Update the autopilot configuration."""
@@ -225,7 +225,7 @@ class OperatorRoutes:
     def health(self, request: Request) -> Read:
         """Read the health of the members as the leader sees it. Returns 429 if any is unhealthy."""
 
-        def answer(found: ClusterHealth) -> Response:
+        def respond(found: ClusterHealth) -> Response:
             servers = [
                 {
                     "ID": server.node_id,
@@ -252,12 +252,12 @@ class OperatorRoutes:
                 return json_response(document)
             return json_response(document, status=429, head=error_head(ErrorCode.UNHEALTHY))
 
-        return _read_health(request, answer)
+        return _read_health(request, respond)
 
     def state(self, request: Request) -> Read:
         """Read the autopilot state of each member."""
 
-        def answer(found: ClusterHealth) -> Response:
+        def respond(found: ClusterHealth) -> Response:
             replicas = [m.node_id for m in self._replica.status().members if m.read_replica]
             servers: dict[str, Any] = {
                 server.node_id: {
@@ -289,14 +289,14 @@ class OperatorRoutes:
                 document["ReadReplicas"] = sorted(replicas)
             return json_response(document)
 
-        return _read_health(request, answer)
+        return _read_health(request, respond)
 
     # -- usage, upgrades and keyring ----------------------------------------------------------------
 
     def usage(self, request: Request) -> Read:
         """Count the registered nodes and services."""
 
-        def answer(options: QueryOptions, listed: ListResult) -> Response:
+        def respond(options: QueryOptions, listed: ListResult) -> Response:
             status = self._replica.status()
             document = {
                 "Usage": {self._settings.datacenter: json.loads(listed.body)},
@@ -311,14 +311,14 @@ class OperatorRoutes:
             return json_response(document)
 
         def read(_store: ReadableStore, _view: ReadView, options: QueryOptions) -> Listing:
-            return Listing(Document("usage", _count_usage), partial(answer, options))
+            return Listing(Document("usage", _count_usage), partial(respond, options))
 
         return Read(request.options.validated(), read)
 
     def upgrade(self, request: Request) -> ReplicaCall:
         """Read the upgrade status and each member's version."""
 
-        def answer(found: UpgradeStatus) -> Response:
+        def respond(found: UpgradeStatus) -> Response:
             document = {
                 "level": found.level,
                 "next_level": found.next_level,
@@ -338,7 +338,7 @@ class OperatorRoutes:
             }
             return _own_json(document)
 
-        return ReplicaCall(lambda replica, done: replica.ask_upgrade(done), answer, v1=False)
+        return ReplicaCall(lambda replica, done: replica.ask_upgrade(done), respond, v1=False)
 
     def finalize_upgrade(self, request: Request) -> ReplicaCall:
         """Finalize the upgrade. Rollback is no longer possible afterwards."""
@@ -351,9 +351,11 @@ class OperatorRoutes:
 
     def keyring(self, request: Request) -> Response:
         """Return an error, because kvnode has no gossip keyring."""
-        what = "Keyring is empty" if request.method == "GET" else "No keyring to modify"
+        message = "Keyring is empty" if request.method == "GET" else "No keyring to modify"
         name = self._settings.node_name
-        raise ApiError(500, f"1 error occurred:\n\t* {name}: {what} (encryption not enabled)\n\n")
+        raise ApiError(
+            500, f"1 error occurred:\n\t* {name}: {message} (encryption not enabled)\n\n"
+        )
 
 
 def _own_json(document: object) -> Response:
@@ -364,8 +366,8 @@ def _read_health(request: Request, answer: Callable[[ClusterHealth], Response]) 
     """Fetch the cluster's health from the leader. ``?stale`` is ignored, because only the leader tracks
     it.
     """
-    ask = ReplicaCall(lambda replica, done: replica.health(done), answer)
-    return Read(request.options.validated().fresh(), lambda *_: ask)
+    call = ReplicaCall(lambda replica, done: replica.health(done), answer)
+    return Read(request.options.validated().fresh(), lambda *_: call)
 
 
 def _parse_autopilot(body: bytes) -> AutopilotSet:
@@ -375,21 +377,21 @@ def _parse_autopilot(body: bytes) -> AutopilotSet:
         ValueError: The body is invalid. The message is Go's.
     """
     document = load(body)
-    members = JsonFields(document, "", _TYPE, _TYPE)
+    fields = JsonFields(document, "", _TYPE, _TYPE)
     for name in document or ():
         if name.lower() not in _KNOWN:
             raise ValueError(f"json: unknown field {quote(name)}")
     for name in ("CreateIndex", "ModifyIndex"):
-        members.uint(name)
+        fields.uint(name)
     return AutopilotSet(
-        cleanup_dead_servers=members.boolean("CleanupDeadServers"),
-        last_contact_threshold_ns=_duration(members, "LastContactThreshold"),
-        max_trailing_logs=members.uint("MaxTrailingLogs"),
-        min_quorum=members.uint("MinQuorum"),
-        server_stabilization_ns=_duration(members, "ServerStabilizationTime"),
-        redundancy_zone_tag=members.text("RedundancyZoneTag"),
-        disable_upgrade_migration=members.boolean("DisableUpgradeMigration"),
-        upgrade_version_tag=members.text("UpgradeVersionTag"),
+        cleanup_dead_servers=fields.boolean("CleanupDeadServers"),
+        last_contact_threshold_ns=_duration(fields, "LastContactThreshold"),
+        max_trailing_logs=fields.uint("MaxTrailingLogs"),
+        min_quorum=fields.uint("MinQuorum"),
+        server_stabilization_ns=_duration(fields, "ServerStabilizationTime"),
+        redundancy_zone_tag=fields.text("RedundancyZoneTag"),
+        disable_upgrade_migration=fields.boolean("DisableUpgradeMigration"),
+        upgrade_version_tag=fields.text("UpgradeVersionTag"),
     )
 
 

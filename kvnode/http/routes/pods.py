@@ -83,13 +83,13 @@ def table(pods: list[PodStatus], note: str = "") -> str:
     widths = [max(len(row[i]) for row in (full if i > 1 else rows)) for i in range(len(_COLUMNS))]
     lines = ["  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=False)).rstrip()
              for row in rows]  # fmt: skip
-    lines.append(_verdict(pods))
+    lines.append(_summary_line(pods))
     if note:
         lines.append(note)
     return "\n".join(lines) + "\n"
 
 
-def _verdict(pods: list[PodStatus]) -> str:
+def _summary_line(pods: list[PodStatus]) -> str:
     """Return the summary line, which states whether the pods' data digests agree (RC-74)."""
     reachable = [pod for pod in pods if pod.reachable]
     digests = {pod.digest for pod in reachable if pod.digest}

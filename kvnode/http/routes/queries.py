@@ -53,7 +53,7 @@ _NEAR: Final = Parameter(
     "near",
     "With `/execute`: list this node's instances first; `_agent` is the node that responds.",
 )
-_TO_PARSE: Final = if_large(Access.WRITE, "query", "session")
+_LARGE_BODY_PERMISSIONS: Final = if_large(Access.WRITE, "query", "session")
 _NOT_FOUND: Final = "Query not found"
 _NO_ID: Final = "failed prepared query lookup: index error: UUID must be 36 characters"
 _DONE: Final = Response(200, VARY)
@@ -82,10 +82,10 @@ class QueryRoutes:
         one = "/v1/query/"
         return (
             Route("GET", "/v1/query", self.list, BLOCKING, needs=data_permissions_only),
-            Route("POST", "/v1/query", self.create, _WRITE, needs=_to_write),
-            Route("GET", one, self.read, (_LIMIT, _NEAR, *BLOCKING), needs=_to_read),
-            Route("PUT", one, self.update, _WRITE, needs=_to_write),
-            Route("DELETE", one, self.delete, _WRITE, needs=_to_write),
+            Route("POST", "/v1/query", self.create, _WRITE, needs=_write_permissions),
+            Route("GET", one, self.read, (_LIMIT, _NEAR, *BLOCKING), needs=_read_permissions),
+            Route("PUT", one, self.update, _WRITE, needs=_write_permissions),
+            Route("DELETE", one, self.delete, _WRITE, needs=_write_permissions),
         )
 
     # -- writing --------------------------------------------------------------------------------------
@@ -104,13 +104,13 @@ class QueryRoutes:
     def _write(self, query: PreparedQuery, *, is_new: bool) -> Read:
         def plan(engine: Engine) -> AclChange:
             query_id = query.query_id
-            gone = find_expired(engine, query_id) if is_new else [_existing(engine, query_id)]
+            removed = find_expired(engine, query_id) if is_new else [_existing(engine, query_id)]
             check_query(query)
-            _check_others(engine, query)
+            _check_conflicts(engine, query)
             check_template(query)
             puts = rows_to_write(query)
-            answer = {"ID": query.query_id} if is_new else _DONE
-            return AclChange(puts, rows_to_remove(engine.get, gone, puts), lambda _: answer)
+            response = {"ID": query.query_id} if is_new else _DONE
+            return AclChange(puts, rows_to_remove(engine.get, removed, puts), lambda _: response)
 
         if self._access is not None and query.definition["Token"]:
             reason = "Token is not supported, because a query runs with the caller's permissions"
@@ -121,8 +121,8 @@ class QueryRoutes:
         """Delete a prepared query."""
 
         def plan(engine: Engine) -> AclChange:
-            gone = [_existing(engine, request.name)]
-            return AclChange((), rows_to_remove(engine.get, gone), lambda _: _DONE)
+            removed = [_existing(engine, request.name)]
+            return AclChange((), rows_to_remove(engine.get, removed), lambda _: _DONE)
 
         return self._rows.change(plan)
 
@@ -135,7 +135,8 @@ class QueryRoutes:
             access, secret = self._access, request.secret
             for query in find_all(view):
                 is_shown = is_alive(view.get, query) and (
-                    access is None or access.allows(secret, _need(view.get, query, Access.READ))
+                    access is None
+                    or access.allows(secret, _permission(view.get, query, Access.READ))
                 )
                 yield query.shown() if is_shown else None
 
@@ -157,17 +158,17 @@ class QueryRoutes:
                 raise ApiError(500, _NO_ID)
             return query
 
-        def show(_: Engine, query: PreparedQuery) -> Any:
+        def to_json(_: Engine, query: PreparedQuery) -> Any:
             return {"Query": query.shown()} if verb else [query.shown()]
 
-        return self._rows.read(request, find, show, ApiError(404, _NOT_FOUND))
+        return self._rows.read(request, find, to_json, ApiError(404, _NOT_FOUND))
 
     def _execute(self, request: Request, text: str) -> Read:
         options = request.options.validated()
         limit, near = _limit_of(options.first("limit") or ""), options.first("near")
         order = random.randrange(_ORDERS)
 
-        def answer(*_: object) -> Listing:
+        def execute(*_: object) -> Listing:
             query = _find(self._replica.store.engine, text, "execute")
             if query is None:
                 raise ApiError(404, _NOT_FOUND)
@@ -177,7 +178,7 @@ class QueryRoutes:
             begin = partial(self._begin, query, first, limit)
             return Listing(Document(("query", text, limit, near, order), begin, options.pretty))
 
-        return Read(options, answer)
+        return Read(options, execute)
 
     def _begin(self, query: PreparedQuery, first: str, limit: int, view: View) -> tuple[int, Items]:
         """Start reading the instances. ``Items.around`` makes ``Nodes`` the last field; in Consul it is
@@ -242,7 +243,7 @@ def _existing(engine: Engine, query_id: str) -> PreparedQuery:
     return found
 
 
-def _check_others(engine: Engine, query: PreparedQuery) -> None:
+def _check_conflicts(engine: Engine, query: PreparedQuery) -> None:
     """Reject a query whose name collides with another query, or whose session does not exist."""
     other = find_named(engine.get, query.name) if query.has_name else None
     if other is not None and other.query_id != query.query_id:
@@ -258,7 +259,7 @@ def _check_others(engine: Engine, query: PreparedQuery) -> None:
 # -- permissions ----------------------------------------------------------------------------------
 
 
-def _need(get: Get, query: PreparedQuery, access: Access) -> Permission:
+def _permission(get: Get, query: PreparedQuery, access: Access) -> Permission:
     """Return the permission for a query: by its name, or for an unnamed one by its session's node."""
     if query.has_name:
         return Permission("query", access, query.name.encode())
@@ -266,20 +267,20 @@ def _need(get: Get, query: PreparedQuery, access: Access) -> Permission:
     return Permission("session", access, b"" if session is None else session.node.encode())
 
 
-def _to_write(request: Request, store: ReadableStore) -> Iterator[Permission]:
+def _write_permissions(request: Request, store: ReadableStore) -> Iterator[Permission]:
     """Require write access to the stored query and to the one in the body."""
-    yield from _TO_PARSE(request, store)
+    yield from _LARGE_BODY_PERMISSIONS(request, store)
     get = store.engine.get
-    former = find_query(get, request.name)
-    if former is not None:
-        yield _need(get, former, Access.WRITE)
+    existing = find_query(get, request.name)
+    if existing is not None:
+        yield _permission(get, existing, Access.WRITE)
     if request.method != "DELETE":
-        yield _need(get, read_query(request.body), Access.WRITE)
+        yield _permission(get, read_query(request.body), Access.WRITE)
 
 
-def _to_read(request: Request, store: ReadableStore) -> Iterator[Permission]:
+def _read_permissions(request: Request, store: ReadableStore) -> Iterator[Permission]:
     """Require read access to the query. Executing needs none, because the results are filtered by ACLs."""
     text, verb = _split_path(request)
     query = None if verb == "execute" else _find(store.engine, text, verb)
     if query is not None:
-        yield _need(store.engine.get, query, Access.READ)
+        yield _permission(store.engine.get, query, Access.READ)

@@ -142,26 +142,26 @@ class RegistrationRoutes:
         """Declare a route that returns the result of ``document``, whose docstring is the route's
         summary.
         """
-        handler = partial(self._show, document, item)
+        handler = partial(self._read_document, document, item)
         summary = document.__doc__ or ""
         return Route("GET", f"/v1/agent/{path}", handler, (parameter, PRETTY), summary=summary)
 
-    def _show(self, document: DocumentBuilder, item: Field, request: Request) -> Read:
-        asked = self._parse(item, request)
-        return self._local(request.options, lambda store: document(asked, store.registry()))
+    def _read_document(self, document: DocumentBuilder, item: Field, request: Request) -> Read:
+        query = self._parse(item, request)
+        return self._local(request.options, lambda store: document(query, store.registry()))
 
     def _long_list(self, path: str, members: FieldSource, item: Field) -> Route:
         """Declare a route that returns a JSON object with possibly thousands of fields."""
-        handler = partial(self._show_members, members, item)
+        handler = partial(self._read_fields, members, item)
         summary = members.__doc__ or ""
         return Route("GET", f"/v1/agent/{path}", handler, (FILTER, PRETTY), summary=summary)
 
-    def _show_members(self, members: FieldSource, item: Field, request: Request) -> Read:
-        asked, options = self._parse(item, request), request.options
+    def _read_fields(self, members: FieldSource, item: Field, request: Request) -> Read:
+        query, options = self._parse(item, request), request.options
 
         def read(view: View) -> tuple[int, Items]:
-            shown = Items(members(asked, view), named=True)
-            return 0, shown if asked.wanted is None else shown.kept(asked.wanted)
+            items = Items(members(query, view), named=True)
+            return 0, items if query.wanted is None else items.kept(query.wanted)
 
         listing = Listing(
             Document((members, options.first("filter")), read, options.pretty),
@@ -184,17 +184,17 @@ class RegistrationRoutes:
 
     def service(self, request: Request) -> Read:
         """Read one of this node's services."""
-        options, asked = request.options, self._parse(SERVICE, request)
-        known = options.first("hash")
+        options, query = request.options, self._parse(SERVICE, request)
+        client_hash = options.first("hash")
         watch = None
-        if known:
+        if client_hash:
 
-            def has_news(store: ReadableStore, _: object) -> bool:
-                return agent_lists.hash_differs(asked, known, store.registry())
+            def has_changed(store: ReadableStore, _: object) -> bool:
+                return agent_lists.hash_differs(query, client_hash, store.registry())
 
-            watch = WatchCondition(CATALOG_WATCHES, b"", True, has_news, patient=True)
+            watch = WatchCondition(CATALOG_WATCHES, b"", True, has_changed, patient=True)
         return self._local(
-            options, lambda store: agent_lists.service(asked, store.registry()), watch
+            options, lambda store: agent_lists.service(query, store.registry()), watch
         )
 
     # -- writes ---------------------------------------------------------------------------------------
@@ -262,10 +262,10 @@ class RegistrationRoutes:
         return self._report(request, *bodies.status_update(request.body))
 
     def _report(self, request: Request, status: str, output: str) -> Write:
-        shown = _name(request)
-        if not shown:
+        check_id = _name(request)
+        if not check_id:
             raise _no_ttl("")
-        return self._write(UpdateCheck(self._node, shown, "ttl", status, output))
+        return self._write(UpdateCheck(self._node, check_id, "ttl", status, output))
 
     # -- maintenance ----------------------------------------------------------------------------------
 
@@ -286,16 +286,16 @@ class RegistrationRoutes:
             raise ApiError(400, "Missing value for enable")
         if enable not in TRUE | FALSE:
             raise ApiError(400, f"Invalid value for enable: {quote(enable)}")
-        what = "service" if service_id else "node"
+        target = "service" if service_id else "node"
         check_id = SERVICE_MAINTENANCE + service_id if service_id else NODE_MAINTENANCE
         write = self._write(Deregister(self._node, check_id=check_id))
         if enable in TRUE:
             check = Check(
                 self._node,
                 check_id,
-                f"{what.capitalize()} Maintenance Mode",
+                f"{target.capitalize()} Maintenance Mode",
                 CRITICAL,
-                options.first("reason") or _REASON.format(what),
+                options.first("reason") or _REASON.format(target),
                 service_id=service_id,
                 type="maintenance",
                 is_local=True,
@@ -303,10 +303,10 @@ class RegistrationRoutes:
             write = self._write(Register(self._node, checks=(check,)))
 
         def plan(store: ReadableStore) -> Response | Write:
-            registry = unfiltered_catalog(store)  # the route requires write access
-            if service_id and registry.service(self._node, service_id) is None:
+            catalog = unfiltered_catalog(store)  # the route requires write access
+            if service_id and catalog.service(self._node, service_id) is None:
                 raise ApiError(404, f"No service registered with ID {quote(service_id)}")
-            is_enabled = registry.check(self._node, check_id) is not None
+            is_enabled = catalog.check(self._node, check_id) is not None
             return _DONE if is_enabled == (enable in TRUE) else write
 
         return self._local(options, plan)

@@ -56,7 +56,7 @@ _BEHAVIORS: Final = {"": RELEASE, "release": RELEASE, "delete": DELETE}
 
 
 _WRITE: Final = (PRETTY, DC)
-_TO_CREATE: Final = if_large(Access.WRITE, "session")
+_CREATE_PERMISSIONS: Final = if_large(Access.WRITE, "session")
 
 
 class SessionRoutes:
@@ -67,18 +67,32 @@ class SessionRoutes:
 
     def routes(self) -> tuple[Route, ...]:
         """Return the session routes."""
-        once, path = (*_WRITE, IDEMPOTENCY_KEY), "/v1/session/"
+        idempotent, path = (*_WRITE, IDEMPOTENCY_KEY), "/v1/session/"
         return (
-            Route("PUT", path + "create", self.create, once, namespaced=True, needs=_TO_CREATE),
+            Route(
+                "PUT",
+                path + "create",
+                self.create,
+                idempotent,
+                namespaced=True,
+                needs=_CREATE_PERMISSIONS,
+            ),
             Route(
                 "PUT",
                 path + "destroy/",
                 self.destroy,
-                once,
+                idempotent,
                 namespaced=True,
                 needs=data_permissions_only,
             ),
-            Route("PUT", path + "renew/", self.renew, _WRITE, namespaced=True, needs=_owner),
+            Route(
+                "PUT",
+                path + "renew/",
+                self.renew,
+                _WRITE,
+                namespaced=True,
+                needs=_renew_permissions,
+            ),
             Route(
                 "GET",
                 path + "info/",
@@ -135,11 +149,11 @@ class SessionRoutes:
 
     def renew(self, request: Request) -> ReplicaCall | Read:
         """Renew a session's TTL. Returns 404 if the session no longer exists."""
-        session_id, shown = _id_in_path(request)
+        session_id, raw_id = _id_in_path(request)
 
         def renewed(session: Session | None) -> Response:
             if session is None:
-                raise ApiError(404, f"Session id '{shown}' not found")
+                raise ApiError(404, f"Session id '{raw_id}' not found")
             return Response(200, VARY + JSON_TYPE, b"[%b]" % session_json(session))
 
         renewal = ReplicaCall(
@@ -155,12 +169,12 @@ class SessionRoutes:
         options = request.options.validated()
         session_id, _ = _id_in_path(request)
 
-        def look(store: ReadableStore, *_: object) -> ReadResult:
+        def read(store: ReadableStore, *_: object) -> ReadResult:
             found = store.session(session_id) if is_session_id(session_id) else None
             body = session_json(found) if found is not None else b""
             return ReadResult(store.session_index(), b"[%b]" % body)
 
-        return Read(options, look, _watch(session_id, options))
+        return Read(options, read, _watch(session_id, options))
 
     def locks(self, request: Request) -> Read:
         """List the first 1000 locked keys with their sessions."""
@@ -184,11 +198,11 @@ def _list(request: Request, node: str) -> Read:
     options = request.options.validated()
 
     def read(view: View) -> tuple[int, Items]:
-        shown = (
+        items = (
             session_json(session) if session is not None and node in ("", session.node) else None
             for session in view.each_session()
         )
-        return view.meta.session_index, Items(shown)
+        return view.meta.session_index, Items(items)
 
     moment = attrgetter("sessions_moment")
     listing = Listing(Document(("sessions", node), read, options.pretty, moment))
@@ -196,7 +210,7 @@ def _list(request: Request, node: str) -> Read:
 
 
 def _read_locks(view: View) -> tuple[int, Items]:
-    def shown() -> Iterator[bytes | None]:
+    def items() -> Iterator[bytes | None]:
         left = LOCKS_MAX
         for lock in view.each_lock():
             if lock is None:
@@ -207,15 +221,15 @@ def _read_locks(view: View) -> tuple[int, Items]:
             if not left:
                 return
 
-    return view.meta.kv_index, Items(shown())
+    return view.meta.kv_index, Items(items())
 
 
 def _id_in_path(request: Request) -> tuple[str, str]:
     """Return the session ID in the path, both normalized and as the client wrote it."""
-    shown = request.name
-    if not shown:
+    raw_id = request.name
+    if not raw_id:
         raise ApiError(400, "Missing session")
-    return canonical(shown), shown
+    return canonical(raw_id), raw_id
 
 
 def _is_known(request: Request, session_id: str) -> bool:
@@ -226,7 +240,7 @@ def _is_known(request: Request, session_id: str) -> bool:
         return False
 
 
-def _owner(request: Request, store: ReadableStore) -> Iterator[Permission]:
+def _renew_permissions(request: Request, store: ReadableStore) -> Iterator[Permission]:
     """Require ``session`` write access to the session's node."""
     session = store.session(request.name.lower())
     if session is not None:
@@ -250,13 +264,13 @@ def _watch(session_id: str, options: QueryOptions) -> WatchCondition | None:
 
 def _parse_create(body: bytes, settings: HttpSettings) -> SessionCreate:
     try:
-        members = _members(load(body) if body else None, "", "structs.Session")
-        node_checks, service_checks = _checks(members)
-        name, node = members.text("Name"), members.text("Node", settings.node_name)
+        fields = _checked_fields(load(body) if body else None, "", "structs.Session")
+        node_checks, service_checks = _checks(fields)
+        name, node = fields.text("Name"), fields.text("Node", settings.node_name)
         limits.SESSION_NAME.check_text(name)
         limits.NAME.check_text(node)
-        lock_delay_ns = _lock_delay_ns(members.get("LockDelay"))
-        behavior, ttl = members.text("Behavior"), members.text("TTL")
+        lock_delay_ns = _lock_delay_ns(fields.get("LockDelay"))
+        behavior, ttl = fields.text("Behavior"), fields.text("TTL")
     except ValueError as error:
         raise ApiError(400, f"Request decode failed: {error}") from error
     if not node:
@@ -284,7 +298,7 @@ def _parse_create(body: bytes, settings: HttpSettings) -> SessionCreate:
     )
 
 
-def _members(value: Any, where: str, kind: str) -> JsonFields:
+def _checked_fields(value: Any, where: str, kind: str) -> JsonFields:
     FieldChecker().check(value, SESSION)
     return JsonFields(value, where, kind)
 
@@ -305,7 +319,7 @@ def _checks(members: JsonFields) -> tuple[tuple[str, ...], tuple[tuple[str, str]
         checks = older if "Checks" in members else (NODE_CHECK,)
     elif checks:
         checks += tuple([check_id for check_id in older if check_id not in checks])
-    items = [_members(item, ".ServiceChecks", "structs.ServiceCheck") for item in services]
+    items = [_checked_fields(item, ".ServiceChecks", "structs.ServiceCheck") for item in services]
     pairs = tuple([(item.text("ID"), item.text("Namespace")) for item in items])
     limits.SESSION_CHECKS_SIZE.check_text("".join([*checks, *(check_id for check_id, _ in pairs)]))
     return checks, pairs

@@ -28,10 +28,12 @@ def canonical(shown: str) -> str:
         raise ApiError(500, _LOOKUP_ERROR + "Input (without hyphens) must be even length")
     bad = _NOT_HEX.search(digits)
     if bad is not None:
-        shown_bad = f"U+{ord(bad.group()):04X}"
+        description = f"U+{ord(bad.group()):04X}"
         if bad.group().isprintable():
-            shown_bad += f" '{bad.group()}'"
-        raise ApiError(500, f"{_LOOKUP_ERROR}Invalid UUID: encoding/hex: invalid byte: {shown_bad}")
+            description += f" '{bad.group()}'"
+        raise ApiError(
+            500, f"{_LOOKUP_ERROR}Invalid UUID: encoding/hex: invalid byte: {description}"
+        )
     return shown.lower()
 
 
@@ -41,7 +43,7 @@ def session_in_query(options: QueryOptions, name: str) -> str:
     Raises:
         ApiError: The parameter is empty or not a UUID.
     """
-    shown = options.first(name)
-    if not shown:
+    raw = options.first(name)
+    if not raw:
         raise ApiError(500, "missing session")
-    return canonical(shown)
+    return canonical(raw)

@@ -142,14 +142,14 @@ class SnapshotRoutes:
             raise Overloaded(f"{self._saving} snapshots are being saved")
         self._saving += 1
         try:
-            fresh, view, engine = await self._open_view(request, options.consistency)
+            read_view, view, engine = await self._open_view(request, options.consistency)
             with closing(view):
                 size = 0
                 with closing(state_chunks(view, self._settings.datacenter)) as state:
                     while (chunk := await self._next_chunk(state, engine)) is not None:
                         size += len(chunk)
                 meta = self._meta(view.meta.data_index, size)
-                yield _TYPE + read_head(meta.index, fresh, options)
+                yield _TYPE + read_head(meta.index, read_view, options)
                 with closing(state_chunks(view, self._settings.datacenter)) as state:
                     archive = write_container(meta, state)
                     while (chunk := await self._next_chunk(archive, engine)) is not None:

@@ -60,9 +60,9 @@ def _read(request: Request) -> Response:
 def _preview(request: Request) -> Response:
     """Preview the policy that a template generates for a name."""
     template = _name(request)
-    members = acl_requests.decode_body(request.body or b"{}", "TemplatedPolicyVariables")
+    fields = acl_requests.decode_body(request.body or b"{}", "TemplatedPolicyVariables")
     try:
-        name = acl_requests.checked_variable(template, members.text("Name"))
+        name = acl_requests.checked_variable(template, fields.text("Name"))
     except ValueError as error:
         raise acl_requests.failed("TemplatedPolicyVariables", error) from error
     return json_response(policy_json(synthetic_policy(template, name)))

@@ -33,11 +33,11 @@ class TimesRoute:
 
     def times(self, request: Request) -> Response:
         """Read the approximate commit times of indexes, as far as this node knows them."""
-        asked = (request.options.first("indexes") or "").split(",")
-        if len(asked) > INDEXES_MAX:
+        indexes = (request.options.first("indexes") or "").split(",")
+        if len(indexes) > INDEXES_MAX:
             raise ApiError(400, f"at most {INDEXES_MAX} indexes are allowed per request")
         try:
-            found = {index: self._changed_at(parse_uint(index)) for index in asked}
+            found = {index: self._changed_at(parse_uint(index)) for index in indexes}
         except ValueError:
             raise ApiError(400, "indexes must be numbers, such as indexes=7,12") from None
         return Response(200, JSON_TYPE, dump_json({

@@ -57,9 +57,9 @@ _READ_HEAD: Final = (
 _READ_TAIL: Final = b',"Index":0,"LastContact":%d,"KnownLeader":%b,"ConsistencyLevel":""'
 _RESULTS: Final = b'{"Results":['
 _NO_RESULTS: Final = b'{"Results":null,'
-_PAIRS_AT_ONCE: Final = 128
+_UNSLICED_PAIRS_MAX: Final = 128
 """A response with more entries is encoded in steps."""
-_PAIRS_IN_A_STEP: Final = 8
+_PAIRS_PER_STEP: Final = 8
 _WRITE_HEAD: Final = VARY + JSON_TYPE + b"X-Kvnode-Index: %d\r\n"
 
 
@@ -84,10 +84,10 @@ class TxnRoute:
         try:
             items = _items(load(request.body))
             if len(items) > settings.txn_ops_max:
-                bound = f"{len(items)} > {settings.txn_ops_max}"
+                limit = f"{len(items)} > {settings.txn_ops_max}"
                 raise ApiError(
                     413,
-                    f"Transaction contains too many operations ({bound}). The setting is txn_ops_max.",
+                    f"Transaction contains too many operations ({limit}). The setting is txn_ops_max.",
                 )
             for item in items:
                 builder.add(item)
@@ -125,14 +125,14 @@ class _TxnBuilder:
             ValueError, ApiError: The operation is malformed or exceeds a limit.
         """
         self._fields.check(item, TXN)
-        members = JsonFields(item, "", "api.TxnOp")
-        value = members.get("KV")
+        fields = JsonFields(item, "", "api.TxnOp")
+        value = fields.get("KV")
         if value is not None:
             self._fields.check(value, TXN_KV)
             self._add_kv(JsonFields(value, "TxnOp.KV", "api.KVTxnOp", "KVTxnOp.KV"))
             return
         for kind in _RECORDS:
-            value = members.get(kind)
+            value = fields.get(kind)
             if value is not None:
                 self._fields.check(value, TXN_RECORD)
                 name = f"{kind}TxnOp"
@@ -140,16 +140,16 @@ class _TxnBuilder:
                 return
 
     def _add_record(self, kind: str, members: JsonFields) -> None:
-        shown = members.text("Verb", "", f"api.{kind}Op")
-        verb = _VERBS.get(shown, Verb.UNKNOWN)
+        verb_name = members.text("Verb", "", f"api.{kind}Op")
+        verb = _VERBS.get(verb_name, Verb.UNKNOWN)
         record, index = bodies.txn_record(self._fields, kind, members)
         if verb != Verb.GET:
             try:
                 record = bodies.check_txn_record(record)
                 if verb in ADDING_VERBS:  # a record above the limits can still be deleted
                     bodies.check_limits(record)
-            except ApiError as refusal:
-                self._mark_invalid(str(refusal))
+            except ApiError as error:
+                self._mark_invalid(str(error))
         # A lookup needs only the ID, but a record must have a name.
         elif isinstance(record, Node):
             record = record._replace(name=record.name or record.node_id)
@@ -157,7 +157,7 @@ class _TxnBuilder:
             record = record._replace(name=record.name or record.service_id)
         op = TxnOp(verb, b"", index=index, record=AnyRecord.of(record))
         if verb not in _RECORD_VERBS:
-            self._add_failing(f"unknown {kind} verb {quote(shown)}", writes=True)
+            self._add_failing(f"unknown {kind} verb {quote(verb_name)}", writes=True)
         elif _is_possible(op):
             self._append(op, writes=verb != Verb.GET)
         elif verb == Verb.GET:
@@ -170,8 +170,8 @@ class _TxnBuilder:
         self._append(TxnOp(Verb.UNKNOWN, b""), writes=writes)
 
     def _add_kv(self, members: JsonFields) -> None:
-        shown = members.text("Verb", "", "api.KVOp")
-        verb = _VERBS.get(shown, Verb.UNKNOWN)
+        verb_name = members.text("Verb", "", "api.KVOp")
+        verb = _VERBS.get(verb_name, Verb.UNKNOWN)
         key, value = members.text("Key").encode(), members.base64("Value")
         flags, index, session = (
             members.uint("Flags"),
@@ -199,7 +199,7 @@ class _TxnBuilder:
             with suppress(ApiError):  # an invalid ID is reported when the operation runs
                 session = canonical(session)
         if verb is Verb.UNKNOWN:
-            self._failing[len(self._ops)] = f"unknown KV verb {quote(shown)}"
+            self._failing[len(self._ops)] = f"unknown KV verb {quote(verb_name)}"
         op = TxnOp(verb, key, value, flags, index, session)
         self._append(op, writes=verb in WRITING_VERBS)
 
@@ -233,9 +233,9 @@ class _TxnBuilder:
         command = encoder.command
         head, tail = VARY + JSON_TYPE, b""
         if not self._writes:
-            known = b"true" if view.known_leader else b"false"
-            head = _READ_HEAD % (known, view.last_contact_ms, options.effective)
-            tail = _READ_TAIL % (view.last_contact_ms * 1_000_000, known)
+            known_leader = b"true" if view.known_leader else b"false"
+            head = _READ_HEAD % (known_leader, view.last_contact_ms, options.effective)
+            tail = _READ_TAIL % (view.last_contact_ms * 1_000_000, known_leader)
         if encoder.invalid:
             return _response(head, encoder.body(TxnOutcome((), ()), tail))
         authorize_transaction(store, command)
@@ -250,7 +250,7 @@ class _TxnBuilder:
 def _written(encoder: _TxnEncoder, result: Result) -> Response | Steps[Response]:
     outcome, head = result.value, _WRITE_HEAD % result.index
     assert isinstance(outcome, TxnOutcome), "a transaction returns a TxnOutcome"
-    if len(outcome.pairs) <= _PAIRS_AT_ONCE:
+    if len(outcome.pairs) <= _UNSLICED_PAIRS_MAX:
         return _response(head, encoder.body(outcome, b""))
     return _large_response(head, encoder, outcome)
 
@@ -261,7 +261,7 @@ def _large_response(head: bytes, encoder: _TxnEncoder, outcome: TxnOutcome) -> S
     """
     body = Body(sys.maxsize, ARRAY, "")
     for count, _ in enumerate(encoder.steps(outcome, b"", body)):
-        if count % _PAIRS_IN_A_STEP == 0:
+        if count % _PAIRS_PER_STEP == 0:
             body.gather()
             yield
     return _response(head, body.finish()[0])
@@ -295,7 +295,9 @@ class _TxnEncoder(NamedTuple):
             for each in outcome.errors
         ]
         if failures:
-            failed = dump_json([{"OpIndex": position, "What": what} for position, what in failures])
+            failed = dump_json(
+                [{"OpIndex": position, "What": message} for position, message in failures]
+            )
             return Layout(empty=b'%b"Errors":%b%b}' % (_NO_RESULTS, failed, tail))
         closing = b'],"Errors":null%b}' % tail
         return Layout(_RESULTS, b",", closing, _RESULTS + closing)
@@ -413,9 +415,9 @@ def _error_message(command: Txn, problem: TxnError) -> str:
             found = f"current session {quote(str(problem.detail))} != {quote(op.session)}"
             return f"failed session check for key {key}, {found}"
         case _:
-            bound = command.read_bytes_max
+            limit = command.read_bytes_max
             return (
-                f"the transaction reads more than {bound} bytes. The setting is txn_read_bytes_max."
+                f"the transaction reads more than {limit} bytes. The setting is txn_read_bytes_max."
             )
 
 
@@ -428,6 +430,6 @@ _CHECKS: Final[dict[int, str]] = {
 def _invalid_session(session: str) -> str:
     try:
         canonical(session)
-    except ApiError as refusal:
-        return str(refusal)
+    except ApiError as error:
+        return str(error)
     return f"invalid session {quote(session)}"

@@ -54,7 +54,7 @@ _OVERLOAD_EXEMPT = (b"/health", b"/metrics")
 """Paths that are served even under overload, so that probes and monitoring keep working."""
 _UNLIMITED = (*_OVERLOAD_EXEMPT, b"/v1/status/", b"/v1/operator/", b"/v1/session/renew/")
 """Paths that are exempt from rate limits: probes, operator requests and session renewals."""
-_OPEN = b"/health"
+_NO_CERTIFICATE_PREFIX = b"/health"
 """The prefix that needs no client certificate, because the kubelet's probes do not present one."""
 _NO_CERTIFICATE = Response(
     403,
@@ -134,34 +134,34 @@ class AiohttpHandler:
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
         """Handle one request. Errors are returned as responses."""
         started = self._loop.time()
-        gate = self._gate
+        admission = self._gate
         close = self.closing
         method = request.method
         label = "overload"
         response: Response | Stream
         raw_path, _, raw_query = _target(request).partition(b"?")
         v1 = not raw_path.startswith(b"/kv/") and raw_path.startswith(b"/v1")
-        refusal = gate.refusal() if not raw_path.startswith(_OVERLOAD_EXEMPT) else None
+        rejection = admission.refusal() if not raw_path.startswith(_OVERLOAD_EXEMPT) else None
         handler = request.protocol
         assert isinstance(handler, AiohttpConnection), "made by this server"
         close |= handler.once
         handler.begin(waits=b"index=" in raw_query or b"hash=" in raw_query)
-        gate.enter()
+        admission.enter()
         try:
-            if refusal is not None:
+            if rejection is not None:
                 close = True
-                response = errors.error_response(refusal, v1=v1, write=method in WRITES)
+                response = errors.error_response(rejection, v1=v1, write=method in WRITES)
             elif self._lacks_certificate(request, raw_path):
                 label, response, close = "no_certificate", _NO_CERTIFICATE, True
             elif request.version < (1, 0) or not raw_path.startswith(b"/"):
                 label, response, close = "bad_request", _BAD_TARGET, True
             else:
-                found = self._router.find(method, raw_path, raw_query)
-                if isinstance(found, RouteMatch):
-                    label = found.route.path
+                match = self._router.find(method, raw_path, raw_query)
+                if isinstance(match, RouteMatch):
+                    label = match.route.path
                     try:
-                        self._admit(handler, request, found)
-                        response = await self._answer(handler, request, found)
+                        self._admit(handler, request, match)
+                        response = await self._receive_and_run(handler, request, match)
                     except LimitExceeded as error:
                         response = errors.error_response(error, v1=v1, write=method in WRITES)
                         close |= request.can_read_body
@@ -172,16 +172,16 @@ class AiohttpHandler:
                             True,
                         )
                 else:
-                    label, response = found
+                    label, response = match
             if isinstance(response, Stream):
                 response = await self._open(response, v1=v1)
             if isinstance(response, Stream):
                 return await self._stream(handler, request, response, label, started, close)
         finally:
-            gate.leave()
+            admission.leave()
         if len(response.body) > LARGE_RESPONSE_BYTES:
             # ``AiohttpConnection`` releases these bytes after sending the response.
-            response = errors.admit(response, gate, v1=v1)
+            response = errors.admit(response, admission, v1=v1)
         counted = method if method in _METHODS else "OTHER"  # limit the metric's label cardinality
         self._recorder.observe(label, counted, response.status, self._loop.time() - started)
         return self._reply(response, close=close or self.closing)
@@ -202,16 +202,16 @@ class AiohttpHandler:
 
     def _lacks_certificate(self, request: web.BaseRequest, raw_path: bytes) -> bool:
         """Whether the request requires a client certificate and the client presented none."""
-        is_open = not self.settings.clients_verified or raw_path.startswith(_OPEN)
+        is_open = not self.settings.clients_verified or raw_path.startswith(_NO_CERTIFICATE_PREFIX)
         return not is_open and not request.get_extra_info("peercert")
 
     async def _open(self, stream: Stream, *, v1: bool) -> Response | Stream:
         """Return the stream, or an overload error if it is endless and ``streams_max`` is reached."""
-        refusal = self._gate.check_stream_limit() if stream.endless else None
-        if refusal is None:
+        rejection = self._gate.check_stream_limit() if stream.endless else None
+        if rejection is None:
             return stream
         await stream.chunks.aclose()
-        return errors.error_response(refusal, v1=v1, write=False)
+        return errors.error_response(rejection, v1=v1, write=False)
 
     async def _stream(
         self, handler: AiohttpConnection, request: web.BaseRequest, stream: Stream,
@@ -234,7 +234,7 @@ class AiohttpHandler:
                 observe(label, request.method, stream.status, self._loop.time() - started)
         return reply
 
-    async def _answer(
+    async def _receive_and_run(
         self, handler: AiohttpConnection, request: web.BaseRequest, found: RouteMatch
     ) -> Response | Stream:
         """Receive the body, then run the handler.
@@ -283,18 +283,18 @@ class AiohttpHandler:
         await send_continue(request)
         chunks: list[bytes] = []
         total = 0
-        gate = self._gate
+        admission = self._gate
         try:
             with translate_body_errors("stored"):
                 async with asyncio.timeout(settings.receive_timeout_s):
                     while chunk := await request.content.readany():
                         total += len(chunk)
-                        gate.body_bytes += len(chunk)
+                        admission.body_bytes += len(chunk)
                         if total > limit:
                             raise self._oversize(request, found, None, limit)
                         chunks.append(chunk)
         finally:
-            gate.body_bytes -= total
+            admission.body_bytes -= total
         return chunks[0] if len(chunks) == 1 else b"".join(chunks)
 
     def _oversize(
@@ -305,8 +305,8 @@ class AiohttpHandler:
         if route.large_body:
             try:
                 route.handler(_to_request(request, found, b""))
-            except ApiError as refusal:
-                return refusal
+            except ApiError as rejection:
+                return rejection
         setting = "kv_max_value_size" if route.large_body else "txn_max_req_len"
         return errors.too_large(length, limit, setting)
 
@@ -395,7 +395,7 @@ class AiohttpConnection(web.RequestHandler):
 
         aiohttp limits only the length of each line and the number of lines.
         """
-        if self._linger_timer is not None or (data and self._goes_back(data)):
+        if self._linger_timer is not None or (data and self._return_to_fast_path(data)):
             return
         super().data_received(data)
         if not self._is_idle() or self.transport is None:
@@ -404,13 +404,13 @@ class AiohttpConnection(web.RequestHandler):
         self._head_bytes += len(data)
         limits = self._limits
         if self._head_bytes > limits.url_bytes_max + limits.header_bytes_max + PART_OF_END:
-            self._give_up(HEADERS_TOO_LARGE)
+            self._reject(HEADERS_TOO_LARGE)
         elif self._head_timer is None:
             self._head_timer = asyncio.get_running_loop().call_later(
-                limits.receive_timeout_s, self._give_up, SLOW
+                limits.receive_timeout_s, self._reject, SLOW
             )
 
-    def _goes_back(self, data: bytes) -> bool:
+    def _return_to_fast_path(self, data: bytes) -> bool:
         """Return the connection to the fast path if it is idle and ``data`` begins a KV request.
 
         Clients send all their requests over a few connections, and a KV request costs four times as
@@ -435,7 +435,7 @@ class AiohttpConnection(web.RequestHandler):
         if self._is_half_closed and not self._is_complete():
             self.force_close()  # the rest of the body will never arrive
         elif self._is_half_closed and waits:
-            self._wait_no_longer()
+            self._close_soon()
 
     def eof_received(self) -> bool:  # type: ignore[override]  # aiohttp's lets the transport close
         """Keep the connection open until its half-close is processed in a batch."""
@@ -457,14 +457,14 @@ class AiohttpConnection(web.RequestHandler):
             return
         self._close_after_last()
         if self._waits:
-            self._wait_no_longer()
+            self._close_soon()
 
     def _is_complete(self) -> bool:
         """Whether the current request has fully arrived. ``begin`` checks one that has not started yet."""
         request = self._current_request
         return request is None or request.content.is_eof()
 
-    def _wait_no_longer(self) -> None:
+    def _close_soon(self) -> None:
         """Close the connection soon: a client that half-closes during a long wait has most likely gone."""
         if self._linger_timer is None:
             self._linger()
@@ -482,11 +482,11 @@ class AiohttpConnection(web.RequestHandler):
         """Release the connection. After a reset, this is deferred to a batch."""
         self._head_is_complete()
         if exc is None:
-            self._forget(None)
+            self._release(None)
         else:
-            self._app.endings.add(partial(self._forget, exc), self.cut)
+            self._app.endings.add(partial(self._release, exc), self.cut)
 
-    def _forget(self, exc: BaseException | None) -> None:
+    def _release(self, exc: BaseException | None) -> None:
         if self._linger_timer is not None:
             self._linger_timer.cancel()
         self._gate.clear_slow(self)
@@ -498,7 +498,7 @@ class AiohttpConnection(web.RequestHandler):
             self._head_timer.cancel()
             self._head_timer = None
 
-    def _give_up(self, response: Response) -> None:
+    def _reject(self, response: Response) -> None:
         """Send an error for a request that did not arrive properly, discard input briefly, and close."""
         self._head_is_complete()
         transport = self.transport
@@ -597,8 +597,10 @@ def _to_request(
 
 def _secret_of(request: web.BaseRequest, query: bytes) -> str:
     headers = request.headers
-    shown = headers.get("X-Consul-Token", "").strip() or bearer_of(headers.get("Authorization", ""))
-    return secret_of(query, shown)
+    in_headers = headers.get("X-Consul-Token", "").strip() or bearer_of(
+        headers.get("Authorization", "")
+    )
+    return secret_of(query, in_headers)
 
 
 def _target(request: web.BaseRequest) -> bytes:

@@ -50,7 +50,7 @@ _STARTS: Final = tuple(
     method + b" " + prefix for method in _METHODS for prefix in (kv.V1_PREFIX, kv.OWN_PREFIX)
 )
 _LIVE: Final = b"/health/live"
-_CROWD: Final = 64
+_BATCH_THRESHOLD: Final = 64
 """Above this many requests in progress, new ones are batched, because thousands may arrive in one
 iteration.
 """
@@ -61,7 +61,7 @@ _WRITE_HIGH_BYTES: Final = 64 * 1024
 _COPIED_BYTES_MAX: Final = 64 * 1024
 """A larger body is written separately from its headers, because copying 64 MiB would stall the loop."""
 _SWEEP_S = 0.5
-_REFUSED_TIMEOUT_S = 5.0
+_REJECTED_TIMEOUT_S = 5.0
 """How long a connection above the limit stays open to receive its error."""
 _NEVER: Final = float("inf")
 _OVERLOAD_EXEMPT: Final = (PROBE, b"GET /metrics ")
@@ -134,8 +134,8 @@ class FastPathServer:
         common = self._common
         if self._denies:
             response = Response(response.status, with_deny_policy(response.head), response.body)
-        form = encode if with_body else encode_head
-        return form(response, common + b"Connection: close\r\n" if last else common)
+        serialize = encode if with_body else encode_head
+        return serialize(response, common + b"Connection: close\r\n" if last else common)
 
     def make_connection(self) -> asyncio.Protocol:
         """Create the protocol for a new connection."""
@@ -194,10 +194,10 @@ class FastPathExchange:
     def give_up(self) -> None:
         """Cancel a blocking query after a disconnect. Other operations run to completion."""
         if self.parked is not None and self.response is None:
-            hub = self.connection.hub
-            hub.runner.cancel(self.parked)
-            hub.gate.leave()
-            hub.gate.body_bytes -= self.size
+            server = self.connection.hub
+            server.runner.cancel(self.parked)
+            server.gate.leave()
+            server.gate.body_bytes -= self.size
 
     def respond_prettified(self, response: Response) -> None:
         """Accept the response to a ``?pretty`` request."""
@@ -207,15 +207,15 @@ class FastPathExchange:
         """Accept the response. This may be called after the client has disconnected."""
         assert self.response is None, "answered twice"
         connection = self.connection
-        hub = connection.hub
-        gate = hub.gate
+        server = connection.hub
+        admission = server.gate
         if len(response.body) > LARGE_RESPONSE_BYTES and not connection.is_lost:
-            response = errors.admit(response, gate, v1=self.label.startswith("/v1/"))
+            response = errors.admit(response, admission, v1=self.label.startswith("/v1/"))
         self.response = response
-        gate.leave()
-        gate.body_bytes -= self.size
-        now = hub.time()
-        recorder = hub.recorder
+        admission.leave()
+        admission.body_bytes -= self.size
+        now = server.time()
+        recorder = server.recorder
         recorder.observe(self.label, self.method, response.status, now - self.started)
         recorder.fast += 1
         try:
@@ -311,24 +311,24 @@ class FastPathConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Count the connection. If it exceeds a limit, its first request gets an error."""
         self.attach(cast("asyncio.Transport", transport))
-        hub = self.hub
-        gate = hub.gate
-        gate.connections += 1
+        server = self.hub
+        admission = server.gate
+        admission.connections += 1
         self._transport.set_write_buffer_limits(high=_WRITE_HIGH_BYTES)
-        self._restricted = hub.settings.clients_verified and not self._transport.get_extra_info(
+        self._restricted = server.settings.clients_verified and not self._transport.get_extra_info(
             "peercert"
         )
-        if not hub.perimeter.is_default:
-            self._restricted |= hub.perimeter.restricts_keys(address_of(transport))
-        self._refusal = gate.check_connection_limit()
-        if self._refusal is None and hub.clients is not None:
+        if not server.perimeter.is_default:
+            self._restricted |= server.perimeter.restricts_keys(address_of(transport))
+        self._refusal = admission.check_connection_limit()
+        if self._refusal is None and server.clients is not None:
             address = address_of(transport)
-            self._refusal = hub.clients.connect(address)
+            self._refusal = server.clients.connect(address)
             self.client = address if self._refusal is None else ""
-        if self._refusal is not None and gate.is_crowded:
+        if self._refusal is not None and admission.is_crowded:
             self.abort()
         elif self._refusal is not None:
-            self.deadline = hub.time() + _REFUSED_TIMEOUT_S
+            self.deadline = server.time() + _REJECTED_TIMEOUT_S
 
     def attach(self, transport: asyncio.Transport) -> None:
         """Start waiting for requests on a transport."""
@@ -355,12 +355,12 @@ class FastPathConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Process received bytes, or defer them to a batch if many connections are active."""
-        hub = self.hub
-        hub.polling.asked()
-        is_crowded = hub.batches.is_worthwhile or hub.gate.requests > _CROWD
+        server = self.hub
+        server.polling.asked()
+        is_crowded = server.batches.is_worthwhile or server.gate.requests > _BATCH_THRESHOLD
         if is_crowded and not self._received and is_batchable(data):
             self._received = data
-            hub.batches.add(self._read, self.abort)
+            server.batches.add(self._read, self.abort)
         else:  # process both together, because the earlier bytes may hand the connection over
             data, self._received = self._received + data, b""
             self._process(data)
@@ -418,7 +418,7 @@ class FastPathConnection(asyncio.Protocol):
         self.hub.gate.clear_slow(self)
         self._count_unsent(0)
         if not self._leaving:
-            self._settle(self.hub.time())
+            self._advance(self.hub.time())
 
     # --- requests --------------------------------------------------------------------------
 
@@ -429,7 +429,7 @@ class FastPathConnection(asyncio.Protocol):
         self._need = used = 0
         size = len(data)
         while used < size:
-            step = self._take(data, used, size)
+            step = self._start_request(data, used, size)
             if not step:
                 break
             used += step
@@ -443,9 +443,9 @@ class FastPathConnection(asyncio.Protocol):
         if self._held or self._buffer:
             self._count_received(len(self._buffer))
         if not self._pending and not self.is_lost:
-            self._settle(self.hub.time(), consumed=True)
+            self._advance(self.hub.time(), consumed=True)
 
-    def _take(self, data: bytes | bytearray, at: int, size: int) -> int:
+    def _start_request(self, data: bytes | bytearray, at: int, size: int) -> int:
         """Start the request at offset ``at`` and return its length, or return 0 if it cannot start here
         now.
         """
@@ -457,26 +457,26 @@ class FastPathConnection(asyncio.Protocol):
             self._blocked = True
             return 0
         if self._refusal is not None:
-            return self._refuse_connection(data, at)
+            return self._reject_connection(data, at)
         if self._restricted or not settings.fast_path:
             return self._leave_to_aiohttp()
         end = data.find(b"\r\n\r\n", at)
         if end < 0:
-            return self._take_part(data, at, size)
+            return self._wait_for_headers(data, at, size)
         line_end = data.find(b"\r\n", at)
         if line_end - at > settings.url_bytes_max:
-            return self._refuse(URL_TOO_LONG)
+            return self._reject(URL_TOO_LONG)
         if end - line_end > settings.header_bytes_max:
-            return self._refuse(HEADERS_TOO_LARGE)
+            return self._reject(HEADERS_TOO_LARGE)
         parts = _piece(data, at, line_end).split(b" ")
-        facts = parse_header_block(_piece(data, line_end + 2, end + 2))
-        if facts is None or len(parts) != 3 or parts[2] != b"HTTP/1.1":
+        headers = parse_header_block(_piece(data, line_end + 2, end + 2))
+        if headers is None or len(parts) != 3 or parts[2] != b"HTTP/1.1":
             return self._leave_to_aiohttp()
         raw_method, target, _ = parts
         method = _METHODS.get(raw_method)
-        length = facts.length
+        length = headers.length
         if target == _LIVE and method == "GET" and not (length or at or pending):
-            self._serve_liveness(facts)
+            self._serve_liveness(headers)
             return end + 4
         if (
             method is None
@@ -500,10 +500,10 @@ class FastPathConnection(asyncio.Protocol):
             body = _piece(data, body_at, body_at + length)
         else:
             body = b""
-        self._begin(method, target, body, facts)
+        self._begin(method, target, body, headers)
         return body_at + length - at
 
-    def _take_part(self, data: bytes | bytearray, at: int, size: int) -> int:
+    def _wait_for_headers(self, data: bytes | bytearray, at: int, size: int) -> int:
         """Wait for the rest of incomplete headers, unless they are too long or meant for aiohttp."""
         start = bytes(data[at : at + _START_BYTES])
         if not any(start.startswith(known) or known.startswith(start) for known in _STARTS):
@@ -513,19 +513,19 @@ class FastPathConnection(asyncio.Protocol):
         if line_end < 0:
             line_end = size - data.endswith(b"\r")
         if line_end - at > settings.url_bytes_max:
-            return self._refuse(URL_TOO_LONG)
+            return self._reject(URL_TOO_LONG)
         if size - line_end > settings.header_bytes_max + PART_OF_END:
-            return self._refuse(HEADERS_TOO_LARGE)
+            return self._reject(HEADERS_TOO_LARGE)
         return self._admit_part(data, at)
 
     def _admit_part(self, data: bytes | bytearray, at: int) -> int:
         """Wait for the rest of a request, unless too many bytes are buffered already (RC-67)."""
-        gate = self.hub.gate
-        if gate.body_bytes >= gate.bytes_max:
-            refusal = gate.refusal()
-            if refusal is not None and not self._pending:
+        admission = self.hub.gate
+        if admission.body_bytes >= admission.bytes_max:
+            overload = admission.refusal()
+            if overload is not None and not self._pending:
                 v1 = b" /kv/" not in data[at : at + _START_BYTES]
-                return self._refuse(errors.error_response(refusal, v1=v1, write=True))
+                return self._reject(errors.error_response(overload, v1=v1, write=True))
         return 0
 
     def _leave_to_aiohttp(self) -> int:
@@ -544,38 +544,38 @@ class FastPathConnection(asyncio.Protocol):
         self, method: str, label: str, size: int, *, is_last: bool
     ) -> FastPathExchange:
         """Count a complete request and reserve its place in the response order."""
-        hub = self.hub
-        hub.gate.enter()
-        hub.gate.body_bytes += size
-        exchange = FastPathExchange(self, method, label, size, hub.time())
+        server = self.hub
+        server.gate.enter()
+        server.gate.body_bytes += size
+        exchange = FastPathExchange(self, method, label, size, server.time())
         self._pending.append(exchange)
         self._write_in_progress = method != "GET"
         self._receiving = False
         self.deadline = _NEVER
-        if is_last or hub.closing:
+        if is_last or server.closing:
             self._last = True
         return exchange
 
     def _begin(self, method: str, target: bytes, body: bytes, facts: ParsedHeaders) -> None:
         """Start a complete request."""
-        hub = self.hub
-        gate = hub.gate
-        refusal = gate.refusal()
+        server = self.hub
+        admission = server.gate
+        overload = admission.refusal()
         v1 = target.startswith(kv.V1_PREFIX)
-        label, is_last = "/v1/kv/" if v1 else "/kv/", facts.close or refusal is not None
+        label, is_last = "/v1/kv/" if v1 else "/kv/", facts.close or overload is not None
         exchange = self._open_exchange(method, label, len(body), is_last=is_last)
-        if refusal is not None:
-            exchange.respond(errors.error_response(refusal, v1=v1, write=self._write_in_progress))
+        if overload is not None:
+            exchange.respond(errors.error_response(overload, v1=v1, write=self._write_in_progress))
             return
         path, _, query = target.partition(b"?")
         try:
             caller = ANONYMOUS_CALLER
-            if hub.settings.acl_enabled:
+            if server.settings.acl_enabled:
                 self._address = self._address or address_of(self._transport)
                 caller = Caller(secret_of(query, facts.secret), self._address, method, label)
-            if hub.clients is not None:
-                hub.clients.admit(self.client, caller.secret, write=self._write_in_progress)
-            operation = kv.parse(method, path, query, body, hub.settings)
+            if server.clients is not None:
+                server.clients.admit(self.client, caller.secret, write=self._write_in_progress)
+            operation = kv.parse(method, path, query, body, server.settings)
             if isinstance(operation, Response):
                 exchange.respond(operation)
                 return
@@ -584,15 +584,15 @@ class FastPathConnection(asyncio.Protocol):
                 resolved = resolve(method, path, query)
                 assert isinstance(resolved, bytes), "kv.parse has accepted the path"
                 key = facts.once.decode("latin-1")
-                stamp = idempotency.make_stamp(key, method, resolved, query, body, hub.settings)
+                stamp = idempotency.make_stamp(key, method, resolved, query, body, server.settings)
             respond = exchange.respond
             if b"pretty" in query and parse_options(query).pretty:
                 respond = exchange.respond_prettified
-            is_alone = gate.requests == 1 and not hub.batches.is_due
-            if is_alone and hub.runner.respond_now(operation, respond, caller):
-                hub.batches.begin()  # further requests in this iteration take the normal path
+            is_alone = admission.requests == 1 and not server.batches.is_due
+            if is_alone and server.runner.respond_now(operation, respond, caller):
+                server.batches.begin()  # further requests in this iteration take the normal path
             else:
-                exchange.parked = hub.runner.start(operation, respond, stamp, caller)
+                exchange.parked = server.runner.start(operation, respond, stamp, caller)
         except Exception as error:  # a bug must fail one request, not the whole connection
             if exchange.response is not None:
                 raise  # sending the response failed
@@ -635,7 +635,7 @@ class FastPathConnection(asyncio.Protocol):
         if self._writing_paused:
             self._count_unsent(self._transport.get_write_buffer_size())
         if not self._consuming:
-            self._settle(now)
+            self._advance(now)
 
     def _send(self) -> None:
         """Write the responses that were deferred to a batch."""
@@ -645,7 +645,7 @@ class FastPathConnection(asyncio.Protocol):
             if self._writing_paused:
                 self._count_unsent(self._transport.get_write_buffer_size())
 
-    def _settle(self, now: float, *, consumed: bool = False) -> None:
+    def _advance(self, now: float, *, consumed: bool = False) -> None:
         """Choose the connection's next action and deadline.
 
         Args:
@@ -663,7 +663,7 @@ class FastPathConnection(asyncio.Protocol):
             self._hand_over()
             return
         if self._last or self._eof:
-            self._leave(now)
+            self._close_when_sent(now)
             return
         if self._reading_paused:
             self._reading_paused = False
@@ -709,30 +709,30 @@ class FastPathConnection(asyncio.Protocol):
         self._send()
         if self._writing_paused:
             return  # aiohttp would not know that writing is paused, so wait until the client reads
-        hub = self.hub
+        server = self.hub
         data = bytes(self._buffer) + self._received
         self._buffer = bytearray()
         self._received = b""
         self._count_received(0)
-        hub.connections.discard(self)
+        server.connections.discard(self)
         self.deadline = _NEVER
         self._last = self._leaving = self.is_lost = True
         transport = self._transport
         if self._reading_paused:
             transport.resume_reading()
-        protocol = hub.hand_over_to()
+        protocol = server.hand_over_to()
         protocol.once = self._refusal is not None
         protocol.client = self.client
-        if hub.settings.fast_path and not (self._restricted or protocol.once):
-            protocol.give_back = hub.take_back
+        if server.settings.fast_path and not (self._restricted or protocol.once):
+            protocol.give_back = server.take_back
         transport.set_protocol(protocol)
         protocol.connection_made(transport)
         protocol.data_received(data)
-        hub.batches.is_worthwhile |= protocol.is_waiting  # thousands of handovers also take long
+        server.batches.is_worthwhile |= protocol.is_waiting  # thousands of handovers also take long
         if self._eof and not protocol.eof_received():
             transport.close()
 
-    def _refuse(self, response: Response) -> int:
+    def _reject(self, response: Response) -> int:
         """Send an error for a request that is not accepted at all, and close the connection."""
         if self._pending:
             self._blocked = True  # responses are sent in order, so try again after the pending ones
@@ -749,7 +749,7 @@ class FastPathConnection(asyncio.Protocol):
             transport.close()
         return 0
 
-    def _refuse_connection(self, data: bytes | bytearray, at: int) -> int:
+    def _reject_connection(self, data: bytes | bytearray, at: int) -> int:
         """Reject a connection that exceeds a limit, in the error format of the requested route."""
         line_end = data.find(b"\r\n", at)
         if line_end < 0:
@@ -760,9 +760,9 @@ class FastPathConnection(asyncio.Protocol):
             return self._leave_to_aiohttp()  # aiohttp serves this one request and then closes
         v1 = b" /v1/" in line
         write = not line.startswith((b"GET ", b"HEAD ", b"OPTIONS "))
-        return self._refuse(errors.error_response(self._refusal, v1=v1, write=write))
+        return self._reject(errors.error_response(self._refusal, v1=v1, write=write))
 
-    def _leave(self, now: float) -> None:
+    def _close_when_sent(self, now: float) -> None:
         """Close once the transport has written everything, or at the latest after the write timeout."""
         self._send()
         self._leaving = True
@@ -776,16 +776,16 @@ class FastPathConnection(asyncio.Protocol):
         if self._leaving or self._writing_paused:
             self.abort()
         elif self._receiving:
-            self._refuse(SLOW)
+            self._reject(SLOW)
         else:
-            self._leave(self.hub.time())
+            self._close_when_sent(self.hub.time())
 
     def finish(self) -> None:
         """Accept no further requests, and close after the pending responses."""
         self._read()
         self._last = True
         if not (self._pending or self._leaving or self.is_lost):
-            self._leave(self.hub.time())
+            self._close_when_sent(self.hub.time())
 
     def abort(self) -> None:
         """Close the connection immediately, discarding buffered data."""

@@ -80,10 +80,12 @@ def missing_after(data: bytes, missing: int) -> int:
     if not missing:
         line = _LINE(data)
         end = data.find(b"\r\n\r\n")
-        facts = None if line is None or end < 0 else parse_header_block(data[line.end() : end + 2])
-        if facts is None:
+        headers = (
+            None if line is None or end < 0 else parse_header_block(data[line.end() : end + 2])
+        )
+        if headers is None:
             return UNKNOWN
-        missing = end + 4 + facts.length
+        missing = end + 4 + headers.length
     return max(missing - len(data), UNKNOWN)
 
 
@@ -92,8 +94,8 @@ def _read_with_idempotency_key(block: bytes) -> ParsedHeaders | None:
     keys = _IDEMPOTENCY_KEY.findall(block)
     if len(keys) != 1:
         return None
-    facts = parse_header_block(_IDEMPOTENCY_KEY.sub(b"", block))
-    return None if facts is None else facts._replace(once=keys[0])
+    headers = parse_header_block(_IDEMPOTENCY_KEY.sub(b"", block))
+    return None if headers is None else headers._replace(once=keys[0])
 
 
 def configured_head(headers: tuple[str, ...]) -> bytes:

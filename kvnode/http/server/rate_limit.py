@@ -23,7 +23,7 @@ _BURST_S: Final = 10.0
 _ROUNDING_S: Final = 1e-6
 _CLIENTS_MAX: Final = 10_000
 """The number of token buckets that are tracked. Above it, the least recently used one is reset."""
-_LOG_PAUSE_S: Final = 1.0
+_LOG_INTERVAL_S: Final = 1.0
 
 
 def address_of(transport: asyncio.BaseTransport) -> str:
@@ -82,10 +82,10 @@ class ClientLimits:
             return
         client = self._name(address, secret)
         now = self._time()
-        former = max(now, self._full_at.pop((client, kind), now))
-        full_at = former + 1 / rate
+        previous = max(now, self._full_at.pop((client, kind), now))
+        full_at = previous + 1 / rate
         is_over = full_at - now > max(_BURST_S, 1 / rate) + _ROUNDING_S
-        self._full_at[client, kind] = former if is_over else full_at
+        self._full_at[client, kind] = previous if is_over else full_at
         if len(self._full_at) > _CLIENTS_MAX:
             self._full_at.popitem(last=False)
         if is_over:
@@ -110,5 +110,5 @@ class ClientLimits:
         self._recorder.exceeded[limit] += 1
         now = self._time()
         if now >= self._silent_until:
-            self._silent_until = now + _LOG_PAUSE_S
+            self._silent_until = now + _LOG_INTERVAL_S
             _LOG.warning("client_limit_exceeded", limit=limit, client=client, mode=self._mode)

@@ -30,13 +30,13 @@ after 1, 3 and 7 s, which is long enough to fail a kubelet's probe.
 """
 _HANDSHAKE_S = 10.0
 """The time limit for a client to start and complete its TLS handshake."""
-_UNDER_WAY_S = 0.1
+_IN_FLIGHT_GRACE_S = 0.1
 """The grace period at shutdown for requests that are in flight on open connections. Closing earlier
 would leave them without a response.
 """
-_SENDING_S = 0.01
+_UNSENT_POLL_S = 0.01
 """The interval at which shutdown checks for unsent responses."""
-_PLAIN_ANSWER = (
+_PLAIN_HTTP_RESPONSE = (
     b"HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\nConnection: close\r\n"
     b"X-Kvnode-Error: invalid_request\r\n\r\n"
     b"Client sent an HTTP request to an HTTPS server.\n"
@@ -66,7 +66,7 @@ async def listen(
             tls,
             make_protocol,
             refused,
-            plain_answer=lambda: _PLAIN_ANSWER,
+            plain_answer=lambda: _PLAIN_HTTP_RESPONSE,
             handshake_timeout_s=_HANDSHAKE_S,
             waiting_max=handshakes_max,
         )
@@ -163,7 +163,7 @@ class HttpServer:
             self._access.freshness.stop()
         self._server.close()
         if self._hub.closing and self._hub.connections:
-            await asyncio.sleep(_UNDER_WAY_S)
+            await asyncio.sleep(_IN_FLIGHT_GRACE_S)
         self._app.begin_close()
         self._hub.begin_close()
         self._blocking.close()
@@ -186,7 +186,7 @@ class HttpServer:
                 before, since = unsent, now
             elif now - since >= SLOW_S:
                 return
-            await asyncio.sleep(_SENDING_S)
+            await asyncio.sleep(_UNSENT_POLL_S)
 
     def _unsent_bytes(self) -> int:
         transports = [connection.transport for connection in self._web_server.connections]

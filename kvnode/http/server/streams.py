@@ -102,13 +102,13 @@ class Streams:
         chunk: bytes,
         cut: Callable[[], None],
     ) -> None:
-        gate = self._gate
-        gate.answer_bytes += len(chunk)
-        gate.mark_slow(reply, asyncio.get_running_loop().time(), cut)
+        admission = self._gate
+        admission.answer_bytes += len(chunk)
+        admission.mark_slow(reply, asyncio.get_running_loop().time(), cut)
         try:
             async with asyncio.timeout(self._settings.write_timeout_s):
                 await reply.write(chunk)
                 await request.writer.drain()
         finally:
-            gate.clear_slow(reply)
-            gate.answer_bytes -= len(chunk)
+            admission.clear_slow(reply)
+            admission.answer_bytes -= len(chunk)

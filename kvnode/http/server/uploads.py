@@ -66,7 +66,7 @@ class Uploads:
     async def _fill(self, request: web.BaseRequest, file: IO[bytes]) -> int:
         """Copy the body into ``file``, and return its size in bytes."""
         limit = self._settings.upload_bytes_max
-        gate = self._gate
+        admission = self._gate
         size = 0
         pieces: list[bytes] = []
         buffered = 0
@@ -75,18 +75,18 @@ class Uploads:
                 while chunk := await self._next(request):
                     size += len(chunk)
                     buffered += len(chunk)
-                    gate.body_bytes += len(chunk)
+                    admission.body_bytes += len(chunk)
                     if size > limit:
                         raise errors.too_large(None, limit, "upload_bytes_max")
                     pieces.append(chunk)
                     if buffered >= PIECE_BYTES:
                         await _spooled(self._write, file, b"".join(pieces))
-                        gate.body_bytes -= buffered
+                        admission.body_bytes -= buffered
                         pieces, buffered = [], 0
                 await _spooled(self._write, file, b"".join(pieces))
                 file.seek(0)
         finally:
-            gate.body_bytes -= buffered
+            admission.body_bytes -= buffered
         return size
 
     async def _next(self, request: web.BaseRequest) -> bytes:
