@@ -62,7 +62,7 @@ def _key(authorizer: Authorizer, raw: bytes, _: bytes) -> bool:
     return authorizer.allows("key", Access.READ, raw[1:])
 
 
-def _held(authorizer: Authorizer, raw: bytes, _: bytes) -> bool:
+def _held_key(authorizer: Authorizer, raw: bytes, _: bytes) -> bool:
     key = raw[1 + SESSION_ID_CHARACTERS :]
     return authorizer.allows("key", Access.LIST if authorizer.requires_list else Access.READ, key)
 
@@ -122,7 +122,7 @@ _FILTERS: Final[dict[int, RowFilter]] = {
     table[0]: test
     for table, test in {
         **dict.fromkeys(_BY_KEY, _key),
-        records.HELD: _held,
+        records.HELD: _held_key,
         records.CHANGES: _change,
         records.REVISIONS: _revision,
         records.SESSIONS: _session,
@@ -393,8 +393,8 @@ def require_permissions(store: ReadableStore, needs: Iterable[Permission]) -> No
         PermissionDenied: The token lacks one of the permissions.
     """
     if isinstance(store, AclFilteredStore):
-        for need in needs:
-            need.require(store._authorizer)
+        for permission in needs:
+            permission.require(store._authorizer)
 
 
 def authorize_transaction(store: ReadableStore, command: Txn) -> None:

@@ -151,8 +151,8 @@ def _identity_rules(grants: Grants, datacenter: str) -> Iterator[Rule]:
         for service in (name, f"{name}-sidecar-proxy"):
             yield Rule("service", service, False, Access.WRITE)
             yield Rule(INTENTION, service, False, Access.READ)
-    for name, where in grants.nodes:
-        if where == datacenter:
+    for name, node_datacenter in grants.nodes:
+        if node_datacenter == datacenter:
             yield Rule("service", "", True, Access.READ)
             yield Rule("node", name, False, Access.WRITE)
     for template, name, *datacenters in grants.templates:

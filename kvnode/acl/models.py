@@ -13,7 +13,7 @@ from kvnode.store.commands.acl import AclPut, AclRow
 D = TypeVar("D", "Token", "Policy", "Role", "AuthMethod", "BindingRule")
 
 MANAGEMENT_ID: Final = "00000000-0000-0000-0000-000000000001"
-"""Id of the policy that allows everything."""
+"""ID of the policy that allows everything."""
 ANONYMOUS_ID: Final = "00000000-0000-0000-0000-000000000002"
 """Accessor of the anonymous token, which applies to requests without a token."""
 ANONYMOUS: Final = "anonymous"
@@ -151,7 +151,7 @@ def to_document(value: Document) -> bytes:
     for name in ("row_id", "create_index", "modify_index"):
         del fields[name]
     if "grants" in fields:
-        fields["grants"] = value.grants._asdict()  # type: ignore[union-attr]  # it has that member
+        fields["grants"] = value.grants._asdict()  # type: ignore[union-attr]  # it has that field
     non_empty = {name: field for name, field in fields.items() if field}
     return json.dumps(non_empty, separators=(",", ":"), sort_keys=True).encode()
 

@@ -90,21 +90,21 @@ def _register(
     command: Register, store: ReadableStore, owners: _Owners | None = None
 ) -> Iterator[Permission]:
     """Require write access to the registered records and to those that they replace."""
-    registry = CatalogReader(store.engine)
-    yield from _set_node(command, registry, owners)
+    catalog = CatalogReader(store.engine)
+    yield from _set_node(command, catalog, owners)
     service = command.service
     if service is not None:
         yield Permission("service", Access.WRITE, service.name.encode())
-        former = registry.service(command.node, service.service_id)
+        former = catalog.service(command.node, service.service_id)
         if former is not None:  # the service may be renamed
             yield Permission("service", Access.WRITE, former.name.encode())
     for check in command.checks:
         is_covered = service is not None and check.service_id == service.service_id
-        yield from _set_check(check, registry, is_covered=is_covered)
+        yield from _set_check(check, catalog, is_covered=is_covered)
 
 
 def _set_check(check: Check, registry: CatalogReader, *, is_covered: bool) -> Iterator[Permission]:
-    """Require write on the check's service or node. ``is_covered`` means that the service is covered."""
+    """Require write on the check's service or node. ``is_covered``: its service is already authorized."""
     replaced = registry.check(check.node, check.check_id)
     if replaced is not None:  # it may belong to another service
         yield _of_check(registry, replaced)
@@ -143,25 +143,25 @@ def _of_check(registry: CatalogReader, check: Check) -> Permission:
 
 
 def _deregister(command: Deregister, store: ReadableStore) -> Iterator[Permission]:
-    registry = CatalogReader(store.engine)
+    catalog = CatalogReader(store.engine)
     if command.service_id:
-        service = registry.service(command.node, command.service_id)
+        service = catalog.service(command.node, command.service_id)
         if service is not None:
             yield Permission("service", Access.WRITE, service.name.encode())
             return
     elif command.check_id:
-        check = registry.check(command.node, command.check_id)
+        check = catalog.check(command.node, command.check_id)
         if check is not None:
-            yield _of_check(registry, check)
+            yield _of_check(catalog, check)
             return
-    node = registry.node(command.node)
+    node = catalog.node(command.node)
     yield _of_node(command.node if node is None else node.name)
 
 
 def _update_check(command: UpdateCheck, store: ReadableStore) -> Iterator[Permission]:
-    registry = CatalogReader(store.engine)
-    check = registry.check(command.node, command.check_id)
-    yield _of_node(command.node) if check is None else _of_check(registry, check)
+    catalog = CatalogReader(store.engine)
+    check = catalog.check(command.node, command.check_id)
+    yield _of_node(command.node) if check is None else _of_check(catalog, check)
 
 
 PERMISSIONS: Final[dict[type[Command], PermissionsOf]] = {
@@ -202,11 +202,11 @@ def result_if_absent(authorizer: Authorizer, command: Command, store: ReadableSt
     """
     if not isinstance(command, (Deregister, UpdateCheck)):
         return None
-    registry = CatalogReader(store.engine)
+    catalog = CatalogReader(store.engine)
     if isinstance(command, Deregister) and command.service_id:
-        is_absent = registry.service(command.node, command.service_id) is None
+        is_absent = catalog.service(command.node, command.service_id) is None
     else:
-        is_absent = bool(command.check_id) and not registry.check(command.node, command.check_id)
+        is_absent = bool(command.check_id) and not catalog.check(command.node, command.check_id)
     if is_absent and authorizer.allows_any("service", Access.WRITE):
         return isinstance(command, Deregister)
     return None
@@ -218,7 +218,7 @@ class OperationsDenied(PermissionDenied):
     def __init__(self, missing: Mapping[int, Permission]) -> None:
         """Take the missing permission of each denied operation, by the operation's index."""
         super().__init__(
-            lacks=", ".join(f"{need} (operation {at})" for at, need in missing.items())
+            lacks=", ".join(f"{permission} (operation {at})" for at, permission in missing.items())
         )
         self.positions = tuple(missing)
 
@@ -242,11 +242,11 @@ def authorize_operations(
     for position, op in enumerate(command.ops):
         if op.verb == Verb.UNKNOWN:
             continue
-        for need in _of_operation(op, store, set_before, owners):
-            if not need.is_met(authorizer):
-                missing[position] = need
+        for permission in _of_operation(op, store, set_before, owners):
+            if not permission.is_met(authorizer):
+                missing[position] = permission
                 break
-            used.append(need)
+            used.append(permission)
     if missing:
         raise OperationsDenied(missing)
     return used

@@ -37,11 +37,11 @@ def _rules(*rules: str) -> str:
     lines = []
     for rule in rules:
         resource, *name, level = rule.split(" ")
-        is_whole = not name
+        is_unnamed = not name
         label = "" if name == ["*"] else "".join(name)
         lines.append(
             f'{resource} = "{level}"'
-            if is_whole
+            if is_unnamed
             else f'{resource} "{label}" {{\n\tpolicy = "{level}"\n}}'
         )
     return "\n".join(lines)

@@ -18,7 +18,7 @@ login needs no token, so each of its steps has a limit (``kvnode.limits``).
 ``jwts``           verifies a JWT and extracts its claims
 ``key_sets``       fetches and caches the signing keys of an issuer (JWKS)
 ``token_review``   verifies a service account token with a Kubernetes API server
-``fetch``          the HTTP client of the last two, whose errors never contain credentials
+``fetch``          the HTTP client for identity providers; its errors never contain credentials
 ``identity``       the result of verifying a bearer token
 ``selectors``      decides which binding rules match an identity
 ``bindings``       computes the roles, policies and identities that those rules grant

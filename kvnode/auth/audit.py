@@ -46,10 +46,10 @@ class AuditLog:
 
     def granted(self, caller: Caller, accessor: str, needs: Iterable[Permission]) -> None:
         """Log one event for each distinct write permission that a request has used."""
-        for need in dict.fromkeys(needs):
-            is_wanted = self.logs_all_writes or need.resource in _ADMINISTRATIVE
-            if need.access is Access.WRITE and is_wanted:
-                self.performed(caller, accessor, str(need))
+        for permission in dict.fromkeys(needs):
+            is_logged = self.logs_all_writes or permission.resource in _ADMINISTRATIVE
+            if permission.access is Access.WRITE and is_logged:
+                self.performed(caller, accessor, str(permission))
 
     def performed(self, caller: Caller, accessor: str, action: str, **fields: str) -> None:
         """Log that a request was allowed to perform an action."""

@@ -20,7 +20,7 @@ from kvnode.gocompat.go_text import quote
 T = TypeVar("T")
 
 _REVIEWS_MAX: Final = 32
-"""Concurrent requests to Kubernetes API servers."""
+"""The maximum number of concurrent requests to Kubernetes API servers."""
 _QUEUE_TIMEOUT_S: Final = 15.0
 
 

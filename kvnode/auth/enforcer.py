@@ -150,8 +150,8 @@ class AccessControl:
             requires_list=self._requires_list,
         )
         # The ACL index is part of the cache key, so an ACL change invalidates cached responses.
-        seen = AclFilteredStore(store, authorizer, f"{token.row_id}@{self._as_of}")
-        return _Resolved(token, authorizer, seen, idempotency_scope(token))
+        filtered = AclFilteredStore(store, authorizer, f"{token.row_id}@{self._as_of}")
+        return _Resolved(token, authorizer, filtered, idempotency_scope(token))
 
     def is_current(self, secret: str) -> bool:
         """Whether the local ACLs may authorize a stale read with this secret.
@@ -182,9 +182,9 @@ class AccessControl:
             PermissionDenied: A permission is missing.
         """
         required = []
-        for need in needs:  # one at a time: a route may parse the body to find the next one
-            need.require(self._find(caller.secret).authorizer)
-            required.append(need)
+        for permission in needs:  # one at a time: a route may parse the body to find the next one
+            permission.require(self._find(caller.secret).authorizer)
+            required.append(permission)
         if required:
             self.audit.granted(caller, self._find(caller.secret).token.row_id, required)
 
@@ -221,8 +221,8 @@ class AccessControl:
                 inner = _with_hidden_ranges(found.authorizer, inner)
         else:
             used = list(PERMISSIONS[type(inner)](inner, store))
-            for need in used:
-                need.require(found.authorizer)
+            for permission in used:
+                permission.require(found.authorizer)
         if self.audit.logs_all_writes:
             self.audit.granted(caller, found.token.row_id, used)
         if idempotent is not None:

@@ -19,7 +19,7 @@ from kvnode.tls.ssl_context import trusting_context
 
 _LOG: Final = structlog.get_logger("kvnode.auth")
 TIMEOUT_S: Final = 5.0
-"""For one request, including the download of the response."""
+"""The timeout of one request, including the download of the response."""
 _SCHEME: Final = re.compile(r"(\s*\w+://)?")
 
 

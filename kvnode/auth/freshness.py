@@ -24,7 +24,7 @@ class StaleAcls(NoLeader):
     """A stale read was rejected because the node's ACLs may be out of date."""
 
     def __init__(self) -> None:
-        """The message starts with the words that Consul's clients match on."""
+        """Start the message with the words that Consul's clients match on."""
         super().__init__(
             f"No cluster leader has confirmed this node's ACLs for more than {OUTAGE_S:g} s, so it rejects "
             "stale reads too. A token with the global-management policy can still save a stale snapshot"
@@ -74,9 +74,9 @@ class AclFreshness:
             self._timer.cancel()
 
     def _refresh(self) -> None:
-        self._replica.read(Consistency.STALE, self._confirm_if_led)
+        self._replica.read(Consistency.STALE, self._confirm_if_leader_known)
 
-    def _confirm_if_led(self, view: ReadView | None, _error: KvnodeError | None) -> None:
+    def _confirm_if_leader_known(self, view: ReadView | None, _error: KvnodeError | None) -> None:
         # Without a leader the read would only wait, and a node that is shutting down waits for pending reads.
         if self._scheduler is not None and view is not None and view.known_leader:
             self.confirm(self._schedule)

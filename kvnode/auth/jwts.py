@@ -84,7 +84,7 @@ def _candidate_keys(config: JwtConfig, key_set: KeySet, wanted: object) -> list[
 
 
 def _has_signed(key: Any, signed: _Signed) -> bool:
-    """Select the key. ``_validated_claims`` then has PyJWT verify the whole token with it."""
+    """Whether ``key`` signed the token. ``_validated_claims`` then verifies the whole token with it."""
     import jwt
 
     try:

@@ -22,7 +22,7 @@ FRESH_S: Final = 300.0
 STALE_S: Final = 3600.0
 """While the issuer cannot be reached, its keys are used up to this age."""
 PAUSE_S: Final = 5.0
-"""From the end of one request to the start of the next."""
+"""The minimum time between the end of one request to an issuer and the start of the next."""
 _SOURCES_MAX: Final = 100
 _PUBLIC_PARAMETERS: Final = ("kty", "kid", "alg", "crv", "x", "y", "n", "e")
 """Private and symmetric key material in a JWK is never loaded."""
@@ -33,7 +33,7 @@ class KeySource(NamedTuple):
 
     url: str
     ca_pem: str
-    """Empty: trust the system's CAs."""
+    """The trusted CA certificates. If empty, the system's CAs are trusted."""
     is_issuer: bool
     """True if ``url`` is the issuer itself, whose OIDC discovery document names the JWKS URL."""
 

@@ -23,7 +23,7 @@ ALGORITHMS: Final = (
 )  # fmt: skip
 """Only public-key algorithms: with a shared secret, any verifier could also sign."""
 _LEEWAYS_S: Final = {"ClockSkewLeeway": 60.0, "ExpirationLeeway": 150.0, "NotBeforeLeeway": 150.0}
-"""Consul's defaults."""
+"""The default of each leeway in seconds, as in Consul."""
 _CA_OF_URL: Final = {"JWKSURL": "JWKSCACert", "OIDCDiscoveryURL": "OIDCDiscoveryCACert"}
 _MAPPINGS: Final = ("ClaimMappings", "ListClaimMappings")
 _FIELDS: Final = {
@@ -45,7 +45,7 @@ class JwtConfig(NamedTuple):
     audiences: tuple[str, ...]
     issuer: str
     claim_mappings: Mapping[str, str]
-    """From a claim name or JSON pointer to the name that binding rules use."""
+    """Maps a claim name or JSON pointer to the name that binding rules use."""
     list_claim_mappings: Mapping[str, str]
     clock_skew_s: float
     expiration_leeway_s: float
@@ -107,14 +107,14 @@ def validate_config(method_type: str, config: Any) -> None:
 
 def without_credentials(config: Mapping[str, Any]) -> dict[str, Any]:
     """Return a stored configuration as it is shown to a token that may read ACLs but not write them."""
-    shown = dict(config)
+    sanitized = dict(config)
     for name, value in config.items():
         if isinstance(value, str) and value:
             if name.lower() == "serviceaccountjwt":
-                shown[name] = HIDDEN
+                sanitized[name] = HIDDEN
             elif name.lower() in ("host", "jwksurl", "oidcdiscoveryurl"):
-                shown[name] = redacted(value)
-    return shown
+                sanitized[name] = redacted(value)
+    return sanitized
 
 
 def _fields(method_type: str, config: Any) -> dict[str, Any]:

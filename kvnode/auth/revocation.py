@@ -38,7 +38,7 @@ class _WatchedToken:
         self.token: Token | None = None
         """None if the secret is not valid."""
         self.versions: dict[tuple[str, str], int] = {}
-        """The modify index of each row that the token's rights depend on, by kind and ID."""
+        """The modify index of each row that the token's permissions depend on, by kind and ID."""
 
 
 class Revocations:
@@ -55,7 +55,7 @@ class Revocations:
         self._timer: Timer | None = None
 
     def subscribe(self, secret: str, subscriber: object, callback: Callback) -> None:
-        """Call ``callback`` after each later change of the token's rights, until ``unsubscribe``."""
+        """Call ``callback`` after each later change of the token's permissions, until ``unsubscribe``."""
         watched = self._watched.get(secret)
         if watched is None:
             watched = self._watched[secret] = _WatchedToken()
@@ -90,7 +90,7 @@ class Revocations:
             self._timer = self._loop.call_later(INTERVAL_S, self._check_all) if is_needed else None
 
     def _check(self, secret: str, watched: _WatchedToken) -> None:
-        """Bring a token up to date, and notify its subscribers if its rights may have changed."""
+        """Bring a token up to date, and notify its subscribers if its permissions may have changed."""
         engine, token = self._replica.store.engine, watched.token
         as_of = read_acl_index(engine.get)
         has_changed = as_of != watched.as_of and (

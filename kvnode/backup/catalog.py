@@ -57,13 +57,13 @@ def _has_new_services(view: View, member: Node, archived: ArchivedNode) -> bool:
 
 def _missing_part(view: View, archived: ArchivedNode) -> ArchivedNode:
     """Return the services that the member lacks with their checks, and the node checks that it lacks."""
-    registry, name = view.registry(), archived.node.name
-    services = [one for one in archived.services if registry.service(name, one.service_id) is None]
+    catalog, name = view.registry(), archived.node.name
+    services = [one for one in archived.services if catalog.service(name, one.service_id) is None]
     owners = {b"", *(fold(one.service_id) for one in services)}
     checks = [
         one
         for one in archived.checks
-        if fold(one.service_id) in owners and registry.check(name, one.check_id) is None
+        if fold(one.service_id) in owners and catalog.check(name, one.check_id) is None
     ]
     return archived._replace(services=tuple(services), checks=tuple(checks))
 
@@ -82,11 +82,11 @@ def report_ended_sessions(
     a complete restore treats a check that a member no longer has as a failed one.
     """
     staged = {fold(one.node, one.check_id): one for node in selected for one in node.checks}
-    registry = view.registry()
+    catalog = view.registry()
 
     def has_failed(node: str, check_id: str) -> bool:
         is_on_member = is_member(view.get, node)
-        check = registry.check(node, check_id) if is_on_member or not is_complete else None
+        check = catalog.check(node, check_id) if is_on_member or not is_complete else None
         check = check or staged.get(fold(node, check_id))
         return is_on_member and is_complete if check is None else check.status == CRITICAL
 

@@ -61,14 +61,14 @@ Registration = tuple[Record, ...]
 async def restore_in_steps(
     staging: Staging, loaded: LoadedArchive, options: RestoreOptions
 ) -> RestoreReport:
-    """Restore an archive with the commands of feature levels 0 and 1. Raises as ``restore.restore``."""
+    """Restore an archive with the commands of feature levels 0 and 1. See ``restore.restore`` for errors."""
     # Higher indexes of the archive become the index of this empty piece, which no key has had. Nodes can then
     # prepare those keys before the final entry.
-    begun = await staging.stage(iter([encode_rows(())]))
+    first_index = await staging.stage(iter([encode_rows(())]))
     require_no_keys = partial(_require_no_keys, options)
     # The final entry of an earlier attempt cannot take effect after the first piece.
     await staging.read(require_no_keys)
-    await staging.stage(loaded.pieces(begun, *options.marker))
+    await staging.stage(loaded.pieces(first_index, *options.marker))
     await staging.await_prepared()
     await staging.read(require_no_keys)
     additions = _Additions(staging, Omissions(loaded.omissions))
@@ -159,7 +159,7 @@ class _Additions:
             for batch in await asyncio.to_thread(lambda: list(_batches(new, rows_to_write))):
                 is_written = False
                 while not is_written:
-                    command = await self._staging.read(partial(_writing_queries, batch))
+                    command = await self._staging.read(partial(_query_write, batch))
                     is_written = await self._write_rows(command)
         except LevelTooLow:
             for query in new:
@@ -189,7 +189,7 @@ class _Additions:
             _omit(self.omissions, records, "it exceeds a limit that applies below feature level 2")
             return
         if not isinstance(outcome, TxnOutcome) or outcome.errors:
-            # Another client may have registered it, or an attempt whose response was lost.
+            # Another client, or an attempt whose response was lost, may have registered it.
             first = AnyRecord.of(records[0])
             if await self._staging.read(lambda view: find_record(view.registry(), first)) is None:
                 _omit(self.omissions, records, "the cluster rejected its registration")
@@ -224,7 +224,7 @@ def _missing_rows(rows: list[AclPut], view: View) -> tuple[bool, AclWrite]:
     return has_rules(view), AclWrite(view.meta.data_index, tuple(missing))
 
 
-def _writing_queries(queries: list[PreparedQuery], view: View) -> AclWrite:
+def _query_write(queries: list[PreparedQuery], view: View) -> AclWrite:
     rows = [
         row for query in _new_queries(queries, Omissions(), view) for row in rows_to_write(query)
     ]
@@ -246,8 +246,8 @@ def _new_queries(
 
 
 def _missing_catalog(loaded: LoadedArchive, omissions: Omissions, view: View) -> list[Registration]:
-    registry = view.registry()
-    names = {node.node_id: fold(node.name) for node in registry.nodes() if node.node_id}
+    catalog = view.registry()
+    names = {node.node_id: fold(node.name) for node in catalog.nodes() if node.node_id}
     missing: list[Registration] = []
     for archived in select_catalog(view, loaded.catalog, omissions):
         name = fold(archived.node.name)

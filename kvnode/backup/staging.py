@@ -25,7 +25,7 @@ RETRY_S: Final = 0.2
 STALLED_S: Final = 60.0
 """A restore is abandoned when one step fails for this long."""
 FINISH_S: Final = 600.0
-"""The same for the final entry, because building a large state takes a while."""
+"""The retry limit for the final entry. It is longer, because building a large state takes a while."""
 WINDOW_BYTES: Final = 6 << 20
 """Pieces are proposed without waiting for earlier ones until this many bytes are unconfirmed."""
 _PREPARED_PER_PIECE_S: Final = 0.1
@@ -33,7 +33,7 @@ _PREPARED_PER_PIECE_S: Final = 0.1
 _PACE_BYTES: Final = 8 << 20
 """A paced restore runs at most twice this far ahead of the slowest voter. The log retains more by default."""
 _PACE_WAITS_S: Final = (10.0, 10.0, 5.0, 0.5)
-"""How long a paced restore waits for the voters, by the number of timeouts in a row: one may be stuck."""
+"""How long a paced restore waits for the voters, by consecutive timeouts, since a voter may be stuck."""
 SPACE_WAIT_S: Final = 15.0
 """How long a paced restore waits for compactions to free disk space."""
 
@@ -96,15 +96,15 @@ class Staging:
     async def _confirm(
         self, piece: RestorePiece, sent: asyncio.Future[Result | KvnodeError]
     ) -> int:
-        """Wait until a piece is staged. All earlier pieces are."""
+        """Wait until a piece is staged, and return its index. All earlier pieces must be staged already."""
         result = await sent
         may_wait = isinstance(result, DiskNearlyFull) and self._is_paced
         if isinstance(result, KvnodeError) and not _is_temporary(result) and not may_wait:
             raise result
         if isinstance(result, KvnodeError) or not result.value:
-            # The store also rejects a piece that overtook its predecessor, which cannot happen this time.
+            # The piece may have overtaken its predecessor. That one is staged now, so a retry can succeed.
             try:
-                result = await self._with_space(partial(self.write, piece))
+                result = await self._retry_while_disk_full(partial(self.write, piece))
             except Timeout as error:  # the piece may be staged, but no read can see it
                 raise Timeout(
                     f"the archive could not be staged ({error})", took_effect="no"
@@ -123,9 +123,9 @@ class Staging:
 
     async def _await_voters(self, wait_s: float) -> None:
         request = partial(self._replica.await_restore_prepared, wait_s)
-        await self._with_space(partial(_result, request))
+        await self._retry_while_disk_full(partial(_result, request))
 
-    async def _with_space(self, step: Callable[[], Awaitable[T]]) -> T:
+    async def _retry_while_disk_full(self, step: Callable[[], Awaitable[T]]) -> T:
         """Repeat a step for a while if a node lacks disk space, because compactions use some briefly."""
         time = asyncio.get_running_loop().time
         deadline = time() + (SPACE_WAIT_S if self._is_paced else 0.0)
@@ -161,12 +161,12 @@ class Staging:
 
     async def write(self, command: Command, patience_s: float = STALLED_S) -> Result:
         """Propose a command that is safe to repeat, for up to ``patience_s`` seconds."""
-        result: Result = await _retried(partial(self._replica.write, command), patience_s)
+        result: Result = await _with_retries(partial(self._replica.write, command), patience_s)
         return result
 
     async def catch_up(self) -> None:
         """Wait until this node has applied every write that was acknowledged before."""
-        await _retried(partial(self._replica.read, Consistency.CONSISTENT), STALLED_S)
+        await _with_retries(partial(self._replica.read, Consistency.CONSISTENT), STALLED_S)
 
     async def read(self, read: Callable[[View], T]) -> T:
         """Call ``read`` with a linearizable view, in a thread because the catalog may be large.
@@ -208,8 +208,8 @@ def _is_temporary(error: KvnodeError) -> bool:
     return isinstance(error, NotNow) and not isinstance(error, DiskNearlyFull)
 
 
-async def _retried(request: Callable[[Done[Any]], None], patience_s: float) -> Any:
-    """Repeat a request after temporary errors. If any attempt has an unknown outcome, so has the error."""
+async def _with_retries(request: Callable[[Done[Any]], None], patience_s: float) -> Any:
+    """Repeat a request after temporary errors. The outcome is unknown if that of any attempt is."""
     time = asyncio.get_running_loop().time
     deadline = time() + patience_s
     is_unknown = False

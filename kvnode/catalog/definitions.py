@@ -49,11 +49,11 @@ def _object_fields(
 
     Raises:
         ValueError: The value is not an object, or a field is misspelled.
-        Refusal: A field is not supported.
+        ApiError: A field is not supported.
     """
     fields.check(value, rules)
     if isinstance(value, dict):
-        value = {name.replace("_", ""): member for name, member in value.items()}
+        value = {name.replace("_", ""): item for name, item in value.items()}
     return JsonFields(value, where, "struct")
 
 
@@ -80,18 +80,18 @@ def service_registration(document: Any, node: str, *, replace_checks: bool) -> R
     """Build the command for a decoded service definition from a request or a configuration file.
 
     Raises:
-        Refusal: The definition is invalid.
+        ApiError: The definition is invalid.
     """
     fields = FieldChecker()
     with _decoding():
-        members = _object_fields(fields, document, known.SERVICE)
-        name = members.text("Name")
-        service = _service(fields, members, node, members.text("ID") or name, name)
-        raw = [members.get("Check"), *(members.typed("Checks", list, "[]structs.Checks") or ())]
+        parsed = _object_fields(fields, document, known.SERVICE)
+        name = parsed.text("Name")
+        service = _service(fields, parsed, node, parsed.text("ID") or name, name)
+        raw = [parsed.get("Check"), *(parsed.typed("Checks", list, "[]structs.Checks") or ())]
         raw = [item for item in raw if item]
         limits.REQUEST_CHECKS.check(len(raw))
-        wanted = [_object_fields(fields, item, known.CHECK, ".Checks") for item in raw]
-        definitions = [_definition(item) for item in wanted]
+        check_fields = [_object_fields(fields, item, known.CHECK, ".Checks") for item in raw]
+        definitions = [_definition(item) for item in check_fields]
     if not name:
         raise ApiError(400, "Missing service name")
     if _is_wildcard(service.address):
@@ -104,8 +104,8 @@ def service_registration(document: Any, node: str, *, replace_checks: bool) -> R
     check_limits(service)  # before its name and ID are copied into the checks
     service = _with_default_addresses(service)
     checks = []
-    for number, (item, definition) in enumerate(zip(wanted, definitions, strict=True), 1):
-        suffix = f":{number}" if len(wanted) > 1 else ""
+    for number, (item, definition) in enumerate(zip(check_fields, definitions, strict=True), 1):
+        suffix = f":{number}" if len(check_fields) > 1 else ""
         check = _check(item, definition, node, f"service:{service.service_id}{suffix}")
         if not check.name:
             check = check._replace(name=f"Service '{service.name}' check")
@@ -126,19 +126,19 @@ def check_registration(document: Any, node: str) -> Register:
     """Build the command for a decoded check definition from a request or a configuration file.
 
     Raises:
-        Refusal: The definition is invalid.
+        ApiError: The definition is invalid.
     """
     fields = FieldChecker()
     with _decoding():
-        members = _object_fields(fields, document, known.CHECK)
-        definition = _definition(members)
-        name, status = members.text("Name"), members.text("Status")
-        service_id = members.text("ServiceID")
+        parsed = _object_fields(fields, document, known.CHECK)
+        definition = _definition(parsed)
+        name, status = parsed.text("Name"), parsed.text("Status")
+        service_id = parsed.text("ServiceID")
     if not name:
         raise ApiError(400, "Missing check name")
     if status and status not in STATUSES:
         raise ApiError(400, "Bad check status")
-    check = _agent_check(_check(members, definition, node, name), service_id)
+    check = _agent_check(_check(parsed, definition, node, name), service_id)
     return Register(node, checks=(check,), keep_status=definition.ttl_ns > 0)
 
 
@@ -155,8 +155,8 @@ def status_update(body: bytes) -> tuple[str, str]:
     """Parse the body of ``PUT /v1/agent/check/update/<id>``, and return the status and output."""
     fields = FieldChecker()
     with _decoding():
-        members = _object_fields(fields, load(body), known.STATUS)
-        status, output = members.text("Status"), members.text("Output")
+        parsed = _object_fields(fields, load(body), known.STATUS)
+        status, output = parsed.text("Status"), parsed.text("Output")
     if status not in STATUSES:
         raise ApiError(400, f"Invalid check status: '{status}'")
     return status, truncate_output(output)
@@ -258,12 +258,12 @@ def catalog_registration(body: bytes, datacenter: str) -> Register:
     """Parse the body of ``PUT /v1/catalog/register``."""
     fields = FieldChecker()
     with _decoding():
-        members = _object_fields(fields, load(body), known.CATALOG)
-        node = _node(members)
-        foreign = members.text("Datacenter") not in ("", datacenter)
-        skip = members.boolean("SkipNodeUpdate")
-        service = _catalog_service(fields, members, node.name)
-        raw = [*(members.typed("Checks", list, "[]structs.Checks") or ()), members.get("Check")]
+        parsed = _object_fields(fields, load(body), known.CATALOG)
+        node = _node(parsed)
+        is_other_datacenter = parsed.text("Datacenter") not in ("", datacenter)
+        skip = parsed.boolean("SkipNodeUpdate")
+        service = _catalog_service(fields, parsed, node.name)
+        raw = [*(parsed.typed("Checks", list, "[]structs.Checks") or ()), parsed.get("Check")]
         raw = [item for item in raw if item is not None]
         limits.REQUEST_CHECKS.check(len(raw))
         checks = [
@@ -272,7 +272,7 @@ def catalog_registration(body: bytes, datacenter: str) -> Register:
             )
             for item in raw
         ]
-    if foreign:
+    if is_other_datacenter:
         raise ApiError(500, "No path to datacenter")
     if not node.name:
         raise ApiError(500, "Must provide node")
@@ -310,10 +310,10 @@ def _check_node_id(node: Node) -> None:
 
 
 def _catalog_service(fields: FieldChecker, members: JsonFields, node: str) -> Service | None:
-    wanted = members.get("Service")
-    if wanted is None:
+    value = members.get("Service")
+    if value is None:
         return None
-    inner = _object_fields(fields, wanted, known.CATALOG_SERVICE, ".Service")
+    inner = _object_fields(fields, value, known.CATALOG_SERVICE, ".Service")
     name = inner.text("Service")
     return _service(fields, inner, node, inner.text("ID") or name, name)
 
@@ -350,17 +350,15 @@ def catalog_deregistration(body: bytes, datacenter: str) -> Deregister:
     """Parse the body of ``PUT /v1/catalog/deregister``."""
     fields = FieldChecker()
     with _decoding():
-        members = _object_fields(fields, load(body), known.DEREGISTRATION)
-        wanted = Deregister(
-            members.text("Node"), members.text("ServiceID"), members.text("CheckID")
-        )
-        foreign = members.text("Datacenter") not in ("", datacenter)
-        members.text("Address")
-    if foreign:
+        parsed = _object_fields(fields, load(body), known.DEREGISTRATION)
+        command = Deregister(parsed.text("Node"), parsed.text("ServiceID"), parsed.text("CheckID"))
+        is_other_datacenter = parsed.text("Datacenter") not in ("", datacenter)
+        parsed.text("Address")
+    if is_other_datacenter:
         raise ApiError(500, "No path to datacenter")
-    if not wanted.node:
+    if not command.node:
         raise ApiError(500, "Must provide node")
-    return wanted
+    return command
 
 
 # -- transactions ---------------------------------------------------------------------------------
@@ -370,30 +368,30 @@ def txn_record(fields: FieldChecker, kind: str, operation: JsonFields) -> tuple[
     """Parse the node, service or check of an operation. Return it with its ModifyIndex.
 
     Raises:
-        ValueError, Refusal: The record is malformed or uses an unsupported field.
+        ValueError, ApiError: The record is malformed or uses an unsupported field.
     """
     value = operation.get(kind)
     if kind == "Node":
-        members = _object_fields(fields, value, known.TXN_NODE, ".Node")
-        return _node(members, "Meta"), members.uint("ModifyIndex")
+        parsed = _object_fields(fields, value, known.TXN_NODE, ".Node")
+        return _node(parsed, "Meta"), parsed.uint("ModifyIndex")
     node = operation.text("Node")
     if kind == "Service":
-        members = _object_fields(fields, value, known.CATALOG_SERVICE, ".Service")
-        name = members.text("Service")
-        service = _service(fields, members, node, members.text("ID"), name)
+        parsed = _object_fields(fields, value, known.CATALOG_SERVICE, ".Service")
+        name = parsed.text("Service")
+        service = _service(fields, parsed, node, parsed.text("ID"), name)
         if service.weights == (0, 0):
             service = service._replace(weights=(1, 1))
-        return service, members.uint("ModifyIndex")
-    members = _object_fields(fields, value, known.CATALOG_CHECK, ".Check")
-    check = _catalog_check(fields, members, Node("", "", ""))._replace(type="")  # as in Consul
-    return check, members.uint("ModifyIndex")
+        return service, parsed.uint("ModifyIndex")
+    parsed = _object_fields(fields, value, known.CATALOG_CHECK, ".Check")
+    check = _catalog_check(fields, parsed, Node("", "", ""))._replace(type="")  # as in Consul
+    return check, parsed.uint("ModifyIndex")
 
 
 def check_txn_record(record: Record) -> Record:
     """Validate a record that a transaction sets or deletes, and fill in its defaults.
 
     Raises:
-        Refusal: Consul would reject the record.
+        ApiError: Consul would reject the record.
     """
     match record:
         case Node():
@@ -412,7 +410,7 @@ def check_txn_record(record: Record) -> Record:
 
 
 def check_limits(record: Record) -> None:
-    """Raise a ``ApiError`` if a record exceeds a limit or misuses a reserved ID."""
+    """Raise an ``ApiError`` if a record exceeds a limit or misuses a reserved ID."""
     try:
         validate(record)
     except ValueError as error:
@@ -423,7 +421,7 @@ def _service(
     fields: FieldChecker, members: JsonFields, node: str, service_id: str, name: str
 ) -> Service:
     weights = members.get("Weights")
-    weighed = _object_fields(fields, weights, known.WEIGHTS, ".Weights")
+    weight_fields = _object_fields(fields, weights, known.WEIGHTS, ".Weights")
     tagged = members.typed("TaggedAddresses", dict, "map[string]structs.ServiceAddress") or {}
     limits.TAGGED_ADDRESSES.check(len(tagged))
     addresses = []
@@ -439,7 +437,9 @@ def _service(
         tuple(addresses),
         _pairs(members, "Meta", limits.SERVICE_META_PAIRS),
         members.integer("Port"),
-        (1, 1) if weights is None else (weighed.integer("Passing"), weighed.integer("Warning")),
+        (1, 1)
+        if weights is None
+        else (weight_fields.integer("Passing"), weight_fields.integer("Warning")),
         members.boolean("EnableTagOverride"),
     )
 

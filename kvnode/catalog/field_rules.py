@@ -51,7 +51,7 @@ class FieldChecker:
 
         Raises:
             ValueError: A field is misspelled, or there are too many unknown fields.
-            Refusal: A field is not supported.
+            ApiError: A field is not supported.
         """
         for name, value in given.items() if isinstance(given, dict) else ():
             if name in rules.usual:
@@ -95,8 +95,8 @@ def is_non_zero(value: Any) -> bool:
 def _rules(done: str, ignored: dict[str, str], refused: dict[str, str]) -> FieldRules:
     return FieldRules(
         frozenset(map(normalize_name, done.split())),
-        {normalize_name(name): why for name, why in ignored.items()},
-        {normalize_name(name): text for name, text in refused.items()},
+        {normalize_name(name): reason for name, reason in ignored.items()},
+        {normalize_name(name): message for name, message in refused.items()},
         frozenset(done.split()),
     )
 

@@ -242,11 +242,11 @@ def _compare(
         )
         raise _invalid_filter(f"Invalid match operator {quote(shown)} for selector {selector}")
     try:
-        wanted = parse_value(field, value) if operator == "Equal" else value
+        expected = parse_value(field, value) if operator == "Equal" else value
     except ValueError as error:
         reason = f"Failed to coerce value {quote(value)} for selector {selector}: {error}"
         raise _invalid_filter(reason) from error
-    holds = _test(operator, wanted, budget)
+    holds = _test(operator, expected, budget)
     test: Filter = (lambda found: not holds(found)) if negated else holds
     # A missing map key equals nothing, contains nothing, and is empty.
     return _at_path(schema, path, test, absent=negated is not (operator == "Is Empty"))

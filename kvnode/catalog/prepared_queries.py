@@ -64,14 +64,14 @@ class Selection(NamedTuple):
 
     def takes(self, instance: Instance) -> bool:
         """Whether an instance matches. The instance must include its checks."""
-        has = {tag.lower() for tag in instance.service.tags}
+        tags = {tag.lower() for tag in instance.service.tags}
         states = {
             check.status for check in instance.checks if check.check_id not in self.ignored_checks
         }
         return (
             not self.mesh_only
             and (states <= {PASSING} if self.only_passing else CRITICAL not in states)
-            and all(tag[1:] not in has if tag[:1] == "!" else tag in has for tag in self.tags)
+            and all(tag[1:] not in tags if tag[:1] == "!" else tag in tags for tag in self.tags)
             and set(self.node_meta) <= set(instance.node.meta)
             and set(self.service_meta) <= set(instance.service.meta)
         )
@@ -207,7 +207,7 @@ def _map_strings(value: Any, change: Callable[[str], str]) -> Any:
     if isinstance(value, str):
         return change(value)
     if isinstance(value, dict):
-        return {name: _map_strings(member, change) for name, member in value.items()}
+        return {name: _map_strings(item, change) for name, item in value.items()}
     return [_map_strings(item, change) for item in value] if isinstance(value, list) else value
 
 
@@ -288,14 +288,14 @@ def rows_to_remove(
     get: Get, queries: Iterable[PreparedQuery], written: Iterable[AclPut] = ()
 ) -> list[tuple[str, str]]:
     """Return the rows to remove when deleting queries, except those that ``written`` replaces."""
-    gone: dict[tuple[str, str], None] = {}
+    removals: dict[tuple[str, str], None] = {}
     for query in queries:
-        gone[_QUERY, query.query_id] = None
+        removals[_QUERY, query.query_id] = None
         name = read_acl_row(get, _NAME, query.name.lower())
         if name is not None and name.document.decode() == query.query_id:
-            gone[_NAME, name.row_id] = None
+            removals[_NAME, name.row_id] = None
     kept = {(row.kind, row.row_id) for row in written}
-    return [row for row in gone if row not in kept]
+    return [row for row in removals if row not in kept]
 
 
 def find_expired(source: RowSource, near: str) -> list[PreparedQuery]:
@@ -304,5 +304,5 @@ def find_expired(source: RowSource, near: str) -> list[PreparedQuery]:
     Only a sample is checked, starting at the ID ``near``. IDs are random, so every query is checked
     eventually.
     """
-    some = islice(chain(find_all(source, near), find_all(source)), _EXPIRY_SAMPLE)
-    return [query for query in some if not is_alive(source.get, query)]
+    sample = islice(chain(find_all(source, near), find_all(source)), _EXPIRY_SAMPLE)
+    return [query for query in sample if not is_alive(source.get, query)]

@@ -14,19 +14,19 @@ def read_query(body: bytes) -> PreparedQuery:
     """Parse the body of a request that defines a query. The ID is empty if the body has none.
 
     Raises:
-        Refusal: The body is malformed or exceeds a limit.
+        ApiError: The body is malformed or exceeds a limit.
     """
     try:
         document = load(body)
         FieldChecker().check(document, QUERY)
-        members = JsonFields(document, "", "structs.PreparedQuery")
-        template = _inner(members, "Template", "QueryTemplateOptions")
-        service = _inner(members, "Service", "ServiceQuery")
-        failover = _inner(service, "Failover", "QueryDatacenterOptions")
+        parsed = JsonFields(document, "", "structs.PreparedQuery")
+        template = _nested_object(parsed, "Template", "QueryTemplateOptions")
+        service = _nested_object(parsed, "Service", "ServiceQuery")
+        failover = _nested_object(service, "Failover", "QueryDatacenterOptions")
         definition = {
-            "Name": members.text("Name"),
-            "Session": members.text("Session"),
-            "Token": members.text("Token"),
+            "Name": parsed.text("Name"),
+            "Session": parsed.text("Session"),
+            "Token": parsed.text("Token"),
             "Template": {
                 "Type": template.text("Type"),
                 "Regexp": template.text("Regexp"),
@@ -36,31 +36,31 @@ def read_query(body: bytes) -> PreparedQuery:
                 "Service": service.text("Service"),
                 "Failover": {
                     "NearestN": failover.integer("NearestN"),
-                    "Datacenters": _texts(failover, "Datacenters"),
+                    "Datacenters": _string_list(failover, "Datacenters"),
                 },
                 "OnlyPassing": service.boolean("OnlyPassing"),
-                "IgnoreCheckIDs": _texts(service, "IgnoreCheckIDs"),
+                "IgnoreCheckIDs": _string_list(service, "IgnoreCheckIDs"),
                 "Near": service.text("Near"),
-                "Tags": _texts(service, "Tags"),
+                "Tags": _string_list(service, "Tags"),
                 "NodeMeta": _pairs(service, "NodeMeta"),
                 "ServiceMeta": _pairs(service, "ServiceMeta"),
                 "Connect": service.boolean("Connect"),
             },
-            "DNS": {"TTL": _inner(members, "DNS", "QueryDNSOptions").text("TTL")},
+            "DNS": {"TTL": _nested_object(parsed, "DNS", "QueryDNSOptions").text("TTL")},
         }
-        query = PreparedQuery(members.text("ID"), definition)
+        query = PreparedQuery(parsed.text("ID"), definition)
         limits.QUERY_SIZE.check(len(query.document()))
     except ValueError as error:
         raise ApiError(400, f"Request decode failed: {error}") from error
     return query
 
 
-def _inner(members: JsonFields, name: str, kind: str) -> JsonFields:
+def _nested_object(members: JsonFields, name: str, kind: str) -> JsonFields:
     FieldChecker().check(members.get(name), QUERY)
     return JsonFields(members.get(name), f".{name}", f"structs.{kind}")
 
 
-def _texts(members: JsonFields, name: str) -> list[str] | None:
+def _string_list(members: JsonFields, name: str) -> list[str] | None:
     given = members.typed(name, list, "[]string")
     if given is None:
         return None
@@ -83,7 +83,7 @@ def check_query(query: PreparedQuery) -> None:
     """Validate a query on its own, without comparing it with stored queries.
 
     Raises:
-        Refusal: The query is invalid.
+        ApiError: The query is invalid.
     """
     problem = _problem(query)
     if problem:

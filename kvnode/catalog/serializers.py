@@ -138,7 +138,7 @@ def check_json(check: Check) -> Json:
 
 
 def _definition_json(definition: CheckDefinition) -> Json:
-    shown: Json = {
+    fields: Json = {
         "Interval": format_duration(definition.interval_ns) if definition.interval_ns else "",
         "Timeout": format_duration(definition.timeout_ns) if definition.timeout_ns else "",
         "DeregisterCriticalServiceAfter": (
@@ -155,7 +155,7 @@ def _definition_json(definition: CheckDefinition) -> Json:
         "TCPUseTLS": definition.tcp_use_tls,
         "TTL": definition.ttl_ns,
     }
-    return {name: value for name, value in shown.items() if value}
+    return {name: value for name, value in fields.items() if value}
 
 
 def health_json(instance: Instance, datacenter: str) -> Json:

@@ -98,7 +98,7 @@ class DataDir:
         """
         path = os.path.abspath(path)
         files = OsFileSystem() if fs is None else fs
-        _make_usable(path)
+        _ensure_writable(path)
         lock = DirectoryLock.take(path)
         try:
             check_corruption_marker(files, path)
@@ -167,7 +167,7 @@ class DataDir:
             identity = self._identity._replace(log_made=True)
             write_identity(self._fs, self.path, identity)
             self._identity, self._fresh = identity, False
-        _make_reserve(self._fs, self.path)
+        _create_reserve(self._fs, self.path)
         return found
 
     def identity_store(self, worker: Worker) -> IdentityFile:
@@ -205,7 +205,7 @@ def _using_reserve(fs: FileSystem, path: str, warnings: list[str], job: Callable
         return job()
 
 
-def _make_reserve(fs: FileSystem, path: str) -> None:
+def _create_reserve(fs: FileSystem, path: str) -> None:
     """Create the reserve file if there is enough free space. A partial file left by a crash is good
     enough.
     """
@@ -221,7 +221,7 @@ def _make_reserve(fs: FileSystem, path: str) -> None:
             file.close()
 
 
-def _make_usable(path: str) -> None:
+def _ensure_writable(path: str) -> None:
     """Create the directory if necessary, and check that this process can write to it."""
     try:
         os.makedirs(path, mode=0o700, exist_ok=True)

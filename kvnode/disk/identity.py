@@ -103,13 +103,13 @@ def open_identity(
         RecoveryUnfinished: A disaster recovery was interrupted.
     """
     path = f"{directory}/{IDENTITY_NAME}"
-    aside = ""
+    quarantine_path = ""
     identity = _read(fs, path) if fs.exists(path) else None
     if identity is not None and identity.recovery_index:
         raise RecoveryUnfinished(f"the disaster recovery of {directory} was interrupted")
     if identity is not None and identity.set_aside:
-        aside = f"{directory}/set-aside-{identity.record.node_id}"
-        move_data(fs, directory, aside)
+        quarantine_path = f"{directory}/set-aside-{identity.record.node_id}"
+        move_data(fs, directory, quarantine_path)
         identity = None
     if identity is None:
         _check_empty(fs, directory)
@@ -125,7 +125,7 @@ def open_identity(
     record = record._replace(boot=record.boot + 1, runs=runs)
     identity = identity._replace(record=record)
     write_identity(fs, directory, identity)
-    return OpenedIdentity(identity, not identity.log_made, aside)
+    return OpenedIdentity(identity, not identity.log_made, quarantine_path)
 
 
 def read_identity(fs: FileSystem, directory: str) -> StoredIdentity | None:
@@ -168,7 +168,7 @@ def _checksum(content: Any) -> int:
 
 
 def _read(fs: FileSystem, path: str) -> StoredIdentity:
-    damaged = (
+    corrupt_message = (
         f"{path}: corrupt, so the node that owns this directory is unknown. Restore the volume "
         f"from an intact copy, or empty the directory to start as a new node"
     )
@@ -177,11 +177,11 @@ def _read(fs: FileSystem, path: str) -> StoredIdentity:
         content = value["identity"]
         checksum = value["crc32"]
         if checksum != _checksum(content):
-            raise CorruptLog(damaged)
+            raise CorruptLog(corrupt_message)
     except (ValueError, TypeError, KeyError, RecursionError) as error:
-        raise CorruptLog(damaged) from error
+        raise CorruptLog(corrupt_message) from error
     if not isinstance(content, dict):
-        raise CorruptLog(damaged)
+        raise CorruptLog(corrupt_message)
     if content.get("format") not in (FORMAT, FORMAT_LEVELLED, FORMAT_RECOVERING):
         raise ForeignDirectory(
             f"{path}: data format {content.get('format')}; this version of kvnode reads {FORMAT} to "
@@ -190,17 +190,17 @@ def _read(fs: FileSystem, path: str) -> StoredIdentity:
     level, promise_ms = content.get("level", 0), content.get("promise_ms", 0)
     recovery_index = content.get("recovery_index", 0)
     if any(type(number) is not int for number in (level, promise_ms, recovery_index)):
-        raise CorruptLog(damaged)
+        raise CorruptLog(corrupt_message)
     if level > LEVEL:
         raise DirectoryTooNew(
             f"{path}: data of feature level {level}, which only kvnode {release_of(level)} understands. "
             f"Nothing was changed"
         )
     if any(type(content.get(name)) is not kind for name, kind in _FIELDS.items()):
-        raise CorruptLog(damaged)
+        raise CorruptLog(corrupt_message)
     peers, runs = _read_peers(content.get("peers", [])), content.get("runs", [])
     if peers is None or not isinstance(runs, list) or any(type(run) is not int for run in runs):
-        raise CorruptLog(damaged)
+        raise CorruptLog(corrupt_message)
     record = IdentityRecord(
         node_id=NodeId(content["node_id"]),
         name=content["name"],

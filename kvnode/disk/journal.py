@@ -398,23 +398,23 @@ class ThreadJournal:
         took_s = 0.0
         pause_s = None if self._core.is_at_rest else REST_S
         while not closing:
-            taken, closing = self._take(pause_s)
-            if closing and not taken:
+            group, closing = self._take(pause_s)
+            if closing and not group:
                 return
             # Read the failure only now, so that one raised on the loop applies to the calls queued
             # after it.
             started, syncs = time.monotonic(), self._core.syncs
-            failure = self._failure or self._execute(taken)
-            if taken and self._core.syncs > syncs:  # an empty save does not measure the disk
+            failure = self._failure or self._execute(group)
+            if group and self._core.syncs > syncs:  # an empty save does not measure the disk
                 took_s = time.monotonic() - started
-            pause_s = max(REST_S, min(REST_FACTOR * took_s, REST_MAX_S)) if taken else None
+            pause_s = max(REST_S, min(REST_FACTOR * took_s, REST_MAX_S)) if group else None
             try:
                 self._loop.call_soon_threadsafe(
-                    self._complete_group, [done for _, done in taken], failure
+                    self._complete_group, [done for _, done in group], failure
                 )
             except RuntimeError:
                 return  # the loop was closed, so no callback can run
-            if taken and took_s >= SLOW_GROUP_S:
+            if group and took_s >= SLOW_GROUP_S:
                 continue
             # Do one piece of housekeeping after each group, and continue while the queue is empty.
             while failure is None and self._core.maintain() and self._queue.empty():
@@ -426,17 +426,17 @@ class ThreadJournal:
         The list is empty if no call arrives within ``pause_s``.
         """
         queue = self._queue
-        taken: list[_Call] = []
+        group: list[_Call] = []
         try:
             call = queue.get(timeout=pause_s)
         except Empty:
-            return taken, False
+            return group, False
         while call is not None:
-            taken.append(call)
+            group.append(call)
             if queue.empty():
-                return taken, False
+                return group, False
             call = queue.get_nowait()
-        return taken, True
+        return group, True
 
     def _execute(self, taken: list[_Call]) -> KvnodeError | None:
         """Execute a group, or ``rest`` if it is empty. Return the failure of this or an earlier group."""

@@ -89,7 +89,7 @@ class SegmentedLog:
                 f"{directory}: {free // 1024} KiB free; a new log needs at least "
                 f"{FREE_BYTES_MIN // 1024} KiB. Use a larger volume or free some space"
             )
-        _make_segment(fs, directory, SpareSegment(fs, directory), 1, base.last.index + 1, 0)
+        _create_segment(fs, directory, SpareSegment(fs, directory), 1, base.last.index + 1, 0)
         write_base(fs, directory, BaseRecord(base, 1))
 
     @staticmethod
@@ -148,8 +148,8 @@ class SegmentedLog:
         log._offset = scanned.end
         if entries:
             log.last_index = entries[-1].index
-        for segment, found_there in zip(segments[-2:], scans[-2:], strict=True):
-            _rewrite_last_frame(fs, segment, found_there)
+        for segment, segment_scan in zip(segments[-2:], scans[-2:], strict=True):
+            _rewrite_last_frame(fs, segment, segment_scan)
         if scanned.torn:
             log._clear_tail()
         write_base(fs, directory, record)
@@ -215,7 +215,7 @@ class SegmentedLog:
 
         The new segment is created first, and is ignored until the base file names it.
         """
-        segment = self._make_next(base.last.index + 1, 0)
+        segment = self._create_next_segment(base.last.index + 1, 0)
         self._set_base(BaseRecord(base, segment.sequence))
         dropped, self._live = self._live, [segment]
         self.last_index = base.last.index
@@ -256,16 +256,16 @@ class SegmentedLog:
         detected. An unsealed segment has at most an empty successor, left by a crash between the two
         steps.
         """
-        segment = self._make_next(first_index, need)
+        segment = self._create_next_segment(first_index, need)
         old = self._live[-1]
         self._file.pwrite(encode_seal(old.seed, self._offset, first_index), self._offset)
         self._sync()
         self._live.append(segment)
         self._use(segment)
 
-    def _make_next(self, first_index: int, need: int) -> _Segment:
+    def _create_next_segment(self, first_index: int, need: int) -> _Segment:
         sequence = self._live[-1].sequence + 1
-        return _make_segment(self._fs, self._directory, self._spare, sequence, first_index, need)
+        return _create_segment(self._fs, self._directory, self._spare, sequence, first_index, need)
 
     def _use(self, segment: _Segment) -> None:
         self._file.close()
@@ -424,7 +424,7 @@ def _check_unused(fs: FileSystem, path: str, sequence: int, before: str, last: b
         )
 
 
-def _make_segment(
+def _create_segment(
     fs: FileSystem, directory: str, spare: SpareSegment, sequence: int, first_index: int, need: int
 ) -> _Segment:
     """Create a segment file. It is complete and durable before it gets its final name (RC-9)."""

@@ -69,25 +69,25 @@ class SpareSegment:
         if self._wanted < need:
             self.drop()
             self._begin(_size_for(self._fs.free_bytes(self._directory), need))
-        wanted, least = self._wanted, _round_up(need)
+        wanted, minimum = self._wanted, _round_up(need)
         try:
             self._grow(wanted)
         except DiskFull:
-            if wanted <= least:
+            if wanted <= minimum:
                 raise
-            self._begin(least)
-            self._grow(least)
+            self._begin(minimum)
+            self._grow(minimum)
         size = self._wanted
         self._close()
         return size
 
     def drop(self) -> bool:
         """Remove the file, and return whether it existed."""
-        had = self._wanted > 0
+        existed = self._wanted > 0
         self._close()
-        if had:
+        if existed:
             self._fs.unlink(self.path)
-        return had
+        return existed
 
     def close(self) -> None:
         """Close the file. The next start removes it."""
@@ -117,8 +117,8 @@ class SpareSegment:
 
 def _size_for(free: int, need: int) -> int:
     """Return the size of a new segment: a bounded fraction of the free space, but at least ``need``."""
-    share = min(max(_round_up(free // SEGMENT_FREE_SHARE), SEGMENT_BYTES_MIN), SEGMENT_BYTES_MAX)
-    return max(_round_up(need), share)
+    fraction = min(max(_round_up(free // SEGMENT_FREE_SHARE), SEGMENT_BYTES_MIN), SEGMENT_BYTES_MAX)
+    return max(_round_up(need), fraction)
 
 
 def _round_up(size: int) -> int:

@@ -1,12 +1,12 @@
 """Runs long work in slices, so that it never stalls the event loop (RC-69).
 
 - ``steps`` defines how such work is written: as a generator that yields None after each short step and
-  returns its result. It also has the two functions that run one slice: ``take_share`` for a generator and
+  returns its result. It also has the two functions that run one slice: ``run_slice`` for a generator and
   ``drain`` for a queue of small items. It needs no clock and no event loop, so the store can import it.
-- ``budget`` decides when a slice ends. ``Share`` is a time budget per event-loop iteration, and ``deadline``
-  is a budget for a single slice. ``Backlog`` is a FIFO queue of generators that reschedules itself.
+- ``budget`` decides when a slice ends. ``TimeBudget`` is a budget per loop iteration, and ``deadline``
+  is a budget for a single slice. ``WorkQueue`` is a FIFO queue of generators that reschedules itself.
 - ``budget_table`` lists the time budget of every kind of work.
 
-A caller that does not use ``Backlog`` decides when its next slice runs. For example, blocking queries first
+A caller that does not use ``WorkQueue`` decides when its next slice runs. For example, blocking queries first
 confirm leadership again, and DNS lookups are served round-robin.
 """

@@ -46,7 +46,7 @@ def apply_entries(
     Raises:
         InvariantBroken: See ``Store.apply_batch``.
     """
-    kept = len(digests)
+    ring_size = len(digests)
     offset = batch.index_offset
     for position in range(len(results), min(len(entries), len(results) + ENTRIES_PER_STEP)):
         if len(batch.overlay) > rows_max:
@@ -62,14 +62,14 @@ def apply_entries(
             if handler is None:
                 raise InvariantBroken(f"entry {index} holds an unknown command: {command!r}")
             try:
-                done = handler(batch, index + offset, command)
+                outcome = handler(batch, index + offset, command)
             except UNSTORABLE as error:
                 raise unstorable(index, command, error) from error
-            if not isinstance(done, Result):
-                return done
-            results.append(done)
+            if not isinstance(outcome, Result):
+                return outcome
+            results.append(outcome)
         # The batch is not committed yet, but ``Store.digest_at`` ignores slots above the applied index.
-        digests[index % kept] = batch.digest
+        digests[index % ring_size] = batch.digest
     return None
 
 

@@ -65,7 +65,7 @@ _SUMS = ("count", "tree_tombstones", "sessions", "history_rows", "history_bytes"
 _INDEXES = ("kv_index", "tombstones_index", "session_index")
 
 _BLOCK: Final = 512
-"""Raw keys per block of an ``_SortedKeys``. A block is split when it reaches twice this size."""
+"""Raw keys per block of a ``_SortedKeys``. A block is split when it reaches twice this size."""
 
 _ROWS_PER_STEP: Final = 64
 """Rows examined per step."""
@@ -83,7 +83,7 @@ _revision_head: Final = REVISION_HEAD.pack
 ApplyPrecomputed = Callable[..., Steps[Any]]
 """Applies a precomputed command, given a batch, the entry's index and the command. Returns the result,
 or the number of deleted keys for ``KvDeleteTree``. Returns None without any effect if the
-precomputation does not match. See ``PreparedEntry.apply_to``.
+precomputation does not match. See ``PrecomputedEntry.apply_to``.
 """
 
 
@@ -234,10 +234,10 @@ class Batch:
         """Apply a command from its precomputed writes. Return None if there are none or they are
         outdated.
         """
-        done: Result | None = None
+        result: Result | None = None
         if self.precomputed is not None:
-            done = yield from self.precomputed(self, index, command)
-        return done
+            result = yield from self.precomputed(self, index, command)
+        return result
 
     def get(self, raw: bytes) -> bytes | None:
         """Return a record as this batch sees it, or None."""
@@ -298,8 +298,8 @@ class Batch:
         for start, stop in self.emptied:
             alive: list[bytes] = []
             rows = iter(self.overlay.items())
-            while len(alive) <= _ALIVE_MAX and (some := list(islice(rows, _ROWS_PER_STEP))):
-                alive += [raw for raw, row in some if row is not None and start <= raw < stop]
+            while len(alive) <= _ALIVE_MAX and (chunk := list(islice(rows, _ROWS_PER_STEP))):
+                alive += [raw for raw, row in chunk if row is not None and start <= raw < stop]
                 yield
             if len(alive) <= _ALIVE_MAX:
                 alive.sort()
@@ -397,13 +397,13 @@ class Batch:
         start = b"c" + _order(index)
         recorded: list[bytes] = []
         rows = iter(self.overlay)
-        while some := list(islice(rows, _ROWS_PER_STEP)):
-            recorded += [raw for raw in some if raw.startswith(start)]
+        while chunk := list(islice(rows, _ROWS_PER_STEP)):
+            recorded += [raw for raw in chunk if raw.startswith(start)]
             yield
         self._sorted = None
         for raw in recorded:
             row = self.overlay.pop(raw)
-            if row is None:  # see ``PreparedEntry.has_overflowed_history``
+            if row is None:  # see ``PrecomputedEntry.has_overflowed_history``
                 assert self.staged_rows is not None, "only precomputed changes are undone"
                 continue
             del self.overlay[b"r" + _width(len(raw) - 9) + raw[9:] + raw[1:9]]
@@ -421,16 +421,16 @@ class Batch:
     def forget(self, rows: Iterable[tuple[bytes, bytes]]) -> Steps[int]:
         """Remove the given rows of ``CHANGES`` and their revisions. Return their number."""
         overlay = self.overlay
-        forgotten = size = 0
+        removed = size = 0
         for raw, row in rows:
             overlay[raw] = None
             overlay[b"r" + _width(len(raw) - 9) + raw[9:] + raw[1:9]] = None
             size += change_bytes(raw, decode_change(raw, row))
-            forgotten += 1
+            removed += 1
             yield
-        self.history_rows -= forgotten
+        self.history_rows -= removed
         self.history_bytes -= size
-        return forgotten
+        return removed
 
     def add_tombstone(self, table: bytes, key: bytes, index: int) -> None:
         """Write a tombstone, replacing any older one for the same key."""
@@ -486,13 +486,13 @@ class Batch:
     def scan_in_order(self, start: bytes, stop: bytes) -> Rows:
         """Like ``scan``, but entirely in byte order. It must not be called on a fork."""
         overlay = self.overlay
-        mine = [
+        own_rows = [
             (raw, record)
             for raw in self._written(start, stop)
             if (record := overlay[raw]) is not None
         ]
         with closing(self._engine_scan(start, stop)) as rows:
-            yield from merge(mine, filter(lambda pair: pair[0] not in overlay, rows))
+            yield from merge(own_rows, filter(lambda pair: pair[0] not in overlay, rows))
 
     def meta(self, applied_index: int) -> Meta:
         """Return the meta record that describes the state after this batch."""

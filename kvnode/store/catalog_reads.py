@@ -186,10 +186,10 @@ class CatalogReader:
         folded, node = b"", None
         of_node: list[Check] = []
         for row in self._rows(BY_NAME, prefix):
-            place = b"" if row is None else row[0][begin:]
-            service = self._get(SERVICES + place, decode_service)
-            if service is not None and place.partition(b"\0")[0] != folded:
-                folded, node = place.partition(b"\0")[0], self.node(service.node)
+            suffix = b"" if row is None else row[0][begin:]
+            service = self._get(SERVICES + suffix, decode_service)
+            if service is not None and suffix.partition(b"\0")[0] != folded:
+                folded, node = suffix.partition(b"\0")[0], self.node(service.node)
                 of_node = self.checks_of(service.node, "") if checks else []
             if service is None or node is None:
                 yield None

@@ -79,13 +79,13 @@ class PageWalk:
                         self._seek_past(subtree)
                         return True
                 else:
-                    subtree, seen = self._cut(raw), 0
+                    subtree, seen = self._truncate(raw), 0
                     if not self._take(take, subtree or raw, record):
                         return False
                 yield
         return False
 
-    def _cut(self, raw: bytes) -> bytes | None:
+    def _truncate(self, raw: bytes) -> bytes | None:
         separator = self._separator
         at = raw.find(separator, self._cut_from) if separator else -1
         return raw[: at + len(separator)] if at >= 0 else None

@@ -231,19 +231,19 @@ class PrecomputedTree(PrecomputedEntry):
             written.read_from(self._snapshot)
             yield from written.restart_history_if_full(self._index, *self._range)
             written.read_from(self._engine)
-        rows = self._deleting()
+        rows = self._delete_writes()
         first = next(rows, None)
         return None if first is None else chain([first], rows)
 
-    def _deleting(self) -> Iterator[Write]:
+    def _delete_writes(self) -> Iterator[Write]:
         """Yield the writes of the delete lazily, because they may not all fit into memory."""
         written = self._written
         with closing(self._snapshot.scan(*self._range)) as rows:
-            while some := list(islice(rows, _ROWS_PER_STEP)):
-                self.keys += finish(delete_rows(written, self._index, some))
-                self._history_bytes += sum(_history_bytes(raw, old) for raw, old in some)
-                done, written.overlay = written.overlay, {}
-                yield from done.items()
+            while chunk := list(islice(rows, _ROWS_PER_STEP)):
+                self.keys += finish(delete_rows(written, self._index, chunk))
+                self._history_bytes += sum(_history_bytes(raw, old) for raw, old in chunk)
+                writes, written.overlay = written.overlay, {}
+                yield from writes.items()
 
     def track_writes(self, overlay: Collection[bytes]) -> bool:
         """Save the previous record of each key in the tree that is about to change."""
@@ -269,9 +269,9 @@ class PrecomputedTree(PrecomputedEntry):
                 if self._is_recorded:
                     change = change_key(index, raw[1:]), encode_change(revision_size(old))
                     yield from batch.forget([change])
-            now = self._engine.get(raw)
-            if now is not None:
-                deleted += yield from delete_rows(batch, index, [(raw, now)])
+            current = self._engine.get(raw)
+            if current is not None:
+                deleted += yield from delete_rows(batch, index, [(raw, current)])
         return deleted
 
     def _fits(self, batch: Batch) -> bool:
@@ -291,8 +291,8 @@ class PrecomputedTree(PrecomputedEntry):
         before = self._before
         if not self._changed and batch.history_limit == before.history_limit:
             return batch.history_bytes >= before.history_bytes or size - _SLACK > stop
-        gone = sum(_history_bytes(raw, row) for raw, row in self._changed.items() if row)
-        return size - gone - _SLACK > stop
+        changed_bytes = sum(_history_bytes(raw, row) for raw, row in self._changed.items() if row)
+        return size - changed_bytes - _SLACK > stop
 
 
 class PrecomputedCommand(PrecomputedEntry):
@@ -311,8 +311,8 @@ class PrecomputedCommand(PrecomputedEntry):
     def _compute(self) -> Steps[Iterable[Write] | None]:
         written = self._written
         written.read_from(self._read)
-        done = HANDLERS[type(self.command)](written, self._index, self.command)
-        self._result = done if isinstance(done, Result) else (yield from done)
+        outcome = HANDLERS[type(self.command)](written, self._index, self.command)
+        self._result = outcome if isinstance(outcome, Result) else (yield from outcome)
         self.keys = len(written.changes)
         written.read_from(self._engine)
         return written.overlay.items() or None

@@ -162,7 +162,7 @@ class ReadableStore:
         return find(self.engine.get, raw, decode_session)
 
     def sessions(self, *, after: str = "", limit: int | None = None) -> list[Session]:
-        """Return the sessions with an id above ``after``, in the order of their ids."""
+        """Return the sessions with an ID above ``after``, in ID order."""
         rows = self._rows(SESSIONS, after.encode("ascii"), limit)
         return [decode_session(raw, record) for raw, record in rows]
 

@@ -82,7 +82,7 @@ Row = tuple[bytes, bytes]
 
 
 class Dump(Iterator[bytes]):
-    """An iterator over the chunks of an engine snapshot. It may be used in any one thread.
+    """An iterator over the chunks of an engine snapshot. Any single thread may use it.
 
     It must be closed, even after it is exhausted. Reading a chunk takes a few milliseconds.
 

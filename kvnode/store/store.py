@@ -126,8 +126,8 @@ class Store(ReadableStore):
         """The cached result of ``events``."""
         self._ring_first = self._ring_last = self._meta.applied_index
         self._ring[self._ring_first % DIGESTS_KEPT] = self._meta.digest
-        done = restore.read_restore_record(engine.get, restore.DONE_KEY)
-        self.restored_index = done.number if done is not None else 0
+        last_restore = restore.read_restore_record(engine.get, restore.DONE_KEY)
+        self.restored_index = last_restore.number if last_restore is not None else 0
         self.engine = engine
 
     # --- writing ---------------------------------------------------------------------------
@@ -213,8 +213,8 @@ class Store(ReadableStore):
             yield from self.engine.writing(batch.writes(meta), batch.staged_rows)
         for start, stop in empty:
             self.engine.note_empty(start, stop)
-        is_over = precomputed is not None and last >= precomputed.at
-        if is_over:
+        is_precomputation_over = precomputed is not None and last >= precomputed.at
+        if is_precomputation_over:
             self.discard_precomputed()
         self._take_effect(meta, entries[0][0])
         if batch.event_fired:
@@ -223,7 +223,7 @@ class Store(ReadableStore):
         yield from self._notify(batch.changes)
         if is_large:
             self.leftovers.append(free(batch.overlay))
-        if precomputed is not None and is_over:
+        if precomputed is not None and is_precomputation_over:
             self.leftovers.append(precomputed.free())
         return results
 
@@ -334,10 +334,10 @@ class Store(ReadableStore):
         self.discard_precomputed()
         self._open(engine)
         index = self._meta.data_index
-        anything: list[Change] = [KeyChange(index, b"", True), SessionChange(index, "", None)]
-        anything += [EventFired(index), TtlChange(b"", 0, 0)]
-        anything += [IndexChange(index, b""), CheckChange(None)]
-        finish(self._notify(anything))
+        changes: list[Change] = [KeyChange(index, b"", True), SessionChange(index, "", None)]
+        changes += [EventFired(index), TtlChange(b"", 0, 0)]
+        changes += [IndexChange(index, b""), CheckChange(None)]
+        finish(self._notify(changes))
         return old
 
     def is_restore_due(self, command: RestoreFinish) -> bool:

@@ -111,7 +111,7 @@ class View:
         return scan_in_chunks(self._snapshot.scan, start, stop)
 
     def rows(self, table: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the raw keys and records of one table, in byte order; in any one thread."""
+        """Yield the raw keys and records of one table, in byte order. Any single thread may call this."""
         return self._snapshot.scan(*key_range(table, b""))
 
     def close(self) -> None:
@@ -147,8 +147,8 @@ def prefix_index(
         if highest and meta.tree_tombstones:
             for size in range(1, len(prefix)):
                 raw = TREE_TOMBSTONES + prefix[:size]
-                around = get(raw)
-                if around is not None:
-                    highest = max(highest, decode_tombstone(raw, around))
+                enclosing = get(raw)
+                if enclosing is not None:
+                    highest = max(highest, decode_tombstone(raw, enclosing))
                 yield
     return highest if prefix and highest else meta.kv_index

@@ -95,10 +95,10 @@ def acl_records(view: View) -> Iterator[bytes]:
         yield write_record(records.ACL_TOKEN, _token_fields(view, token))
     for policy in find_all(view, Policy):
         datacenters = list(policy.datacenters) or None
-        fields = _described(policy) | {b"Rules": policy.rules, b"Datacenters": datacenters}
+        fields = _common_fields(policy) | {b"Rules": policy.rules, b"Datacenters": datacenters}
         yield write_record(records.ACL_POLICY, fields)
     for role in list(find_all(view, Role)):
-        yield write_record(records.ACL_ROLE, _described(role) | _grants(view, role.grants))
+        yield write_record(records.ACL_ROLE, _common_fields(role) | _grants(view, role.grants))
     for rule in find_all(view, BindingRule):
         yield write_record(
             records.ACL_BINDING_RULE,
@@ -157,7 +157,7 @@ def _pruned(value: object, depth: int) -> object:
     return value
 
 
-def _described(value: Policy | Role) -> Fields:
+def _common_fields(value: Policy | Role) -> Fields:
     head = {b"ID": value.row_id, b"Name": value.name, b"Description": value.description}
     return {**head, **indexes(value)}
 
@@ -241,7 +241,7 @@ class AclReader:
         self._rules: list[BindingRule] = []
 
     def add_index(self, fields: Fields) -> None:
-        """Read a table index, which may record that the one ACL bootstrap has been used."""
+        """Read a table index, which may record that the ACL system was already bootstrapped."""
         if raw_bytes(fields, b"Key") == _BOOTSTRAPPED and (index := number(fields, b"Value")):
             self._records[BOOTSTRAP] = AclRecord(AclPut(*BOOTSTRAP, b""), index, index)
 
@@ -278,7 +278,7 @@ class AclReader:
     def finish(self) -> ArchivedAcls:
         """Return everything that was read."""
         for rule in self._rules:
-            if reason := self._problem_of(rule):
+            if reason := self._omission_reason(rule):
                 self._omissions.add("binding rule", reason, f"{rule.method}/{rule.row_id}")
             else:
                 self._store([put(rule)], rule.create_index, rule.modify_index)
@@ -286,7 +286,7 @@ class AclReader:
         ordered = sorted(self._records.values(), key=lambda one: one.row.kind not in first)
         return ArchivedAcls(tuple(ordered), self._omissions.all(), tuple(self._warnings))
 
-    def _problem_of(self, rule: BindingRule) -> str:
+    def _omission_reason(self, rule: BindingRule) -> str:
         if (ROW_KINDS[AuthMethod], rule.method) not in self._records:
             return "its auth method was not restored"
         if rule.bind_type not in BIND_TYPES:

@@ -51,7 +51,9 @@ from kvnode.store.view import View
 
 _MEMBER: Final = {EXTRA: {b"Member": True}}
 """Marks the records of a node that is a member of a kvnode cluster."""
-_OF_AGENT: Final = "it belongs to a Consul agent; register it again through a kvnode agent"
+_CONSUL_AGENT_REASON: Final = (
+    "it belongs to a Consul agent; register it again through a kvnode agent"
+)
 _is_consul_meta_key: Final = re.compile(r"(?!consul-)[A-Za-z0-9_-]{1,128}").fullmatch
 _CONSUL_META_VALUE_BYTES: Final = 512
 _CONSUL_META_PAIRS: Final = 64
@@ -64,8 +66,8 @@ _UNSUPPORTED_CHECKS: Final = (b"GRPC", b"UDP", b"H2PING", b"OSService", b"Script
 
 def catalog_records(view: View, datacenter: str) -> Iterator[bytes]:
     """Yield a record for each node, service and check."""
-    registry = CatalogReader(view)
-    for node in registry.nodes():
+    catalog = CatalogReader(view)
+    for node in catalog.nodes():
         head: Fields = {
             b"ID": node.node_id,
             b"Node": node.name,
@@ -74,12 +76,12 @@ def catalog_records(view: View, datacenter: str) -> Iterator[bytes]:
             b"TaggedAddresses": dict(node.tagged_addresses) or None,
             b"NodeMeta": dict(node.meta) or None,
             **indexes(node),
-            **(_MEMBER if registry.check(node.name, MEMBER_CHECK) is not None else {}),
+            **(_MEMBER if catalog.check(node.name, MEMBER_CHECK) is not None else {}),
         }
         yield write_record(REGISTER, head)
-        for service in list(registry.services(node.name)):
+        for service in list(catalog.services(node.name)):
             yield write_record(REGISTER, {**head, b"Service": _service_fields(service)})
-        for check in list(registry.checks(node.name)):
+        for check in list(catalog.checks(node.name)):
             yield write_record(REGISTER, {**head, b"Check": _check_fields(check)})
 
 
@@ -196,7 +198,7 @@ class CatalogRecordReader:
             BadArchive: The record is malformed.
         """
         name = text(fields, b"Node")
-        service, check = _part(fields, b"Service"), _part(fields, b"Check")
+        service, check = _map_field(fields, b"Service"), _map_field(fields, b"Check")
         if text(fields, b"PeerName"):
             self._omit(name, service, check, "it was imported from a cluster peer")
             return
@@ -212,10 +214,10 @@ class CatalogRecordReader:
             if (known := self._nodes.pop(key, None)) is not None:
                 for records in (known.services, known.checks):
                     for one in records.values():
-                        omit_record(self._omissions, one, _OF_AGENT)
+                        omit_record(self._omissions, one, _CONSUL_AGENT_REASON)
         if key in self._agents:
             if service or check:
-                self._omit(name, service, check, _OF_AGENT)
+                self._omit(name, service, check, _CONSUL_AGENT_REASON)
             return
         self._weights[key] += weight
         self.weight += weight
@@ -243,7 +245,7 @@ class CatalogRecordReader:
             if fold(each.node) != fold(name):
                 raise BadArchive(f"a check of {name[:60]!r} names another node")
             found.checks[fold(each.check_id)] = each
-            if any(map(_part(check, b"Definition").get, _UNSUPPORTED_CHECKS)):
+            if any(map(_map_field(check, b"Definition").get, _UNSUPPORTED_CHECKS)):
                 reason = "kvnode stores only HTTP, TCP and TTL definitions"
                 self._omissions.add("check definition", reason, f"{name}/{each.check_id}")
 
@@ -305,15 +307,15 @@ def _node(fields: Fields, name: str) -> Node:
 
 def _default_port(fields: Fields) -> int:
     """Return the default port of a service that has a list of ``Ports``; 0 if it has none."""
-    ports = [_part({b"Ports": port}, b"Ports") for port in list_field(fields, b"Ports")]
+    ports = [_map_field({b"Ports": port}, b"Ports") for port in list_field(fields, b"Ports")]
     defaults = [port for port in ports if port.get(b"Default") is True] or ports
     return _signed(defaults[0], b"Port") if defaults else 0
 
 
 def _service(fields: Fields, node: str) -> Service:
-    weights = _part(fields, b"Weights")
-    addresses = _part(fields, b"TaggedAddresses")
-    tagged = [(_text(name), _part(addresses, name)) for name in addresses]
+    weights = _map_field(fields, b"Weights")
+    addresses = _map_field(fields, b"TaggedAddresses")
+    tagged = [(_decode_key(name), _map_field(addresses, name)) for name in addresses]
     return Service(
         node,
         text(fields, b"ID"),
@@ -331,8 +333,8 @@ def _service(fields: Fields, node: str) -> Service:
 
 def _check(fields: Fields, node: str) -> Check:
     create_index, modify_index = read_indexes(fields)
-    definition = _part(fields, b"Definition")
-    headers = _part(definition, b"Header")
+    definition = _map_field(fields, b"Definition")
+    headers = _map_field(definition, b"Header")
     return Check(
         node,
         text(fields, b"CheckID"),
@@ -347,7 +349,7 @@ def _check(fields: Fields, node: str) -> Check:
         definition=CheckDefinition(
             text(definition, b"HTTP"),
             text(definition, b"Method"),
-            tuple(sorted((_text(name), text_list(headers, name)) for name in headers)),
+            tuple(sorted((_decode_key(name), text_list(headers, name)) for name in headers)),
             text(definition, b"Body"),
             definition.get(b"TLSSkipVerify") is True,
             text(definition, b"TCP"),
@@ -372,17 +374,17 @@ def _signed(fields: Fields, name: bytes) -> int:
     return number(fields, name, -INT64_MAX, INT64_MAX)
 
 
-def _part(fields: Fields, name: Any) -> Fields:
+def _map_field(fields: Fields, name: Any) -> Fields:
     found = fields.get(name) or {}
-    if not isinstance(found, dict) or any(type(member) is not bytes for member in found):
+    if not isinstance(found, dict) or any(type(field_name) is not bytes for field_name in found):
         raise BadArchive(f"{name!r:.60} of a registration is not a map")
     return found
 
 
-def _text(name: Any) -> str:
+def _decode_key(name: Any) -> str:
     return text({b"name": name}, b"name")
 
 
 def _pairs(fields: Fields, name: bytes) -> Pairs:
-    found = _part(fields, name)
-    return tuple(sorted((_text(key), text(found, key)) for key in found))
+    found = _map_field(fields, name)
+    return tuple(sorted((_decode_key(key), text(found, key)) for key in found))

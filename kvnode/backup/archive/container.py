@@ -230,7 +230,7 @@ def _decode_meta(document: bytes) -> ArchiveMeta:
     try:
         value = json.loads(document)
         if not isinstance(value, dict):
-            raise TypeError("it is not a JSON object")  # noqa: TRY301  # one place words it
+            raise TypeError("it is not a JSON object")  # noqa: TRY301  # the except clause builds the message
         version = _number(value, "Version")
         if version != 1:
             raise ValueError(f"version {version} is not known")  # noqa: TRY301

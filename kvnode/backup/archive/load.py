@@ -121,27 +121,31 @@ def load(state: IO[bytes], index: int = 0) -> LoadedArchive:
 
 
 def _load(state: IO[bytes], index: int) -> LoadedArchive:
-    check = _FirstPass()
+    first_pass = _FirstPass()
     reader = Reader(state, _WANTED)
-    check.header(reader.header)
+    first_pass.header(reader.header)
     for record in reader.records():
-        check.record(record)
-    positions = _sorted_positions(state) if check.out_of_order else None
-    acls, catalog, queries = check.acls.finish(), check.catalog.finish(), check.queries.finish()
-    sessions = tuple(check.sessions.values())
+        first_pass.record(record)
+    positions = _sorted_positions(state) if first_pass.out_of_order else None
+    acls, catalog, queries = (
+        first_pass.acls.finish(),
+        first_pass.catalog.finish(),
+        first_pass.queries.finish(),
+    )
+    sessions = tuple(first_pass.sessions.values())
     indexed: list[Any] = [*sessions, *acls.records, *queries]
     for node in catalog:
         indexed += (node.node, *node.services, *node.checks)
-    highest = max(1, index, check.highest_index, *(one.modify_index for one in indexed))
+    highest = max(1, index, first_pass.highest_index, *(one.modify_index for one in indexed))
     ARCHIVE_INDEX.check(highest)
     return LoadedArchive(
-        partial(_pieces, state, check, positions),
-        check.keys,
+        partial(_pieces, state, first_pass, positions),
+        first_pass.keys,
         sessions,
         highest,
-        {_name(kind): count for kind, count in sorted(check.skipped.items())},
-        check.omissions.all(),
-        check.count_orphaned_locks(),
+        {_name(kind): count for kind, count in sorted(first_pass.skipped.items())},
+        first_pass.omissions.all(),
+        first_pass.count_orphaned_locks(),
         acls,
         catalog,
         queries,
@@ -191,7 +195,7 @@ class _FirstPass:
         elif kind == records.TABLE_INDEX:
             self.acls.add_index(fields)
         else:
-            self._hold(kind, fields, size + _RECORD_OVERHEAD)
+            self._collect(kind, fields, size + _RECORD_OVERHEAD)
 
     def _skip(self, kind: int) -> None:
         if kind == records.TOMBSTONE:
@@ -200,7 +204,7 @@ class _FirstPass:
         if kind not in _INTERNAL:
             self.omissions.add(_name(kind), "kvnode does not have this feature of Consul")
 
-    def _hold(self, kind: int, fields: Fields, weight: int) -> None:
+    def _collect(self, kind: int, fields: Fields, weight: int) -> None:
         """Read a record that stays in memory."""
         ARCHIVE_MEMORY.check(self._weight + self.catalog.weight + weight)
         if kind == records.REGISTER:

@@ -116,8 +116,8 @@ def _fields(pair: KVPair) -> Fields:
 def _session(raw: bytes, record: bytes) -> Fields:
     session = decode_session(raw, record)
     services = [
-        {b"ID": name.encode(), b"Namespace": space.encode()}
-        for name, space in session.service_checks
+        {b"ID": name.encode(), b"Namespace": namespace.encode()}
+        for name, namespace in session.service_checks
     ]
     return {
         b"Behavior": b"delete" if session.behavior == DELETE else b"release",

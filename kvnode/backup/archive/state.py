@@ -236,7 +236,7 @@ def number(fields: Fields, name: bytes, lo: int = 0, hi: int = (1 << 64) - 1) ->
     """
     value = fields.get(name, 0)
     if type(value) is not int or not lo <= value <= hi:
-        raise BadArchive(f"{_shown(name)} of a record is {value!r:.60}")
+        raise BadArchive(f"{_display_name(name)} of a record is {value!r:.60}")
     return value
 
 
@@ -250,7 +250,7 @@ def raw_bytes(fields: Fields, name: bytes) -> bytes:
     if value is None:
         return b""
     if type(value) is not bytes:
-        raise BadArchive(f"{_shown(name)} of a record is {value!r:.60}")
+        raise BadArchive(f"{_display_name(name)} of a record is {value!r:.60}")
     return value
 
 
@@ -269,7 +269,7 @@ def list_field(fields: Fields, name: bytes) -> list[Any]:
     if value is None:
         return []
     if not isinstance(value, list):
-        raise BadArchive(f"{_shown(name)} of a record is not a list")
+        raise BadArchive(f"{_display_name(name)} of a record is not a list")
     return value
 
 
@@ -279,11 +279,11 @@ def text_list(fields: Fields, name: bytes) -> tuple[str, ...]:
     """
     found = list_field(fields, name)
     if not all(type(item) is bytes for item in found):
-        raise BadArchive(f"{_shown(name)} of a record is not a list of strings")
+        raise BadArchive(f"{_display_name(name)} of a record is not a list of strings")
     return tuple([item.decode("utf-8", "replace") for item in found])
 
 
-def _shown(name: bytes) -> str:
+def _display_name(name: bytes) -> str:
     """Shorten and decode a field name for an error message. The name may come from the archive."""
     return name[:60].decode("utf-8", "replace")
 
@@ -295,7 +295,7 @@ def as_json(value: Any) -> str:
         BadArchive: The value contains a type that JSON does not have, or is nested too deeply.
     """
     try:
-        return json.dumps(_plain(value), sort_keys=True)
+        return json.dumps(_to_json_value(value), sort_keys=True)
     except RecursionError as error:
         raise BadArchive("a record is nested too deeply") from error
 
@@ -333,14 +333,14 @@ def _with_surrogates(data: bytes) -> str:
         return data.decode("utf-8", "replace")
 
 
-def _plain(value: Any) -> Any:
+def _to_json_value(value: Any) -> Any:
     match value:
         case bytes():
             return _with_surrogates(value)
         case dict():
-            return {str(_plain(name)): _plain(member) for name, member in value.items()}
+            return {str(_to_json_value(name)): _to_json_value(item) for name, item in value.items()}
         case list():
-            return [_plain(item) for item in value]
+            return [_to_json_value(item) for item in value]
         case str() | int() | float() | None:
             return value
         case _:

@@ -194,7 +194,7 @@ def _empty() -> Rows:
     yield from ()
 
 
-def _open(held: Any) -> Any:
+def _require_open(held: Any) -> Any:
     if held is None:
         raise InvariantBroken("a closed snapshot was read")
     return held
@@ -220,7 +220,7 @@ class RocksSnapshot:
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key, or None if it does not exist."""
-        rows = _open(self._rows)
+        rows = _require_open(self._rows)
         try:
             value: bytes = rows[key]
         except Exception as error:
@@ -231,7 +231,7 @@ class RocksSnapshot:
 
     def scan(self, start: bytes, stop: bytes | None, *, reverse: bool = False) -> Rows:
         """Yield the rows in ``[start, stop)``."""
-        engine, iterator = self._engine, _open(self._iterator)
+        engine, iterator = self._engine, _require_open(self._iterator)
         if engine.writes == self._writes:
             rows = engine.scan(start, stop, reverse=reverse)
             if engine.writes == self._writes:  # another thread may have written in the meantime
@@ -334,9 +334,9 @@ class RocksEngine:
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key, or None if it does not exist."""
-        recent = self._recent.get(key)
-        if recent is not None:
-            return recent
+        cached = self._recent.get(key)
+        if cached is not None:
+            return cached
         try:
             value: bytes | None = self._db.get(key)
         except Exception as error:
@@ -471,9 +471,9 @@ class RocksEngine:
     def _new_table(self) -> SstFile:
         self._tables += 1
         options = _options(Config(block_cache_bytes=0), create=False)
-        form = BlockBasedOptions()
-        form.set_block_size(TABLE_BLOCK_BYTES)
-        options.set_block_based_table_factory(form)
+        table_options = BlockBasedOptions()
+        table_options.set_block_size(TABLE_BLOCK_BYTES)
+        options.set_block_based_table_factory(table_options)
         return SstFile(self.path / f"{TABLE_NAME}-{self._tables}", options)
 
     def _complete(self, table: SstFile) -> None:
@@ -514,12 +514,12 @@ class RocksEngine:
                 self._db.property_int_value("rocksdb.total-sst-files-size") or 0
             ) > RECLAIM_BYTES_MAX:
                 return
-            alive = 0
+            live_bytes = 0
             with closing(self.scan(b"", None)) as rows:
                 for key, row in rows:
-                    alive += len(key) + len(row)
+                    live_bytes += len(key) + len(row)
                     yield_gil()
-            if alive + alive // 4 + RECLAIM_SPARE_BYTES > free:
+            if live_bytes + live_bytes // 4 + RECLAIM_SPARE_BYTES > free:
                 return
             self._db.flush()
             self._db.compact_range(None, None)

@@ -32,10 +32,10 @@ def _limit(root: Path) -> int:
             path = mount / group.lstrip("/")
             # A container may see its own cgroup as the root, while the path still has the host's name
             # for it.
-            for place in (path, *path.parents):
+            for directory in (path, *path.parents):
                 # the limit is "max", or the cgroup is not visible
                 with suppress(OSError, ValueError):
-                    limit = min(limit, int((place / name).read_text()))
-                if place == mount:
+                    limit = min(limit, int((directory / name).read_text()))
+                if directory == mount:
                     break
     return limit

@@ -50,8 +50,8 @@ class _Run:
         yield from repeat(None, DEFAULT_STRIDE)
 
     def read(self, file: IO[bytes]) -> Iterator[Write]:
-        for place, length in self.blocks:
-            file.seek(place)
+        for offset, length in self.blocks:
+            file.seek(offset)
             yield from marshal.loads(zlib.decompress(file.read(length)))
 
 
@@ -62,8 +62,8 @@ def in_order(batch: Iterable[Write], file: IO[bytes]) -> Steps[Iterator[Write]]:
     # Group by the first key byte. Within a group, most rows arrive in order and need no merging.
     kinds: defaultdict[int, list[_Run]] = defaultdict(list)
     rows = iter(batch)
-    while some := list(islice(rows, PART_ROWS)):
-        for row in some:
+    while chunk := list(islice(rows, PART_ROWS)):
+        for row in chunk:
             runs = kinds[row[0][0]]
             if not runs or runs[-1].blocks:
                 runs.append(_Run())
@@ -83,11 +83,13 @@ def in_order(batch: Iterable[Write], file: IO[bytes]) -> Steps[Iterator[Write]]:
 
 
 def _merged(runs: list[_Run], file: IO[bytes]) -> Steps[Iterable[Write]]:
-    each = [run.read(file) for run in runs]
+    readers = [run.read(file) for run in runs]
     if all(one.last < other.first for one, other in pairwise(runs)):
-        return chain.from_iterable(each)
-    begun: list[Iterable[Write]] = []
-    for rows in each:  # start each run in its own step, or the first merged row would read them all
-        begun.append(chain([next(rows)], rows))
+        return chain.from_iterable(readers)
+    started: list[Iterable[Write]] = []
+    for (
+        rows
+    ) in readers:  # start each run in its own step, or the first merged row would read them all
+        started.append(chain([next(rows)], rows))
         yield
-    return merge(*begun)
+    return merge(*started)

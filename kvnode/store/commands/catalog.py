@@ -100,12 +100,12 @@ class Register(NamedTuple):
 @applies(Register, 11, adds_data=True)
 def register(batch: Batch, index: int, command: Register) -> Steps[Result]:
     """Apply a registration, or none of it if any part is invalid."""
-    part = batch.fork()
+    fork = batch.fork()
     try:
-        yield from register_in(part, index, command)
-    except RegistrationError as refusal:
-        return Result(Refused(RefusalReason.REGISTRY, key=str(refusal).encode()), index)
-    batch.merge(part)
+        yield from register_in(fork, index, command)
+    except RegistrationError as error:
+        return Result(Refused(RefusalReason.REGISTRY, key=str(error).encode()), index)
+    batch.merge(fork)
     return Result(True, index)
 
 
@@ -113,7 +113,7 @@ def register_in(batch: Batch, index: int, command: Register) -> Steps[None]:
     """Write a registration to a forked batch, which the caller must discard on error.
 
     Raises:
-        RegistrationRefused: A referenced node or service is missing, or the node name is taken.
+        RegistrationError: A referenced node or service is missing, or the node name is taken.
     """
     found = CatalogReader(batch).node(command.node)
     if command.record is not None and not (found is not None and command.skip_node_update):
@@ -156,8 +156,8 @@ class Deregister(NamedTuple):
 @applies(Deregister, 12)
 def deregister(batch: Batch, index: int, command: Deregister) -> Steps[Result]:
     """Remove a service, a check or a node."""
-    if (done := (yield from batch.apply_precomputed(index, command))) is not None:
-        return done
+    if (result := (yield from batch.apply_precomputed(index, command))) is not None:
+        return result
     node, service_id, check_id, if_critical, keeps_unbound = command
     if if_critical:
         check = CatalogReader(batch).check(node, if_critical)
@@ -358,7 +358,7 @@ def set_check(batch: Batch, index: int, check: Check, *, keep_status: bool = Fal
     """Write a check. If it is critical, invalidate the sessions that are bound to it.
 
     Raises:
-        RegistrationRefused: The check's node or service does not exist.
+        RegistrationError: The check's node or service does not exist.
     """
     node = CatalogReader(batch).node(check.node)
     if node is None:

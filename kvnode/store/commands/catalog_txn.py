@@ -80,8 +80,8 @@ def set_record(batch: Batch, index: int, wanted: AnyRecord) -> Steps[str]:
     """Write a record and return "", or return an error message. A failure can leave partial writes."""
     try:
         yield from register_in(batch, index, as_register(wanted))
-    except RegistrationError as refusal:
-        return refusal.reason
+    except RegistrationError as error:
+        return error.reason
     return ""
 
 

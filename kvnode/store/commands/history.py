@@ -128,23 +128,23 @@ class TrimHistory(NamedTuple):
 @applies(TrimHistory, 25)
 def trim_history(batch: Batch, index: int, command: TrimHistory) -> Steps[Result]:
     """Remove the oldest changes and update the history settings, without advancing any table index."""
-    upto = gone = min(command.upto, index)
-    forgotten = 0
+    upto = removed_upto = min(command.upto, index)
+    removed = 0
     if batch.history_rows and upto > batch.history_base:
         start = change_stop(batch.history_base)  # avoid scanning over rows that are already deleted
         at_most = TRIM_ROWS_MAX if read_level(batch.get) >= 1 else None
         with closing(batch.scan_in_order(start, change_stop(upto))) as rows:
-            forgotten = yield from batch.forget(islice(rows, at_most))
+            removed = yield from batch.forget(islice(rows, at_most))
             left = next(rows, None)
         if left is not None:
-            gone = decode_change_key(left[0])[0] - 1
+            removed_upto = decode_change_key(left[0])[0] - 1
             batch.emptied += ((start, left[0]),)  # the next trim begins at the same place
-    batch.history_base = max(batch.history_base, gone)
+    batch.history_base = max(batch.history_base, removed_upto)
     if not (command.recording and batch.recording):
         batch.history_floor = index  # the history has a gap up to this entry
     batch.history_floor = max(batch.history_floor, upto)
     batch.limit_history(command.recording, command.bytes_max)
-    return Result(forgotten, index)
+    return Result(removed, index)
 
 
 # --- reading -------------------------------------------------------------------------------------
@@ -214,10 +214,10 @@ def changes(
     elif complete:
         position = Position(meta.data_index, None)
     # Omit keys that one entry both created and deleted.
-    seen = tuple(
+    visible = tuple(
         [change for change in resolved if change.old is not None or change.new is not None]
     )
-    return Changes(seen, position, complete, whole)
+    return Changes(visible, position, complete, whole)
 
 
 class _Row(NamedTuple):

@@ -111,10 +111,10 @@ def decode_stored_result(raw: bytes, record: bytes) -> StoredResult:
     try:
         kind, value = unpack(record[body_end:])
         if kind == _OUTCOME:
-            pairs, problems, *more = value
+            pairs, errors, *more = value
             value = TxnOutcome(
                 tuple([KVPair(*pair) for pair in pairs]),
-                tuple([TxnError(*item) for item in problems]),
+                tuple([TxnError(*item) for item in errors]),
                 tuple([_record(*item) for records in more for item in records]),
             )
         elif kind == _REFUSED:
@@ -174,23 +174,23 @@ class Idempotent(NamedTuple):
 def run_idempotent(batch: Batch, index: int, command: Idempotent) -> Steps[Result]:
     """Execute a write, or return the stored result if it was already executed."""
     raw = unscoped = IDEMPOTENCY_KEYS + command.key
-    kept = find(batch.get, unscoped, decode_stored_result)
+    stored = find(batch.get, unscoped, decode_stored_result)
     if command.scope:
         raw = IDEMPOTENCY_KEYS + b"\0" + command.scope + command.key  # clients cannot send a NUL
         # The first attempt has no scope if it preceded an upgrade, or the enabling of ACLs.
-        if kept is None or kept.fingerprint != command.fingerprint:
-            kept = find(batch.get, raw, decode_stored_result)
-    if kept is not None:
-        if kept.fingerprint != command.fingerprint:
-            return Result(Refused(RefusalReason.OTHER_REQUEST, kept.index), index)
-        return Result(kept.value, kept.index, kept.modify_index)
+        if stored is None or stored.fingerprint != command.fingerprint:
+            stored = find(batch.get, raw, decode_stored_result)
+    if stored is not None:
+        if stored.fingerprint != command.fingerprint:
+            return Result(Refused(RefusalReason.OTHER_REQUEST, stored.index), index)
+        return Result(stored.value, stored.index, stored.modify_index)
     inner = command.command
-    done = HANDLERS[type(inner)](batch, index, inner)
-    result = done if isinstance(done, Result) else (yield from done)
+    outcome = HANDLERS[type(inner)](batch, index, inner)
+    result = outcome if isinstance(outcome, Result) else (yield from outcome)
     if isinstance(inner, SessionCreate) and result.value is True:
         result = result._replace(value=inner.session_id)
-    kept = StoredResult(index, result.modify_index, command.fingerprint, result.value)
-    batch.put(raw, encode_stored_result(raw, kept, command.result_bytes_max), None)
+    stored = StoredResult(index, result.modify_index, command.fingerprint, result.value)
+    batch.put(raw, encode_stored_result(raw, stored, command.result_bytes_max), None)
     batch.overlay[order_key(index, raw, IDEMPOTENCY_ORDER)] = b""
     count, floor = decode_count(batch.get(IDEMPOTENCY_COUNT))
     count += 1

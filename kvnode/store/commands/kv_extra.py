@@ -54,12 +54,12 @@ def add_to_key(batch: Batch, index: int, command: KvAdd) -> Result:
         return Result(Refused(RefusalReason.OVERFLOW), index)
     value = b"%d" % after
     if pair is None:
-        wanted = KVPair(key, value, 0, index, index, 0, "")
+        new_pair = KVPair(key, value, 0, index, index, 0, "")
     else:
         if after == before:
             value = pair.value
-        wanted = pair._replace(value=value, modify_index=index)
-    return Result(after, index, put_pair(batch, wanted, pair, old, Cause.ADD, ttl_ns or KEEP_TTL))
+        new_pair = pair._replace(value=value, modify_index=index)
+    return Result(after, index, put_pair(batch, new_pair, pair, old, Cause.ADD, ttl_ns or KEEP_TTL))
 
 
 EXPIRE_KEYS_MAX: Final = 1024
@@ -79,15 +79,15 @@ class KvExpire(NamedTuple):
 @applies(KvExpire, 32)
 def expire_keys(batch: Batch, index: int, command: KvExpire) -> Steps[Result]:
     """Delete each listed key if its TTL still has the given start index."""
-    gone = 0
+    deleted = 0
     for key, since in command.keys:
         old = batch.get(KV + key)
         ttl = None if old is None else ttl_of(old)
         if old is not None and ttl is not None and ttl[0] == since:
             drop_key(batch, index, key, old, Cause.EXPIRE)
-            gone += 1
+            deleted += 1
         yield
-    return Result(gone, index)
+    return Result(deleted, index)
 
 
 class _Source(NamedTuple):
@@ -126,23 +126,23 @@ class KvCopy(NamedTuple):
 @applies(KvCopy, 33, adds_data=True, idempotent=True)
 def copy_keys(batch: Batch, index: int, command: KvCopy) -> Steps[Result]:
     """Copy or move all selected keys, or change nothing and return the reason."""
-    if (done := (yield from batch.apply_precomputed(index, command))) is not None:
-        return done
+    if (result := (yield from batch.apply_precomputed(index, command))) is not None:
+        return result
     sources = yield from _sources(batch, command)
     if isinstance(sources, Refused):
         return Result(sources, index)
     if not sources:
         return Result(Refused(RefusalReason.NO_SOURCE), index)
-    refusal = _check_sources(sources, command)
-    if refusal is not None:
-        return Result(refusal, index)
-    leaving = {source.key for source in sources} if command.move else set()
+    rejection = _check_sources(sources, command)
+    if rejection is not None:
+        return Result(rejection, index)
+    moved_keys = {source.key for source in sources} if command.move else set()
     if command.cas is not None:
         if not matches(command.cas, batch.pair(sources[0].target)[1]):
             return Result(False, index)
     elif not command.overwrite:
         for source in sources:
-            if source.target not in leaving and batch.get(KV + source.target) is not None:
+            if source.target not in moved_keys and batch.get(KV + source.target) is not None:
                 return Result(Refused(RefusalReason.TARGET_EXISTS, 0, source.target), index)
             yield
     cause = Cause.MOVE if command.move else Cause.COPY
@@ -165,13 +165,13 @@ def _sources(batch: Batch, command: KvCopy) -> Steps[list[_Source] | Refused]:
         if old is not None and pair is not None:
             found.append(_Source(source, old, pair, target))
         return found
-    room = command.bytes_max
+    bytes_left = command.bytes_max
     with closing(batch.scan(*key_range(KV, source))) as rows:
         for raw, old in rows:
             key = raw[1:]
-            room -= len(raw) + len(old)
+            bytes_left -= len(raw) + len(old)
             # Both limits have the same error, because nodes can reach them in a different order.
-            if room < 0 or len(found) >= command.keys_max:
+            if bytes_left < 0 or len(found) >= command.keys_max:
                 return Refused(RefusalReason.TOO_MUCH)
             found.append(_Source(key, old, decode_key(raw, old), target + key[len(source) :]))
             yield
@@ -189,7 +189,7 @@ def _check_sources(sources: list[_Source], command: KvCopy) -> Refused | None:
 
 def _write_copy(batch: Batch, index: int, source: _Source, cause: Cause) -> None:
     old, former = batch.pair(source.target)
-    wanted = source.pair._replace(
+    new_pair = source.pair._replace(
         key=source.target,
         create_index=index,
         modify_index=index,
@@ -197,10 +197,10 @@ def _write_copy(batch: Batch, index: int, source: _Source, cause: Cause) -> None
         session="",
     )
     if former is not None:
-        wanted = wanted._replace(
+        new_pair = new_pair._replace(
             create_index=former.create_index,
             lock_index=former.lock_index,
             session=former.session,
         )
     ttl = ttl_of(source.record)
-    put_pair(batch, wanted, former, old, cause, 0 if ttl is None else ttl[1])
+    put_pair(batch, new_pair, former, old, cause, 0 if ttl is None else ttl[1])

@@ -105,7 +105,7 @@ PIECES: Final = RESTORE + b"\2"
 PIECES_END: Final = RESTORE + b"\3"
 """The first raw key after the pieces."""
 _NUMBER: Final = Struct(">Q")
-_NOTE: Final = Struct("<B36sQ")
+_RESTORE_RECORD: Final = Struct("<B36sQ")
 """The layout of a ``RestoreRecord``: version, restore ID and number."""
 _VERSION: Final = 1
 HEADER_KEY: Final = RESTORE + b"\3"
@@ -152,7 +152,7 @@ def read_restore_record(get: Callable[[bytes], bytes | None], raw: bytes) -> Res
     if record is None:
         return None
     try:
-        version, restore_id, number = _NOTE.unpack(record)
+        version, restore_id, number = _RESTORE_RECORD.unpack(record)
         if version != _VERSION:
             raise CorruptLog(f"the record {raw!r} of a restore has the unknown version {version}")
         return RestoreRecord(restore_id.decode("ascii"), number)
@@ -162,7 +162,7 @@ def read_restore_record(get: Callable[[bytes], bytes | None], raw: bytes) -> Res
 
 def encode_restore_record(restore_id: str, number: int) -> bytes:
     """Encode the record of ``DONE_KEY`` or ``HEAD_KEY``."""
-    return _NOTE.pack(_VERSION, restore_id.encode("ascii"), number)
+    return _RESTORE_RECORD.pack(_VERSION, restore_id.encode("ascii"), number)
 
 
 # --- commands ------------------------------------------------------------------------------
@@ -221,19 +221,21 @@ class RestoreFinish(NamedTuple):
 
 @applies(RestoreFinish, 71)
 def finish(batch: Batch, index: int, command: RestoreFinish) -> Result:
-    """Apply a ``RestoreFinish`` that changes no data. One that ``is_due`` is applied by ``Rebuild``."""
+    """Apply a ``RestoreFinish`` that changes no data. If ``is_due``, ``Rebuild`` applies it."""
     head = read_restore_record(batch.get, HEAD_KEY)
     if head != RestoreRecord(command.restore_id, command.pieces):
-        done = read_restore_record(batch.get, DONE_KEY)
-        return Result(done is not None and done.restore_id == command.restore_id, index)
-    refused = _failed_condition(batch.get, batch.count, command)
-    if refused is None:
+        last_restore = read_restore_record(batch.get, DONE_KEY)
+        return Result(
+            last_restore is not None and last_restore.restore_id == command.restore_id, index
+        )
+    rejection = _failed_condition(batch.get, batch.count, command)
+    if rejection is None:
         raise InvariantBroken(
             f"entry {index} finishes a restore, so it cannot be applied in a batch"
         )
-    if refused.reason != RULES_CHANGED:
+    if rejection.reason != RULES_CHANGED:
         _delete_pieces(batch, head)
-    return Result(refused, index)
+    return Result(rejection, index)
 
 
 def is_due(get: Callable[[bytes], bytes | None], keys: int, command: RestoreFinish) -> bool:
@@ -319,7 +321,7 @@ class Rebuild:
         self._last = (0, b"")
         self._sessions: set[str] = set()
         self._ended: dict[str, int] = {}
-        """The behavior of each session that is left out because a check would end it immediately."""
+        """The behavior of each session that is left out because a check would invalidate it immediately."""
         self._highest: int | None = None
         """The index in the header; None if the restore has no header."""
         self._catalog: CatalogMerge | None = None
@@ -395,9 +397,9 @@ class Rebuild:
         with closing(source.scan(META_KEY, META_KEY + b"\0")) as rows:
             self._former = decode_meta(next(rows)[1])
         self._index = max(index + self._former.index_offset, (self._highest or 0) + 1)
-        self._keep(source, KEPT)
+        self._copy_tables(source, KEPT)
         if self._highest is None:
-            self._keep(source, _KEPT_WITHOUT_HEADER)
+            self._copy_tables(source, _KEPT_WITHOUT_HEADER)
         else:
             self._catalog = CatalogMerge(source, AclMode(command.acls), self._put)
             self._catalog.keep()
@@ -422,10 +424,10 @@ class Rebuild:
                 raise CorruptLog(f"a restore has more than the expected {command.pieces} pieces")
         if self.defers_keys:
             self._batches.put(MOVE_KEY, _MOVE.encode(MOVE_KEY, 0, command.pieces))
-        self._end(command.restore_id, index)
+        self._write_final_rows(command.restore_id, index)
         return ""
 
-    def _keep(self, source: EngineSnapshot, tables: tuple[bytes, ...]) -> None:
+    def _copy_tables(self, source: EngineSnapshot, tables: tuple[bytes, ...]) -> None:
         """Copy whole tables from the state before the restore."""
         for table in tables:
             with closing(source.scan(*key_range(table, b""))) as rows:
@@ -452,10 +454,10 @@ class Rebuild:
             raise _Inconsistent(
                 f"the row {raw[:60]!r} requires a header at the start of the restore"
             )
-        place = (ORDER.index(table), raw)
-        if place <= self._last:
+        position = (ORDER.index(table), raw)
+        if position <= self._last:
             raise _Inconsistent(f"the row {raw[:60]!r} is a duplicate or out of order")
-        self._last = place
+        self._last = position
         if mark_of(raw, record[MARK_BYTES:]) != record[:MARK_BYTES]:
             raise _Inconsistent(f"the row {raw[:60]!r} does not match its checksum")
 
@@ -532,7 +534,7 @@ class Rebuild:
         session = decode_session(raw, record)
         if len(session.session_id) != SESSION_ID_CHARACTERS:
             raise _Inconsistent(f"{session.session_id[:60]!r} is not a session ID")
-        if self._is_ended(session):
+        if self._is_invalidated(session):
             self._ended[session.session_id] = session.behavior
             return b""
         self._sessions.add(session.session_id)
@@ -542,7 +544,7 @@ class Rebuild:
         create = min(self._clamp_index(session.create_index), modify)
         return encode_session(raw, session._replace(create_index=create, modify_index=modify))
 
-    def _is_ended(self, session: Session) -> bool:
+    def _is_invalidated(self, session: Session) -> bool:
         if self._catalog is not None:
             return self._catalog.ends(session)
         return any(fold(session.node, name) in self._critical for name in checks_of(session))
@@ -554,7 +556,7 @@ class Rebuild:
         self._batches.put(order_key(self._index, raw, DELAY_ORDER), b"")
         return encode_delay(raw, self._index, delay_ns)
 
-    def _end(self, restore_id: str, log_index: int) -> None:
+    def _write_final_rows(self, restore_id: str, log_index: int) -> None:
         """Write the remaining rows and the meta record."""
         index = self._index
         if self._catalog is not None:
@@ -593,9 +595,9 @@ def move_keys(old: Engine, new: Engine, step_bytes: int) -> None:
         CorruptLog: A piece is missing or corrupt.
         DiskFailed: An engine could not be written.
     """
-    record, done = new.get(MOVE_KEY), read_restore_record(new.get, DONE_KEY)
+    record, last_restore = new.get(MOVE_KEY), read_restore_record(new.get, DONE_KEY)
     assert record is not None, "keys are deferred"
-    assert done is not None, "both records were flushed before the switch"
+    assert last_restore is not None, "both records were flushed before the switch"
     number, pieces = _MOVE.decode(MOVE_KEY, record)
     batches = BatchedWriter(new)
     size = 0
@@ -604,7 +606,7 @@ def move_keys(old: Engine, new: Engine, step_bytes: int) -> None:
         if data is None:
             raise CorruptLog(f"piece {number} of a restore is missing")
         for raw, row in read_chunk(data)[1]:
-            if _is_settled(raw, row, done.number):
+            if _is_settled(raw, row, last_restore.number):
                 batches.put(raw, row)
         size += len(data)
         number += 1

@@ -1,8 +1,8 @@
 """Merges the catalog, the ACLs and the prepared queries of a complete restore with the current state.
 
 The catalog and the prepared queries are replaced, with one exception: a cluster member keeps its node, its
-services and its checks. In Consul, an agent registers them again after a restore; a kvnode agent has no other
-copy than the catalog. ``AclMode`` selects what happens to the ACLs.
+services and its checks. In Consul, an agent registers them again after a restore; for a kvnode agent, the
+catalog is the only copy. ``AclMode`` selects what happens to the ACLs.
 
 These rules decide what a log entry does, so they must not change without a new feature level. The node that
 proposes a restore decides which rows are staged (``kvnode.backup``).
@@ -98,7 +98,7 @@ class CatalogMerge:
         self._restored_services: set[bytes] = set()
         self._service_names: set[bytes] = set()
         self._is_critical: dict[bytes, bool] = {}
-        """For every check of the new state, by folded node and ID."""
+        """Whether each check of the new state is critical, by folded node and ID."""
 
     def keep(self) -> None:
         """Copy the rows that survive the restore."""
@@ -130,7 +130,7 @@ class CatalogMerge:
         """
         table = raw[:1]
         if table == ACL:
-            if raw.startswith(_QUERY_ROWS) or self._takes_acl(raw):
+            if raw.startswith(_QUERY_ROWS) or self._accepts_acl(raw):
                 self._put(raw, record)
         elif table == NODES:
             node = decode_node(raw, record)
@@ -140,22 +140,22 @@ class CatalogMerge:
                 self._put(raw, record)
         elif table == SERVICES:
             service = decode_service(raw, record)
-            if self._has_place(raw, service.node):
+            if self._can_restore_on(raw, service.node):
                 self._restored_services.add(raw[1:])
                 self._put_service(raw, record, service)
         else:
             check = decode_check(raw, record)
             service_id = check.service_id
             has_service = not service_id or fold(check.node, service_id) in self._restored_services
-            if has_service and self._has_place(raw, check.node):
+            if has_service and self._can_restore_on(raw, check.node):
                 self._put_check(raw, record, check)
 
-    def _takes_acl(self, raw: bytes) -> bool:
+    def _accepts_acl(self, raw: bytes) -> bool:
         if self._acls == AclMode.ADD:
             return self._source.get(raw) is None
         return self._acls == AclMode.REPLACE
 
-    def _has_place(self, raw: bytes, node: str) -> bool:
+    def _can_restore_on(self, raw: bytes, node: str) -> bool:
         """Return whether the row's node was restored, or is a member that has no row with this ID."""
         is_restored = self._staged_nodes.get(fold(node))
         if is_restored is not None:

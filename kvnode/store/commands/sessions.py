@@ -103,10 +103,10 @@ def put_key(batch: Batch, index: int, command: KvPut) -> Result:
     lock_index = 0
     holder = pair.session if pair is not None else ""
     if mode == PutMode.LOCK:
-        taken = take_lock(batch, key, pair, session, as_of)
-        if taken is None or taken is False:  # 0 is a valid LockIndex
-            return Result(taken, index)
-        lock_index, holder = taken, session
+        acquired = take_lock(batch, key, pair, session, as_of)
+        if acquired is None or acquired is False:  # 0 is a valid LockIndex
+            return Result(acquired, index)
+        lock_index, holder = acquired, session
     elif mode == PutMode.UNLOCK:
         if pair is None or not session or pair.session != session:
             return Result(False, index)
@@ -117,8 +117,8 @@ def put_key(batch: Batch, index: int, command: KvPut) -> Result:
         create = pair.create_index
         if keep:
             value, flags = pair.value, pair.flags
-    wanted = KVPair(key, value, flags, create, index, lock_index, holder)
-    return Result(True, index, put_pair(batch, wanted, pair, old, _CAUSES[mode], ttl_ns))
+    new_pair = KVPair(key, value, flags, create, index, lock_index, holder)
+    return Result(True, index, put_pair(batch, new_pair, pair, old, _CAUSES[mode], ttl_ns))
 
 
 class KvLock(NamedTuple):
@@ -192,7 +192,7 @@ def unlock_key(batch: Batch, index: int, command: KvUnlock) -> Result:
 
 
 def exists(batch: Batch, session_id: bytes) -> bool:
-    """Whether there is a session with this id."""
+    """Whether there is a session with this ID."""
     return len(session_id) == SESSION_ID_CHARACTERS and batch.get(SESSIONS + session_id) is not None
 
 
@@ -222,7 +222,7 @@ class SessionCreate(NamedTuple):
     """The TTL, or 0 for none. The leader runs the timer (RC-61)."""
     node_checks: Annotated[tuple[str, ...], at_most(CHECKS_MAX)]
     service_checks: Annotated[tuple[tuple[str, str], ...], at_most(CHECKS_MAX)]
-    """Pairs of id and namespace."""
+    """Pairs of check ID and namespace."""
     checked: bool = False
     """Require the node and checks to be in the catalog. False in entries that predate the catalog."""
 
@@ -231,9 +231,9 @@ class SessionCreate(NamedTuple):
 def create_session(batch: Batch, index: int, command: SessionCreate) -> Result:
     """Create a session if its node and checks exist and no check is critical."""
     fields = command._asdict()
-    refusal = _catalog_error(batch, command) if fields.pop("checked") else ""
-    if refusal:
-        return Result(Refused(RefusalReason.REGISTRY, key=refusal.encode()), index)
+    error = _catalog_error(batch, command) if fields.pop("checked") else ""
+    if error:
+        return Result(Refused(RefusalReason.REGISTRY, key=error.encode()), index)
     session = Session(**fields, create_index=index, modify_index=index)
     raw = SESSIONS + session.session_id.encode("ascii")
     if batch.get(raw) is not None:
@@ -272,8 +272,8 @@ class SessionDestroy(NamedTuple):
 @applies(SessionDestroy, 8, idempotent=True)
 def destroy_session(batch: Batch, index: int, command: SessionDestroy) -> Steps[Result]:
     """Destroy a session, release or delete its keys, and start their lock-delays."""
-    if (done := (yield from batch.apply_precomputed(index, command))) is not None:
-        return done
+    if (result := (yield from batch.apply_precomputed(index, command))) is not None:
+        return result
     holder = command.session_id.encode("ascii")
     session = batch.session(holder)
     if session is None:

@@ -34,12 +34,12 @@ from kvnode.store.results import Result, TxnError, TxnErrorReason, TxnOutcome, T
 )
 def run_txn(batch: Batch, index: int, command: Txn) -> Steps[Result]:
     """Apply a transaction, and merge its writes if no operation failed."""
-    part = batch.fork()
+    fork = batch.fork()
     if batch.precomputed is not None and all(op.record is None for op in command.ops):
-        part.precomputed = partial(batch.precomputed, named=[KV + op.key for op in command.ops])
-    outcome = yield from evaluate(part, index, command)
+        fork.precomputed = partial(batch.precomputed, named=[KV + op.key for op in command.ops])
+    outcome = yield from evaluate(fork, index, command)
     if not outcome.errors:
-        batch.merge(part)
+        batch.merge(fork)
     return Result(outcome, index)
 
 
@@ -50,7 +50,7 @@ def evaluate(batch: Batch, index: int, command: Txn) -> Steps[TxnOutcome]:
         if op[0] == Verb.DELETE_TREE:
             yield from delete_tree(batch, index, KvDeleteTree(op.key))
             continue
-        step = _STEPS.get(op[0])
+        step = _VERB_HANDLERS.get(op[0])
         if op.record is not None:
             reason = yield from _catalog_operation(run, op, op.record)
         elif op[0] == Verb.GET_TREE:
@@ -140,8 +140,8 @@ def _catalog_operation(run: _Run, op: TxnOp, wanted: AnyRecord) -> Steps[_Failur
         case Verb.SET | Verb.CAS:
             if verb == Verb.CAS and is_stale:
                 return _fail(TxnErrorReason.STALE_SET)
-            if refusal := (yield from set_record(batch, run.index, wanted)):
-                return _fail(TxnErrorReason.REGISTRY, refusal)
+            if error := (yield from set_record(batch, run.index, wanted)):
+                return _fail(TxnErrorReason.REGISTRY, error)
             known = find_record(CatalogReader(batch), wanted)
             assert known is not None, "it was just written"
             return run.found(known)
@@ -168,10 +168,10 @@ def _lock(run: _Run, op: TxnOp) -> _Failure | None:
     if not op.session:
         return _fail(TxnErrorReason.MISSING_SESSION)
     command = KvLock(op.key, op.value, op.session, op.flags, run.as_of)
-    done = lock_key(batch, run.index, command).value
-    if done is None:
+    acquired = lock_key(batch, run.index, command).value
+    if acquired is None:
         return _fail(TxnErrorReason.INVALID_SESSION)
-    if done:
+    if acquired:
         run.written(op.key)
         return None
     pair = run.batch.pair(op.key)[1]
@@ -255,7 +255,7 @@ def _delete(run: _Run, op: TxnOp) -> _Failure | None:
     return None
 
 
-_STEPS: Final[dict[int, Callable[[_Run, TxnOp], _Failure | None]]] = {
+_VERB_HANDLERS: Final[dict[int, Callable[[_Run, TxnOp], _Failure | None]]] = {
     Verb.SET: _set,
     Verb.CAS: _set,
     Verb.LOCK: _lock,

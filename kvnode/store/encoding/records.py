@@ -49,7 +49,7 @@ DELAYS: Final = b"d"
 its timer when it learns of the delay (RC-62).
 """
 DELAY_ORDER: Final = b"e"
-"""Lock-delays by age, as ``TOMBSTONE_ORDER``: ``e`` + index as 8 big-endian bytes + ``d`` + key -> empty."""
+"""Lock-delays by age: ``e`` + index as 8 big-endian bytes + ``d`` + key -> empty."""
 PARAMETERS: Final = b"p"
 """Cluster parameters: ``p`` + group name -> record (see ``commands.cluster``)."""
 EVENTS: Final = b"v"
@@ -222,7 +222,7 @@ class Session(NamedTuple):
     """0 if the session has no TTL."""
     node_checks: tuple[str, ...]
     service_checks: tuple[tuple[str, str], ...]
-    """Pairs of id and namespace."""
+    """Pairs of check ID and namespace."""
     create_index: int
     modify_index: int
 

@@ -103,7 +103,7 @@ def checker(hint: Any) -> Checker:
         whole = checker(kind)
         return lambda value: whole(value) and narrower(value)
     if origin in (Union, UnionType):
-        one = checker(_unless_none(inside))
+        one = checker(_non_none_type(inside))
         return lambda value: value is None or one(value)
     if origin is tuple and inside[-1] is Ellipsis:
         each = checker(inside[0])
@@ -142,7 +142,7 @@ def _builder(hint: Any) -> Callable[[Any], Any] | None:
     if origin is Annotated:
         return _builder(inside[0])
     if origin in (Union, UnionType):
-        one = _builder(_unless_none(inside))
+        one = _builder(_non_none_type(inside))
         return one and (lambda value: None if value is None else one(value))
     if origin is tuple and hasattr(inside[0], "_fields"):
         each = constructor(inside[0])
@@ -157,6 +157,6 @@ def _fields(kind: Any) -> tuple[Any, ...]:
     return tuple(get_type_hints(kind, include_extras=True).values())
 
 
-def _unless_none(hints: tuple[Any, ...]) -> Any:
+def _non_none_type(hints: tuple[Any, ...]) -> Any:
     (kind,) = (hint for hint in hints if hint is not NoneType)
     return kind
