@@ -98,7 +98,7 @@ class TransactionFailed(BadRequest):
     """
 
     def __init__(self, failures: tuple[tuple[int, str], ...]) -> None:
-        super().__init__("; ".join(f"operation {place}: {why}" for place, why in failures))
+        super().__init__("; ".join(f"operation {position}: {why}" for position, why in failures))
         self.failures = failures
 
 

@@ -39,4 +39,4 @@ MEMBERSHIP_BYTES_MAX: Final = 1024 * 1024
 ADDRESSES_MAX: Final = 128
 """Maximum number of addresses probed per round. It exceeds the largest ``--bootstrap-expect``."""
 ADDRESS_REQUESTS_MAX: Final = 2 * ADDRESSES_MAX
-"""Maximum number of concurrent requests by address: one round, plus as many for invitations and pledges."""
+"""Maximum number of concurrent requests to bare addresses: one probe round, plus invitations and pledges."""

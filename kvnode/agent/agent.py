@@ -105,7 +105,7 @@ class Agent:
         self._reloads: set[asyncio.Task[None]] = set()
         """The running reload tasks. The event loop keeps only weak references to tasks."""
 
-    async def run(self) -> int:  # noqa: PLR0915  # a list of parts, read from top to bottom
+    async def run(self) -> int:  # noqa: PLR0915  # linear wiring of the components
         """Run the node until it is told to stop, and return the exit code.
 
         Raises:
@@ -116,35 +116,35 @@ class Agent:
         self._loop = loop
         loop.set_exception_handler(self._process.callback_failed)
         self._process.take_signals(loop, self._begin_reload)
-        async with AsyncExitStack() as parts:
+        async with AsyncExitStack() as stack:
             self._security = security = Security(config)
             probes = StartupProbeServer(
                 config.node_name, config.client, config.http_port, security.http
             )
-            parts.callback(probes.close)
+            stack.callback(probes.close)
             probes.open()
             await wait_for_free_space(config.data_dir, probes.report, self._process.stop)
             if self._process.stop.is_set():
                 return 0
             probes.report(f"opening {config.data_dir}")
             self._data_dir = data_dir = DataDir.open(config.data_dir, config.node_name)
-            parts.callback(data_dir.close)
+            stack.callback(data_dir.close)
             config = replace(config, node_name=data_dir.record.name)
             self._config = config = fit_to_volume(config)
             expect, ruled_out = self._decide_bootstrap(data_dir)
 
             worker = ThreadWorker(loop)
-            parts.callback(worker.close)  # idempotent; covers a startup that fails halfway
+            stack.callback(worker.close)  # idempotent; covers a startup that fails halfway
             if not data_dir.is_locked:
                 watch = watch_epoch(data_dir, self._process.fail)
-                await parts.enter_async_context(background(watch, "epoch"))
+                await stack.enter_async_context(background(watch, "epoch"))
             probes.report("reading the log")
             core, recovered = data_dir.open_journal()
             probes.report("opening the state")
             snapshots = ReportingSnapshotStore(OsFileSystem(), data_dir.snapshots_path)
             snapshots.report = probes.report
             journal = ThreadJournal(core, loop)
-            parts.callback(journal.close)
+            stack.callback(journal.close)
 
             record = data_dir.record
             hello = Hello(
@@ -177,14 +177,14 @@ class Agent:
                 ),
             )
             security.on_secrets = partial(setattr, transport, "secrets")
-            parts.push_async_callback(transport.close)
+            stack.push_async_callback(transport.close)
 
-            parts.push_async_callback(self._discovery.close)
+            stack.push_async_callback(self._discovery.close)
             api = ApiServer(config) if config.kubernetes_statefulset else None
-            if doubts := kubernetes_warning(config):
-                _LOG.warning("kubernetes_settings_doubted", detail=doubts)
+            if warning := kubernetes_warning(config):
+                _LOG.warning("kubernetes_settings_doubted", detail=warning)
             if api is not None:
-                parts.push_async_callback(api.close)
+                stack.push_async_callback(api.close)
             replica = Replica(
                 settings=ReplicaSettings.of(
                     config, bootstrap_expect=expect, founding_ruled_out=ruled_out
@@ -206,10 +206,10 @@ class Agent:
                 trace=_trace,
             )
 
-            def refuse(reason: str) -> None:
+            def set_write_rejection(reason: str) -> None:
                 replica.write_refusal = reason
 
-            def pause(is_full: bool) -> None:
+            def set_volume_full(is_full: bool) -> None:
                 replica.is_volume_full = is_full
 
             reserve = reserve_bytes(volume_bytes(config.data_dir))
@@ -217,8 +217,8 @@ class Agent:
             space = DiskSpaceMonitor(
                 free_bytes=data_dir.free_bytes,
                 reserve=reserve,
-                refuse=refuse,
-                pause=pause,
+                refuse=set_write_rejection,
+                pause=set_volume_full,
                 scheduler=loop,
                 worker=worker,
                 is_restoring=lambda: replica.store.staging() is not None,
@@ -227,15 +227,15 @@ class Agent:
             )
             # A restore replaces the engine, so the one to close is looked up at the end. The worker may
             # still be reading a snapshot of it, so it stops first.
-            parts.callback(lambda: replica.store.close())
-            parts.callback(replica.applier.abandon)
-            parts.callback(replica.restorer.close)
-            parts.callback(worker.close)
-            parts.callback(space.stop)
+            stack.callback(lambda: replica.store.close())
+            stack.callback(replica.applier.abandon)
+            stack.callback(replica.restorer.close)
+            stack.callback(worker.close)
+            stack.callback(space.stop)
             self._replica = replica
             self._logs.name_of = partial(_name_of, replica)
             stall_monitor = LoopMonitor()
-            parts.callback(stall_monitor.close)
+            stack.callback(stall_monitor.close)
             times = ChangeTimes(replica)
             gaps = AclGaps(config, lambda: security.secrets, lambda: replica.status().members)
 
@@ -269,37 +269,39 @@ class Agent:
                     ),
                 )
             )
-            parts.push_async_callback(http.close)
+            stack.push_async_callback(http.close)
 
             snapshots.report = None
             probes.close()
             space.start()
-            await parts.enter_async_context(background(security.watch(), "certificates"))
+            await stack.enter_async_context(background(security.watch(), "certificates"))
             await self._start(replica, transport, http)
-            await self._start_dns(replica, http, parts)
+            await self._start_dns(replica, http, stack)
             stall_monitor.start()  # not earlier: startup may block the loop, but serves no client yet
-            await parts.enter_async_context(background(times.run(), "times of changes"))
-            await parts.enter_async_context(background(gaps.run(), "ACL gaps"))
+            await stack.enter_async_context(background(times.run(), "times of changes"))
+            await stack.enter_async_context(background(gaps.run(), "ACL gaps"))
             checks = CheckRunner(replica, config.node_name)
-            parts.push_async_callback(checks.close)
+            stack.push_async_callback(checks.close)
             checks.start()
             self._services = services = ConfiguredServices(
                 replica, config.node_name, data_dir.path, self._definitions
             )
-            await parts.enter_async_context(background(services.run(), "configured services"))
-            old_data = QuarantineCleaner(
+            await stack.enter_async_context(background(services.run(), "configured services"))
+            cleaner = QuarantineCleaner(
                 data_dir.path, config.old_data_keep_s, lambda: _is_caught_up(replica)
             )
-            await parts.enter_async_context(background(old_data.run(), "old data"))
+            await stack.enter_async_context(background(cleaner.run(), "old data"))
             if config.node_meta or config.node_id:
                 entry = CatalogEntry(replica, config.node_name, config.node_meta, config.node_id)
-                await parts.enter_async_context(background(entry.run(), "catalog entry"))
+                await stack.enter_async_context(background(entry.run(), "catalog entry"))
             if api is not None and config.kubernetes_leader_label:
                 label = LeaderLabel(api, lambda: replica.is_leader)
-                await parts.enter_async_context(background(label.run(), "leader label"))
+                await stack.enter_async_context(background(label.run(), "leader label"))
             if api is not None and config.kubernetes_services:
-                copies = KubernetesServices(api, replica)
-                await parts.enter_async_context(background(copies.run(), "kubernetes services"))
+                service_sync = KubernetesServices(api, replica)
+                await stack.enter_async_context(
+                    background(service_sync.run(), "kubernetes services")
+                )
             await self._process.stop.wait()
             await self._shut_down(replica, http)
         _LOG.info("node_stopped")

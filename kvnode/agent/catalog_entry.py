@@ -50,11 +50,11 @@ class CatalogEntry:
             await asyncio.sleep(POLL_S)
 
     async def _reconcile(self) -> None:
-        registry = self._replica.store.registry()
-        index = registry.index(NODE_INDEX)
+        catalog = self._replica.store.registry()
+        index = catalog.index(NODE_INDEX)
         if index == self._checked_index:
             return
-        record = registry.node(self._node)
+        record = catalog.node(self._node)
         if record is None:
             return  # the leader has not registered this member yet
         if dict(record.meta) != dict(self._meta):

@@ -47,9 +47,9 @@ class IndexSample(NamedTuple):
 def thinned(marks: Sequence[IndexSample], now: float) -> list[IndexSample]:
     """Drop the samples whose neighbours give nearly the same estimate."""
     kept = [marks[0]]
-    for mark, following in pairwise(marks[1:]):
+    for sample, following in pairwise(marks[1:]):
         if following.reached_at - kept[-1].left_at > _GAP_FRACTION * (now - following.reached_at):
-            kept.append(mark)
+            kept.append(sample)
     return [*kept, marks[-1]]
 
 
@@ -78,22 +78,22 @@ class ChangeTimes:
         """
         started_at = self._clock()
         await wait_for(partial(self._replica.read, Consistency.DEFAULT))
-        index, marks = self._replica.store.data_index, self._marks
-        if marks and marks[-1].applied == index:
-            marks[-1] = marks[-1]._replace(left_at=started_at)
+        index, samples = self._replica.store.data_index, self._marks
+        if samples and samples[-1].applied == index:
+            samples[-1] = samples[-1]._replace(left_at=started_at)
             return
-        marks.append(IndexSample(index, self._clock(), started_at))
-        if len(marks) > MARKS_MAX:
-            self._marks = thinned(marks, self._clock())
+        samples.append(IndexSample(index, self._clock(), started_at))
+        if len(samples) > MARKS_MAX:
+            self._marks = thinned(samples, self._clock())
 
     def find(self, index: int) -> float | None:
         """Return the approximate Unix time at which an index was committed, or None if it is unknown."""
-        marks, now = self._marks, self._clock()
-        at = bisect_left(marks, index, key=attrgetter("applied"))
+        samples, now = self._marks, self._clock()
+        at = bisect_left(samples, index, key=attrgetter("applied"))
         if at == 0 or index > self._replica.store.data_index:
             return None
-        reached_at = marks[at].reached_at if at < len(marks) else now
-        error_s = reached_at - marks[at - 1].left_at
+        reached_at = samples[at].reached_at if at < len(samples) else now
+        error_s = reached_at - samples[at - 1].left_at
         return (
             reached_at if error_s <= max(_ERROR_S, _ERROR_FRACTION * (now - reached_at)) else None
         )

@@ -69,7 +69,7 @@ class ConfiguredServices:
         while True:
             self._changed.clear()
             waiting = list(self._valid_definitions())
-            named = {name for _, command in waiting for name in _names(command)}
+            named = {name for _, command in waiting for name in _registration_ids(command)}
             problem = ""
             while not self._changed.is_set():
                 try:
@@ -101,8 +101,8 @@ class ConfiguredServices:
         # Record the IDs first, so that after a crash the next startup knows what it may have to remove.
         await asyncio.to_thread(self._write_configured_ids, named | before)
         level_error: LevelTooLow | None = None
-        for one in waiting.copy():
-            definition, command = one
+        for pending in waiting.copy():
+            definition, command = pending
             try:
                 result = await wait_for(partial(self._replica.write, command))
             except LevelTooLow as error:  # retried after the upgrade; the others need not wait
@@ -110,22 +110,22 @@ class ConfiguredServices:
                 continue
             except BadRequest as error:  # it exceeds a limit, so a retry would fail too
                 _warn(definition, str(error))
-                waiting.remove(one)
+                waiting.remove(pending)
                 continue
             if isinstance(result.value, Refused):
                 if level_error is not None:  # it may be a check of a service that is still pending
                     continue
                 _warn(definition, result.value.key.decode("utf-8", "replace"))
-            waiting.remove(one)
-        gone = {name for name in before - named if not self._is_invalid(*name)}
-        for kind, row_id in sorted(gone):
+            waiting.remove(pending)
+        obsolete = {name for name in before - named if not self._is_invalid(*name)}
+        for kind, row_id in sorted(obsolete):
             removal = (
                 Deregister(self._node, service_id=row_id)
                 if kind == "service"
                 else Deregister(self._node, check_id=row_id)
             )
             await wait_for(partial(self._replica.write, removal))
-        await asyncio.to_thread(self._write_configured_ids, named | before - gone)
+        await asyncio.to_thread(self._write_configured_ids, named | before - obsolete)
         if level_error is not None:
             raise level_error
 
@@ -180,7 +180,7 @@ class ConfiguredServices:
         write_atomically(OsFileSystem(), self._directory, FILE, data)
 
 
-def _names(command: Register) -> Iterator[Named]:
+def _registration_ids(command: Register) -> Iterator[Named]:
     if command.service is not None:
         yield "service", _folded(command.service.service_id)
     for check in command.checks:

@@ -4,7 +4,7 @@ This is ``kvnode operator recover``, for a cluster whose majority is lost. It wo
 
 1. The identity gets a new cluster ID and the index to jump to. From here on no node starts on the directory.
 2. The rest of the log is applied. The survivor cannot know which of those entries were acknowledged.
-3. The store jumps to the new index (``store.index_jump``).
+3. The store jumps to the new index (``kvnode.store.index_jump``).
 4. All sessions are destroyed. The lost entries may have moved locks, and a holder must learn that.
 5. The log is replaced by an empty one that starts at the store's index, with the new membership.
 6. The identity is marked as complete.
@@ -66,7 +66,7 @@ class SurvivorReport(NamedTuple):
     index: int  # type: ignore[assignment]  # a field, not tuple.index
     """Index of the last log entry, as clients see it."""
     unapplied_entries: int
-    """Entries at the end of the log that the counts below do not include yet."""
+    """The number of log entries that are not applied yet. ``keys`` and ``sessions`` exclude them."""
     keys: int
     sessions: int
     other_servers: tuple[str, ...]
@@ -76,7 +76,7 @@ class SurvivorReport(NamedTuple):
 
 
 class RecoveredCluster(NamedTuple):
-    """The new cluster."""
+    """The cluster that a recovery has created."""
 
     cluster_id: str
     index: int  # type: ignore[assignment]  # a field, not tuple.index
@@ -86,7 +86,7 @@ class RecoveredCluster(NamedTuple):
 
 @contextmanager
 def open_survivor(path: str, fs: FileSystem | None = None) -> Iterator[Survivor]:
-    """Lock and open a data directory. This repairs what a crash left, as a start does, and changes no data.
+    """Lock and open a data directory. Crash recovery runs as at startup, but no data is changed.
 
     Raises:
         BadRequest: The directory holds no data of a cluster, or belongs to another user.
@@ -141,7 +141,7 @@ class Survivor:
         base: LogBase,
         entries: Sequence[Entry],
     ) -> None:
-        """Take the open parts of the directory; ``term`` is that of the hard state."""
+        """Store the open journal, store and identity. ``term`` is the term of the Raft hard state."""
         self._fs = fs
         self._path = path
         self._identity = identity

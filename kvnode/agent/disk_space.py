@@ -35,8 +35,8 @@ fit into the reserve.
 _RECLAIM_INTERVAL_S = 1.0
 """The minimum interval between attempts to reclaim the space of deleted data."""
 _RESERVE_BYTES_MAX = 256 << 20
-_RESERVE_FRACTION = 4
-_FULL_FRACTION = 8
+_RESERVE_DIVISOR = 4
+_FULL_DIVISOR = 8
 """The volume counts as full below the reserve divided by this. On a large volume that is 32 MiB, which
 covers the log's next segment and one write buffer.
 """
@@ -49,12 +49,12 @@ def reserve_bytes(volume_bytes: int) -> int:
 
     Compaction keeps the old files until the new ones are complete, so it needs temporary space.
     """
-    return min(_RESERVE_BYTES_MAX, volume_bytes // _RESERVE_FRACTION)
+    return min(_RESERVE_BYTES_MAX, volume_bytes // _RESERVE_DIVISOR)
 
 
 def full_bytes(reserve: int) -> int:
     """Return the number of free bytes below which a volume counts as full."""
-    return reserve // _FULL_FRACTION
+    return reserve // _FULL_DIVISOR
 
 
 def _is_below(free: int, bound: int, before: bool) -> bool:
@@ -125,23 +125,25 @@ class DiskSpaceMonitor:
             # If the volume has failed, the next sync fails too and stops the node.
             self._scheduler.call_later(INTERVAL_S, self.start)
             return
-        close = free < _LOW_SPACE_RESERVES * self._reserve
-        self._scheduler.call_later(_LOW_SPACE_INTERVAL_S if close else INTERVAL_S, self.start)
+        is_low = free < _LOW_SPACE_RESERVES * self._reserve
+        self._scheduler.call_later(_LOW_SPACE_INTERVAL_S if is_low else INTERVAL_S, self.start)
         full = _is_below(free, full_bytes(self._reserve), self.full)
         if full != self.full:
             self.full = full
             log, event = (_LOG.error, "volume_full") if full else (_LOG.info, "volume_not_full")
             log(event, free_bytes=free)
             self._pause(full)
-        refusing = _is_below(free, self._reserve, self.is_rejecting and not self._overlaps_restore)
-        self._overlaps_restore = refusing and (self._overlaps_restore or self._is_restoring())
-        if refusing and not self.is_rejecting:
+        should_reject = _is_below(
+            free, self._reserve, self.is_rejecting and not self._overlaps_restore
+        )
+        self._overlaps_restore = should_reject and (self._overlaps_restore or self._is_restoring())
+        if should_reject and not self.is_rejecting:
             self.is_rejecting = True
-            text = f"the volume is nearly full, {self._reserve >> 10} KiB of it must stay free"
+            reason = f"the volume is nearly full, {self._reserve >> 10} KiB of it must stay free"
             _LOG.error("volume_nearly_full", free_bytes=free, reserve_bytes=self._reserve)
             self._rows_then = self._rows()
-            self._refuse(text)
-        elif self.is_rejecting and not refusing:
+            self._refuse(reason)
+        elif self.is_rejecting and not should_reject:
             self.is_rejecting = False
             _LOG.info("volume_has_space_again", free_bytes=free)
             self._refuse("")

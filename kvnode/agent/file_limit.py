@@ -16,14 +16,14 @@ from kvnode.http.admission import REJECTED_CONNECTIONS_MAX
 _LOG = structlog.get_logger("kvnode.agent")
 
 _OWN_MAX = 1024
-"""Reserved for the log, the engine's tables and other files; at most half of the limit."""
+"""The descriptors reserved for the log, the engine's tables and other files; at most half of the limit."""
 _PEERS_MAX = 512
-_PEERS_SHARE = 8
+_PEERS_DIVISOR = 8
 _MANY_PEERS_MAX = 2048
 """Enough for a thousand agents, which keep two connections each."""
-_MANY_PEERS_SHARE = 64
+_MANY_PEERS_DIVISOR = 64
 _HANDSHAKES_MAX = 256
-_HANDSHAKES_SHARE = 32
+_HANDSHAKES_DIVISOR = 32
 _LOW_LIMIT = 4096
 
 
@@ -45,9 +45,9 @@ class FileBounds(NamedTuple):
 def file_bounds(limit: int) -> FileBounds:
     """Divide the limit on open files among the kinds of connection."""
     own = min(_OWN_MAX, limit // 2)
-    few, many = limit // _PEERS_SHARE, limit // _MANY_PEERS_SHARE
+    few, many = limit // _PEERS_DIVISOR, limit // _MANY_PEERS_DIVISOR
     peers = max(16, min(_PEERS_MAX, few), min(_MANY_PEERS_MAX, many))
-    handshakes = max(8, min(_HANDSHAKES_MAX, limit // _HANDSHAKES_SHARE))
+    handshakes = max(8, min(_HANDSHAKES_MAX, limit // _HANDSHAKES_DIVISOR))
     rest = limit - own - peers - 2 * handshakes
     return FileBounds(max(1, rest // 2, rest - REJECTED_CONNECTIONS_MAX), peers, handshakes)
 
@@ -55,14 +55,14 @@ def file_bounds(limit: int) -> FileBounds:
 def raise_file_limit() -> int:
     """Raise the soft limit on open files to the hard limit, and return the limit in effect."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    most = 1 << 20 if hard == resource.RLIM_INFINITY else hard
-    if soft != resource.RLIM_INFINITY and soft < most:
+    highest = 1 << 20 if hard == resource.RLIM_INFINITY else hard
+    if soft != resource.RLIM_INFINITY and soft < highest:
         try:
-            resource.setrlimit(resource.RLIMIT_NOFILE, (most, hard))
-            soft = most
+            resource.setrlimit(resource.RLIMIT_NOFILE, (highest, hard))
+            soft = highest
         except (OSError, ValueError) as error:
             _LOG.warning("file_limit_not_raised", limit=soft, error=str(error))
-    limit = most if soft == resource.RLIM_INFINITY else soft
+    limit = highest if soft == resource.RLIM_INFINITY else soft
     if limit < _LOW_LIMIT:
         _LOG.warning("file_limit_is_low", limit=limit, clients_max=file_bounds(limit).clients)
     return limit

@@ -53,7 +53,7 @@ _KINDS: Final = frozenset({"http", "tcp"})
 
 
 class ProbeResult(NamedTuple):
-    """Result of a probe."""
+    """The status and output of one probe."""
 
     status: str
     output: str
@@ -169,28 +169,28 @@ class CheckRunner:
         self._scheduled, self._checks_index, self._next_refresh = scheduled, index, now + rest_s
 
     def _schedule(self, check: Check, now: float) -> _Scheduled:
-        known = self._scheduled.get(check.check_id)
-        if known is None or known.check.definition != check.definition:
+        entry = self._scheduled.get(check.check_id)
+        if entry is None or entry.check.definition != check.definition:
             # Start at a random time within the first interval, so that checks do not all run together.
             due = now + random.uniform(0, _interval_s(check))
-            written = known.written if known is not None else -inf
-            known = _Scheduled(check, ResultCounter(check), due, written)
-        known.check = check
-        return known
+            written = entry.written if entry is not None else -inf
+            entry = _Scheduled(check, ResultCounter(check), due, written)
+        entry.check = check
+        return entry
 
     def _begin_due(self, now: float) -> None:
-        due = [known for known in self._scheduled.values() if known.due <= now]
+        due = [entry for entry in self._scheduled.values() if entry.due <= now]
         probes_max = len(self._probes) + PROBES_MAX
-        for known in sorted(due, key=attrgetter("due")):
+        for entry in sorted(due, key=attrgetter("due")):
             if len(self._probes) >= probes_max:
                 return
-            check_id, interval_s = known.check.check_id, _interval_s(known.check)
-            known.due += interval_s
-            if known.due <= now:  # missed probes are skipped
-                known.due = now + interval_s
+            check_id, interval_s = entry.check.check_id, _interval_s(entry.check)
+            entry.due += interval_s
+            if entry.due <= now:  # missed probes are skipped
+                entry.due = now + interval_s
             if check_id not in self._probes:  # otherwise the previous probe is still running
-                look = self._run_probe(known.check)
-                task = asyncio.get_running_loop().create_task(look, name=f"check {check_id}")
+                probe = self._run_probe(entry.check)
+                task = asyncio.get_running_loop().create_task(probe, name=f"check {check_id}")
                 self._probes[check_id] = task
                 task.add_done_callback(partial(self._on_probe_done, check_id))
 
@@ -204,16 +204,16 @@ class CheckRunner:
             check.service_name.lower(), asyncio.Semaphore(SERVICE_PROBES_MAX)
         )
         async with own_slots, self._slots:
-            result_of_probe = await self.probe(check)
+            probe_result = await self.probe(check)
         current = self._replica.store.registry().check(self._node, check.check_id)
         if current is None or current.definition != check.definition:
             return
-        known = self._scheduled.get(check.check_id)
-        found = known.tally.judge(result_of_probe) if known is not None else None
-        if known is None or found is None:
+        entry = self._scheduled.get(check.check_id)
+        found = entry.tally.judge(probe_result) if entry is not None else None
+        if entry is None or found is None:
             return
         now = asyncio.get_running_loop().time()
-        recent = now - known.written < OUTPUT_PAUSE_S
+        recent = now - entry.written < OUTPUT_PAUSE_S
         same = current.status == found.status
         if (same and current.output == found.output) or (same and recent):
             return
@@ -221,7 +221,7 @@ class CheckRunner:
 
         def done(result: Result | None, _error: KvnodeError | None) -> None:
             if result is not None:  # otherwise the next probe retries the write
-                known.written = now
+                entry.written = now
 
         self._replica.write(command, done)
 
@@ -241,11 +241,11 @@ class CheckRunner:
 
     async def _http(self, check: Check) -> ProbeResult:
         definition = check.definition
-        trust = await self._context(verify=True)
+        tls_context = await self._context(verify=True)
         if self._session is None:
             # Use a new connection for each probe, because accepting one is part of the check.
             self._session = aiohttp.ClientSession(
-                connector=aiohttp.TCPConnector(force_close=True, limit=PROBES_MAX, ssl=trust),
+                connector=aiohttp.TCPConnector(force_close=True, limit=PROBES_MAX, ssl=tls_context),
                 cookie_jar=aiohttp.DummyCookieJar(),  # the checks of all tenants share this session
                 auto_decompress=False,
                 headers={"User-Agent": f"kvnode/{__version__} health check"},

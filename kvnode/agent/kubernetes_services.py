@@ -60,12 +60,12 @@ class KubernetesServices:
         """
         namespace = self._api.namespace()
         wanted = await self._wanted(namespace)
-        gone: list[str] = []
+        obsolete: list[str] = []
         with closing(self._replica.store.view()) as view:
             for number, found in enumerate(view.registry().each_service(NODE), 1):
                 if found is not None and (NAMESPACE, namespace) in found.meta:
                     if found.service_id not in wanted:
-                        gone.append(found.service_id)
+                        obsolete.append(found.service_id)
                     elif wanted[found.service_id] == found._replace(create_index=0, modify_index=0):
                         del wanted[found.service_id]
                 if number % PAGE_SIZE == 0:
@@ -76,7 +76,7 @@ class KubernetesServices:
                 await self._write(Register(NODE, _NODE, service, skip_node_update=True))
             except BadRequest as error:  # an annotation cannot be stored
                 rejection = error
-        for service_id in gone:
+        for service_id in obsolete:
             await self._write(Deregister(NODE, service_id=service_id))
         if rejection is not None:
             raise rejection

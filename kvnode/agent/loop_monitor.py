@@ -99,9 +99,8 @@ class LoopMonitor(Collector):
             return
         self._clock = time.pthread_getcpuclockid(self._loop_thread)
         gc.callbacks.append(self._note_collection)
-        if (
-            threading.current_thread() is threading.main_thread()
-        ):  # only the main thread runs signal handlers
+        # Only the main thread runs signal handlers.
+        if threading.current_thread() is threading.main_thread():
             signal.signal(_SIGNAL, self._note_functions)
         self._thread.start()
 
@@ -182,14 +181,14 @@ class LoopMonitor(Collector):
         row[-1] += lasted_s
         if cause == _WAITING and lasted_s < _WAITED_S:
             return
-        doing = " < ".join(self._functions)
-        if self._limiter.allows(f"{cause} {doing.partition(':')[0]}", time.monotonic()):
+        stack = " < ".join(self._functions)
+        if self._limiter.allows(f"{cause} {stack.partition(':')[0]}", time.monotonic()):
             _LOG.info(
                 "loop_turn_was_long",
                 seconds=round(lasted_s, 3),
                 processor_seconds=round(worked_s, 3),
                 cause=cause,
-                doing=doing or "unknown",
+                doing=stack or "unknown",
                 detail="the event loop was blocked, so no request was served",
             )
 

@@ -66,12 +66,12 @@ class Process:
             error=str(error),
             advice=advice(error, self._config),
         )
-        came_back = isinstance(error, Removed) and not error.served
+        rejoins = isinstance(error, Removed) and not error.served
         heals = isinstance(error, CorruptLog) and self._config.heal_corruption
         lacks_space = not self._config.dev and begin_waiting(error, self._config.data_dir)
-        if (came_back or heals or lacks_space) and not self.stop.is_set():
+        if (rejoins or heals or lacks_space) and not self.stop.is_set():
             self.start_over()  # the new process rejoins, heals or waits for space
-        self._exit(0 if came_back else 1)
+        self._exit(0 if rejoins else 1)
 
     def callback_failed(self, _loop: object, context: dict[str, Any]) -> None:
         """Log an exception from a callback. Exit after a failed assertion, which could destroy data

@@ -31,9 +31,9 @@ _LOG = structlog.get_logger("kvnode.tls")
 
 POLL_S = 10.0
 """How often the files are checked for changes."""
-_WARN_SHARE = 1 / 6
-"""Warn when less than this fraction of a certificate's lifetime is left. Renewal usually happens at a
-third.
+_WARN_FRACTION = 1 / 6
+"""Warn when less than this fraction of a certificate's lifetime is left. Certificates are usually
+renewed when a third is left.
 """
 _WARN_EVERY_S = 3600.0
 _SECRET_BYTES_MAX = 64 * 1024
@@ -128,7 +128,7 @@ class Security(Collector):
         if self._certificate is None or now < self._warn_after:
             return
         leaf = self._certificate.value.leaf
-        left, life = leaf.not_after - now, leaf.not_after - leaf.not_before
+        left, lifetime = leaf.not_after - now, leaf.not_after - leaf.not_before
         path = self._config.tls_cert_file
         if left <= 0:
             _LOG.error("certificate_expired", path=path, since=_date(leaf.not_after), advice=_RENEW)
@@ -137,7 +137,7 @@ class Security(Collector):
         elif leaf.ca_not_after <= now:
             ca = self._config.tls_ca_file
             _LOG.error("ca_expired", path=ca, since=_date(leaf.ca_not_after), advice=_RENEW)
-        elif left < life * _WARN_SHARE:
+        elif left < lifetime * _WARN_FRACTION:
             _LOG.warning("certificate_expires", path=path, at=_date(leaf.not_after), advice=_RENEW)
         else:
             return
@@ -185,9 +185,9 @@ class Security(Collector):
             "Failed reloads, after which the old certificate or secret stays in use.",
             labels=("what",),
         )
-        for what, one in watched:
-            reloads.add_metric((what,), one.reloads)
-            failures.add_metric((what,), one.failures)
+        for what, reloader in watched:
+            reloads.add_metric((what,), reloader.reloads)
+            failures.add_metric((what,), reloader.failures)
         if watched:
             yield reloads
             yield failures

@@ -30,7 +30,7 @@ _CLIENT_S = 2.0
 """The timeout for one connection."""
 _CLIENTS_MAX = 64
 """The connection limit. More connections would use file descriptors that opening the data needs."""
-_END_S = 0.5
+_SHUTDOWN_TIMEOUT_S = 0.5
 """The time that open requests get to finish when the main server takes over."""
 _SILENT = logging.getLogger("kvnode.agent.startup_probe")
 """A disabled logger, because aiohttp would log a traceback for each request that is not HTTP."""
@@ -104,7 +104,7 @@ class StartupProbeServer:
     async def _end(self) -> None:
         if self._listener is not None:
             self._listener.close()
-        await self._server.shutdown(_END_S)
+        await self._server.shutdown(_SHUTDOWN_TIMEOUT_S)
         if self._listener is not None:
             await self._listener.wait_closed()
 

@@ -19,7 +19,7 @@ from kvnode.errors import DiskFailed, MustStop
 
 _LOG = structlog.get_logger("kvnode.agent")
 
-_WAITS = "_KVNODE_WAITS_FOR_ROOM"
+_WAIT_VARIABLE = "_KVNODE_WAITS_FOR_ROOM"
 """The environment variable that tells the next process to wait."""
 
 
@@ -36,7 +36,7 @@ def begin_waiting(error: MustStop, data_dir: str) -> bool:
         return False
     if free >= full_bytes(reserve):
         return False
-    os.environ[_WAITS] = "1"
+    os.environ[_WAIT_VARIABLE] = "1"
     return True
 
 
@@ -54,7 +54,7 @@ async def wait_for_free_space(
     Raises:
         OSError: The volume's free space cannot be read.
     """
-    if not os.environ.pop(_WAITS, ""):
+    if not os.environ.pop(_WAIT_VARIABLE, ""):
         return
     free, reserve = _free_and_reserve(data_dir)
     # When RocksDB opens, it flushes its buffers and may compact.

@@ -14,7 +14,7 @@ from kvnode.bench.results import Results
 _RETRY_S: Final = 0.1
 """The delay before reconnecting. It grows with each consecutive failure."""
 _RETRY_MAX_S: Final = 1.0
-_BODY_KEPT: Final = 512
+_BODY_PREFIX_BYTES: Final = 512
 
 
 class BenchResponse(NamedTuple):
@@ -38,7 +38,7 @@ class BenchConnection(asyncio.Protocol):
     """
 
     def __init__(self, plan: BenchPlan, results: Results, number: int) -> None:
-        """Prepare without connecting. ``number`` selects the first address."""
+        """Create the connection without opening it. ``number`` selects the first address."""
         self._plan = plan
         self._results = results
         self._target = number
@@ -144,8 +144,8 @@ class BenchConnection(asyncio.Protocol):
 
     def on_body(self, body: bytes) -> None:
         """Buffer the beginning of the body."""
-        if len(self._body) < _BODY_KEPT:
-            self._body += body[:_BODY_KEPT]
+        if len(self._body) < _BODY_PREFIX_BYTES:
+            self._body += body[:_BODY_PREFIX_BYTES]
 
     def on_message_complete(self) -> None:
         """Complete the pending request."""

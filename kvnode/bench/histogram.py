@@ -6,8 +6,8 @@ from math import ceil, log
 from typing import Final
 
 _GROWTH: Final = 1.02
-_LOG: Final = log(_GROWTH)
-_LEAST_S: Final = 1e-6
+_LOG_GROWTH: Final = log(_GROWTH)
+_MIN_S: Final = 1e-6
 _BUCKETS: Final = 1200
 """Enough buckets for about five hours."""
 
@@ -29,8 +29,8 @@ class Histogram:
 
     def add(self, seconds: float) -> None:
         """Record a duration. One below a microsecond goes into the first bucket."""
-        place = ceil(log(seconds / _LEAST_S) / _LOG) if seconds > _LEAST_S else 0
-        self._buckets[min(place, _BUCKETS - 1)] += 1
+        bucket = ceil(log(seconds / _MIN_S) / _LOG_GROWTH) if seconds > _MIN_S else 0
+        self._buckets[min(bucket, _BUCKETS - 1)] += 1
         self.least = min(self.least, seconds) if self.count else seconds
         self.greatest = max(self.greatest, seconds)
         self.count += 1
@@ -40,10 +40,10 @@ class Histogram:
         """Return the duration at quantile ``share`` (0 to 1), or 0 if the histogram is empty."""
         wanted = ceil(share * self.count)
         seen = 0
-        for place, count in enumerate(self._buckets):
+        for bucket, count in enumerate(self._buckets):
             seen += count
             if count and seen >= wanted:
-                return min(_LEAST_S * _GROWTH**place, self.greatest)
+                return min(_MIN_S * _GROWTH**bucket, self.greatest)
         return self.greatest
 
     def document(self) -> dict[str, float]:

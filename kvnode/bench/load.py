@@ -18,7 +18,7 @@ from kvnode.bench.results import Results
 from kvnode.client.failures import is_certainly_not
 from kvnode.errors import PeerUnreachable
 
-_REFUSED_PAUSE_S = 0.1
+_RETRY_AFTER_PAUSE_S = 0.1
 """The delay after a response with Retry-After, so that the connections do not all retry immediately."""
 
 _REQUESTS: Final = {
@@ -87,7 +87,7 @@ class Load:
         return [lost for lost in checked if lost is not None]
 
     async def clean(self) -> None:
-        """Delete the benchmark's keys in one request. Each address is tried, and the first one twice."""
+        """Delete the benchmark's keys in one request. A broken connection fails over to the next address."""
         path = f"{_path(self.plan.prefix)}?recurse"
         with closing(BenchConnection(self.plan, self.results, 0)) as connection:
             for _ in range(len(self.plan.addresses) + 1):
@@ -97,7 +97,7 @@ class Load:
                 ):
                     return
 
-    # -- what each connection does --------------------------------------------------------------------
+    # -- the work of each connection ------------------------------------------------------------------
 
     async def _on_each_connection(
         self, work: Callable[[BenchConnection, int], Awaitable[None]]
@@ -173,7 +173,7 @@ class Load:
             text = response.body[:100].decode(errors="replace").strip()
             self.results.note_reason(f"{response.status} {text}")
             if response.retry_later:
-                await asyncio.sleep(_REFUSED_PAUSE_S)
+                await asyncio.sleep(_RETRY_AFTER_PAUSE_S)
         return response, outcome
 
 

@@ -60,11 +60,11 @@ class Results:
 
     def note(self, operation: Operation, outcome: RequestOutcome, due: float, now: float) -> None:
         """Record a request that was scheduled at ``due`` and completed at ``now``."""
-        tally = self.tallies[operation]
+        stats = self.tallies[operation]
         if outcome is not RequestOutcome.ANSWERED:
-            tally.unanswered[outcome] += 1
+            stats.unanswered[outcome] += 1
             return
-        tally.times.add(now - due)
+        stats.times.add(now - due)
         if operation in WRITES:
             self._note_gap(now)
             self._acknowledged_at = now
@@ -86,7 +86,7 @@ class Results:
     @property
     def answered(self) -> int:
         """The number of successful requests."""
-        return sum(tally.answered for tally in self.tallies.values())
+        return sum(stats.answered for stats in self.tallies.values())
 
     def summarize_reasons(self) -> str:
         """Return the three most frequent failure messages."""
@@ -111,16 +111,16 @@ class Results:
             "per_second": round(self.answered / seconds, 1) if seconds else 0.0,
             "operations": {
                 op.value: {
-                    "answered": tally.answered,
-                    "per_second": round(tally.answered / seconds, 1) if seconds else 0.0,
+                    "answered": stats.answered,
+                    "per_second": round(stats.answered / seconds, 1) if seconds else 0.0,
                     **{
-                        outcome.value: tally.unanswered[outcome]
+                        outcome.value: stats.unanswered[outcome]
                         for outcome in RequestOutcome
                         if outcome is not RequestOutcome.ANSWERED
                     },
-                    "latency_ms": tally.times.document(),
+                    "latency_ms": stats.times.document(),
                 }
-                for op, tally in self.tallies.items()
+                for op, stats in self.tallies.items()
             },
             "connections_lost": self.connections_lost,
             "longest_gap_ms": round(self._longest_gap_s * 1000, 1) if has_writes else None,

@@ -67,12 +67,12 @@ def sort(
         any_text: Whether an unknown option after the first argument counts as an argument.
 
     Raises:
-        WrongArguments: An option is unknown or lacks its value.
+        InvalidArguments: An option is unknown or lacks its value.
     """
     found: list[str] = []
     arguments: list[str] = []
     rest = list(words)
-    doubtful = ""
+    ambiguous = ""
     while rest:
         word = rest.pop(0)
         if word == "--":
@@ -90,7 +90,7 @@ def sort(
                 continue
             raise InvalidArguments(_unknown(name, options))
         if words[-2:] == [*arguments, word]:
-            doubtful = name
+            ambiguous = name
         if option.takes_value:
             if value is None and not rest:
                 raise InvalidArguments(f"{name} requires a value; {_HINT}")
@@ -99,7 +99,7 @@ def sort(
             found.append(name)
         elif option.opposite:
             found.append(option.opposite)
-    return SortedWords(found, arguments, doubtful if len(arguments) == 1 else "")
+    return SortedWords(found, arguments, ambiguous if len(arguments) == 1 else "")
 
 
 def _split(word: str, options: Mapping[str, Option]) -> tuple[str, str | None]:
@@ -117,20 +117,20 @@ def _split(word: str, options: Mapping[str, Option]) -> tuple[str, str | None]:
 
 
 def _parse_boolean(name: str, value: str) -> bool:
-    truth = _BOOLEANS.get(value.strip().lower())
-    if truth is None:
+    parsed = _BOOLEANS.get(value.strip().lower())
+    if parsed is None:
         raise InvalidArguments(f"{name} is a boolean flag: its value must be true or false")
-    return truth
+    return parsed
 
 
 def _unknown(name: str, options: Mapping[str, Option]) -> str:
     if not _NAME.fullmatch(name):
         return f"no such option; {_HINT}"
     full = "--" + name.lstrip("-")
-    near = suggest_option(full)
-    if not near or (near[0] == "-" and near.split()[0] not in options):
-        near = next(iter(get_close_matches(full, options, n=1)), "")
-    return f"no such option: {name}{f', perhaps {near}' if near else ''}; {_HINT}"
+    suggestion = suggest_option(full)
+    if not suggestion or (suggestion[0] == "-" and suggestion.split()[0] not in options):
+        suggestion = next(iter(get_close_matches(full, options, n=1)), "")
+    return f"no such option: {name}{f', perhaps {suggestion}' if suggestion else ''}; {_HINT}"
 
 
 def _options(command: Any, context: Any) -> dict[str, Option]:
@@ -164,16 +164,16 @@ class Command(TyperCommand):
                 f"is {given.doubtful} an option or the value? Put -- before a value that begins "
                 "with a dash, or put the option before the key; '' is an empty value",
             )
-        places = [p.nargs for p in self.get_params(ctx) if p.param_type_name == "argument"]
-        if -1 not in places and len(given.arguments) > len(places):
+        arities = [p.nargs for p in self.get_params(ctx) if p.param_type_name == "argument"]
+        if -1 not in arities and len(given.arguments) > len(arities):
             text = (
                 "an argument with spaces needs quotes"
-                if places
+                if arities
                 else "this command takes no arguments"
             )
             if "#" in given.arguments:
                 text = "zsh allows comments after a command only with setopt interactive_comments"
-            counts = f"got {len(given.arguments)}, expected at most {len(places)}"
+            counts = f"got {len(given.arguments)}, expected at most {len(arities)}"
             _usage_error(ctx, f"too many arguments ({counts}): {text}")
         return super().parse_args(ctx, [*given.options, "--", *given.arguments])
 
@@ -209,8 +209,8 @@ class Group(TyperGroup):
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         """Find the command. For a command name from another tool, suggest kvnode's equivalent."""
         words = " ".join((*ctx.command_path.split()[1:], args[0]))
-        if args[0] not in self.commands and (meant := suggest_command(words)):
-            _usage_error(ctx, f"unknown command: kvnode {words}; use {meant}")
+        if args[0] not in self.commands and (suggestion := suggest_command(words)):
+            _usage_error(ctx, f"unknown command: kvnode {words}; use {suggestion}")
         return super().resolve_command(ctx, args)
 
 

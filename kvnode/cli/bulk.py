@@ -134,7 +134,7 @@ async def _write_atomically(
         return False
     except TransactionFailed as error:
         keys = [item.key for item in items] + [pair.key for pair in removed]
-        why = "; ".join(f"{keys[place]}: {why}" for place, why in error.failures)
+        why = "; ".join(f"{keys[position]}: {why}" for position, why in error.failures)
         raise BadRequest(f"nothing was written: {why}") from error
     return True
 
@@ -154,9 +154,9 @@ async def _store(kv: KvnodeClient, items: Sequence[Item]) -> None:
             try:
                 await kv.put(item.key, item.value, flags=item.flags)
             except KvnodeError as error:
-                fate = "may have been, too" if is_outcome_unknown(error) else "was not"
+                outcome = "may have been, too" if is_outcome_unknown(error) else "was not"
                 # "At least", because other writes are still in flight.
-                say(f"at least {stored} of {len(items)} keys were imported; {item.key} {fate}")
+                say(f"at least {stored} of {len(items)} keys were imported; {item.key} {outcome}")
                 raise
             stored += 1
             advance(1)

@@ -67,7 +67,7 @@ class KeyWatcher:
         return bool(self._known)
 
     def known(self, place: WatchTarget) -> Sequence[KVPair] | None:
-        """Return the cached pairs, or None if the place has not been read yet."""
+        """Return the cached pairs, or None if the target has not been read yet."""
         state = self._known.get(place)
         return None if state is None else state.pairs
 
@@ -105,16 +105,16 @@ class KeyWatcher:
             await asyncio.sleep(wait_s)
             return False
         tasks = {
-            asyncio.create_task(self._read(place, state.at, wait_s)): place
-            for place, state in self._known.items()
+            asyncio.create_task(self._read(target, state.at, wait_s)): target
+            for target, state in self._known.items()
         }
         is_different = False
         try:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             for task in done:
-                state, place = task.result(), tasks[task]
-                is_different |= state.values() != self._known[place].values()
-                self._known[place] = state
+                state, target = task.result(), tasks[task]
+                is_different |= state.values() != self._known[target].values()
+                self._known[target] = state
         except KvnodeError as error:
             await self._pause(error)
         finally:

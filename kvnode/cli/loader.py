@@ -45,11 +45,11 @@ _RUN_PROGRAMS: Final = frozenset({"kv watch", "exec", "lock"})
 
 def all_commands() -> typer.Typer:
     """Return an application with all commands. Call it only once, because it modifies the groups."""
-    app = _empty()
+    app = _empty_app()
     for name in _PARTS:
         group, _, word = name.rpartition(" ")
         _add(_part(group) if group else app, word, name, _part(name))
-    return _finished(app)
+    return _finalize_app(app)
 
 
 def one_command(words: Sequence[str]) -> typer.Typer | None:
@@ -70,9 +70,9 @@ def one_command(words: Sequence[str]) -> typer.Typer | None:
             if name not in _PARTS:
                 return None
             _add(part, second, name, _part(name))
-    app = _empty()
+    app = _empty_app()
     _add(app, first, first, part)
-    return _finished(app)
+    return _finalize_app(app)
 
 
 def _part(name: str) -> Any:
@@ -88,7 +88,7 @@ def _add(group: typer.Typer, word: str, name: str, part: Any) -> None:
         group.command(word, context_settings=settings)(part)
 
 
-def _empty() -> typer.Typer:
+def _empty_app() -> typer.Typer:
     return typer.Typer(
         name="kvnode",
         help="A replicated, Consul-compatible key-value store: run nodes, read and write keys, "
@@ -100,7 +100,7 @@ def _empty() -> typer.Typer:
     )
 
 
-def _finished(app: typer.Typer) -> typer.Typer:
+def _finalize_app(app: typer.Typer) -> typer.Typer:
     app.command("agent", add_help_option=False)(_agent)
     app.command("version")(_version)
     add_cluster_options(app)

@@ -72,10 +72,10 @@ def version_text(program: str, words: Sequence[str]) -> str:
 
     python = f"{platform.python_implementation()} {platform.python_version()}"
     if "json" in words or "--output=json" in words:
-        facts = {"version": __version__, "python": python, "compiled": is_compiled()}
-        return json.dumps(facts) + "\n"
+        info = {"version": __version__, "python": python, "compiled": is_compiled()}
+        return json.dumps(info) + "\n"
     if program == "consul":
         return f"Consul v{CONSUL_VERSION}\nkvnode v{__version__} on {python}\n"
-    form = "compiled" if is_compiled() else "interpreted"
+    build = "compiled" if is_compiled() else "interpreted"
     machine = f"{platform.system()} {platform.machine()}"
-    return f"kvnode v{__version__}\n{python} on {machine}, {form}\n"
+    return f"kvnode v{__version__}\n{python} on {machine}, {build}\n"

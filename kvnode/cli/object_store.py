@@ -126,7 +126,7 @@ class Archives:
         age = timedelta(days=min(days, _DAYS_MAX))
         limit = (datetime.now(UTC) - age).strftime(_FORMAT) if days else ""
         surplus = len(others) - keep + 1 if keep else 0
-        old = [name for place, name in enumerate(others) if place < surplus or name < limit]
+        old = [name for position, name in enumerate(others) if position < surplus or name < limit]
         with self._errors():
             for name in old:
                 self._api.delete(self._store, self._path + name)

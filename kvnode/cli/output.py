@@ -16,7 +16,7 @@ from kvnode.cli.formatting import as_json, table
 from kvnode.cli.streams import say as say
 from kvnode.cli.streams import write
 
-_BRIEF_CHARACTERS = 60
+_PREVIEW_CHARACTERS = 60
 
 
 class Output(StrEnum):
@@ -72,8 +72,8 @@ def preview_value(value: bytes) -> str:
         text = "base64:" + base64.b64encode(value).decode()
     if not text.isprintable():
         text = repr(text)[1:-1]
-    if len(text) > _BRIEF_CHARACTERS:
-        text = f"{text[:_BRIEF_CHARACTERS]}… ({len(value)} bytes)"
+    if len(text) > _PREVIEW_CHARACTERS:
+        text = f"{text[:_PREVIEW_CHARACTERS]}… ({len(value)} bytes)"
     return text
 
 

@@ -71,7 +71,7 @@ def say(message: str) -> None:
 
 def report(error: KvnodeError) -> int:
     """Print an error with a hint, and return the exit code: 2 for an invalid request, and otherwise 1."""
-    doubt = "; it may still have taken effect" if is_outcome_unknown(error) else ""
+    caveat = "; it may still have taken effect" if is_outcome_unknown(error) else ""
     hint = ""
     if isinstance(error, ConnectionRefused) and error.address in _DEFAULT_ADDRESSES:
         hint = "; is a node running there? kvnode dev starts a local cluster"
@@ -81,7 +81,7 @@ def report(error: KvnodeError) -> int:
         hint = "; kvnode members shows which nodes are down"
         if "stale reads" not in str(error):
             hint += ", and --stale reads without a leader"
-    say(f"kvnode: {error}{doubt}{hint}")
+    say(f"kvnode: {error}{caveat}{hint}")
     return 2 if isinstance(error, BadRequest) else 1
 
 

@@ -301,10 +301,10 @@ class KvnodeClient(Keys):
 
         Args:
             archive: A seekable file; it is read from its beginning.
-            size: Its size in bytes.
+            size: The size of the archive in bytes.
             progress: Called with the size of each block that was sent.
             once: Restore only if the cluster has no keys. The key ``kvnode/restored`` gets this value.
-            timeout_s: For the whole restore.
+            timeout_s: The time limit of the whole restore.
             replace_acls: Also replace the ACLs. By default a cluster that has ACLs keeps them.
             bump_index: Continue this far above the archive's index, to cover the indexes and fencing tokens
                 that were issued after it was saved.

@@ -11,7 +11,7 @@ BLOCK_BYTES_MAX: Final = 64 * 1024 * 1024
 
 
 class Event(NamedTuple):
-    """One event."""
+    """One server-sent event."""
 
     name: str
     """The event type, or empty."""

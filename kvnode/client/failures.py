@@ -31,7 +31,7 @@ from kvnode.errors import (
 )
 from kvnode.net.error_codes import ERROR_HEADER, ErrorCode
 
-_CERTAINLY_NOT = ("No cluster leader", "nothing was stored")
+_NOT_APPLIED_MESSAGES = ("No cluster leader", "nothing was stored")
 """Messages that guarantee that a request was not applied. Consul and kvnode return the first when there
 is no leader, and kvnode appends the second to every other definite rejection.
 """
@@ -131,7 +131,7 @@ def _compacted(text: str) -> BadRequest:
 
 def is_certainly_not(text: str) -> bool:
     """Whether an error message guarantees that the request had no effect."""
-    return any(sure in text for sure in _CERTAINLY_NOT)
+    return any(phrase in text for phrase in _NOT_APPLIED_MESSAGES)
 
 
 def _describe_certificate_error(error: Exception) -> str:

@@ -26,8 +26,8 @@ from kvnode.errors import NotNow
 if TYPE_CHECKING:  # slow to import
     from kvnode.client.feed import ChangeFeed
 
-_SHORT = b"\0base64:"
-"""Prefix of a name that the server encoded because it was too long for a header."""
+_BASE64_PREFIX = b"\0base64:"
+"""Marks a key in ``X-Kvnode-Next-After`` that is in base64, because percent-encoding was too long."""
 
 
 class Keys:
@@ -345,6 +345,6 @@ def _next_after(reply: Reply) -> str | None:
     if shown is None:
         return None
     name = unquote_to_bytes(shown)
-    if name.startswith(_SHORT):
-        name = b64decode(name[len(_SHORT) :])
+    if name.startswith(_BASE64_PREFIX):
+        name = b64decode(name[len(_BASE64_PREFIX) :])
     return name.decode(errors="surrogateescape")

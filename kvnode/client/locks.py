@@ -109,10 +109,10 @@ class Lease:
     async def ended(self) -> str:
         """Wait until the cluster reports that the session has ended, and return the reason."""
 
-        def why(reply: Reply) -> str:
+        def loss_reason(reply: Reply) -> str:
             return "the session has ended" if reply.body.strip() in (b"[]", b"null") else ""
 
-        return await self.first_reason(f"/v1/session/info/{self.session_id}", why)
+        return await self.first_reason(f"/v1/session/info/{self.session_id}", loss_reason)
 
     async def first_reason(
         self, path: str, why_lost: Callable[[Reply], str], query: Query = ()
@@ -207,7 +207,7 @@ class _Deadline:
 
 
 def lock_key(name: str) -> str:
-    """Return the key that the holder of a lock holds."""
+    """Return the key of the mutex with this name: ``<name>/.lock``."""
     return f"{name.strip('/')}/{LOCK_KEY}"
 
 
@@ -223,7 +223,7 @@ class Mutex:
         self._value = value
 
     async def acquire(self, wait_s: float | None = None) -> bool:
-        """See ``Held``."""
+        """Wait until this session holds the key. See ``Held.acquire``."""
         wait_limit = _Deadline(wait_s)
         index: int | None = None
         while True:
@@ -259,17 +259,17 @@ class Mutex:
                     raise
 
     async def lost(self) -> str:
-        """See ``Held``."""
+        """Wait until this session no longer holds the key, and return the reason."""
 
-        def why(reply: Reply) -> str:
+        def loss_reason(reply: Reply) -> str:
             pair = next(iter(parse_pairs(reply.items)), None)
             is_ours = pair is not None and pair.session == self._lease.session_id
             return "" if is_ours else f"{self.key} is held by {_holder(pair)}"
 
-        return await self._lease.first_reason(kv_path(self.key), why, [("consistent", "")])
+        return await self._lease.first_reason(kv_path(self.key), loss_reason, [("consistent", "")])
 
     async def release(self) -> None:
-        """See ``Held``."""
+        """Unlock the key, and delete it unless another session has locked it."""
         await _put(
             self._client, self.key, self._value, release=self._lease.session_id, flags=LOCK_FLAGS
         )
@@ -292,11 +292,11 @@ class Semaphore:
 
     @property
     def key(self) -> str:
-        """See ``Held``."""
+        """The contender key of this session, ``<prefix>/<session ID>``."""
         return self._prefix + self._lease.session_id
 
     async def acquire(self, wait_s: float | None = None) -> bool:
-        """See ``Held``."""
+        """Wait until this session is listed as a holder. See ``Held.acquire``."""
         if not await _put(
             self._client,
             self.key,
@@ -329,9 +329,9 @@ class Semaphore:
                     raise
 
     async def lost(self) -> str:
-        """See ``Held``."""
+        """Wait until this session is no longer listed as a holder, and return the reason."""
 
-        def why(reply: Reply) -> str:
+        def loss_reason(reply: Reply) -> str:
             pairs = parse_pairs(reply.items)
             try:
                 _, holders = self._read(pairs)
@@ -342,10 +342,10 @@ class Semaphore:
             return f"{self._prefix}{LOCK_KEY} no longer lists this holder"
 
         query = [("recurse", ""), ("consistent", "")]
-        return await self._lease.first_reason(kv_path(self._prefix), why, query)
+        return await self._lease.first_reason(kv_path(self._prefix), loss_reason, query)
 
     async def release(self) -> None:
-        """See ``Held``."""
+        """Remove this session from the holders. The last one deletes the semaphore's key."""
         while True:
             pairs, _ = await self._list(None)
             lock, holders = self._read(pairs)

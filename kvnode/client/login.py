@@ -102,15 +102,15 @@ class Login:
 
     async def _log_in(self, request: aiohttp.ClientRequest) -> None:
         try:
-            proof = decode_text(await asyncio.to_thread(Path(self._token_file).read_bytes))
+            bearer_token = decode_text(await asyncio.to_thread(Path(self._token_file).read_bytes))
         except (OSError, ValueError) as error:
             raise BadRequest(f"cannot read the bearer token for the login: {error}") from error
         sent_at = asyncio.get_running_loop().time()
-        document = {"AuthMethod": self._method, "BearerToken": proof.strip()}
+        document = {"AuthMethod": self._method, "BearerToken": bearer_token.strip()}
         content = await self._post(request, "login", json.dumps(document).encode())
-        self._secret, lives_s = parse_token(content)
+        self._secret, lifetime_s = parse_token(content)
         self._issuer = request
-        self._renew_s, self._end_s = sent_at + lives_s / 2, sent_at + lives_s
+        self._renew_s, self._end_s = sent_at + lifetime_s / 2, sent_at + lifetime_s
 
     async def _post(
         self, request: aiohttp.ClientRequest, what: str, body: bytes, secret: str = ""

@@ -71,38 +71,38 @@ class LoopThread:
         entered: Future[T] = Future()
         left = asyncio.Event()
 
-        async def stay() -> None:
+        async def hold_open() -> None:
             async with manager as value:
                 entered.set_result(value)
                 await left.wait()
 
-        def ended(future: Future[None]) -> None:
+        def on_done(future: Future[None]) -> None:
             if future.cancelled():
                 entered.cancel()
             elif not entered.done():
                 entered.set_exception(future.exception())
 
-        staying = self._submit(stay())
-        staying.add_done_callback(ended)
+        holding = self._submit(hold_open())
+        holding.add_done_callback(on_done)
         try:
             value = entered.result()
         except BaseException:
-            staying.cancel()
+            holding.cancel()
             raise
         try:
             yield value
         finally:
             # false in a child that was forked inside the block
             is_ours = self._process == os.getpid()
-            if is_ours and not staying.done():
+            if is_ours and not holding.done():
                 self._loop.call_soon_threadsafe(left.set)
                 # Garbage collection can run this in the loop's thread, which would wait for itself.
                 if threading.current_thread() is not self._thread:
-                    wait([staying])
+                    wait([holding])
         if is_ours:
-            if staying.cancelled():
+            if holding.cancelled():
                 raise LockLost("the client was closed within the block")
-            staying.result()
+            holding.result()
 
     def _submit(self, work: Coroutine[Any, Any, T]) -> Future[T]:
         if threading.current_thread() is self._thread:

@@ -65,8 +65,14 @@ def explain(url: URL, status: int, headers: Mapping[str, str], body: bytes) -> s
     if text == _WANTS_TLS:
         return f"{text[:-1]}: use the address {url.with_scheme('https').origin()}"
     page = text[:1] == "<" or _is_html(headers)
-    ours = any(name.lower().startswith(("x-kvnode-", "x-consul-")) for name in headers)
-    if text and not page and (status != 404 or (ours and not text.startswith("Invalid URL path"))):
+    has_server_headers = any(
+        name.lower().startswith(("x-kvnode-", "x-consul-")) for name in headers
+    )
+    if (
+        text
+        and not page
+        and (status != 404 or (has_server_headers and not text.startswith("Invalid URL path")))
+    ):
         return text
     where = shown(url)
     if 300 <= status < 400:
@@ -77,10 +83,10 @@ def explain(url: URL, status: int, headers: Mapping[str, str], body: bytes) -> s
             f"{where}: the server is not kvnode or Consul, or does not have this route ({status_line}); "
             "check the address and its path"
         )
-    odd = next((c for c in unquote(url.raw_path) if not c.isprintable()), "")
-    if status == 400 and odd and not text:
-        name = unicodedata.name(odd, "control character").lower()
-        return f"the server rejects keys with a non-printable character: U+{ord(odd):04X}, {name}"
+    unprintable = next((c for c in unquote(url.raw_path) if not c.isprintable()), "")
+    if status == 400 and unprintable and not text:
+        name = unicodedata.name(unprintable, "control character").lower()
+        return f"the server rejects keys with a non-printable character: U+{ord(unprintable):04X}, {name}"
     return f"{where}: {status_line}"
 
 

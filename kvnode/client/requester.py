@@ -181,7 +181,7 @@ class Requester:
         headers = {"Idempotency-Key": uuid.uuid4().hex} if once else {}
         backoff = Backoff(_PAUSE_S, _PAUSE_MAX_S)
         unreachable = 0
-        doubtful = False
+        outcome_unknown = False
         reason = ""
         first_query, started = query, loop.time()
         while True:
@@ -198,7 +198,7 @@ class Requester:
                     if reply.headers.get("X-Consul-KnownLeader") == "false":
                         self._fail_over(number)  # the node may be cut off from the others
                     return reply
-                raise _failure(url, reply, may_be_done=doubtful and not safe)
+                raise _failure(url, reply, may_be_done=outcome_unknown and not safe)
             except AnswerLost:
                 raise
             except NotNow as error:
@@ -210,13 +210,13 @@ class Requester:
                 if not self._patient and unreachable >= len(self.bases):
                     raise
                 pause_s = backoff.next()
-                doubtful = doubtful or error.took_effect == "unknown"
-                if doubtful:
+                outcome_unknown = outcome_unknown or error.took_effect == "unknown"
+                if outcome_unknown:
                     error.took_effect = "unknown"  # regardless of the outcome of this last attempt
-                again = safe or not doubtful or (once and self._is_kvnode is not False)
-                if not again or loop.time() + pause_s >= deadline:
+                may_retry = safe or not outcome_unknown or (once and self._is_kvnode is not False)
+                if not may_retry or loop.time() + pause_s >= deadline:
                     raise
-                if doubtful and not safe and not await self._supports_idempotency(deadline):
+                if outcome_unknown and not safe and not await self._supports_idempotency(deadline):
                     raise
                 await asyncio.sleep(pause_s)
                 # aiohttp would treat a timeout of 0 or less as no limit

@@ -170,7 +170,9 @@ def parse_revisions(body: bytes) -> tuple[Revision, ...]:
     """Parse the response to ``?history``."""
     with _expecting("revisions", body, is_shown=False):
         return tuple(
-            Revision(index=int(item["Index"]), by=item["By"] or "", pair=_maybe(item["Entry"]))
+            Revision(
+                index=int(item["Index"]), by=item["By"] or "", pair=_optional_pair(item["Entry"])
+            )
             for item in _array(body)
         )
 
@@ -184,8 +186,8 @@ def parse_change(event_id: str, data: str) -> Change:
             index=int(item["Index"]),
             key=str(item["Key"]),
             by=str(item["By"]),
-            new=_maybe(item["New"]),
-            old=_maybe(item["Old"]),
+            new=_optional_pair(item["New"]),
+            old=_optional_pair(item["Old"]),
         )
 
 
@@ -242,11 +244,11 @@ def parse_token(body: bytes) -> tuple[str, float]:
     """Parse the response to a login, and return the token's secret and its lifetime in seconds."""
     with _expecting("an ACL token", body, is_shown=False):
         token = json.loads(body)
-        secret, ends = str(token["SecretID"]), token.get("ExpirationTime")
-        if not ends:
+        secret, expires = str(token["SecretID"]), token.get("ExpirationTime")
+        if not expires:
             return secret, math.inf
-        lives = datetime.fromisoformat(ends) - datetime.fromisoformat(token["CreateTime"])
-        return secret, lives.total_seconds()
+        lifetime = datetime.fromisoformat(expires) - datetime.fromisoformat(token["CreateTime"])
+        return secret, lifetime.total_seconds()
 
 
 def parse_object(body: bytes) -> dict[str, Any]:
@@ -267,7 +269,7 @@ def parse_peers(body: bytes) -> tuple[RaftPeer, ...]:
         return tuple(sorted(map(_peer, json.loads(body)["Servers"]), key=lambda peer: peer.name))
 
 
-def _maybe(item: dict[str, Any] | None) -> KVPair | None:
+def _optional_pair(item: dict[str, Any] | None) -> KVPair | None:
     return None if item is None else _pair(item)
 
 

@@ -17,7 +17,7 @@ Query = Sequence[tuple[str, str]]
 
 _ROUTE_SUFFIX = re.compile(r"/(v1|ui)(/.*)?$")
 """A path after the base address, present when the user copied the URL of the web UI or of a route."""
-_CLEANED = re.compile(r"//|/\.\.?(/|$)")
+_NORMALIZED_SEGMENT = re.compile(r"//|/\.\.?(/|$)")
 
 
 class Outgoing(NamedTuple):
@@ -38,7 +38,7 @@ class Reply(NamedTuple):
 
     @property
     def items(self) -> bytes:
-        """The body where a list is expected; an empty list if there is no such key."""
+        """The JSON array in the body, or ``[]`` if the status is not 200, as for a missing key."""
         return self.body if self.status == 200 else b"[]"
 
 
@@ -97,7 +97,7 @@ def kv_path(key: str) -> str:
     """
     if key.startswith("/"):
         raise BadRequest(f"Invalid key. Key must not begin with a '/': {key}")
-    if _CLEANED.search("/" + key):
+    if _NORMALIZED_SEGMENT.search("/" + key):
         raise BadRequest(
             f"{key!r} cannot be used in a URL: it has an empty segment, . or .. between its "
             "slashes, which servers remove from a path"

@@ -45,7 +45,7 @@ def _same_signature(
     return decorate
 
 
-def _waiting(
+def _blocking(
     method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[SyncKvnodeClient, P], T]:
     """Return a method that waits for the result of an asynchronous one."""
@@ -58,7 +58,7 @@ def _waiting(
     return call
 
 
-def _holding(
+def _blocking_context(
     method: Callable[Concatenate[Any, P], AbstractAsyncContextManager[T]],
 ) -> Callable[Concatenate[SyncKvnodeClient, P], AbstractContextManager[T]]:
     """Return a method for ``with`` from one for ``async with``."""
@@ -130,7 +130,7 @@ class SyncIterator(Generic[T]):
 
     def close(self) -> None:
         """Close the iterator. Idempotent."""
-        # Otherwise it was closed with the thread, or belongs to the parent of this process.
+        # If the thread is gone, the iterator was closed with it or belongs to the parent process.
         if not self._thread.is_gone:
             self._thread.run(self._items.aclose())
 
@@ -202,53 +202,53 @@ class SyncKvnodeClient:
         running = self._processes.get(process)
         if running is None:
             client = self._make()
-            mine = _Running(client, LoopThread(client.close))
-            running = self._processes.setdefault(process, mine)
-            if running is mine:
-                mine.thread.start()
+            created = _Running(client, LoopThread(client.close))
+            running = self._processes.setdefault(process, created)
+            if running is created:
+                created.thread.start()
             else:
-                mine.thread.discard()
+                created.thread.discard()
         return running
 
-    get = _waiting(KvnodeClient.get)
-    read = _waiting(KvnodeClient.read)
-    list = _waiting(KvnodeClient.list)
-    keys = _waiting(KvnodeClient.keys)
-    page = _waiting(KvnodeClient.page)
-    key_page = _waiting(KvnodeClient.key_page)
-    count = _waiting(KvnodeClient.count)
-    history = _waiting(KvnodeClient.history)
-    get_as_of = _waiting(KvnodeClient.get_as_of)
+    get = _blocking(KvnodeClient.get)
+    read = _blocking(KvnodeClient.read)
+    list = _blocking(KvnodeClient.list)
+    keys = _blocking(KvnodeClient.keys)
+    page = _blocking(KvnodeClient.page)
+    key_page = _blocking(KvnodeClient.key_page)
+    count = _blocking(KvnodeClient.count)
+    history = _blocking(KvnodeClient.history)
+    get_as_of = _blocking(KvnodeClient.get_as_of)
 
-    put = _waiting(KvnodeClient.put)
-    add = _waiting(KvnodeClient.add)
-    copy = _waiting(KvnodeClient.copy)
-    move = _waiting(KvnodeClient.move)
-    delete = _waiting(KvnodeClient.delete)
-    delete_tree = _waiting(KvnodeClient.delete_tree)
-    roll_back = _waiting(KvnodeClient.roll_back)
+    put = _blocking(KvnodeClient.put)
+    add = _blocking(KvnodeClient.add)
+    copy = _blocking(KvnodeClient.copy)
+    move = _blocking(KvnodeClient.move)
+    delete = _blocking(KvnodeClient.delete)
+    delete_tree = _blocking(KvnodeClient.delete_tree)
+    roll_back = _blocking(KvnodeClient.roll_back)
 
-    lock = _holding(KvnodeClient.lock)
-    election = _holding(KvnodeClient.election)
-    session = _holding(KvnodeClient.session)
+    lock = _blocking_context(KvnodeClient.lock)
+    election = _blocking_context(KvnodeClient.election)
+    session = _blocking_context(KvnodeClient.session)
 
-    leader = _waiting(KvnodeClient.leader)
-    members = _waiting(KvnodeClient.members)
-    raft_peers = _waiting(KvnodeClient.raft_peers)
-    transfer_leadership = _waiting(KvnodeClient.transfer_leadership)
-    remove_peer = _waiting(KvnodeClient.remove_peer)
-    save_snapshot = _waiting(KvnodeClient.save_snapshot)
-    confirm_snapshot = _waiting(KvnodeClient.confirm_snapshot)
-    restore_snapshot = _waiting(KvnodeClient.restore_snapshot)
+    leader = _blocking(KvnodeClient.leader)
+    members = _blocking(KvnodeClient.members)
+    raft_peers = _blocking(KvnodeClient.raft_peers)
+    transfer_leadership = _blocking(KvnodeClient.transfer_leadership)
+    remove_peer = _blocking(KvnodeClient.remove_peer)
+    save_snapshot = _blocking(KvnodeClient.save_snapshot)
+    confirm_snapshot = _blocking(KvnodeClient.confirm_snapshot)
+    restore_snapshot = _blocking(KvnodeClient.restore_snapshot)
 
     @_same_signature(KvnodeClient.changes)
     def changes(self, *args: Any, **kwargs: Any) -> SyncChangeFeed:  # noqa: D102
         client, thread = self._running()
 
-        async def make() -> ChangeFeed:
+        async def create_feed() -> ChangeFeed:
             return client.changes(*args, **kwargs)
 
-        return SyncChangeFeed(self, thread, thread.run(make()))
+        return SyncChangeFeed(self, thread, thread.run(create_feed()))
 
     @_same_signature(KvnodeClient.watch_election)
     def watch_election(self, *args: Any, **kwargs: Any) -> SyncIterator[str]:  # noqa: D102
@@ -259,4 +259,4 @@ class SyncKvnodeClient:
     def transaction(self) -> Transaction[tuple[KVPair, ...]]:  # noqa: D102
         return Transaction(self._commit)
 
-    _commit = _waiting(KvnodeClient._commit)
+    _commit = _blocking(KvnodeClient._commit)

@@ -38,14 +38,14 @@ class ClientTls:
             context = trusting_context(self.ca_file)
         except (OSError, ssl.SSLError) as error:
             raise BadRequest(
-                f"{self.ca_file}: no CA certificates: {_why(error, self.ca_file)}"
+                f"{self.ca_file}: no CA certificates: {_describe(error, self.ca_file)}"
             ) from error
         if self.cert_file:
             try:
                 context.load_cert_chain(self.cert_file, self.key_file or None, _no_password)
             except (OSError, ssl.SSLError) as error:
                 files = [name for name in (self.cert_file, self.key_file) if name]
-                why = f"{', '.join(files)}: no certificate with its key: {_why(error, *files)}"
+                why = f"{', '.join(files)}: no certificate with its key: {_describe(error, *files)}"
                 raise BadRequest(why) from error
         if not self.verify:
             context.check_hostname = False
@@ -58,12 +58,12 @@ def _no_password() -> str:
     raise BadRequest("the client key is encrypted; use one without a passphrase")
 
 
-def _why(error: OSError, *files: str) -> str:
+def _describe(error: OSError, *files: str) -> str:
     from kvnode.tls.pem import detect_non_pem_format
     from kvnode.tls.ssl_context import describe_error
 
     if isinstance(error, ssl.SSLError):
         for file in files:
-            if form := detect_non_pem_format(file):
-                return f"{file} is {form}, which OpenSSL does not read as PEM"
+            if file_format := detect_non_pem_format(file):
+                return f"{file} is {file_format}, which OpenSSL does not read as PEM"
     return describe_error(error)

@@ -59,7 +59,7 @@ def read_file_keys(
             )
         elif rank >= ranks.get(setting.name, 0):
             found[setting.name], ranks[setting.name] = convert(setting, raw, place), rank
-    _settle_https(found, https, where, notices)
+    _apply_https_port(found, https, where, notices)
     return found
 
 
@@ -96,7 +96,9 @@ def merge_files(found: dict[str, Value], more: Mapping[str, Value]) -> None:
         found[name] = concatenate_unique(found.get(name, ()), value) if adds else value
 
 
-def _settle_https(found: dict[str, Value], https: Value, where: str, notices: list[Notice]) -> None:
+def _apply_https_port(
+    found: dict[str, Value], https: Value, where: str, notices: list[Notice]
+) -> None:
     """Apply ``ports.https``. kvnode has one HTTP port, which takes this value if ``ports.http`` is -1."""
     if not isinstance(https, int) or https <= 0:
         return

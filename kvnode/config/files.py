@@ -107,12 +107,12 @@ def _lookalike_hint(text: str, problem: str) -> str:
     """Return a hint that names a typographic quote or space on the line of a parse error, if it has one."""
     at = _AT_LINE.search(problem)
     line = "".join(text.split("\n")[int(at[1]) - 1 : int(at[1])]) if at else ""
-    odd = next(
+    lookalike = next(
         (c for c in line if unicodedata.category(c) in _LOOKALIKE_CATEGORIES and c != " "), ""
     )
-    if not odd:
+    if not lookalike:
         return ""
-    return f"; the line has a {unicodedata.name(odd, 'character').lower()}, U+{ord(odd):04X}"
+    return f"; the line has a {unicodedata.name(lookalike, 'character').lower()}, U+{ord(lookalike):04X}"
 
 
 def _parse(text: str, form: str) -> Any:
@@ -127,7 +127,7 @@ def _parse(text: str, form: str) -> Any:
     )
 
 
-def _keeping_blocks(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _merge_repeated_blocks(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     """Build an object in which repeated blocks form a list, as in HCL, so that none is lost silently."""
     found: dict[str, Any] = {}
     for name, value in pairs:
@@ -143,7 +143,7 @@ def _keeping_blocks(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 def _parse_json(text: str) -> Any:
     try:
-        return json.loads(text, object_pairs_hook=_keeping_blocks)
+        return json.loads(text, object_pairs_hook=_merge_repeated_blocks)
     except json.JSONDecodeError as error:
         if text.startswith(("//", "/*", "#"), error.pos):
             reason = f"comments are not allowed in JSON, as in Consul: line {error.lineno}"

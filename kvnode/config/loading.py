@@ -38,7 +38,7 @@ _NOT_SETTINGS = frozenset(
         "LOCK_HELD", "LOCK_KEY", "LOCK_SESSION", "LOCK_FENCING_TOKEN",
     )
 )  # fmt: skip
-"""Variables that the client commands read or set."""
+"""Variables that the client commands read or set. The agent ignores them without a notice."""
 
 _SHELL_COMMENT = re.compile(r"\s#")
 """Starts a comment in a shell, but not in the environment files of Docker and systemd."""
@@ -70,11 +70,11 @@ def load(argv: Sequence[str], environ: Mapping[str, str]) -> LoadedConfig:
     flags = read_flags(argv, notices, keys)
     variables = _read_variables(environ, notices)
     definitions: list[Definition] = []
-    where = Config(**(variables | flags))  # type: ignore[arg-type]
-    files = _read_files(where, environ, notices, definitions, keys)
+    early_config = Config(**(variables | flags))  # type: ignore[arg-type]
+    files = _read_files(early_config, environ, notices, definitions, keys)
     given = files | variables | flags
     _drop_cloud_joins(given, notices)
-    _settle_domain(given)
+    _apply_domain(given)
     config = _with_implied_defaults(given)
     _check(config)
     _check_acl(config, given)
@@ -169,7 +169,7 @@ def _drop_cloud_joins(given: dict[str, Value], notices: list[Notice]) -> None:
         )
 
 
-def _settle_domain(given: dict[str, Value]) -> None:
+def _apply_domain(given: dict[str, Value]) -> None:
     """Treat ``domain`` as Consul's DNS domain, unless it is needed to complete ``join_srv``."""
     domain = str(given.get("domain", "")).strip(".").lower()
     if domain == "consul":

@@ -32,7 +32,7 @@ class _Requirement(NamedTuple):
     is_met: Callable[[Config, Any], bool]
     """Takes the final settings and the value of the key."""
     problem: str
-    """States what is missing and what the operator can do."""
+    """The error message, which states what is missing and what the operator can do."""
 
 
 _SECURITY_NAME: Final = re.compile(

@@ -144,8 +144,10 @@ def _check_pair(text: str, where: str) -> None:
             "and must not begin with consul-"
         )
     if len(key) > _KEY_CHARACTERS_MAX or len(value) > _VALUE_CHARACTERS_MAX:
-        most = f"{_KEY_CHARACTERS_MAX} characters for a key and {_VALUE_CHARACTERS_MAX} for a value"
-        raise SettingError(f"{where}: {text[:40]!r}… is too long; the limit is {most}")
+        limits = (
+            f"{_KEY_CHARACTERS_MAX} characters for a key and {_VALUE_CHARACTERS_MAX} for a value"
+        )
+        raise SettingError(f"{where}: {text[:40]!r}… is too long; the limit is {limits}")
 
 
 def _check_ttl(text: str, where: str) -> None:

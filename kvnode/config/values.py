@@ -166,11 +166,11 @@ def _finite(number: float) -> float:
 
 def _bounded(setting: Setting, number: float, where: str) -> float:
     assert setting.bounds, "every number has bounds"
-    least, most = setting.bounds
+    minimum, maximum = setting.bounds
     unit = f" {setting.unit}" if setting.unit else ""
     # The negated comparisons also reject NaN.
-    if not number >= least:
-        raise SettingError(f"{where}: {number:g}{unit} is below the minimum, {least:g}{unit}")
-    if not number <= most:
-        raise SettingError(f"{where}: {number:g}{unit} is above the maximum, {most:g}{unit}")
+    if not number >= minimum:
+        raise SettingError(f"{where}: {number:g}{unit} is below the minimum, {minimum:g}{unit}")
+    if not number <= maximum:
+        raise SettingError(f"{where}: {number:g}{unit} is above the maximum, {maximum:g}{unit}")
     return number

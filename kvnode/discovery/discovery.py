@@ -116,26 +116,26 @@ class Discovery:
     async def _discover(self, done: Done[list[str]]) -> None:
         try:
             seeds = await self.lookup()
-            places = await self._retry_join.places()
+            addresses = await self._retry_join.places()
         except asyncio.CancelledError:
             done(None, PeerUnreachable("discovery was stopped", took_effect="no"))
             raise
         if seeds or not self.problem:
-            done(list(dict.fromkeys((*seeds, *places))), None)
+            done(list(dict.fromkeys((*seeds, *addresses))), None)
         else:
             done(None, PeerUnreachable(self.problem, took_effect="no"))
 
     async def _run_round(self) -> None:
         try:
-            answer = await self._ask(self._settings)
+            result = await self._ask(self._settings)
         finally:
             self._round = None
-        has_changed = answer.reason != self.reason
-        self.reason, self.failed = answer.reason, answer.failed
-        ttl_s = min(max(answer.ttl_s, TTL_FLOOR_S), TTL_CEILING_S)
+        has_changed = result.reason != self.reason
+        self.reason, self.failed = result.reason, result.failed
+        ttl_s = min(max(result.ttl_s, TTL_FLOOR_S), TTL_CEILING_S)
         self._fresh_until = asyncio.get_running_loop().time() + ttl_s
-        if answer.seeds:
-            self._last_good = answer.seeds
+        if result.seeds:
+            self._last_good = result.seeds
         elif has_changed:
-            emit = log.warning if answer.failed else log.info
-            emit("discovery_found_nobody", reason=answer.reason, kept=len(self._last_good))
+            emit = log.warning if result.failed else log.info
+            emit("discovery_found_nobody", reason=result.reason, kept=len(self._last_good))

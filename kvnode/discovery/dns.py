@@ -36,7 +36,7 @@ NOT_QUERIED = -1
 _EMPTY_CODES = frozenset({NOT_QUERIED, NO_DATA, NO_SUCH_NAME})
 """The codes that mean that no peer is listed yet. They are not failures (RC-56)."""
 
-_TEXTS = {
+_ERROR_MESSAGES = {
     NOT_QUERIED: "there is no name to query",
     NO_DATA: "the name has no such records yet",
     2: "the name server rejected the query as malformed",
@@ -132,7 +132,7 @@ def read_search(resolv_conf: Path) -> tuple[str, ...]:
 
 def code_text(code: int) -> str:
     """Describe a c-ares error code."""
-    return _TEXTS.get(code, f"lookup failed with code {code}")
+    return _ERROR_MESSAGES.get(code, f"lookup failed with code {code}")
 
 
 async def look_up(settings: DiscoverySettings) -> DnsResult:

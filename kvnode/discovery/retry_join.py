@@ -35,11 +35,11 @@ class RetryJoin:
             BadRequest: A value is not an address.
         """
         written = parse_retry_join(values, peer_port)
-        beside = peers_beside(written, peer_port, serf_port)
-        self.seeds = [beside.get(seed, seed) for seed in written]
+        translated = peers_beside(written, peer_port, serf_port)
+        self.seeds = [translated.get(seed, seed) for seed in written]
         """One seed for each configured address, with kvnode's peer port."""
-        self._at_serf = [*map(str, beside)]
-        self._written = {str(ours): str(seed) for seed, ours in beside.items()}
+        self._at_serf = [*map(str, translated)]
+        self._written = {str(peer_address): str(seed) for seed, peer_address in translated.items()}
         """The address as the operator wrote it, where kvnode's port replaced Consul's."""
         self._name_of: dict[str, str] = {}
         """The host name that each IP address was resolved from."""
@@ -109,5 +109,9 @@ def peers_beside(
     A seed is left unchanged if the mapped address is configured too. Both ports then belong to nodes,
     as when several run on one machine.
     """
-    beside = {seed: peer_address_for_serf(seed, peer_port, serf_port) for seed in seeds}
-    return {seed: ours for seed, ours in beside.items() if ours is not None and ours not in seeds}
+    translated = {seed: peer_address_for_serf(seed, peer_port, serf_port) for seed in seeds}
+    return {
+        seed: peer_address
+        for seed, peer_address in translated.items()
+        if peer_address is not None and peer_address not in seeds
+    }

@@ -45,20 +45,20 @@ def parse(document: bytes) -> list[Item]:
 def _item(row: Any, at: int) -> Item:
     if not isinstance(row, dict):
         raise ValueError(f"entry {at} is not an object")  # noqa: TRY004
-    members = JsonFields(row, "", "")
-    key = members.get("key")
+    fields = JsonFields(row, "", "")
+    key = fields.get("key")
     if not isinstance(key, str) or not key:
         raise ValueError(f"entry {at} has no key")
     # In the output of `kvnode kv list -o json`, "value" is text and "value_base64" has the bytes.
-    name = "value_base64" if "value_base64" in members else "value"
-    if name not in members:
+    name = "value_base64" if "value_base64" in fields else "value"
+    if name not in fields:
         raise ValueError(f'{key}: missing value; write an empty one as "value": ""')
     try:
-        flags = members.uint("flags")
+        flags = fields.uint("flags")
     except ValueError as error:
         raise ValueError(f"{key}: flags must be an integer from 0 to 2^64-1") from error
     try:
-        return Item(members.text("key"), members.base64(name), flags)
+        return Item(fields.text("key"), fields.base64(name), flags)
     except ValueError as error:
         raise ValueError(f"{key}: the value is not valid base64") from error
 

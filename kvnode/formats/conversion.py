@@ -64,7 +64,7 @@ def read(content: bytes, name: str = "", form: FileFormat | None = None) -> list
     text = decode_text(content).replace("\r\n", "\n").replace("\r", "\n")
     if not text.strip():
         raise ValueError("the input is empty")
-    form = form or _form_of(PurePath(name).name.lower())
+    form = form or _format_of(PurePath(name).name.lower())
     match form:
         case None:
             return _read_unnamed(content, text)
@@ -76,7 +76,7 @@ def read(content: bytes, name: str = "", form: FileFormat | None = None) -> list
             return _LINES[form](text)
 
 
-def _form_of(name: str) -> FileFormat | None:
+def _format_of(name: str) -> FileFormat | None:
     if name.startswith(".env"):
         return FileFormat.env
     return _SUFFIXES.get(PurePath(name).suffix)

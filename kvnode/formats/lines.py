@@ -26,7 +26,7 @@ _VARIABLE: Final = re.compile(
 )
 _REFERENCE: Final = re.compile(r"(?<!\\)\$[{(]")
 _ESCAPE: Final = re.compile(r"""\\([\\"'$`nrt\n])""")
-_MEANINGS: Final = {"n": "\n", "r": "\r", "t": "\t", "\n": ""}
+_ESCAPED_CHARACTERS: Final = {"n": "\n", "r": "\r", "t": "\t", "\n": ""}
 
 
 def load_env(text: str) -> list[Item]:
@@ -71,7 +71,7 @@ def _env_value(line: re.Match[str], location: str) -> str:
         )
     if line["double"] is None:
         return value
-    return _ESCAPE.sub(lambda escape: _MEANINGS.get(escape[1], escape[1]), value)
+    return _ESCAPE.sub(lambda escape: _ESCAPED_CHARACTERS.get(escape[1], escape[1]), value)
 
 
 def dump_env(items: Sequence[Item]) -> str:
@@ -114,29 +114,29 @@ def load_properties(text: str) -> list[Item]:
 
 def _logical_lines(text: str) -> Iterator[tuple[int, str]]:
     """Yield lines with their numbers. Continuation lines are joined, and comments are skipped."""
-    joined, begun = "", 0
+    joined, first_line = "", 0
     for number, line in enumerate(text.split("\n"), 1):
         part = line.lstrip(" \t\f")
         if not joined and (not part or part[0] in "#!"):
             continue
-        begun = begun or number
+        first_line = first_line or number
         backslashes = len(part) - len(part.rstrip("\\"))
         if backslashes % 2:
             joined += part[:-1]
             continue
-        yield begun, joined + part
-        joined, begun = "", 0
+        yield first_line, joined + part
+        joined, first_line = "", 0
     if joined:
-        yield begun, joined
+        yield first_line, joined
 
 
 def _unescaped(text: str) -> str:
-    def meaning(escape: re.Match[str]) -> str:
+    def unescape(escape: re.Match[str]) -> str:
         if escape[1]:
             return chr(int(escape[1], 16))
         return _CONTROLS.get(escape[2], escape[2])
 
-    plain = _PROPERTY_ESCAPE.sub(meaning, text)
+    plain = _PROPERTY_ESCAPE.sub(unescape, text)
     # Characters beyond U+FFFF are written as two escapes.
     return plain.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
 
@@ -224,9 +224,9 @@ def load_ini(text: str) -> list[Item]:
     try:
         parser.read_file(lines)
     except configparser.DuplicateSectionError as error:
-        twice = f"[{error.section}]"
+        duplicate = f"[{error.section}]"
     except configparser.DuplicateOptionError as error:
-        twice = error.option
+        duplicate = error.option
     else:
         items = (
             text_item(name if section == _TOP else f"{section}/{name}", unquoted(value))
@@ -234,7 +234,7 @@ def load_ini(text: str) -> list[Item]:
             for name, value in parser.items(section)
         )
         return list(within_limit(items))
-    raise ValueError(f"line {lines.number}: {twice} appears twice")
+    raise ValueError(f"line {lines.number}: {duplicate} appears twice")
 
 
 def dump_ini(items: Sequence[Item]) -> str:

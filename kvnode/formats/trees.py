@@ -103,8 +103,8 @@ def load_json(content: bytes, text: str) -> Any:
 def _reject_duplicates(pairs: Sequence[tuple[str, Any]]) -> Tree:
     names = dict(pairs)
     if len(names) < len(pairs):
-        twice = Counter(name for name, _ in pairs).most_common(1)[0][0]
-        raise ValueError(f"{twice} appears twice")
+        duplicate = Counter(name for name, _ in pairs).most_common(1)[0][0]
+        raise ValueError(f"{duplicate} appears twice")
     return names
 
 

@@ -169,7 +169,7 @@ class JsonFields:
             field = f"Go struct field {where}" if where else "Go value"
             shown = f"json: cannot unmarshal {kind_of(value)} into {field} of type {kind}"
             raise ValueError(shown)  # noqa: TRY004  # invalid input, not a bug
-        self._folded = {name.lower(): member for name, member in value.items()}
+        self._folded = {name.lower(): field_value for name, field_value in value.items()}
         self._inside = where if inside is None else inside
 
     def __contains__(self, name: str) -> bool:

@@ -103,7 +103,7 @@ def _compile(source: str, memory_bytes: int) -> Pattern:
             raise limits.LimitError(
                 f"{limit.subject} exceeds the limit of {limit.shown()}"
             ) from error
-        reason, _, place = text.partition(": ")
+        reason, _, fragment = text.partition(": ")
         raise ValueError(
-            f"error parsing regexp: {_GO_REASONS.get(reason, reason)}: `{place}`"
+            f"error parsing regexp: {_GO_REASONS.get(reason, reason)}: `{fragment}`"
         ) from error

@@ -49,7 +49,7 @@ class Secrets:
         to pods without a secret, which a rolling restart requires.
 
         Raises:
-            ApiServerFailed: Also when the Secret exists without this key, and so belongs to something else.
+            ApiServerFailed: A request failed, or the Secret exists without this key and so has another use.
         """
         lines = ("allow-none\n" if is_optional else "") + authority.make_secret()
         found = await self._ensure(name, "Opaque", {key: lines.encode()})
@@ -67,14 +67,14 @@ class Secrets:
         Raises:
             ApiServerFailed: The outcome may be unknown. The call is safe to retry.
         """
-        made = {key: str(uuid.uuid4()).encode() for key in keys}
-        if await self._ensure(name, "Opaque", made) is None:
+        created = {key: str(uuid.uuid4()).encode() for key in keys}
+        if await self._ensure(name, "Opaque", created) is None:
             return f"Secret {name}: made"
         for _ in range(_TRIES):
             found, version = await self._read_versioned(name)
             if found is None:
                 break
-            missing = {key: token for key, token in made.items() if not found.get(key)}
+            missing = {key: token for key, token in created.items() if not found.get(key)}
             if not missing:
                 return f"Secret {name}: kept"
             # If two Jobs run concurrently, the second gets 409 and keeps the first one's tokens.
@@ -106,11 +106,11 @@ class Secrets:
         self, request: CertificateRequest, *, first: bool
     ) -> authority.CertificatePair:
         if first:
-            made = authority.make_ca()
-            data = {"tls.crt": made.cert, "tls.key": made.key}
+            created = authority.make_ca()
+            data = {"tls.crt": created.cert, "tls.key": created.key}
             found = await self._ensure(request.ca_secret, "kubernetes.io/tls", data)
             if not found:
-                return made
+                return created
         else:
             found = await self._read(request.ca_secret) or {}
         try:
@@ -137,8 +137,8 @@ class Secrets:
             if found is not None:
                 return found
             # If two Jobs run concurrently, the second gets 409 and reads the first one's Secret.
-            made = await self._api.call("POST", self._path(""), document, may_be=409)
-            if made is not None:
+            created = await self._api.call("POST", self._path(""), document, may_be=409)
+            if created is not None:
                 return None
         raise ApiServerFailed(f"Secret {name} is being created and deleted by another client")
 

@@ -53,8 +53,8 @@ def instances(services: Iterable[Object], slices: Iterable[Object]) -> dict[str,
     for service in services:
         annotations = service["metadata"].get("annotations") or {}
         if annotations.get(_PREFIX + "sync", "").lower() in _TRUE:
-            slices_of_it = endpoints.get(service["metadata"]["name"], [])
-            found |= {one.service_id: one for one in _instances(service, annotations, slices_of_it)}
+            own_slices = endpoints.get(service["metadata"]["name"], [])
+            found |= {one.service_id: one for one in _instances(service, annotations, own_slices)}
     return found
 
 
@@ -101,14 +101,14 @@ def _port(spec: Object, wanted: str) -> _Port:
 
 def _addresses(service: Object, wanted: _Port, slices: list[Object]) -> Iterator[tuple[str, int]]:
     spec = service["spec"]
-    outside = list(spec.get("externalIPs") or ())
+    external = list(spec.get("externalIPs") or ())
     if spec.get("type") == "LoadBalancer":
         balancer = (service.get("status") or {}).get("loadBalancer") or {}
-        outside += [
+        external += [
             point.get("ip") or point.get("hostname") for point in balancer.get("ingress") or ()
         ]
-    if outside:
-        yield from ((address, wanted.number) for address in outside if address)
+    if external:
+        yield from ((address, wanted.number) for address in external if address)
         return
     for each in slices:
         ports = {port.get("name") or "": port.get("port") for port in each.get("ports") or ()}

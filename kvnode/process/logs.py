@@ -2,7 +2,7 @@
 loggers.
 
 Each event is one line on stderr: a JSON object in a pod, or colored ``key=value`` pairs on a terminal.
-An event has a constant name in the past tense (``leader_elected``) and fields (``node``, ``term``,
+An event has a constant name in the past tense (``node_started``) and fields (``node``, ``term``,
 ``index``). The log can also be copied to a file. Write errors are ignored, so a full disk loses log
 lines but does not stop the node.
 """
@@ -30,9 +30,9 @@ _LEVELS = {
     "error": logging.ERROR,
 }
 _FILE_NAME = "kvnode.log"
-_NUMBERS = {name.lower(): number for name, number in logging.getLevelNamesMapping().items()}
-_SHORT = {"warning": "WARN", "critical": "ERROR"}
-_IDENTITIES = ("peer", "leader", "member", "to")
+_LEVEL_NUMBERS = {name.lower(): number for name, number in logging.getLevelNamesMapping().items()}
+_LEVEL_LABELS = {"warning": "WARN", "critical": "ERROR"}
+_NODE_ID_FIELDS = ("peer", "leader", "member", "to")
 """The fields that may hold a node ID."""
 FOLLOWER_LINES_MAX = 1000
 """The maximum number of lines that are buffered for one follower."""
@@ -200,7 +200,7 @@ class Logs:
     ) -> MutableMapping[str, Any]:
         """Pass an event to the followers, then drop it if it is below the log's own level."""
         if self._followers:
-            number = _NUMBERS.get(str(event.get("level", method)), logging.INFO)
+            number = _LEVEL_NUMBERS.get(str(event.get("level", method)), logging.INFO)
             self._show(number, event)
             if number < self._level:
                 raise structlog.DropEvent
@@ -231,7 +231,7 @@ class Logs:
         self, _logger: Any, _method: str, event: MutableMapping[str, Any]
     ) -> MutableMapping[str, Any]:
         event.setdefault("node", self._node)
-        for field in _IDENTITIES:
+        for field in _NODE_ID_FIELDS:
             if (node_id := event.get(field)) and (name := self.name_of(str(node_id))):
                 event.setdefault(f"{field}_name", name)
         return event
@@ -251,7 +251,7 @@ def _line(event: MutableMapping[str, Any], *, as_json: bool) -> bytes:
     if as_json:
         return json.dumps(shown, default=str).encode() + b"\n"
     level = str(shown.pop("level", "info"))
-    word = _SHORT.get(level, level.upper())
+    word = _LEVEL_LABELS.get(level, level.upper())
     stamp, name = shown.pop("timestamp", ""), shown.pop("event", "")
     shown.pop("node", None)
     fields = " ".join(f"{key}={value!r:.200}" for key, value in shown.items())

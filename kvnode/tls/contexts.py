@@ -96,11 +96,13 @@ def _check_readable(files: TlsFiles) -> None:
         if not path and flag == "--tls-ca-file":
             continue
         try:
-            form = detect_non_pem_format(path)
+            file_format = detect_non_pem_format(path)
         except OSError as error:
             raise SettingError(f"{flag}: cannot read {path}: {error.strerror}") from error
-        if form:
-            raise SettingError(f"{flag}: {path} is {form}, which OpenSSL does not read as PEM")
+        if file_format:
+            raise SettingError(
+                f"{flag}: {path} is {file_format}, which OpenSSL does not read as PEM"
+            )
 
 
 def _server(files: TlsFiles, *, verify: bool) -> ssl.SSLContext:

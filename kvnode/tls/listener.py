@@ -190,7 +190,7 @@ class TlsListener:
             )
 
     async def _admit(self, accepted: socket.socket, host: str) -> None:
-        given = False
+        is_transferred = False
         try:
             async with asyncio.timeout(self._handshake_timeout_s):
                 first = await self._first_byte(accepted)
@@ -201,7 +201,7 @@ class TlsListener:
                 self._refused(HandshakeRejection(host=host, plain=True, reason="no TLS"))
                 await self._reject_plaintext(accepted)
                 return
-            given = True
+            is_transferred = True
             await self._start_protocol(accepted, plain=plain)
         except (ConnectionResetError, BrokenPipeError):
             pass  # the client disconnected, which is not a rejection
@@ -215,7 +215,7 @@ class TlsListener:
             reason = str(error) or type(error).__name__
             self._refused(HandshakeRejection(host=host, plain=False, reason=reason))
         finally:
-            if not given:
+            if not is_transferred:
                 accepted.close()
 
     async def _start_protocol(self, accepted: socket.socket, *, plain: bool) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-_FORMS = {
+_SIGNATURES = {
     b"\xef\xbb\xbf": "text with a byte-order mark",
     b"\xff\xfe": "UTF-16 text",
     b"\xfe\xff": "UTF-16 text",
@@ -21,4 +21,6 @@ def detect_non_pem_format(path: str) -> str:
     """
     with Path(path).open("rb") as file:
         head = file.read(3)
-    return next((form for mark, form in _FORMS.items() if head.startswith(mark)), "")
+    return next(
+        (description for mark, description in _SIGNATURES.items() if head.startswith(mark)), ""
+    )

@@ -79,8 +79,7 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
         self.outcome: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
         """Resolves to the handshake error, or to None once the application has the connection."""
 
-    # -- protocol methods, called by the socket's transport
-    # ---------------------------------------------
+    # -- protocol methods, called by the socket's transport ----------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Store the socket's transport and wait for the client to start the handshake."""
@@ -183,8 +182,7 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
         if self._outgoing.pending:
             self._socket.write(self._outgoing.read())
 
-    # -- transport methods, called by the application
-    # ---------------------------------------------------
+    # -- transport methods, called by the application ----------------------------------------------
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         """Encrypt and send ``data``."""

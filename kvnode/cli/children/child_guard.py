@@ -49,24 +49,24 @@ class Launch(NamedTuple):
     command: list[str]
     environment: dict[str, str]
     own_group: bool
-    """False: the command stays in kvnode's process group, where it can use the terminal."""
+    """Whether the command gets its own process group. Only in kvnode's group can it use the terminal."""
     keep_background: bool
     """Whether background jobs may continue after the command has exited by itself."""
     grace_s: float
     """Time between SIGTERM and SIGKILL."""
     deadline: float | None
-    """The ``time.monotonic()`` at which the command is terminated; None: never."""
+    """The ``time.monotonic()`` at which the command is terminated, or None for no deadline."""
 
 
 class ChildOutcome(NamedTuple):
     """How the command ended."""
 
     returncode: int
-    """Negative: the number of the signal that terminated it."""
+    """The exit code, or the negated number of the signal that terminated the command."""
     expired: bool = False
-    """The deadline passed."""
+    """Whether the command was terminated because its deadline passed."""
     left_behind: bool = False
-    """The command exited by itself, and its background jobs were terminated."""
+    """Whether the command exited by itself, and its background jobs were terminated."""
 
 
 class _Process(NamedTuple):

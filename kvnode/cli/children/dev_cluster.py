@@ -45,7 +45,7 @@ class DevClusterPlan:
     """The configuration of a development cluster."""
 
     nodes: int
-    """At least 1."""
+    """The number of nodes, at least 1."""
     data_dir: Path
     http_port: int
     """The port of node 0. Node *i* uses ``http_port + i``."""
@@ -75,7 +75,7 @@ class DevClusterState:
     names: Sequence[str]
     urls: Sequence[str]
     ca_file: str = ""
-    """Empty without TLS."""
+    """The CA certificate for clients, or empty without TLS."""
 
 
 def node_names_in(data_dir: Path) -> list[str]:
@@ -103,7 +103,7 @@ def agent_argv(plan: DevClusterPlan, ordinal: int) -> list[str]:
         f"--advertise={_LOOPBACK}",
         f"--http-port={plan.http_port + ordinal}",
         f"--peer-port={plan.peer_port + ordinal}",
-        # it could collide with a second cluster's HTTP port; the user's flags can override this
+        # DNS is off: its port could collide with a second cluster's HTTP port. User flags override this.
         "--dns-port=-1",
         f"--bootstrap-expect={plan.nodes}",
         *joins,

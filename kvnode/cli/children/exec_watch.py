@@ -45,16 +45,16 @@ def run_watched(
 
     async def run() -> int:
         async with cluster.client(patient=False) as kv:
-            follower, place = KeyWatcher(kv, lasting=True), WatchTarget(prefix, is_prefix=True)
+            watcher, target = KeyWatcher(kv, lasting=True), WatchTarget(prefix, is_prefix=True)
             try:
-                present = variables(prefix, await follower.pairs(place))
+                present = variables(prefix, await watcher.pairs(target))
             except ValueError as error:
                 fail(str(error), code=2)
             program = Program(command)
             await _start(program, command, {**base, **present})
-            while await _changes_first(follower, program):
+            while await _wait_for_change_or_exit(watcher, program):
                 try:
-                    found = variables(prefix, await follower.pairs(place))
+                    found = variables(prefix, await watcher.pairs(target))
                 except ValueError as error:
                     say(f"kvnode: {error}; the command keeps its current environment")
                     continue
@@ -84,7 +84,7 @@ async def _start(
         fail(f"{command[0]}: {error.strerror}", code=127)
 
 
-async def _changes_first(follower: KeyWatcher, program: Program) -> bool:
+async def _wait_for_change_or_exit(follower: KeyWatcher, program: Program) -> bool:
     """Wait for a change or for the program's exit, and return True for a change."""
     changed = asyncio.create_task(follower.changed())
     ended = asyncio.create_task(program.ended())

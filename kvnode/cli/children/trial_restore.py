@@ -111,7 +111,7 @@ def temporary_cluster(folder: Path) -> Iterator[tuple[str, str]]:
                 f"--upload-bytes-max={_BYTES_MAX}", "--acl-enabled", "--acl-default-policy=deny",
             ],
             stdin=subprocess.DEVNULL, stdout=sink, stderr=sink, cwd=folder,
-            # safe, because it makes only one system call
+            # preexec_fn is safe here, because it makes only one system call.
             env=environment, preexec_fn=die_with_parent,
         )  # fmt: skip
     try:

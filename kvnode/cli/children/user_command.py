@@ -14,7 +14,7 @@ from kvnode.cli.children.child_guard import FORWARDED
 from kvnode.cli.streams import say
 from kvnode.errors import BadRequest
 
-_ENDING: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT)
+_TERMINATING_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT)
 
 
 def command_line(words: Sequence[str], *, shell: bool = True) -> list[str]:
@@ -47,7 +47,7 @@ async def run_handler(
     Args:
         command: The command line.
         environment: All its environment variables.
-        data: Its standard input. None: it inherits kvnode's.
+        data: Its standard input, or None to inherit kvnode's.
 
     Raises:
         OSError: The command cannot be executed.
@@ -132,7 +132,7 @@ class Program:
         return exit_code((await self._child.stop()).returncode)
 
     def _forward(self, number: signal.Signals) -> None:
-        self.is_ending = self.is_ending or number in _ENDING
+        self.is_ending = self.is_ending or number in _TERMINATING_SIGNALS
         if self._child is not None and self._child.is_running:
             self.send(number)
         else:

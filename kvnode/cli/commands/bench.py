@@ -28,8 +28,8 @@ from kvnode.cli.output import (
 from kvnode.client.routes import base_url
 from kvnode.errors import BadRequest, PeerUnreachable
 
-_SHOW_S = 1.0
-_LOST_SHOWN = 10
+_PROGRESS_INTERVAL_S = 1.0
+_LOST_WRITES_PRINTED_MAX = 10
 
 
 def bench(
@@ -127,7 +127,7 @@ def bench(
     else:
         _print(document)
     if lost:
-        for item in lost[:_LOST_SHOWN]:
+        for item in lost[:_LOST_WRITES_PRINTED_MAX]:
             say(f"LOST {item.key}: write {item.acknowledged} was acknowledged, found {item.found}")
         fail(f"{len(lost)} of {plan.keys} keys lost an acknowledged write")
     if unverified:
@@ -215,20 +215,20 @@ async def _show(results: Results, task: asyncio.Future[None]) -> None:
     """Print progress once per second: in place on a terminal, and otherwise as separate lines."""
     with _line() as show:
         before, at = 0, time.monotonic()
-        while not (await asyncio.wait({task}, timeout=_SHOW_S))[0]:
-            now, answered = time.monotonic(), results.answered
-            bad = sum(tally.unanswered.total() for tally in results.tallies.values())
+        while not (await asyncio.wait({task}, timeout=_PROGRESS_INTERVAL_S))[0]:
+            now, succeeded = time.monotonic(), results.answered
+            unsuccessful = sum(stats.unanswered.total() for stats in results.tallies.values())
             parts = [
                 f"{results.seconds:6.1f} s",
-                f"{(answered - before) / (now - at):9,.0f} /s",
+                f"{(succeeded - before) / (now - at):9,.0f} /s",
                 *(
-                    f"{op.value} p99 {tally.times.percentile(0.99) * 1000:.1f} ms"
-                    for op, tally in results.tallies.items()
+                    f"{op.value} p99 {stats.times.percentile(0.99) * 1000:.1f} ms"
+                    for op, stats in results.tallies.items()
                 ),
-                f"{bad} unsuccessful" if bad else "",
+                f"{unsuccessful} unsuccessful" if unsuccessful else "",
             ]
             show("  ".join(filter(None, parts)))
-            before, at = answered, now
+            before, at = succeeded, now
     await task
 
 
@@ -246,19 +246,25 @@ def _line() -> Iterator[Any]:
 
 def _print(document: dict[str, Any]) -> None:
     shown = ("p50", "p90", "p99", "p99.9", "max")
-    unanswered = ("refused", "unknown", "failed")
+    failure_columns = ("refused", "unknown", "failed")
     rows = [
         (
             name,
             figures["answered"],
             f"{figures['per_second']:,.0f}",
             *(f"{figures['latency_ms'][column]:.2f}" for column in shown),
-            *(figures[outcome] for outcome in unanswered),
+            *(figures[outcome] for outcome in failure_columns),
         )
         for name, figures in document["operations"].items()
     ]
     emit_table(
-        ("operation", "answered", "per second", *(f"{column} ms" for column in shown), *unanswered),
+        (
+            "operation",
+            "answered",
+            "per second",
+            *(f"{column} ms" for column in shown),
+            *failure_columns,
+        ),
         rows,
     )
     total = f"{document['requests']} responses in {document['seconds']:.1f} s"

@@ -325,7 +325,7 @@ def _detached(plan: DevClusterPlan) -> int:
             stderr=sink,
             start_new_session=True,
         )
-    leader = asyncio.run(_leader_while(supervisor, urls(plan), plan.ca_file))
+    leader = asyncio.run(_wait_for_leader_or_exit(supervisor, urls(plan), plan.ca_file))
     if not leader:
         with suppress(ProcessLookupError):
             supervisor.terminate()
@@ -349,7 +349,7 @@ def _last_line(log: Path) -> str:
     return f"{log.stem}: {lines[-1] if lines else 'no output'}"
 
 
-async def _leader_while(
+async def _wait_for_leader_or_exit(
     supervisor: subprocess.Popen[bytes], addresses: Sequence[str], ca_file: str
 ) -> str:
     """Wait for a leader. Return an empty name if the supervisor exits or ``_LEADER_S`` passes."""
@@ -379,7 +379,7 @@ async def _probe(addresses: Sequence[str], ca_file: str) -> tuple[list[str], tup
     """Return the responding addresses, and the Raft peers from the first node that knows a leader."""
     tls, token = ClientTls(ca_file=ca_file), token_from_environment()
 
-    async def ask(address: str) -> tuple[RaftPeer, ...] | None:
+    async def probe_node(address: str) -> tuple[RaftPeer, ...] | None:
         async with KvnodeClient(
             address, timeout_s=_PROBE_TIMEOUT_S, tls=tls, token=token, patient=False
         ) as client:
@@ -394,11 +394,11 @@ async def _probe(addresses: Sequence[str], ca_file: str) -> tuple[list[str], tup
                     return await _itself_if_leader(client)
             return ()
 
-    seen = await asyncio.gather(*map(ask, addresses))
+    results = await asyncio.gather(*map(probe_node, addresses))
     responding = [
-        address for address, peers in zip(addresses, seen, strict=True) if peers is not None
+        address for address, peers in zip(addresses, results, strict=True) if peers is not None
     ]
-    groups = (peers for peers in seen if peers and any(peer.leader for peer in peers))
+    groups = (peers for peers in results if peers and any(peer.leader for peer in peers))
     return responding, next(groups, ())
 
 

@@ -48,9 +48,9 @@ def export(
     pairs = cluster.ask(lambda kv: read_all(kv, prefix, consistency(stale)))
     if form is FileFormat.consul:
         emit(write([Item(p.key, p.value, p.flags) for p in pairs], form))
-        if odd := sum("\ufffd" in pair.key for pair in pairs):
+        if renamed := sum("\ufffd" in pair.key for pair in pairs):
             say(
-                f"keys that are not valid UTF-8 were renamed in the JSON: {odd}; see kvnode "
+                f"keys that are not valid UTF-8 were renamed in the JSON: {renamed}; see kvnode "
                 "snapshot save"
             )
         return
@@ -164,14 +164,14 @@ def _items(given: str, form: FileFormat | None) -> Sequence[Item]:
     if given == "-" or given.strip()[:1] in ("", "[", "{"):
         return _parsed(argument_bytes(given), "", form)
     name = given.removeprefix("@")
-    place = path(name)
+    location = path(name)
     key, equals, value = given.partition("=")
     try:
         # Path.exists would raise for a value that is too long for a file name.
-        if equals and key and name == given and not os.path.exists(place):
+        if equals and key and name == given and not os.path.exists(location):
             return [Item(key, value.encode(errors="surrogateescape"))]
-        if place.is_dir():
-            return folder_items(place)
+        if location.is_dir():
+            return folder_items(location)
         return _parsed(file_bytes(name), name, form)
     except OSError as error:
         fail(f"{name}: {error.strerror}", code=2)

@@ -90,10 +90,8 @@ def ensure_secrets(
     Examples: kvnode kubernetes ensure-secrets --peer-secret kv-peers ·
     kvnode kubernetes ensure-secrets --tls-secret kv-tls --tls-name localhost --tls-name '*.kv.default.svc'
     """
-    from kvnode.kubernetes.secrets import (
-        CertificateRequest,
-        Secrets,
-    )  # cryptography is slow to load
+    # Imported here, because cryptography is slow to load.
+    from kvnode.kubernetes.secrets import CertificateRequest, Secrets
 
     config = Config(
         kubernetes_api=api,

@@ -240,7 +240,7 @@ def list_(
                 return await kv.keys(prefix, separator=separator, consistency=mode)
             return await kv.list(prefix, consistency=mode)
         part: dict[str, Any] = {
-            "limit": limit or _EVERYTHING, "after": after, "reverse": reverse, "consistency": mode,
+            "limit": limit or _NO_LIMIT, "after": after, "reverse": reverse, "consistency": mode,
         }  # fmt: skip
         page: Page[Any] = (
             await kv.key_page(prefix, separator=separator, **part)
@@ -261,7 +261,7 @@ def list_(
         emit_table(("key", "bytes", "flags", "modify_index", "session"), rows)
 
 
-_EVERYTHING = 2**32
+_NO_LIMIT = 2**32
 
 Source = Annotated[str, typer.Argument(help="Source key, or source prefix with --recurse.")]
 Target = Annotated[str, typer.Argument(help="Target key, or target prefix with --recurse.")]

@@ -174,7 +174,7 @@ def scale(
 
     Examples: kvnode operator scale --to 3 · kvnode operator scale --to 1 --statefulset kv-kvnode
     """
-    # imports the store, which would slow down kvnode members
+    # Imported here, because it loads the store, which would slow down `kvnode members`.
     from kvnode.cli.commands.scale import scale_down
 
     removed = cluster.ask(

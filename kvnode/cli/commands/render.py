@@ -21,7 +21,7 @@ from kvnode.cli.output import emit, fail, say
 from kvnode.client import KVPair
 from kvnode.text.decoding import decode_text
 
-_NOTHING: Final = object()
+_NO_DEFAULT: Final = object()
 
 
 def render(
@@ -57,13 +57,13 @@ async def _render(
     cluster: Cluster, template: Path, output: str, *, watch: bool, command: str
 ) -> None:
     async with cluster.client(patient=not watch) as kv:
-        follower = KeyWatcher(kv, lasting=watch)
+        watcher = KeyWatcher(kv, lasting=watch)
         while True:
             try:
-                text = await _render_template(template, follower)
+                text = await _render_template(template, watcher)
                 is_new = bool(output) and replace(path(output), text.encode())
             except (ValueError, OSError) as error:
-                if not (watch and follower.has_read):
+                if not (watch and watcher.has_read):
                     fail(reason(error))
                 say(f"kvnode: {reason(error)}; {output} is unchanged")
                 is_new = False
@@ -75,7 +75,7 @@ async def _render(
                 await _run(command, is_last=not watch)
             if not watch:
                 return
-            await follower.changed()
+            await watcher.changed()
 
 
 async def _run(command: str, *, is_last: bool) -> None:
@@ -132,11 +132,11 @@ def _render_once(template: Path, environment: Any, follower: KeyWatcher) -> str:
             raise _Unread(place)
         return known
 
-    def key(name: str, default: Any = _NOTHING) -> Any:
+    def key(name: str, default: Any = _NO_DEFAULT) -> Any:
         found = pairs(WatchTarget(name, is_prefix=False))
         if found:
             return _decoded(found[0])
-        if default is _NOTHING:
+        if default is _NO_DEFAULT:
             raise ValueError(f"no such key: {name}")
         return default
 

@@ -166,7 +166,7 @@ def save(
             saved = remote.put(part)
             say(f"Stored {saved}")
         else:
-            _keep(part, path(file))
+            _rename_durably(part, path(file))
     _confirm(cluster)
     if remote:
         for old in remote.prune(saved, keep=keep, days=keep_days):
@@ -200,7 +200,7 @@ def inspect(
     Examples: kvnode snapshot inspect backup.snap · kvnode snapshot inspect --output json backup.snap
     """
     with _opened(file, timeout) as archive:
-        found = _examined(archive, file)
+        found = _summarize_or_exit(archive, file)
     if output is Output.json:
         emit_json(_document(found))
         return
@@ -236,7 +236,7 @@ def verify(
     Examples: kvnode snapshot verify backup.snap · kvnode snapshot verify --restore s3://backups/kvnode/
     """
     with _opened(file, timeout) as archive:
-        found = _examined(archive, file)
+        found = _summarize_or_exit(archive, file)
         say(
             f"Valid: {found.loaded.keys} keys, {found.loaded.sessions} sessions, index {found.meta.index}"
         )
@@ -296,7 +296,7 @@ def restore(
     """
     reports: list[RestoreReport] = []
     with _opened(file, timeout) as archive:
-        loaded = _examined(archive, file).loaded
+        loaded = _summarize_or_exit(archive, file).loaded
         size = archive.seek(0, os.SEEK_END)
         with progress("restoring", size, in_bytes=True) as advance:
             cluster.ask(
@@ -393,7 +393,7 @@ def _document(found: ArchiveSummary) -> dict[str, object]:
     }
 
 
-def _examined(archive: IO[bytes], file: str) -> ArchiveSummary:
+def _summarize_or_exit(archive: IO[bytes], file: str) -> ArchiveSummary:
     try:
         return summarize_archive(archive)
     except BadArchive as error:
@@ -417,7 +417,7 @@ def _corruption_hint(archive: IO[bytes]) -> str:
 
 @contextmanager
 def _temporary_file(directory: str | None) -> Iterator[IO[bytes]]:
-    """Create a temporary file, which is removed unless ``_keep`` renames it."""
+    """Create a temporary file, which is removed unless ``_rename_durably`` renames it."""
     try:
         part = tempfile.NamedTemporaryFile(  # noqa: SIM115  # it may be renamed before it is closed
             dir=directory, prefix=".snapshot-", delete=False
@@ -443,7 +443,7 @@ def _copy_out(part: IO[bytes]) -> None:
         fail(f"could not write the whole snapshot: {error.strerror}")
 
 
-def _keep(part: IO[bytes], file: Path) -> None:
+def _rename_durably(part: IO[bytes], file: Path) -> None:
     """Durably rename a complete file. Its mode stays 0600, because it may contain secrets."""
     os.fsync(part.fileno())
     os.rename(part.name, file)

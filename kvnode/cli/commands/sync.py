@@ -70,9 +70,9 @@ def _as_prefix(prefix: str) -> str:
 
 async def _mirror(cluster: Cluster, prefix: str, folder: Path, *, once: bool) -> None:
     async with cluster.client(patient=once) as kv:
-        follower, place = KeyWatcher(kv, lasting=not once), WatchTarget(prefix, is_prefix=True)
+        watcher, target = KeyWatcher(kv, lasting=not once), WatchTarget(prefix, is_prefix=True)
         while True:
-            pairs = await follower.pairs(place)
+            pairs = await watcher.pairs(target)
             if once and not pairs:
                 fail(f"no keys under {prefix!r}")
             items = [Item(pair.key.removeprefix(prefix), pair.value) for pair in pairs]
@@ -86,4 +86,4 @@ async def _mirror(cluster: Cluster, prefix: str, folder: Path, *, once: bool) ->
                 say(f"kvnode: {reason(error)}; the directory is unchanged")
             if once:
                 return
-            await follower.changed()
+            await watcher.changed()

@@ -115,11 +115,11 @@ def secret(output: OutputOption = Output.text) -> None:
     """
     from kvnode.tls.authority import make_secret
 
-    made = make_secret()
+    new_secret = make_secret()
     if output is Output.json:
-        emit_json({"secret": made})
+        emit_json({"secret": new_secret})
     else:
-        emit(made.encode() + b"\n")
+        emit(new_secret.encode() + b"\n")
 
 
 def _write(

@@ -101,10 +101,10 @@ def _operations(text: str) -> bytes:
             raise ValueError(
                 f"line {number}: unknown operation; expected one of {', '.join(_OPERATIONS)}"
             )
-        form, add = _OPERATIONS[word]
-        if len(given) != len(form.split()):
+        syntax, add = _OPERATIONS[word]
+        if len(given) != len(syntax.split()):
             raise ValueError(
-                f"line {number}: expected {word} {form}; quote arguments that contain spaces"
+                f"line {number}: expected {word} {syntax}; quote arguments that contain spaces"
             )
         try:
             add(builder, *given)

@@ -106,7 +106,7 @@ def _put(target: Target, arguments: list[str], options: Mapping[str, str]) -> in
         raise _Unsupported
     if "--ttl" in options:
         query.append(("ttl", f"{_seconds(options['--ttl']) * 1000}ms"))
-        # Consul would ignore the TTL and store the key permanently.
+        # Check that the server is kvnode: Consul would ignore the TTL and store the key permanently.
         response = FastRequest(target, "GET", "/v1/status/leader").send()
         if isinstance(response, Failure) or "X-Kvnode-Node" not in response.headers:
             raise _Unsupported
@@ -263,7 +263,7 @@ def _target(options: Mapping[str, str]) -> Target:
     if not token and (file := _environment("HTTP_TOKEN_FILE")):
         token = _content(file).decode(errors="replace").strip()
     if not token and os.environ.get("KVNODE_AUTH_METHOD"):
-        raise _Unsupported  # log in first
+        raise _Unsupported  # only the full client can log in
     _match(_TOKEN, token)
     tls = _tls(options) if schemes == {"https"} else None
     _, host, port = parts[0]

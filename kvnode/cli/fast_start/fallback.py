@@ -33,7 +33,7 @@ def continue_with_client(request: FastRequest, first: FastResponse | Failure) ->
     ):
         say(f"kvnode: No cluster leader; retrying for up to {left_s:.0f} s")
 
-    async def ask() -> Reply:
+    async def send() -> Reply:
         requester = _Requester(request, first)
         is_read = request.method == "GET"
         try:
@@ -50,7 +50,7 @@ def continue_with_client(request: FastRequest, first: FastResponse | Failure) ->
         finally:
             await requester.close()
 
-    return FastResponse(*asyncio.run(ask()))
+    return FastResponse(*asyncio.run(send()))
 
 
 class _Requester(Requester):
