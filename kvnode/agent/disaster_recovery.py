@@ -64,7 +64,9 @@ class SurvivorReport(NamedTuple):
     term: int
     """Term of the last log entry. The best survivor has the highest term, and then the highest index."""
     index: int  # type: ignore[assignment]  # a field, not tuple.index
-    """Index of the last log entry, as clients see it."""
+    """The Raft index of the last log entry. Unlike a data index, it is comparable between nodes."""
+    data_index: int
+    """The same index as clients see it, given the restores that this node has applied."""
     unapplied_entries: int
     """The number of log entries that are not applied yet. ``keys`` and ``sessions`` exclude them."""
     keys: int
@@ -164,7 +166,8 @@ class Survivor:
             cluster_id=record.cluster_id,
             is_read_replica=record.node_id in membership.read_replicas,
             term=self._last.term,
-            index=self._last.index + meta.index_offset,
+            index=self._last.index,
+            data_index=self._last.index + meta.index_offset,
             unapplied_entries=len(self._unapplied),
             keys=meta.count,
             sessions=meta.sessions,

@@ -1,9 +1,9 @@
 """Advances a store to a much higher index, offline, for disaster recovery.
 
 A node that survives the loss of quorum may lack entries that clients have seen. After the jump, every
-new index is above those entries, so fencing tokens keep increasing. As after a restore, every read
-reports at least the index of the jump, which wakes blocking queries. The history restarts there, which
-forces change feeds to resynchronize.
+new index is above those entries, so fencing tokens keep increasing. As after a restore, reads of
+tables that have ever been written report at least the index of the jump, which wakes their blocking
+queries. The history restarts there, which forces change feeds to resynchronize.
 
 Only formats of feature level 0 are written, so the store keeps its level.
 """

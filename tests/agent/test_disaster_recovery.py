@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -141,6 +142,19 @@ def test_unapplied_entries_take_effect_including_a_restore(tmp_path: Path) -> No
         assert store.count() == 2
         assert store.get(b"restored") is not None
         assert store.get(b"last") is not None
+
+
+def test_survivors_are_compared_by_log_index_after_a_restore(tmp_path: Path) -> None:
+    """A node that has not applied the restore has no index offset, although its log may be longer."""
+    data = volume("0.2.0-three", tmp_path)
+    append(data, RaiseLevel(2), *pieces([header_row(5 * BUMP), key_row(b"a", b"1")], 5))
+    recover(data)
+    with open_store(data) as store:
+        log_index, data_index = store.applied_index, store.data_index
+    assert data_index > log_index
+    report = command(data, "--dry-run").output
+    assert re.search(rf"Last entry: +term \d+, index {log_index}\n", report)
+    assert f"Writes after index {data_index} are lost" in report
 
 
 def test_unapplied_restore_needs_no_space_for_a_second_copy_of_the_keys(

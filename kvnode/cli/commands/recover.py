@@ -94,9 +94,10 @@ If another node has a higher term, or the same term and a higher index, recover 
 If a majority of the servers can come back with their data, start them instead: nothing is lost then.
 
 A recovery cannot be undone:
-- Writes after index {found.index} are lost, even acknowledged ones. This includes ACL changes,
+- Writes after index {found.data_index} are lost, even acknowledged ones. This includes ACL changes,
   so a token that was deleted after that index is valid again.
 - Writes up to that index take effect, even those whose clients got a timeout.
+- If this node missed a restore, --bump-index must exceed the indexes that the restore issued.
 - All sessions are destroyed, which releases their locks. The history of keys starts again.
 - The other servers can join the new cluster only with an empty data directory."""
 
