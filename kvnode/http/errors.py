@@ -157,14 +157,18 @@ def _cause(error: errors.NotNow) -> str:
             return str(error)
 
 
-def admit(response: Response, gate: AdmissionControl, *, v1: bool) -> Response:
+def admit(response: Response, gate: AdmissionControl, *, v1: bool, write: bool) -> Response:
     """Count a large response against the buffer limit, or replace it with an overload error.
 
-    The error is built as for a read, even if the response is the large result of a committed
-    transaction.
+    A write has already been executed, so its error must not invite a retry: it reports an unknown outcome
+    (RC-58).
     """
     overload = gate.reserve_response(len(response.body))
-    return response if overload is None else error_response(overload, v1=v1, write=False)
+    if overload is None:
+        return response
+    if write:
+        overload.took_effect = "unknown"
+    return error_response(overload, v1=v1, write=write)
 
 
 def too_large(length: int | None, limit: int, setting: str) -> ApiError:

@@ -181,7 +181,7 @@ class AiohttpHandler:
             admission.leave()
         if len(response.body) > LARGE_RESPONSE_BYTES:
             # ``AiohttpConnection`` releases these bytes after sending the response.
-            response = errors.admit(response, admission, v1=v1)
+            response = errors.admit(response, admission, v1=v1, write=method in WRITES)
         counted = method if method in _METHODS else "OTHER"  # limit the metric's label cardinality
         self._recorder.observe(label, counted, response.status, self._loop.time() - started)
         return self._reply(response, close=close or self.closing)

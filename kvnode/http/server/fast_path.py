@@ -210,7 +210,8 @@ class FastPathExchange:
         server = connection.hub
         admission = server.gate
         if len(response.body) > LARGE_RESPONSE_BYTES and not connection.is_lost:
-            response = errors.admit(response, admission, v1=self.label.startswith("/v1/"))
+            v1, write = self.label.startswith("/v1/"), self.method != "GET"
+            response = errors.admit(response, admission, v1=v1, write=write)
         self.response = response
         admission.leave()
         admission.body_bytes -= self.size
