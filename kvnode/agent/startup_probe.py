@@ -112,7 +112,7 @@ class StartupProbeServer:
         path = request.path
         code: ErrorCode | None = None
         if path == "/health/live":
-            status, body = 200, "live\nok   process: it opens its data\n"
+            status, body = 200, "live\nok   process: opening its data\n"
         elif path.startswith("/v1/"):
             # Consul's clients retry after this message, but release their locks after a 503.
             status, body = 500, "No cluster leader"

@@ -207,7 +207,7 @@ class CatalogCache:
 
     def _read(self, question: object, read: Callable[[CatalogReader], Steps[T]]) -> T:
         store = self._store
-        assert store is not None, "call look_at first"
+        assert store is not None, "call use_store first"
 
         def steps() -> Steps[T]:
             with closing(store.view()) as view:
@@ -244,7 +244,7 @@ class CatalogCache:
 
     def node(self, name: str) -> Node | None:
         """Return a node by name, or None."""
-        assert self._registry is not None, "call look_at first"
+        assert self._registry is not None, "call use_store first"
         return self._registry.node(name)
 
     def owner_of(self, address: str) -> str:

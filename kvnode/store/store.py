@@ -257,7 +257,7 @@ class Store(ReadableStore):
         Returns None if the part has at least ``rows_max`` rows or more than ``SIZE_PROBE_BYTES_MAX`` bytes.
         """
         extent = extent_of(part)
-        assert extent is not None, "the part must come from parts_of"
+        assert extent is not None, "the part must come from precomputable_parts"
         if isinstance(part, KvDeleteTree) and self._meta.count < rows_max:
             return self._meta.count
         start, stop, weight = extent

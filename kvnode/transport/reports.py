@@ -13,7 +13,7 @@ from kvnode.errors import RemoteProtocolError
 from kvnode.net.cluster_ids import is_successor
 from kvnode.ports import Hello
 from kvnode.raft.types import NodeId
-from kvnode.tls.listener import HandshakeRejection as HandshakeRefusal
+from kvnode.tls.listener import HandshakeRejection
 from kvnode.transport.handshake import Lane, RefusedFrame, RejectReason
 from kvnode.transport.metrics import LogLimiter, TransportMetrics
 from kvnode.transport.peer_tls import PLAIN_REFUSED
@@ -56,7 +56,7 @@ class Reports:
 
     # -- handshakes --------------------------------------------------------------------------------
 
-    def handshake_failed(self, refusal: HandshakeRefusal) -> None:
+    def handshake_failed(self, refusal: HandshakeRejection) -> None:
         """Report a failed TLS handshake."""
         self.metrics.tls_refused += 1
         if self._may_log(f"tls {refusal.host}"):

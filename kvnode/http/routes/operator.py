@@ -53,7 +53,6 @@ _AUTOPILOT_FIELDS: Final = (
 _KNOWN: Final = frozenset(name.lower() for name in _AUTOPILOT_FIELDS)
 _TYPE: Final = "AutopilotConfiguration"
 
-_KEYRING: Final = whole("keyring", Access.WRITE)
 _STALE: Final = Parameter(
     "stale", "Read this node's local state without contacting the leader.", FLAG
 )
