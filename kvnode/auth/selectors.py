@@ -19,7 +19,7 @@ _STRING_OR_NOT_EQUAL_EMPTY: Final = re.compile(rf'(!=\s*(?:""|``))|{_STRING}')
 
 
 @lru_cache(maxsize=64)
-def parse_selector(selector: str, method_type: str) -> Filter:
+def parse_selector(selector: str, method_type: str, *, is_stored: bool = False) -> Filter:
     """Compile a selector. An empty one selects every identity.
 
     In Consul, ``value.x != ""`` is true if the claim is missing. Rules use that comparison to require a
@@ -30,11 +30,11 @@ def parse_selector(selector: str, method_type: str) -> Filter:
     """
     if not selector:
         return lambda _: True
-    as_written = parse_filter(selector, _FIELDS[method_type])
+    as_written = parse_filter(selector, _FIELDS[method_type], is_stored=is_stored)
     strict = _STRING_OR_NOT_EQUAL_EMPTY.sub(
         lambda match: " is not empty " if match[1] else match[0], selector
     )
     if strict == selector:
         return as_written
-    with_claims_required = parse_filter(strict, _FIELDS[method_type])
+    with_claims_required = parse_filter(strict, _FIELDS[method_type], is_stored=is_stored)
     return lambda fields: as_written(fields) and with_claims_required(fields)

@@ -24,7 +24,7 @@ from kvnode import limits
 from kvnode.catalog.filter_fields import ZERO, Field, FieldType, parse_value
 from kvnode.errors import BadRequest
 from kvnode.gocompat.go_text import quote
-from kvnode.gocompat.regexp import PatternBudget
+from kvnode.gocompat.regexp import Pattern, PatternBudget, parse_pattern
 
 Filter = Callable[[Any], bool]
 """Decides whether an item is included in the response."""
@@ -53,15 +53,18 @@ Token = tuple[str, bool]
 """The token's text, and whether it was quoted."""
 
 
-def parse_filter(expression: str, schema: Field) -> Filter:
+def parse_filter(expression: str, schema: Field, *, is_stored: bool = False) -> Filter:
     """Compile a filter for items with the schema ``schema``.
+
+    A stored expression is exempt from the size limits of regular expressions, because an earlier version may
+    have accepted it.
 
     Raises:
         BadRequest: The expression has a syntax error, an unknown selector or a value of the wrong type.
     """
     if len(expression) > LENGTH_MAX:
         raise _invalid_filter(f"it is longer than {LENGTH_MAX} characters")
-    budget = _Budget()
+    budget = _Budget(parse_pattern if is_stored else PatternBudget().compile)
     parser = _Parser(_tokens(expression), schema, budget)
     matches = parser.any_of(0)
     parser.end()
@@ -76,8 +79,8 @@ def parse_filter(expression: str, schema: Field) -> Filter:
 class _Budget:
     """Tracks the cost of one filter. An item is evaluated without yielding to the event loop."""
 
-    def __init__(self) -> None:
-        self.patterns = PatternBudget()
+    def __init__(self, compile_pattern: Callable[[str], Pattern]) -> None:
+        self.compile_pattern = compile_pattern
         self.item_cost = 0
 
     def charge(self, cost: int) -> None:
@@ -268,7 +271,7 @@ def _test(operator: str, wanted: Any, budget: _Budget) -> Filter:
 
 def _matcher(source: str, budget: _Budget) -> Filter:
     try:
-        pattern = budget.patterns.compile(source)
+        pattern = budget.compile_pattern(source)
     except ValueError as error:
         raise _invalid_filter(
             f"Failed to compile regular expression {quote(source)}: {error}"

@@ -172,3 +172,15 @@ async def test_stored_rule_of_an_unknown_type_is_skipped(ruled):
     assert (await login(ruled, signed())).status == 403
     await ruled.make("binding-rule", AuthMethod="m", BindType="service", BindName="web")
     assert (await login(ruled, signed())).status == 200
+
+
+async def test_stored_selector_above_the_regex_limits_still_selects(ruled):
+    """Version 0.2.0 accepted such a rule, and it must not fail the logins of its auth method."""
+    selector = "value.team matches `^.{1,1000}$`"
+    await ruled.make("auth-method", Name="m", Type="jwt", Config=CONFIG)
+    rule = {"AuthMethod": "m", "BindType": "service", "BindName": "web", "Selector": selector}
+    rejected = await ruled.ask("PUT", "/v1/acl/binding-rule", json.dumps(rule).encode())
+    assert "exceeds the limit" in rejected.text
+    stored = BindingRule("r", "m", "service", "web", selector=selector)
+    apply(ruled, AclWrite(2**40, (put(stored),)))
+    assert (await login(ruled, signed())).status == 200

@@ -316,7 +316,7 @@ def _evaluate(method: AuthMethod, rows: list[AclRow], identity: Identity) -> lis
     for row in rows:
         rule = from_row(BindingRule, row)
         try:
-            if parse_selector(rule.selector, method.type)(identity.fields):
+            if parse_selector(rule.selector, method.type, is_stored=True)(identity.fields):
                 selected.append(rule)
         except BadRequest as error:
             raise LoginError(f"error in the binding rule {rule.row_id}: {error}") from error
