@@ -380,7 +380,7 @@ class Agent:
         """Transfer leadership and complete the open requests, within the shutdown timeout."""
         _LOG.info("node_stopping", role=replica.status().role.value)
         config, stopped = self._config, asyncio.Event()
-        patient = self._process.is_patient
+        patient = self._process.waits_for_majority
         http.start_draining()
         closed: list[asyncio.Task[None]] = []
 

@@ -228,7 +228,7 @@ class Survivor:
                 return
             command = RestoreDrop(command.restore_id)
         elif command is not None:
-            bytes_max = ReplicaSettings().unprepared_bytes_max
+            bytes_max = ReplicaSettings().direct_delete_bytes_max
             if tree := finish(store.oversized_tree_delete(entry.index, command, bytes_max)):
                 store.precompute(tree, entry.index)  # a large deletion would not fit into memory
         store.apply_batch([(entry.index, command)])

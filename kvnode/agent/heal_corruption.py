@@ -37,7 +37,7 @@ _LOG = structlog.get_logger("kvnode.agent")
 
 LEADER_WAIT_S = 30.0
 """How long to search for a leader. The other nodes may be in an election."""
-ASK_TIMEOUT_S = 2.0
+QUERY_TIMEOUT_S = 2.0
 ADDRESSES_MAX = 64
 
 
@@ -121,9 +121,9 @@ async def _find_leader(config: Config, cluster_id: str) -> ConfirmedLeader | str
 
 async def _query_leadership(transport: TcpTransport, address: str) -> ConfirmedLeader | None:
     """Query one node. Return None if it is not a confirmed leader or does not respond."""
-    lead = partial(transport.request_address, address, "lead", None, ASK_TIMEOUT_S)
+    lead = partial(transport.request_address, address, "lead", None, QUERY_TIMEOUT_S)
     try:
-        async with asyncio.timeout(2 * ASK_TIMEOUT_S):
+        async with asyncio.timeout(2 * QUERY_TIMEOUT_S):
             hello, term = await wait_for(lead)
     except (KvnodeError, TimeoutError):
         return None

@@ -26,7 +26,7 @@ class Process:
 
     Attributes:
         stop: Set when the node should shut down gracefully.
-        is_patient: Whether SIGTERM requested the shutdown. A supervisor sends it without checking the
+        waits_for_majority: Whether SIGTERM requested the shutdown. A supervisor sends it without checking the
             other nodes, so the node first waits for them to have a majority without it.
     """
 
@@ -35,7 +35,7 @@ class Process:
         self._config = config
         self._logs = logs
         self.stop = asyncio.Event()
-        self.is_patient = False
+        self.waits_for_majority = False
         self._has_signal = False
 
     def take_signals(self, loop: asyncio.AbstractEventLoop, reload: Callable[[], None]) -> None:
@@ -55,7 +55,7 @@ class Process:
             _LOG.warning("stopped_at_once", signal=number.name)
             self._exit(1)
         self._has_signal = True
-        self.is_patient = number is signal.SIGTERM
+        self.waits_for_majority = number is signal.SIGTERM
         self.stop.set()
 
     def fail(self, error: MustStop) -> None:

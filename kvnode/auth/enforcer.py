@@ -193,11 +193,11 @@ class AccessControl:
         return need.is_met(self._find(secret).authorizer)
 
     def permit(
-        self, caller: Caller, command: Command, *, is_sure: bool
+        self, caller: Caller, command: Command, *, is_caught_up: bool
     ) -> tuple[Command, Authorizer]:
         """Authorize a command, and return the command to propose with the authorizer that allowed it.
 
-        ``is_sure`` means that this node has just caught up with the leader. Without it, a command whose
+        ``is_caught_up`` means that this node has just caught up with the leader. Without it, a command whose
         authorization depends on more than the ACLs is denied, so that the caller catches up and tries again.
 
         Raises:
@@ -211,7 +211,7 @@ class AccessControl:
         store = self._replica.store
         is_scoped = idempotent is not None and store.level() >= SCOPE_LEVEL
         # A node that has not yet applied the new level would not find a first attempt that has a scope.
-        if not is_sure and (
+        if not is_caught_up and (
             depends_on_records(inner, store) or (idempotent is not None and not is_scoped)
         ):
             raise PermissionDenied

@@ -69,7 +69,7 @@ async def restore_in_steps(
     # The final entry of an earlier attempt cannot take effect after the first piece.
     await staging.read(require_no_keys)
     await staging.stage(loaded.pieces(first_index, *options.marker))
-    await staging.await_prepared()
+    await staging.await_staged()
     await staging.read(require_no_keys)
     additions = _Additions(staging, Omissions(loaded.omissions))
     try:

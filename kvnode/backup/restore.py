@@ -99,7 +99,7 @@ async def _restore_atomically(
     highest = loaded.highest_index + options.bump_index
     rows = _rows(highest, plan, loaded)
     await staging.stage(loaded.pieces(highest, *options.marker, before=rows), is_paced=True)
-    await staging.await_prepared()
+    await staging.await_staged()
     await staging.read(
         partial(report_ended_sessions, loaded, plan.catalog, omissions, is_complete=True)
     )

@@ -113,7 +113,7 @@ class Staging:
             raise RestoreFailed(_SUPERSEDED)
         return result.index
 
-    async def await_prepared(self) -> None:
+    async def await_staged(self) -> None:
         """Wait until the voters have built most of the new state, because the final entry blocks writes.
 
         Raises:
@@ -159,9 +159,9 @@ class Staging:
         if self._has_begun:
             self._replica.write(RestoreDrop(self._id), lambda _result, _error: None)
 
-    async def write(self, command: Command, patience_s: float = STALLED_S) -> Result:
-        """Propose a command that is safe to repeat, for up to ``patience_s`` seconds."""
-        result: Result = await _with_retries(partial(self._replica.write, command), patience_s)
+    async def write(self, command: Command, stall_timeout_s: float = STALLED_S) -> Result:
+        """Propose a command that is safe to repeat, for up to ``stall_timeout_s`` seconds."""
+        result: Result = await _with_retries(partial(self._replica.write, command), stall_timeout_s)
         return result
 
     async def catch_up(self) -> None:
@@ -208,10 +208,10 @@ def _is_temporary(error: KvnodeError) -> bool:
     return isinstance(error, NotNow) and not isinstance(error, DiskNearlyFull)
 
 
-async def _with_retries(request: Callable[[Done[Any]], None], patience_s: float) -> Any:
+async def _with_retries(request: Callable[[Done[Any]], None], stall_timeout_s: float) -> Any:
     """Repeat a request after temporary errors. The outcome is unknown if that of any attempt is."""
     time = asyncio.get_running_loop().time
-    deadline = time() + patience_s
+    deadline = time() + stall_timeout_s
     is_unknown = False
     while True:
         try:

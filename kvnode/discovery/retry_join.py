@@ -35,7 +35,7 @@ class RetryJoin:
             BadRequest: A value is not an address.
         """
         written = parse_retry_join(values, peer_port)
-        translated = peers_beside(written, peer_port, serf_port)
+        translated = peer_seeds_for_serf(written, peer_port, serf_port)
         self.seeds = [translated.get(seed, seed) for seed in written]
         """One seed for each configured address, with kvnode's peer port."""
         self._at_serf = [*map(str, translated)]
@@ -101,7 +101,7 @@ def parse_retry_join(values: Iterable[str], peer_port: int) -> list[Address]:
     return list(seeds)
 
 
-def peers_beside(
+def peer_seeds_for_serf(
     seeds: list[Address], peer_port: int, serf_port: int = 0
 ) -> dict[Address, Address]:
     """Map each seed with Consul's gossip port to the same host with kvnode's peer port.

@@ -149,7 +149,7 @@ class DataDir:
 
     def watch_epoch(self) -> None:
         """Like ``check_epoch``, but bypass the NFS client cache. Thread-safe; called periodically."""
-        self._lock.check_anew()
+        self._lock.recheck()
 
     def open_journal(self) -> tuple[JournalCore, Recovered]:
         """Open the journal, or create it on the first start. Raises the errors of

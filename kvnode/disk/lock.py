@@ -74,7 +74,7 @@ class DirectoryLock:
         if before.strip() and not locked:
             time.sleep(TAKEOVER_WAIT_S)
             try:
-                lock.check_anew()
+                lock.recheck()
             except KvnodeError:
                 lock.release()
                 raise
@@ -88,7 +88,7 @@ class DirectoryLock:
         """
         self._check(self._fd)
 
-    def check_anew(self) -> None:
+    def recheck(self) -> None:
         """Like ``check``, but reopen the file, because only then does an NFS client contact its server."""
         try:
             fd = os.open(self._path, os.O_RDONLY | os.O_CLOEXEC)

@@ -26,7 +26,6 @@ class AdmissionControl:
     __slots__ = (
         "_idle",
         "_slow",
-        "answer_bytes",
         "body_bytes",
         "bytes_max",
         "connections",
@@ -35,6 +34,7 @@ class AdmissionControl:
         "rejected",
         "requests",
         "requests_max",
+        "response_bytes",
         "streams",
         "streams_max",
     )
@@ -53,7 +53,7 @@ class AdmissionControl:
         self.requests_max = requests_max
         self.body_bytes = 0
         """Received body bytes of the requests in progress."""
-        self.answer_bytes = 0
+        self.response_bytes = 0
         """Bytes of large responses that clients have not read yet."""
         self.bytes_max = bytes_max
         """The limit for request bodies, and separately for responses."""
@@ -125,12 +125,12 @@ class AdmissionControl:
     def reserve_response(self, size: int) -> Overloaded | None:
         """Reserve ``size`` bytes for a response and return None, or return an error if they do not fit.
 
-        The caller releases the reservation with ``answer_bytes -= size``.
+        The caller releases the reservation with ``response_bytes -= size``.
         """
-        if self.answer_bytes + size > self.bytes_max and self.answer_bytes:
+        if self.response_bytes + size > self.bytes_max and self.response_bytes:
             self.rejected += 1
-            return Overloaded(f"{self.answer_bytes} bytes of responses are waiting to be read")
-        self.answer_bytes += size
+            return Overloaded(f"{self.response_bytes} bytes of responses are waiting to be read")
+        self.response_bytes += size
         return None
 
     def mark_slow(self, client: object, since: float, cut: Callable[[], None]) -> None:
@@ -143,7 +143,7 @@ class AdmissionControl:
 
     def relieve(self, now: float) -> None:
         """Disconnect the slowest clients while unread responses use more than half of the limit."""
-        while self._slow and 2 * self.answer_bytes > self.bytes_max:
+        while self._slow and 2 * self.response_bytes > self.bytes_max:
             client, (since, cut) = next(iter(self._slow.items()))
             if now - since < SLOW_S:
                 return

@@ -183,7 +183,7 @@ class BlockingQueryManager:
         If checking that requires a scan, the query is parked while the scan runs.
         """
         store = self._replica.store
-        changed = parked.watch.has_news(store, self._replica.watches.changed_since)
+        changed = parked.watch.has_changed(store, self._replica.watches.changed_since)
         if changed and not isinstance(changed, Listing):
             return False
         self._park(parked)

@@ -56,7 +56,7 @@ async def close_spool(file: IO[bytes]) -> None:
     await asyncio.shield(asyncio.to_thread(file.close))
 
 
-def leave_room(settings: HttpSettings, size: int, what: str) -> None:
+def reserve_space(settings: HttpSettings, size: int, what: str) -> None:
     """Check that ``size`` more bytes fit on the data volume without using its reserve (RC-70). Blocks.
 
     Raises:

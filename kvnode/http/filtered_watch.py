@@ -10,13 +10,13 @@ from kvnode.store.readable import ReadableStore
 def filtered_watch(access: AccessControl, secret: str, watch: WatchCondition) -> WatchCondition:
     """Return a watch that wakes on every change, but reports only changes that the token may read."""
 
-    def has_news(_unfiltered: ReadableStore, changed_since: ChangedSince) -> bool | Listing:
+    def has_changed(_unfiltered: ReadableStore, changed_since: ChangedSince) -> bool | Listing:
         store = access.store(secret)
 
         def visibly_changed_since(index: int, prefix: bytes) -> bool | None:
             """Return None (unknown) if the prefix has hidden keys, because their changes must not count."""
             return changed_since(index, prefix) if store.reads_all_below(prefix) else None
 
-        return watch.has_news(store, visibly_changed_since)
+        return watch.has_changed(store, visibly_changed_since)
 
-    return watch._replace(has_news=has_news, patient=True)
+    return watch._replace(has_changed=has_changed, patient=True)

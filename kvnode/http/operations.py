@@ -89,13 +89,13 @@ class WatchCondition(NamedTuple):
     """``KEYS``, ``SESSIONS``, ``CATALOG_WATCHES`` or ``EVENTS``."""
     key: bytes
     is_prefix: bool
-    has_news: Callable[[ReadableStore, ChangedSince], bool | Listing]
+    has_changed: Callable[[ReadableStore, ChangedSince], bool | Listing]
     """Returns whether the data has changed since the client's index. It runs inside the replica's read
     callback. If the check is expensive, it returns a ``Listing`` whose index is compared with the
     client's.
     """
     patient: bool = False
-    """True if some wake-ups are irrelevant to this read. The query then calls ``has_news`` after each
+    """True if some wake-ups are irrelevant to this read. The query then calls ``has_changed`` after each
     one and keeps waiting if nothing has changed.
     """
 

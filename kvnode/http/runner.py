@@ -274,17 +274,17 @@ class Runner:
 
     def _write(
         self, access: AccessControl, caller: Caller, write: Write, command: Command, respond: Respond,
-        *, is_sure: bool = False,
+        *, is_caught_up: bool = False,
     ) -> None:  # fmt: skip
         """Authorize a command and replicate it. Retry if the ACLs change before it is applied.
 
-        ``is_sure`` means that this node's ACLs are up to date, so that a denial is final.
+        ``is_caught_up`` means that this node's ACLs are up to date, so that a denial is final.
         """
         retry = partial(self._write_again, access, caller, write, command, respond)
         try:
-            permitted, authorizer = access.permit(caller, command, is_sure=is_sure)
+            permitted, authorizer = access.permit(caller, command, is_caught_up=is_caught_up)
         except PermissionDenied as denied:
-            if not is_sure:
+            if not is_caught_up:
                 self._replica.read(Consistency.CONSISTENT, retry)
             elif (result := access.result_if_absent(caller.secret, command)) is not None:
                 self._done(write, respond, caller, result, None)
@@ -305,7 +305,7 @@ class Runner:
         if error is not None:
             respond(errors.error_response(error, v1=write.v1, write=False))
         else:
-            self._write(access, caller, write, command, respond, is_sure=True)
+            self._write(access, caller, write, command, respond, is_caught_up=True)
 
     def _written(
         self, authorizer: Authorizer, again: Done[ReadView], done: Done[Any],

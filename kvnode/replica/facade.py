@@ -279,7 +279,7 @@ class ReplicaFacade(Protocol):
         """Fetch the leader's assessment of the members' health. Errors: ``NoLeader``."""
         ...
 
-    def ask_upgrade(self, done: Done[UpgradeStatus]) -> None:
+    def request_upgrade_status(self, done: Done[UpgradeStatus]) -> None:
         """Fetch the upgrade status from the leader, or report the local view if there is no leader."""
         ...
 

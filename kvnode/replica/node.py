@@ -158,7 +158,7 @@ class NodeContext:
         return self.raft.role is _LEADER
 
     @property
-    def patience_s(self) -> float:
+    def stall_timeout_s(self) -> float:
         """How long a new request may wait for a leader to be elected or to respond, in seconds."""
         settings = self.settings
         if self.raft.leader_id is None:

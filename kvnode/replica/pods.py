@@ -18,7 +18,7 @@ from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.service import LEVELS
 from kvnode.wire_limits import ADDRESSES_MAX
 
-ASK_TIMEOUT_S = 1.0
+QUERY_TIMEOUT_S = 1.0
 """The timeout of each round of requests. ``ask`` makes two rounds."""
 
 UNREACHABLE = PodStatus(
@@ -66,7 +66,7 @@ def ask(
             address,
             "pod",
             None,
-            ASK_TIMEOUT_S,
+            QUERY_TIMEOUT_S,
             partial(on_status, address),
         )
 
@@ -124,7 +124,7 @@ def _compare(node: NodeContext, rows: list[PodStatus], done: Done[list[PodStatus
             row.address,
             "digest",
             common,
-            ASK_TIMEOUT_S,
+            QUERY_TIMEOUT_S,
             partial(on_digest, row.address),
         )
 
@@ -177,7 +177,7 @@ def ask_values(
                 node.scheduler.call_soon(on_response, pod.address, None, error)
             else:
                 node.transport.request_address(
-                    pod.address, "value", key, ASK_TIMEOUT_S, partial(on_response, pod.address)
+                    pod.address, "value", key, QUERY_TIMEOUT_S, partial(on_response, pod.address)
                 )
 
     ask_pods(addresses, on_pods)

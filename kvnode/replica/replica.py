@@ -82,7 +82,7 @@ from kvnode.replica.state.digest_check import DigestChecker
 from kvnode.replica.state.history import HistoryTrimmer
 from kvnode.replica.state.housekeeping import Housekeeper
 from kvnode.replica.state.recovery import recover
-from kvnode.replica.state.restoring import Restorer, await_prepared
+from kvnode.replica.state.restoring import Restorer, await_staged
 from kvnode.replica.state.snapshots import SnapshotReceiver, SnapshotSender
 from kvnode.replica.status import describe
 from kvnode.replica.watches import Watches
@@ -303,7 +303,7 @@ class Replica:
             self.forwarder,
             self.deletions,
             refusal=self.upgrade.refusal,
-            judge_lock=self.sessions.delays.judge,
+            check_lock=self.sessions.delays.judge,
             is_overloaded=self.upkeep.is_overloaded,
             has_lease=self.lease.holds,
         )
@@ -390,11 +390,11 @@ class Replica:
         self.pods = partial(pods.ask, node, self.book, self.read)
         self.pod_values = partial(pods.ask_values, node, self.pods)
         self.await_restore_prepared = partial(
-            await_prepared, node, self._when_restore_prepared, self.book.hello_of
+            await_staged, node, self._when_restore_prepared, self.book.hello_of
         )
         self.stop = self.departure.begin
         self.renew_session = self.renewals.renew
-        self.ask_upgrade, self.finalize_upgrade = self.upgrade.ask, self.upgrade.finalize
+        self.request_upgrade_status, self.finalize_upgrade = self.upgrade.ask, self.upgrade.finalize
 
     def _methods(self) -> dict[str, Method]:
         """Return the handler of each method that peers can call."""

@@ -40,11 +40,11 @@ class ReplicaSettings(Config):
     """The delay before a failed snapshot stream to a follower is retried."""
     apply_steps_max: int = 200
     """Maximum number of apply steps, of a few microseconds each, per event-loop iteration."""
-    reads_turn_s: float = budget_table.READS_S
+    reads_budget_s: float = budget_table.READS_S
     """The time budget for serving reads per iteration. Thousands may be waiting, each needing disk I/O."""
-    prepared_keys_min: int = 1000
+    precompute_keys_min: int = 1000
     """A delete of fewer keys is not precomputed, because it delays other writes by at most about 20 ms."""
-    unprepared_bytes_max: int = 16 * 1024 * 1024
+    direct_delete_bytes_max: int = 16 * 1024 * 1024
     """A delete that needs more memory than this is always precomputed, at apply time if necessary."""
     promote_lag_entries: int = 200
     promote_stable_s: float = 1.0

@@ -50,7 +50,7 @@ class TlsListener:
         make_protocol: Callable[[], asyncio.Protocol],
         refused: Callable[[HandshakeRejection], None],
         *,
-        plain_answer: Callable[[], bytes],
+        plain_response: Callable[[], bytes],
         allow_plain: Callable[[], bool] = lambda: False,
         handshake_timeout_s: float = 5.0,
         shutdown_timeout_s: float = 2.0,
@@ -62,7 +62,7 @@ class TlsListener:
             context: Returns the context for the next connection.
             make_protocol: Creates a connection's protocol, after the handshake.
             refused: Called for each rejected connection, but not for those that the client closed.
-            plain_answer: Returns the bytes to send to a plaintext client before disconnecting it.
+            plain_response: Returns the bytes to send to a plaintext client before disconnecting it.
             allow_plain: Returns whether plaintext connections are served too.
             handshake_timeout_s: Timeout for the first byte, and again for the rest of the handshake.
             shutdown_timeout_s: How long a closing connection waits for the client to close its side.
@@ -71,7 +71,7 @@ class TlsListener:
         self._context = context
         self._make_protocol = make_protocol
         self._refused = refused
-        self._plain_answer = plain_answer
+        self._plain_answer = plain_response
         self._allow_plain = allow_plain
         self._handshake_timeout_s = handshake_timeout_s
         self._shutdown_timeout_s = shutdown_timeout_s

@@ -517,7 +517,7 @@ class TcpTransport:
             tls.server,
             lambda: PeerConnection(self),
             self.reports.handshake_failed,
-            plain_answer=plaintext_rejection,
+            plain_response=plaintext_rejection,
             allow_plain=lambda: not tls.required,
             handshake_timeout_s=self.settings.greet_timeout_s,
             shutdown_timeout_s=self.settings.greet_timeout_s,

@@ -30,7 +30,7 @@ async def test_only_the_second_signal_interrupts_a_node_that_is_leaving(
     process.take_signals(asyncio.get_running_loop(), lambda: None)
     process.stop.set()  # as PUT /v1/agent/leave does
     signal.raise_signal(signal.SIGTERM)
-    await until(lambda: process.is_patient)
+    await until(lambda: process.waits_for_majority)
     assert ended == []
     signal.raise_signal(signal.SIGTERM)
     await until(lambda: ended == [1])

@@ -276,14 +276,14 @@ class Shell:
         self.hub = self.server._hub
         self.hub.start()
 
-    async def talk(self, parts: list[bytes], *, is_patient: bool = False) -> Exchange:
+    async def talk(self, parts: list[bytes], *, waits_for_majority: bool = False) -> Exchange:
         """Deliver the fragments and EOF, and return the responses and stored commands."""
         self.replica.commands.clear()
         socket = Socket()
         first = socket.protocol = self.hub.make_connection()
         socket.protocol.connection_made(socket)
         for part in parts:
-            if is_patient or not socket.reading:
+            if waits_for_majority or not socket.reading:
                 await self.turns(socket)
             await asyncio.sleep(0)
             if socket.closed:
@@ -363,7 +363,9 @@ def run_connections(seed: int, cases: int) -> None:
             other = await full.talk([data]) if rng.random() < 0.3 else whole
             # A connection can return to the fast path only if the client waits for its responses.
             parts = [part for each in requests for part in pieces(rng, each)]
-            patient = await lean.talk(parts, is_patient=True) if len(requests) > 2 else whole
+            patient = (
+                await lean.talk(parts, waits_for_majority=True) if len(requests) > 2 else whole
+            )
             shown = f"{data[:1500]!r}"
             assert agree(whole, patient), f"waiting changed what is stored: {shown}"
             for told in (whole, split, other, patient):

@@ -262,7 +262,7 @@ class FakeReplica:
     def health(self, done: Any) -> None:
         self._complete(lambda: done(None if self.admin_error else self.judgement, self.admin_error))
 
-    def ask_upgrade(self, done: Any) -> None:
+    def request_upgrade_status(self, done: Any) -> None:
         self._complete(lambda: done(None if self.admin_error else self.upgrade, self.admin_error))
 
     def finalize_upgrade(self, done: Any) -> None:

@@ -208,12 +208,12 @@ async def test_woken_queries_are_served_in_order_across_iterations(fake):
             if number == 3:
                 fake.write(KvSet(b"a", b"again"), lambda _result, _error: None)
 
-        def has_news(*_: object) -> bool:
+        def has_changed(*_: object) -> bool:
             return fake.store.kv_index() > known
 
         blocking._gate.enter()
         options = NO_OPTIONS._replace(index=known, wait_s=60.0)
-        blocking.start(options, WatchCondition(KEYS, b"a", False, has_news), done)
+        blocking.start(options, WatchCondition(KEYS, b"a", False, has_changed), done)
 
     for number in range(10):
         ask(number, index)

@@ -74,15 +74,21 @@ async def test_reads_writes_and_errors_create_no_cycles(node: Node) -> None:
 
 
 @pytest.mark.parametrize("path", LISTS)
-@pytest.mark.parametrize("is_patient", [True, False])
+@pytest.mark.parametrize("waits_for_majority", [True, False])
 @pytest.mark.usefixtures("hurried")
-async def test_blocking_queries_create_no_cycles(node: Node, path: str, is_patient: bool) -> None:
-    wait = "1ms" if is_patient else "1m"
+async def test_blocking_queries_create_no_cycles(
+    node: Node, path: str, waits_for_majority: bool
+) -> None:
+    wait = "1ms" if waits_for_majority else "1m"
     target = f"{path}{'&' if '?' in path else '?'}index=1000&wait={wait}"
     with no_cycles():
         reader, writer = await node.connect()
         writer.write(request("GET", target, extra=SHOWN))
-        await (read_wire_response(reader) if is_patient else until(lambda: node.server.gate.parked))
+        await (
+            read_wire_response(reader)
+            if waits_for_majority
+            else until(lambda: node.server.gate.parked)
+        )
         writer.close()
         await until(lambda: not node.server.gate.connections and not node.server.gate.parked)
 

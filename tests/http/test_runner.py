@@ -58,10 +58,10 @@ async def test_committed_write_whose_response_does_not_fit_is_not_reported_as_fa
     """The response buffer is full, but "try again" would make the client write twice (RC-58)."""
     node = await start()
     gate = node.server.gate
-    gate.answer_bytes = gate.bytes_max
+    gate.response_bytes = gate.bytes_max
     operations = [{"KV": {"Verb": "set", "Key": f"{n:0400}", "Value": "MQ=="}} for n in range(30)]
     url = f"http://127.0.0.1:{node.server.port}/v1/txn"
     async with aiohttp.ClientSession() as session, session.put(url, json=operations) as response:
         assert (response.status, response.headers["X-Kvnode-Error"]) == (500, "outcome_unknown")
         assert "Retry-After" not in response.headers
-    gate.answer_bytes = 0
+    gate.response_bytes = 0

@@ -53,8 +53,8 @@ async def test_unread_responses_are_limited_and_evicted(start: Start, fast_path:
 
     def watched() -> bool:
         nonlocal most
-        most = max(most, gate.answer_bytes)
-        return gate.rejected > 0 and 2 * gate.answer_bytes <= bound
+        most = max(most, gate.response_bytes)
+        return gate.rejected > 0 and 2 * gate.response_bytes <= bound
 
     await until(watched)
     assert most <= bound + 2 * len(VALUE), most
@@ -64,7 +64,7 @@ async def test_unread_responses_are_limited_and_evicted(start: Start, fast_path:
     assert answer.body == VALUE
     for client in clients:
         client.close()
-    await until(lambda: gate.answer_bytes == 0)
+    await until(lambda: gate.response_bytes == 0)
 
 
 @pytest.mark.parametrize("fast_path", [True, False])
@@ -74,14 +74,14 @@ async def test_read_is_rejected_with_retry_after_when_response_buffers_are_full(
     """The status is 500 under /v1 and 429 on kvnode's own routes. Responses are never truncated."""
     node = await start(fast_path=fast_path, pending_bytes_max=600_000)
     await store_value(node)
-    node.server.gate.answer_bytes = 300_000
+    node.server.gate.response_bytes = 300_000
     refused = await node.wire("GET", "/v1/kv/big?raw")
     assert (refused.status, refused.headers["retry-after"]) == (500, "1")
     refused = await node.wire("GET", "/kv/big")
     assert (refused.status, refused.headers["retry-after"]) == (429, "1")
     assert (await node.wire("PUT", "/v1/kv/small", body=b"1")).body == b"true"
     assert (await node.wire("GET", "/v1/kv/small?raw")).body == b"1"
-    node.server.gate.answer_bytes = 0
+    node.server.gate.response_bytes = 0
     assert (await node.wire("GET", "/v1/kv/big?raw")).body == VALUE
 
 

@@ -199,7 +199,7 @@ class Simulation:
         Raises:
             Violation: An invariant was violated.
         """
-        ahead = 20 if self.swarm.prepared_keys_min < 1000 else large_deletions.AHEAD_MIN
+        ahead = 20 if self.swarm.precompute_keys_min < 1000 else large_deletions.AHEAD_MIN
         with (
             mock.patch.object(store, "SMALL_BATCH_ROWS_MAX", self.swarm.write_at_once),
             mock.patch.object(large_deletions, "AHEAD_MIN", ahead),
@@ -445,8 +445,8 @@ def _settings(swarm: Swarm) -> ReplicaSettings:
         election_timeout_ms=swarm.election_ticks * tick_ms,
         heartbeat_ms=swarm.heartbeat_ticks * tick_ms,
         apply_steps_max=swarm.apply_steps_max,
-        prepared_keys_min=swarm.prepared_keys_min,
-        unprepared_bytes_max=swarm.prepared_keys_min * 1000,
+        precompute_keys_min=swarm.precompute_keys_min,
+        direct_delete_bytes_max=swarm.precompute_keys_min * 1000,
         long_write_bytes=swarm.long_write_bytes,
         unapplied_bytes_max=swarm.unapplied_bytes_max,
         bootstrap_expect=swarm.size,

@@ -60,7 +60,7 @@ def run_case(case: Case) -> None:
     settings = {
         "apply_steps_max": 200,
         "write_at_once": 2000,
-        "prepared_keys_min": 1000,
+        "precompute_keys_min": 1000,
     } | case.settings
     swarm = replace(
         draw(case.seed, mixed=False, by_lease=False),

@@ -53,7 +53,7 @@ class Swarm:
     """Apply steps per event-loop iteration. A low value spreads most batches over several."""
     write_at_once: int = 2000
     """Batches with more rows than this are written by the worker thread."""
-    prepared_keys_min: int = 1000
+    precompute_keys_min: int = 1000
     """Minimum number of keys for which a recursive delete is precomputed."""
     record_s: float = 0.0
     """Simulated CPU seconds per store record read or written."""
@@ -170,7 +170,7 @@ def draw(seed: int, *, mixed: bool | None = None, by_lease: bool | None = None) 
         mixed=mixed,
         apply_steps_max=in_turns.choice((1, 3, 20)) if slow else 200,
         write_at_once=in_turns.choice((0, 6, 20)) if slow else 2000,
-        prepared_keys_min=derive(seed, "swarm/prepared").choice((1, 2, 1000)),
+        precompute_keys_min=derive(seed, "swarm/prepared").choice((1, 2, 1000)),
         long_write_bytes=lanes.choice((0, 20, 40)) if narrow else 4096,
         unapplied_bytes_max=lanes.choice((1, 200, 1000)) if narrow else 2 << 20,
     )
@@ -239,6 +239,6 @@ def undisturbed(seed: int) -> Swarm:
         workloads={LongCommands.name: 5.0},
         apply_steps_max=50,
         write_at_once=100,
-        prepared_keys_min=100 if seed % 2 else 10**9,  # Even seeds never precompute.
+        precompute_keys_min=100 if seed % 2 else 10**9,  # Even seeds never precompute.
         record_s=0.0004,
     )

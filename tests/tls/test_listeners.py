@@ -33,7 +33,7 @@ async def check_echo(kind: str, hosts: tuple[str, ...]) -> None:
         listener = PlainListener(Echo)
     else:
         listener = TlsListener(
-            ssl.create_default_context, Echo, lambda _: None, plain_answer=lambda: b"",
+            ssl.create_default_context, Echo, lambda _: None, plain_response=lambda: b"",
             allow_plain=lambda: True,
         )  # fmt: skip
     await listener.start("*", port)

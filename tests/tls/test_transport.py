@@ -61,7 +61,7 @@ async def serve(
         lambda: contexts.http,
         lambda: application,
         refused.append,
-        plain_answer=lambda: b"",
+        plain_response=lambda: b"",
         shutdown_timeout_s=shutdown_timeout_s,
     )
     await listener.start("127.0.0.1", 0)

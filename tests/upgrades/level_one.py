@@ -25,7 +25,7 @@ node_prefix "" { policy = "read" }
 query "primary" { policy = "read" }
 """
 TREE_KEYS: Final = 1500
-"""Above ``ReplicaSettings.prepared_keys_min``, so that the tree's deletion is precomputed."""
+"""Above ``ReplicaSettings.precompute_keys_min``, so that the tree's deletion is precomputed."""
 LISTS: Final = (
     *(
         f"/v1/acl/{kind}"

@@ -337,7 +337,9 @@ class OperatorRoutes:
             }
             return _own_json(document)
 
-        return ReplicaCall(lambda replica, done: replica.ask_upgrade(done), respond, v1=False)
+        return ReplicaCall(
+            lambda replica, done: replica.request_upgrade_status(done), respond, v1=False
+        )
 
     def finalize_upgrade(self, request: Request) -> ReplicaCall:
         """Finalize the upgrade. Rollback is no longer possible afterwards."""

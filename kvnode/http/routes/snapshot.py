@@ -41,7 +41,14 @@ from kvnode.errors import (
     Overloaded,
 )
 from kvnode.http.backup_time import BackupTime
-from kvnode.http.bodies import NO_SPACE_ADVICE, Stream, Upload, close_spool, leave_room, open_spool
+from kvnode.http.bodies import (
+    NO_SPACE_ADVICE,
+    Stream,
+    Upload,
+    close_spool,
+    open_spool,
+    reserve_space,
+)
 from kvnode.http.context import HttpContext
 from kvnode.http.messages import VARY, Response, json_response
 from kvnode.http.operations import Request
@@ -265,13 +272,13 @@ class SnapshotRoutes:
             if stop.is_set():
                 raise NotNow("the client disconnected")
             if size:
-                leave_room(self._settings, size, "unpacked snapshot")
+                reserve_space(self._settings, size, "unpacked snapshot")
 
         def work() -> LoadedArchive:
             if not is_stored_once:
                 # The data is stored twice more: as staged pieces, and as the new state. Neither copy is
                 # compressed better than the archive, so a restore that fails this check cannot fit.
-                leave_room(self._settings, 2 * upload.size, "restore")
+                reserve_space(self._settings, 2 * upload.size, "restore")
             archive = ShrinkingFile(upload.file)
             container = open_container(cast("IO[bytes]", archive), state, limit, checkpoint)
             loaded = load(container.state, container.meta.index)

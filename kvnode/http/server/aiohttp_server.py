@@ -310,7 +310,7 @@ class AiohttpHandler:
         setting = "kv_max_value_size" if route.large_body else "txn_max_req_len"
         return errors.too_large(length, limit, setting)
 
-    def answer_bad_request(self, reason: str) -> web.Response:
+    def respond_bad_request(self, reason: str) -> web.Response:
         """Reject a request that is not valid HTTP, and close the connection."""
         first_line = reason.strip().partition("\n")[0]
         response = Response(400, TEXT_TYPE, f"400 Bad Request: {first_line}".encode())
@@ -539,7 +539,7 @@ class AiohttpConnection(web.RequestHandler):
             return resp, True
         finally:
             self._gate.clear_slow(self)
-            self._gate.answer_bytes -= size
+            self._gate.response_bytes -= size
 
     def handle_error(
         self,
@@ -554,7 +554,7 @@ class AiohttpConnection(web.RequestHandler):
         """
         if request.writer.output_size > 0:
             raise ConnectionError("the response has already started")
-        return self._app.answer_bad_request(message or "malformed request")
+        return self._app.respond_bad_request(message or "malformed request")
 
 
 class _Server(web.Server):

@@ -277,7 +277,7 @@ class FastPathConnection(asyncio.Protocol):
         self._held = 0
         """This connection's contribution to ``AdmissionControl.body_bytes``."""
         self._owed = 0
-        """The write buffer's contribution to ``AdmissionControl.answer_bytes``."""
+        """The write buffer's contribution to ``AdmissionControl.response_bytes``."""
         self._pending: deque[FastPathExchange] = deque()
         """The requests in progress, in the order of arrival."""
         self._blocked = False
@@ -689,14 +689,14 @@ class FastPathConnection(asyncio.Protocol):
 
     def _count_unsent(self, size: int) -> None:
         """Report the size of the write buffer to admission control."""
-        self.hub.gate.answer_bytes += size - self._owed
+        self.hub.gate.response_bytes += size - self._owed
         self._owed = size
 
     def _release(self, response: Response) -> None:
         """Release the reservation of a large response that is being written or discarded."""
         size = len(response.body)
         if size > LARGE_RESPONSE_BYTES:
-            self.hub.gate.answer_bytes -= size
+            self.hub.gate.response_bytes -= size
 
     # --- closing ---------------------------------------------------------------------------
 

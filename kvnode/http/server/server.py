@@ -66,7 +66,7 @@ async def listen(
             tls,
             make_protocol,
             refused,
-            plain_answer=lambda: _PLAIN_HTTP_RESPONSE,
+            plain_response=lambda: _PLAIN_HTTP_RESPONSE,
             handshake_timeout_s=_HANDSHAKE_S,
             waiting_max=handshakes_max,
         )
@@ -191,4 +191,4 @@ class HttpServer:
     def _unsent_bytes(self) -> int:
         transports = [connection.transport for connection in self._web_server.connections]
         sizes = [one.get_write_buffer_size() for one in transports if one is not None]
-        return self.gate.answer_bytes + self._hub.unsent_bytes + sum(sizes)
+        return self.gate.response_bytes + self._hub.unsent_bytes + sum(sizes)

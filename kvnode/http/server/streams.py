@@ -103,7 +103,7 @@ class Streams:
         cut: Callable[[], None],
     ) -> None:
         admission = self._gate
-        admission.answer_bytes += len(chunk)
+        admission.response_bytes += len(chunk)
         admission.mark_slow(reply, asyncio.get_running_loop().time(), cut)
         try:
             async with asyncio.timeout(self._settings.write_timeout_s):
@@ -111,4 +111,4 @@ class Streams:
                 await request.writer.drain()
         finally:
             admission.clear_slow(reply)
-            admission.answer_bytes -= len(chunk)
+            admission.response_bytes -= len(chunk)

@@ -17,7 +17,7 @@ from aiohttp import web
 from kvnode.errors import DiskNearlyFull, Overloaded
 from kvnode.http import errors
 from kvnode.http.admission import AdmissionControl
-from kvnode.http.bodies import NO_SPACE_ADVICE, Upload, close_spool, leave_room, open_spool
+from kvnode.http.bodies import NO_SPACE_ADVICE, Upload, close_spool, open_spool, reserve_space
 from kvnode.http.context import HttpSettings
 from kvnode.net.api_error import ApiError
 
@@ -56,7 +56,7 @@ class Uploads:
         try:
             file = await _spooled(open_spool, settings.spool_dir)
             try:
-                await _spooled(leave_room, settings, length or 0, "upload")
+                await _spooled(reserve_space, settings, length or 0, "upload")
                 yield Upload(file, await self._fill(request, file))
             finally:
                 await close_spool(file)
@@ -96,7 +96,7 @@ class Uploads:
 
     def _write(self, file: IO[bytes], piece: bytes) -> None:
         """Check the free space and append ``piece``. This blocks, so it runs in a thread."""
-        leave_room(self._settings, len(piece), "upload")
+        reserve_space(self._settings, len(piece), "upload")
         file.write(piece)
 
 

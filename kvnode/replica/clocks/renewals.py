@@ -128,7 +128,7 @@ class Renewals:
         if error is not None:
             node.scheduler.call_soon(done, None, error)
             return
-        deadline = node.scheduler.time() + node.patience_s
+        deadline = node.scheduler.time() + node.stall_timeout_s
         self._waiting.append(_Renewal(session_id, done, deadline))
         node.wake()
 

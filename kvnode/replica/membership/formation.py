@@ -30,7 +30,7 @@ from kvnode.replica.membership.bootstrap import (
     first_entries,
     initial_members,
 )
-from kvnode.replica.membership.manual_joins import ASK_TIMEOUT_S, ManualJoins
+from kvnode.replica.membership.manual_joins import QUERY_TIMEOUT_S, ManualJoins
 from kvnode.replica.membership.peers import PeerFinder, join_request, own_pledge
 from kvnode.replica.node import NodeContext
 from kvnode.wire_limits import ADDRESSES_MAX
@@ -161,7 +161,7 @@ class Formation:
 
         for address in wanted:
             self._node.transport.request_address(
-                address, "who", None, ASK_TIMEOUT_S, partial(on_response, address)
+                address, "who", None, QUERY_TIMEOUT_S, partial(on_response, address)
             )
 
     def _decide(self, answers: list[WhoResponse], asked: int) -> None:
@@ -228,7 +228,7 @@ class Formation:
                 member.address,
                 "pledge",
                 pledge.encode(),
-                ASK_TIMEOUT_S,
+                QUERY_TIMEOUT_S,
                 partial(on_response, member.name),
             )
 
@@ -289,7 +289,7 @@ class Formation:
             else:
                 self._wait()
 
-        timeout = node.settings.leader_wait_s + ASK_TIMEOUT_S
+        timeout = node.settings.leader_wait_s + QUERY_TIMEOUT_S
         node.transport.request_address(
             hello.address, "join", join_request(node), timeout, on_response
         )

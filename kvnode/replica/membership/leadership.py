@@ -23,7 +23,7 @@ class Leadership:
         if leader is None or leader == node.raft.id:
             node.scheduler.call_soon(done, None, NoLeader("No cluster leader"))
             return
-        node.transport.request(leader, method, payload, node.patience_s, done)
+        node.transport.request(leader, method, payload, node.stall_timeout_s, done)
 
     def transfer(self, target: NodeId | None, done: Done[Any]) -> None:
         """Transfer leadership. On a follower, the request is forwarded to the leader."""
@@ -49,7 +49,7 @@ class Leadership:
             node.scheduler.call_soon(done, None, error)
             return
         raft.transfer_leadership(target)
-        deadline = node.scheduler.time() + node.patience_s
+        deadline = node.scheduler.time() + node.stall_timeout_s
         self._await_successor(raft.term, deadline, done)
         node.wake()
 

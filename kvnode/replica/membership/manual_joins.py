@@ -12,7 +12,7 @@ from kvnode.replica.node import NodeContext
 ADDRESS_CHARACTERS_MAX: Final = 512
 MANUAL_JOINS_MAX: Final = 16
 """Only this many of the most recent addresses are kept."""
-ASK_TIMEOUT_S: Final = 2.0
+QUERY_TIMEOUT_S: Final = 2.0
 
 
 class ManualJoins:
@@ -70,8 +70,8 @@ class ManualJoins:
             hello, _ = value
             if not hello.cluster_id:
                 transport.request_address(
-                    address, "invite", None, ASK_TIMEOUT_S, lambda _value, _error: None
+                    address, "invite", None, QUERY_TIMEOUT_S, lambda _value, _error: None
                 )
             done(hello.name, None)
 
-        transport.request_address(address, "who", None, ASK_TIMEOUT_S, on_response)
+        transport.request_address(address, "who", None, QUERY_TIMEOUT_S, on_response)

@@ -90,7 +90,7 @@ class Dispatcher:
         deletions: LargeDeletions,
         *,
         refusal: Callable[[Command], KvnodeError | None],
-        judge_lock: Callable[[KvLock | Txn | KvPut | Idempotent], Result | Command],
+        check_lock: Callable[[KvLock | Txn | KvPut | Idempotent], Result | Command],
         is_overloaded: Callable[[], bool],
         has_lease: Callable[[], bool],
     ) -> None:
@@ -102,7 +102,7 @@ class Dispatcher:
             forwarder: Sends requests to the leader.
             deletions: Defers large deletes while they are precomputed.
             refusal: Returns an error if a ``MAY_BE_NEW`` command exceeds the cluster's feature level.
-            judge_lock: Applies lock-delays to a command. Returns the command to propose, or its result.
+            check_lock: Applies lock-delays to a command. Returns the command to propose, or its result.
             is_overloaded: Whether the apply backlog is too large for further proposals.
             has_lease: Whether this leader currently holds a read lease.
         """
@@ -111,7 +111,7 @@ class Dispatcher:
         self._forwarder = forwarder
         self._deletions = deletions
         self._refusal = refusal
-        self._judge_lock = judge_lock
+        self._judge_lock = check_lock
         self._is_overloaded = is_overloaded
         self._has_lease = has_lease
         self.on_report: Callable[[Command, int], None] = lambda _command, _index: None
@@ -119,7 +119,7 @@ class Dispatcher:
         self._growth = GrowthGuard(node.store)
         self._writes = _Arrivals(node)
         self._reads = _Arrivals(node)
-        self._answers = WorkQueue(node.settings.reads_turn_s, node.scheduler)
+        self._answers = WorkQueue(node.settings.reads_budget_s, node.scheduler)
         self._long: list[tuple[int, int]] = []
         """The log index and weight of each long write that may still be unapplied."""
 

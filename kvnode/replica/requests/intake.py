@@ -50,7 +50,7 @@ class Intake:
         self._contact = contact
         self._apply_soon = apply_soon
         self._lease = lease
-        self._stale = WorkQueue(node.settings.reads_turn_s, node.scheduler)
+        self._stale = WorkQueue(node.settings.reads_budget_s, node.scheduler)
         self.closing = False
         """Set during shutdown: pending requests complete, but new ones are rejected (RC-57)."""
 
@@ -90,7 +90,7 @@ class Intake:
         if error is not None:
             node.scheduler.call_soon(done, None, error)
             return
-        deadline = node.scheduler.time() + node.patience_s
+        deadline = node.scheduler.time() + node.stall_timeout_s
         self._admit(
             WriteRequest(
                 command,
@@ -110,7 +110,7 @@ class Intake:
             self._apply_soon()  # the cycle runs before the callback
             node.scheduler.call_soon(self._stale.begin, _completing_read(done, self._stale_view()))
         else:
-            deadline = node.scheduler.time() + node.patience_s
+            deadline = node.scheduler.time() + node.stall_timeout_s
             by_lease = consistency is _DEFAULT
             self._admit(ReadRequest(done, deadline, by_lease=by_lease))
 
@@ -140,7 +140,7 @@ class Intake:
     def confirm_leader(self, done: Done[Any]) -> None:
         """Call ``done`` with the current commit index once a quorum has confirmed this leader."""
         node = self._node
-        deadline = node.scheduler.time() + node.patience_s
+        deadline = node.scheduler.time() + node.stall_timeout_s
         self._admit(ReadRequest(done, deadline, local_only=True))
 
     def serve_lead(self, sender: Hello, _payload: Any, done: Done[Any]) -> None:

@@ -119,7 +119,7 @@ class LargeDeletions:
 
     def _large_part(self, request: WriteRequest) -> Command | None:
         node = self._node
-        return node.store.large_part(request.command, node.settings.prepared_keys_min)
+        return node.store.large_part(request.command, node.settings.precompute_keys_min)
 
     def take_due(self) -> list[WriteRequest]:
         """Return the delete that must be proposed now, ahead of all other writes. Usually there is
@@ -169,7 +169,7 @@ class LargeDeletions:
         If the estimate is too high, the gap is not worth filling. A small part is therefore counted
         exactly, with more time per row, because a lock or a service takes longer than a key of a tree.
         """
-        store, rows_max = self._node.store, 2 * self._node.settings.prepared_keys_min
+        store, rows_max = self._node.store, 2 * self._node.settings.precompute_keys_min
         size = 0 if part is None else store.size_of(part, rows_max)
         keys = max(4 * rows_max, store.count()) if size is None else 4 * size
         return min(AHEAD_MIN + round(max(self._rate, _RATE_MIN) * _S_PER_KEY * keys), AHEAD_MAX)

@@ -213,7 +213,7 @@ class Applier:
                     return
                 batch, first, membership_changed = [], at, False
             elif type(command) is not KvSet and precomputable_parts(command):
-                bytes_max = self._node.settings.unprepared_bytes_max
+                bytes_max = self._node.settings.direct_delete_bytes_max
                 tree = yield from store.oversized_tree_delete(index, command, bytes_max)
                 if tree is not None:
                     # It is too late to avoid the delay, but precomputing keeps its rows out of memory.

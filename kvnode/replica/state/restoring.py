@@ -280,7 +280,7 @@ class Restorer:
         node.worker.submit(job, moved)
 
 
-def await_prepared(
+def await_staged(
     node: NodeContext,
     here: Callable[[Done[Any]], None],
     hello_of: Callable[[NodeId], Hello | None],

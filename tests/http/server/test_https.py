@@ -327,10 +327,10 @@ async def never_reads(files, fast_path):
             while not gate.connections:  # noqa: ASYNC110 - a counter has no event
                 await asyncio.sleep(0.005)
             while gate.connections:
-                most = max(most, gate.answer_bytes)
+                most = max(most, gate.response_bytes)
                 await asyncio.sleep(0.005)
         assert 0 < most < 20_000_000
-        assert (gate.answer_bytes, gate.body_bytes, gate.requests) == (0, 0, 0)
+        assert (gate.response_bytes, gate.body_bytes, gate.requests) == (0, 0, 0)
         writer.transport.abort()
 
 

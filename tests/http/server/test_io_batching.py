@@ -158,7 +158,7 @@ async def test_connection_moves_to_aiohttp_only_after_its_client_reads_the_respo
     writer.close()
     await _until(lambda: node.server.gate.connections == 1)
     assert not failed
-    assert node.server.gate.answer_bytes == 0
+    assert node.server.gate.response_bytes == 0
 
 
 @pytest.mark.usefixtures("company")

@@ -147,10 +147,10 @@ async def test_client_that_does_not_read_holds_one_chunk_and_is_disconnected(
     client.connect(("127.0.0.1", node.server.port))
     client.sendall(GET)
     gate = node.server.gate
-    await until(lambda: gate.answer_bytes > 0)
+    await until(lambda: gate.response_bytes > 0)
     await until(lambda: source.ended == "closed" and gate.connections == 0)
     assert source.made < 60, "the stream ignored backpressure"
-    assert (gate.answer_bytes, gate.requests, gate.streams) == (0, 0, 0)
+    assert (gate.response_bytes, gate.requests, gate.streams) == (0, 0, 0)
     client.close()
 
 

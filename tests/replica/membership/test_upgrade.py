@@ -50,7 +50,7 @@ def finalize(machine: Machine) -> Completion:
 
 def waits_for(found: Cluster, machine: Machine) -> Any:
     answers = Completion()
-    machine.replica.ask_upgrade(answers)
+    machine.replica.request_upgrade_status(answers)
     found.until(lambda: answers.calls)
     return answers.value
 

@@ -139,7 +139,7 @@ def test_truncated_long_writes_do_not_count_against_the_limit() -> None:
 @pytest.mark.parametrize("consistency", [Consistency.CONSISTENT, Consistency.STALE])
 def test_many_ready_reads_are_served_within_the_time_budget(consistency: Consistency) -> None:
     """Each read may have to fetch its key from disk."""
-    cluster = Cluster(3, reads_turn_s=0.0).found()
+    cluster = Cluster(3, reads_budget_s=0.0).found()
     leader = cluster.led_by(0)
     cluster.run(0.5)
     reads, answered = [Completion() for _ in range(200)], [0]

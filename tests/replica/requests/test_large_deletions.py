@@ -27,7 +27,7 @@ SESSION = "0c4d4a44-8e0e-5d6f-3f1f-0a7700000001"
 
 def filled(*, level: int = 0, **settings: int) -> tuple[Cluster, Machine]:
     """Start a cluster with a large tree. ``level`` is the feature level that all nodes support."""
-    settings = {"prepared_keys_min": 10, "apply_steps_max": 5, **settings}
+    settings = {"precompute_keys_min": 10, "apply_steps_max": 5, **settings}
     cluster = Cluster(3, **settings)
     for machine in cluster.machines:
         machine.level = level
@@ -241,7 +241,7 @@ def test_small_tree_in_a_large_store_reserves_a_nearby_index(
 ) -> None:
     """An estimate from the total key count would be too far ahead for the precomputation to be used."""
     monkeypatch.setattr(store_module.Store, "count", lambda _store: 1_000_000)
-    cluster, leader = filled(prepared_keys_min=KEYS)
+    cluster, leader = filled(precompute_keys_min=KEYS)
     done = [leader.write(b"other/%d" % number) for number in range(2 * KEYS)]
     cluster.until(lambda: all(answers.calls for answers in done))
     assert cluster.ask(leader, KvDeleteTree(b"big/"))
@@ -360,7 +360,7 @@ def test_forwarded_delete_waits_alone_and_gets_the_extended_timeout() -> None:
 @pytest.mark.parametrize("level", [0, 1])
 def test_delete_that_a_follower_considered_small_delays_no_other_write(level: int) -> None:
     """The follower's copy of the tree is outdated, and all writes in a batch share one response."""
-    cluster = Cluster(3, prepared_keys_min=10, apply_steps_max=5)
+    cluster = Cluster(3, precompute_keys_min=10, apply_steps_max=5)
     for machine in cluster.machines:
         machine.level = level
     leader, behind = cluster.found().led_by(0), cluster.machines[1]
@@ -404,7 +404,7 @@ def test_delete_without_precomputation_does_not_hold_the_tree_in_memory(
     used: list[bool], in_transaction: bool
 ) -> None:
     """This happens when a node replays its log, where it could run out of memory at every start."""
-    cluster, leader = filled(prepared_keys_min=10**9, unprepared_bytes_max=KEYS * 300)
+    cluster, leader = filled(precompute_keys_min=10**9, direct_delete_bytes_max=KEYS * 300)
     txn = Txn((TxnOp(Verb.DELETE_TREE, b"big/"), TxnOp(Verb.DELETE, b"other")), 0)
     tree = txn if in_transaction else KvDeleteTree(b"big/")
     asked = [leader.ask(KvDeleteTree(b"big/1")), leader.write(b"big/before")]
