@@ -249,7 +249,7 @@ def test_configuration_of_a_consul_test_suite_starts_a_node(start: Start, tmp_pa
     logged = [
         (line["event"], line["detail"].split()[0]) for line in node.lines() if "detail" in line
     ]
-    assert logged == [("member_ignored", "unheard_of.x")]
+    assert logged == [("member_ignored", "unheard_of.x"), ("peer_port_unprotected", "ACLs")]
 
 
 def get_json(url: str) -> Any:
