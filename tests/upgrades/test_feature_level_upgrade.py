@@ -98,7 +98,7 @@ async def test_level_rises_after_the_last_upgrade_and_old_nodes_are_then_rejecte
 
         async def is_rejected() -> bool:
             _, text = await ask(made, first, "GET", "/health/ready")
-            return f"rejected the join request: {too_old}" in text
+            return f"does not let this node in yet: {too_old}" in text  # the old node's wording
 
         async def is_up_and_rejected() -> bool:
             try:
