@@ -621,7 +621,7 @@ async def test_slow_disk_gets_no_housekeeping_between_writes(
     """Each write would wait for the spare segment's sync as well as for its own."""
     monkeypatch.setattr(journal_module, "SLOW_GROUP_S", 0.0)
     monkeypatch.setattr(journal_module, "REST_S", 0.0)
-    monkeypatch.setattr(journal_module, "REST_FACTOR", 1e12)
+    monkeypatch.setattr(journal_module, "REST_FACTOR", 10**12)
     monkeypatch.setattr(journal_module, "REST_MAX_S", 3600.0)
     disk = CrashDisk(capacity=1 << 20)
     core, _ = open_journal(disk, "/d/raft", fresh=True)
