@@ -77,19 +77,19 @@ class Agent:
         await self._transport.start()
         loop = asyncio.get_running_loop()
         while not self._transport.hello.cluster_id:
-            answer: asyncio.Future[str] = loop.create_future()
+            response: asyncio.Future[str] = loop.create_future()
 
             def done(
                 value: tuple[Hello, Any] | None,
                 error: KvnodeError | None,
-                answer: asyncio.Future[str] = answer,
+                response: asyncio.Future[str] = response,
             ) -> None:
-                answer.set_result("" if value is None or error else value[0].cluster_id)
+                response.set_result("" if value is None or error else value[0].cluster_id)
 
             hello = self._transport.hello
             request = [hello.node_id, hello.name, hello.address, True]
             self._transport.request_address(address, "join", request, 10.0, done)
-            self._transport.hello = hello._replace(cluster_id=await answer)
+            self._transport.hello = hello._replace(cluster_id=await response)
         loop.call_later(CHECK_INTERVAL_S * random.random(), self._poll_leader)
 
     def _poll_leader(self) -> None:

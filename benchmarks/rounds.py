@@ -100,8 +100,8 @@ class Run:
             with self._noting_failure(cluster, cell), self.only_running(cluster):
                 answer_bytes[cluster.name] = self._warm_up(cluster, cell)
         for number in range(self.options.rounds):
-            turn = number % len(self.clusters)  # rotate the order in each round
-            for cluster in self.clusters[turn:] + self.clusters[:turn]:
+            iteration = number % len(self.clusters)  # rotate the order in each round
+            for cluster in self.clusters[iteration:] + self.clusters[:iteration]:
                 expected = answer_bytes.pop(cluster.name, None)
                 if expected is None:
                     continue

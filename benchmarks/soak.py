@@ -71,13 +71,13 @@ class User:
         self._client = None
         try:
             client.send(method, target, body, headers)
-            found, answer = await client.answer()
+            found, response = await client.answer()
         except BaseException:
             client.close()
             raise
         self._client = client
         self.index = int(found.get("x-consul-index", self.index))
-        return answer
+        return response
 
     def key(self) -> str:
         return f"soak/{self.random.randrange(_KEYS)}"
@@ -152,8 +152,8 @@ async def follow(user: User) -> None:
 
 async def lock(user: User) -> None:
     """Acquire a lock. Half of the sessions are left to expire."""
-    answer = await user.ask("PUT", "/v1/session/create", b'{"TTL":"10s","LockDelay":"1s"}')
-    session = json.loads(answer)["ID"]
+    response = await user.ask("PUT", "/v1/session/create", b'{"TTL":"10s","LockDelay":"1s"}')
+    session = json.loads(response)["ID"]
     key = f"/v1/kv/locks/{user.random.randrange(100)}"
     await user.ask("PUT", f"{key}?acquire={session}", user.value())
     await user.ask("PUT", f"/v1/session/renew/{session}")

@@ -234,10 +234,10 @@ async def measure_transactions(port: int, seconds: float) -> float:
     async def client(number: int) -> None:
         nonlocal done
         mine = await Client(port).open()
-        turn = 0
+        iteration = 0
         while time.perf_counter() < end:
-            turn += 1
-            value = "dmFsdWU=" if turn % 2 else "b3RoZXI="
+            iteration += 1
+            value = "dmFsdWU=" if iteration % 2 else "b3RoZXI="
             verbs = [
                 {"KV": {"Verb": "set", "Key": f"bench/txn/{number}/a", "Value": value}},
                 {"KV": {"Verb": "set", "Key": f"bench/txn/{number}/b", "Value": value}},
@@ -276,8 +276,8 @@ async def measure(options: argparse.Namespace, clusters: list[Cluster]) -> dict[
     }
     found: dict[str, Any] = {}
     for number in range(options.rounds):
-        turn = number % len(clusters)
-        for cluster in clusters[turn:] + clusters[:turn]:
+        iteration = number % len(clusters)
+        for cluster in clusters[iteration:] + clusters[:iteration]:
             port = cluster.http_ports[cluster.leader()]
             mine = figures[cluster.name]
             mine["wake"] += await measure_wakes(port, options.watchers, number)

@@ -52,8 +52,8 @@ def test_simulator_traces_are_identical(compiled: Path) -> None:
     """Every message, write and response of a simulated cluster contributes to its trace hash."""
 
     def traces(first: Path) -> list[str]:
-        said = run(first, "-m", "tests.simulation.run", "--seed", "1", "--count", "4")
-        return re.findall(r"seed \d+ held: .*trace_hash='\w+'", said)
+        result = run(first, "-m", "tests.simulation.run", "--seed", "1", "--count", "4")
+        return re.findall(r"seed \d+ held: .*trace_hash='\w+'", result)
 
     expected = traces(ROOT)
     assert len(expected) == 4

@@ -78,8 +78,8 @@ def test_only_the_command_line_prints() -> None:
 
 
 def test_every_module_has_a_docstring() -> None:
-    said = {name(path): docstring(path) for path in MODULES}
-    assert [path for path, text in said.items() if not text or "To be written" in text] == []
+    docstrings = {name(path): docstring(path) for path in MODULES}
+    assert [path for path, text in docstrings.items() if not text or "To be written" in text] == []
 
 
 def test_no_machine_specific_paths() -> None:
@@ -121,13 +121,15 @@ def test_files_and_names_in_documents_exist() -> None:
     missing = []
     for path in (path for path in FILES if path.suffix == ".md"):
         text = path.read_text()
-        for said, names in re.findall(
+        for docstrings, names in re.findall(
             r"(?<![\w./*:-])((?:[\w-]+/)+[\w-]+\.py)\b`?((?: `[\w.]+`)*)", text
         ):
-            places = [below / said for below in (ROOT, PACKAGE, path.parent)]
+            places = [below / docstrings for below in (ROOT, PACKAGE, path.parent)]
             source = next((place.read_text() for place in places if place.is_file()), "")
             words = {"", *re.findall(r"\w+", names)} - {*re.findall(r"\w+", source)}
-            missing += [f"{name(path)}: {said} {word}" for word in words if word or not source]
+            missing += [
+                f"{name(path)}: {docstrings} {word}" for word in words if word or not source
+            ]
     assert missing == []
 
 

@@ -231,9 +231,9 @@ class _FilteredView(View):
         """Return the same view without the filter. It is closed together with this view."""
         return View(cast("_Snapshot", self._snapshot).whole, self.meta)
 
-    def registry(self) -> CatalogReader:
+    def catalog(self) -> CatalogReader:
         """Return the visible nodes, services and checks."""
-        return _FilteredCatalog(self._snapshot, self.each_row, self.unfiltered().registry())
+        return _FilteredCatalog(self._snapshot, self.each_row, self.unfiltered().catalog())
 
     def evaluating(self, command: Txn) -> Steps[TxnOutcome]:
         """Evaluate a transaction that ``authorize_transaction`` has authorized."""
@@ -310,9 +310,9 @@ class AclFilteredStore(ReadableStore):
             ]
         )
 
-    def registry(self) -> CatalogReader:
+    def catalog(self) -> CatalogReader:
         """Return the visible nodes, services and checks."""
-        return _FilteredCatalog(self.engine, None, self._whole.registry())
+        return _FilteredCatalog(self.engine, None, self._whole.catalog())
 
     def evaluate(self, command: Txn) -> TxnOutcome:
         """Evaluate a transaction that ``authorize_transaction`` has authorized."""
@@ -382,8 +382,8 @@ def unreadable_prefix(prefix: bytes) -> PermissionDenied:
 def unfiltered_catalog(source: ReadableStore | View) -> CatalogReader:
     """Return the whole catalog behind a store or view. The caller must authorize what it reveals."""
     if isinstance(source, AclFilteredStore):
-        return source._whole.registry()
-    return (source.unfiltered() if isinstance(source, _FilteredView) else source).registry()
+        return source._whole.catalog()
+    return (source.unfiltered() if isinstance(source, _FilteredView) else source).catalog()
 
 
 def require_permissions(store: ReadableStore, needs: Iterable[Permission]) -> None:

@@ -81,7 +81,7 @@ class Token(NamedTuple):
     create_index: int = 0
     modify_index: int = 0
 
-    def is_over(self, now: datetime) -> bool:
+    def has_expired(self, now: datetime) -> bool:
         """Whether the token has expired at ``now``."""
         return bool(self.expires) and datetime.fromisoformat(self.expires) <= now
 

@@ -103,20 +103,20 @@ def _register(
         yield from _set_check(check, catalog, is_covered=is_covered)
 
 
-def _set_check(check: Check, registry: CatalogReader, *, is_covered: bool) -> Iterator[Permission]:
+def _set_check(check: Check, catalog: CatalogReader, *, is_covered: bool) -> Iterator[Permission]:
     """Require write on the check's service or node. ``is_covered``: its service is already authorized."""
-    replaced = registry.check(check.node, check.check_id)
+    replaced = catalog.check(check.node, check.check_id)
     if replaced is not None:  # it may belong to another service
-        yield _of_check(registry, replaced)
+        yield _of_check(catalog, replaced)
     if not is_covered or not check.service_id:
-        yield _of_check(registry, check)
+        yield _of_check(catalog, check)
 
 
 def _set_node(
-    command: Register, registry: CatalogReader, owners: _Owners | None
+    command: Register, catalog: CatalogReader, owners: _Owners | None
 ) -> Iterator[Permission]:
     """Require write on the node, unless it exists and remains unchanged."""
-    record, known = command.record, registry.node(command.node)
+    record, known = command.record, catalog.node(command.node)
     if record is None:
         return
     if known is not None:
@@ -126,7 +126,7 @@ def _set_node(
         yield _of_node(known.name)  # the stored name may differ in case
     yield _of_node(command.node)
     if record.node_id and (known is None or known.node_id != record.node_id):
-        for other in owners() if owners else registry.nodes_with([record.node_id]):
+        for other in owners() if owners else catalog.nodes_with([record.node_id]):
             if other.node_id == record.node_id:  # a rename removes the old node's records
                 yield _of_node(other.name)
 
@@ -135,8 +135,8 @@ def _of_node(name: str) -> Permission:
     return Permission("node", Access.WRITE, name.encode())
 
 
-def _of_check(registry: CatalogReader, check: Check) -> Permission:
-    service = registry.service(check.node, check.service_id) if check.service_id else None
+def _of_check(catalog: CatalogReader, check: Check) -> Permission:
+    service = catalog.service(check.node, check.service_id) if check.service_id else None
     if service is not None:
         return Permission("service", Access.WRITE, service.name.encode())
     return _of_node(check.node)

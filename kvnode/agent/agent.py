@@ -187,7 +187,7 @@ class Agent:
                 stack.push_async_callback(api.close)
             replica = Replica(
                 settings=ReplicaSettings.of(
-                    config, bootstrap_expect=expect, founding_ruled_out=ruled_out
+                    config, bootstrap_expect=expect, no_bootstrap_reason=ruled_out
                 ),
                 identity=data_dir.identity_store(worker),
                 recovered=recovered,

@@ -50,7 +50,7 @@ class CatalogEntry:
             await asyncio.sleep(POLL_S)
 
     async def _reconcile(self) -> None:
-        catalog = self._replica.store.registry()
+        catalog = self._replica.store.catalog()
         index = catalog.index(NODE_INDEX)
         if index == self._checked_index:
             return

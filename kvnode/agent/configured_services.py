@@ -96,7 +96,7 @@ class ConfiguredServices:
         if not named and not before:
             return
         # The leader registers this member first.
-        while self._replica.store.registry().node(self._node) is None:  # noqa: ASYNC110
+        while self._replica.store.catalog().node(self._node) is None:  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
         # Record the IDs first, so that after a crash the next startup knows what it may have to remove.
         await asyncio.to_thread(self._write_configured_ids, named | before)
@@ -138,7 +138,7 @@ class ConfiguredServices:
             return True
         if kind == "service":
             return False
-        check = self._replica.store.registry().check(self._node, row_id)
+        check = self._replica.store.catalog().check(self._node, row_id)
         owner = check.service_id if check is not None else ""
         return owner != "" and ("service", _folded(owner)) in self._invalid
 

@@ -51,7 +51,7 @@ from kvnode.store.index_jump import jump_to
 from kvnode.store.store import Store
 from kvnode.transport.handshake import TEXT_LEN_MAX
 
-_SESSIONS_AT_ONCE: Final = 100
+_SESSIONS_PER_BATCH: Final = 100
 _MOVE_STEP_BYTES: Final = 16 << 20
 
 
@@ -194,7 +194,7 @@ class Survivor:
                 self._apply(entry)
             jump_to(store.engine, target)
             store.replace(store.engine)
-        while sessions := store.sessions(limit=_SESSIONS_AT_ONCE):
+        while sessions := store.sessions(limit=_SESSIONS_PER_BATCH):
             commands = [SessionDestroy(session.session_id) for session in sessions]
             store.apply_batch(list(enumerate(commands, store.applied_index + 1)))
         store.engine.flush()

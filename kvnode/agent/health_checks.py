@@ -73,7 +73,7 @@ class ResultCounter:
         is_bad = check.status == CRITICAL
         self._failures = check.definition.failures_before_critical if is_bad else 0
 
-    def judge(self, found: ProbeResult) -> ProbeResult | None:
+    def record(self, found: ProbeResult) -> ProbeResult | None:
         """Count a result. Return the check's new status and output, or None if no threshold is reached."""
         definition = self._definition
         if found.status != CRITICAL:
@@ -148,13 +148,13 @@ class CheckRunner:
 
     async def _refresh(self, now: float) -> None:
         """Reread the checks if any has changed. The next call picks up changes made during the read."""
-        index = self._replica.store.registry().index(CHECK_INDEX)
+        index = self._replica.store.catalog().index(CHECK_INDEX)
         if index == self._checks_index or now < self._next_refresh:
             return
         scheduled: dict[str, _Scheduled] = {}
         last, rest_s = None, 0.0
         while True:
-            page = self._replica.store.registry().checks_after(last, PAGE_SIZE, self._node)
+            page = self._replica.store.catalog().checks_after(last, PAGE_SIZE, self._node)
             for check in page:
                 if check.is_local and check.type in _KINDS:
                     scheduled[check.check_id] = self._schedule(check, now)
@@ -205,11 +205,11 @@ class CheckRunner:
         )
         async with own_slots, self._slots:
             probe_result = await self.probe(check)
-        current = self._replica.store.registry().check(self._node, check.check_id)
+        current = self._replica.store.catalog().check(self._node, check.check_id)
         if current is None or current.definition != check.definition:
             return
         entry = self._scheduled.get(check.check_id)
-        found = entry.tally.judge(probe_result) if entry is not None else None
+        found = entry.tally.record(probe_result) if entry is not None else None
         if entry is None or found is None:
             return
         now = asyncio.get_running_loop().time()

@@ -62,7 +62,7 @@ class KubernetesServices:
         wanted = await self._wanted(namespace)
         obsolete: list[str] = []
         with closing(self._replica.store.view()) as view:
-            for number, found in enumerate(view.registry().each_service(NODE), 1):
+            for number, found in enumerate(view.catalog().each_service(NODE), 1):
                 if found is not None and (NAMESPACE, namespace) in found.meta:
                     if found.service_id not in wanted:
                         obsolete.append(found.service_id)

@@ -19,7 +19,7 @@ from pathlib import Path
 
 import structlog
 
-from kvnode.disk.quarantine import SET_ASIDE_PREFIX, TARGET_NAME
+from kvnode.disk.quarantine import QUARANTINE_PREFIX, TARGET_NAME
 
 _LOG = structlog.get_logger("kvnode.agent")
 
@@ -62,7 +62,7 @@ class QuarantineCleaner:
         """
         found = [
             entry
-            for entry in self._path.glob(f"{SET_ASIDE_PREFIX}*")
+            for entry in self._path.glob(f"{QUARANTINE_PREFIX}*")
             if entry.is_dir() and entry.name != TARGET_NAME
         ]
         # A directory's modification time is the time at which the last file was moved into it.

@@ -131,7 +131,7 @@ class AccessControl:
             found = self._token_cache[secret] = self._resolve(
                 hashed(secret or self._default_secret)
             )
-        if found.token.expires and found.token.is_over(datetime.now(UTC)):
+        if found.token.expires and found.token.has_expired(datetime.now(UTC)):
             raise PermissionDenied("ACL not found")
         return found
 

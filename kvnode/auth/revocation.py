@@ -99,7 +99,7 @@ class Revocations:
         )
         watched.as_of = as_of
         if has_changed or (
-            token is not None and token.expires and token.is_over(datetime.now(UTC))
+            token is not None and token.expires and token.has_expired(datetime.now(UTC))
         ):
             try:
                 watched.token = self._resolve(secret)

@@ -22,7 +22,7 @@ def select_catalog(
 ) -> list[ArchivedNode]:
     """Return the part of the catalog to restore into the cluster of ``view``, and report the rest."""
     members = {
-        fold(one.name): one for one in view.registry().nodes() if is_member(view.get, one.name)
+        fold(one.name): one for one in view.catalog().nodes() if is_member(view.get, one.name)
     }
     member_ids = {one.node_id for one in members.values() if one.node_id}
     selected = []
@@ -52,12 +52,12 @@ def select_catalog(
 
 def _has_new_services(view: View, member: Node, archived: ArchivedNode) -> bool:
     known = {fold(MEMBER_SERVICE), *(fold(one.service_id) for one in archived.services)}
-    return any(fold(one.service_id) not in known for one in view.registry().services(member.name))
+    return any(fold(one.service_id) not in known for one in view.catalog().services(member.name))
 
 
 def _missing_part(view: View, archived: ArchivedNode) -> ArchivedNode:
     """Return the services that the member lacks with their checks, and the node checks that it lacks."""
-    catalog, name = view.registry(), archived.node.name
+    catalog, name = view.catalog(), archived.node.name
     services = [one for one in archived.services if catalog.service(name, one.service_id) is None]
     owners = {b"", *(fold(one.service_id) for one in services)}
     checks = [
@@ -82,7 +82,7 @@ def report_ended_sessions(
     a complete restore treats a check that a member no longer has as a failed one.
     """
     staged = {fold(one.node, one.check_id): one for node in selected for one in node.checks}
-    catalog = view.registry()
+    catalog = view.catalog()
 
     def has_failed(node: str, check_id: str) -> bool:
         is_on_member = is_member(view.get, node)

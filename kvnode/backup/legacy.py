@@ -39,7 +39,7 @@ T = TypeVar("T")
 
 WRITE_BYTES: Final = 4 << 20
 """ACLs and prepared queries are written in entries of about this size."""
-REGISTERED_AT_ONCE: Final = 100
+REGISTRATIONS_PER_BATCH: Final = 100
 _ROW_OVERHEAD: Final = 32
 _RESULT_BYTES: Final = 256 << 20
 """The read budget of a registration, which only has to be large enough."""
@@ -172,8 +172,10 @@ class _Additions:
         # yet.
         for with_nodes in (True, False):
             part = [one for one in missing if isinstance(one[0], Node) is with_nodes]
-            for start in range(0, len(part), REGISTERED_AT_ONCE):
-                await asyncio.gather(*map(self._register, part[start : start + REGISTERED_AT_ONCE]))
+            for start in range(0, len(part), REGISTRATIONS_PER_BATCH):
+                await asyncio.gather(
+                    *map(self._register, part[start : start + REGISTRATIONS_PER_BATCH])
+                )
         await self._staging.read(
             partial(report_ended_sessions, loaded, [], self.omissions, is_complete=False)
         )
@@ -191,7 +193,7 @@ class _Additions:
         if not isinstance(outcome, TxnOutcome) or outcome.errors:
             # Another client, or an attempt whose response was lost, may have registered it.
             first = AnyRecord.of(records[0])
-            if await self._staging.read(lambda view: find_record(view.registry(), first)) is None:
+            if await self._staging.read(lambda view: find_record(view.catalog(), first)) is None:
                 _omit(self.omissions, records, "the cluster rejected its registration")
 
 
@@ -246,7 +248,7 @@ def _new_queries(
 
 
 def _missing_catalog(loaded: LoadedArchive, omissions: Omissions, view: View) -> list[Registration]:
-    catalog = view.registry()
+    catalog = view.catalog()
     names = {node.node_id: fold(node.name) for node in catalog.nodes() if node.node_id}
     missing: list[Registration] = []
     for archived in select_catalog(view, loaded.catalog, omissions):
@@ -263,8 +265,8 @@ def _missing_catalog(loaded: LoadedArchive, omissions: Omissions, view: View) ->
 
 def _exists(view: View, record: Record) -> bool:
     if isinstance(record, Node):
-        return view.registry().node(record.name) is not None
-    return find_record(view.registry(), AnyRecord.of(record)) is not None
+        return view.catalog().node(record.name) is not None
+    return find_record(view.catalog(), AnyRecord.of(record)) is not None
 
 
 def _registrations(archived: ArchivedNode) -> Iterator[Registration]:

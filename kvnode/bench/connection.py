@@ -34,7 +34,7 @@ _NO_RESPONSE: Final = BenchResponse(0, b"", retry_later=False)
 class BenchConnection(asyncio.Protocol):
     """A connection to one of the plan's addresses, which fails over to the next address when it breaks.
 
-    Await ``is_open`` before each ``ask``, and call ``close`` at the end.
+    Await ``is_open`` before each ``request``, and call ``close`` at the end.
     """
 
     def __init__(self, plan: BenchPlan, results: Results, number: int) -> None:
@@ -70,7 +70,7 @@ class BenchConnection(asyncio.Protocol):
             self._failed(error.strerror or "cannot connect")
         return self._transport is not None
 
-    async def ask(self, method: str, path: str, body: bytes | None = None) -> BenchResponse:
+    async def request(self, method: str, path: str, body: bytes | None = None) -> BenchResponse:
         """Send a request and wait for its response, for at most the plan's ``timeout_s``."""
         assert self._transport is not None, "is_open comes first"
         self._response = self._loop.create_future()

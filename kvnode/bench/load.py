@@ -93,7 +93,7 @@ class Load:
             for _ in range(len(self.plan.addresses) + 1):
                 if (
                     await connection.is_open()
-                    and (await connection.ask("DELETE", path)).status == 200
+                    and (await connection.request("DELETE", path)).status == 200
                 ):
                     return
 
@@ -163,7 +163,7 @@ class Load:
         elif operation is Operation.LIST:
             name = name[:-1]
         method, query = _REQUESTS[operation]
-        response = await connection.ask(method, _path(name) + query, value)
+        response = await connection.request(method, _path(name) + query, value)
         outcome = _classify(operation, response)
         if due is not None:
             self.results.note(operation, outcome, due, monotonic())

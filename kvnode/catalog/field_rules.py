@@ -1,11 +1,11 @@
 """The fields that a JSON request body may contain: one set of rules for each type of object.
 
-A field is *implemented* (``done``), *ignored* for a stated reason, or *rejected* (``refused``) because
-ignoring it would change the meaning of the request. An unknown field is ignored, unless its name is close to
-that of an implemented field: then it is taken for a typo and rejected with Consul's message. Consul rejects
-all unknown fields, but version 0.1.0 accepted them and clients rely on that. A field with a zero value is
-never rejected, because clients send every field of their types. Names match regardless of case and
-underscores, since clients send both ``EnableTagOverride`` and ``enable_tag_override``.
+A field is *implemented* (``implemented``), *ignored* for a stated reason, or *rejected* (``rejected``)
+because ignoring it would change the meaning of the request. An unknown field is ignored, unless its name
+is close to that of an implemented field: then it is taken for a typo and rejected with Consul's message.
+Consul rejects all unknown fields, but version 0.1.0 accepted them and clients rely on that. A field with
+a zero value is never rejected, because clients send every field of their types. Names match regardless of
+case and underscores, since clients send both ``EnableTagOverride`` and ``enable_tag_override``.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ _TYPO_LENGTH_MAX: Final = 64
 class FieldRules(NamedTuple):
     """The fields of one type of object."""
 
-    done: frozenset[str]
+    implemented: frozenset[str]
     """The implemented fields. If it is empty, no unknown field is taken for a typo."""
     ignored: Mapping[str, str]
     """The reason why ignoring the field is harmless, by name."""
-    refused: Mapping[str, str]
+    rejected: Mapping[str, str]
     """The error message for a non-zero value, by name."""
-    usual: frozenset[str]
+    canonical: frozenset[str]
     """The implemented fields in their usual spelling."""
 
 
@@ -54,16 +54,16 @@ class FieldChecker:
             ApiError: A field is not supported.
         """
         for name, value in given.items() if isinstance(given, dict) else ():
-            if name in rules.usual:
+            if name in rules.canonical:
                 continue
             key = normalize_name(name)
-            if key in rules.done or key in rules.ignored or not is_non_zero(value):
+            if key in rules.implemented or key in rules.ignored or not is_non_zero(value):
                 continue
-            if key in rules.refused:
-                raise ApiError(500 if key in _SCRIPTS else 400, rules.refused[key])
+            if key in rules.rejected:
+                raise ApiError(500 if key in _SCRIPTS else 400, rules.rejected[key])
             if key in _ENTERPRISE and value != "default":
                 raise ValueError(f"json: unknown field {quote(name)} - {_ENTERPRISE[key]}")
-            if rules.done and self._is_typo(key, rules.done):
+            if rules.implemented and self._is_typo(key, rules.implemented):
                 raise ValueError(f"json: unknown field {quote(name)}")
 
     def _is_typo(self, key: str, known: frozenset[str]) -> bool:
@@ -92,12 +92,12 @@ def is_non_zero(value: Any) -> bool:
     return bool(value)
 
 
-def _rules(done: str, ignored: dict[str, str], refused: dict[str, str]) -> FieldRules:
+def _rules(implemented: str, ignored: dict[str, str], rejected: dict[str, str]) -> FieldRules:
     return FieldRules(
-        frozenset(map(normalize_name, done.split())),
+        frozenset(map(normalize_name, implemented.split())),
         {normalize_name(name): reason for name, reason in ignored.items()},
-        {normalize_name(name): message for name, message in refused.items()},
-        frozenset(done.split()),
+        {normalize_name(name): message for name, message in rejected.items()},
+        frozenset(implemented.split()),
     )
 
 

@@ -20,7 +20,7 @@ class FieldType(Enum):
 
     TEXT = "text"
     NUMBER = "number"
-    TRUTH = "truth"
+    BOOLEAN = "boolean"
     TEXTS = "texts"
     """A list of strings."""
     MAP = "map"
@@ -41,13 +41,13 @@ class Field(NamedTuple):
 
 TEXT: Final = Field(FieldType.TEXT)
 NUMBER: Final = Field(FieldType.NUMBER)
-BOOLEAN: Final = Field(FieldType.TRUTH)
+BOOLEAN: Final = Field(FieldType.BOOLEAN)
 TEXTS: Final = Field(FieldType.TEXTS)
 
 ZERO: Final[dict[FieldType, Any]] = {
     FieldType.TEXT: "",
     FieldType.NUMBER: 0,
-    FieldType.TRUTH: False,
+    FieldType.BOOLEAN: False,
     FieldType.TEXTS: (),
     FieldType.MAP: {},
     FieldType.OBJECT: {},
@@ -75,7 +75,7 @@ def parse_value(field: Field, value: str) -> Any:
     Raises:
         ValueError: The literal is not valid for that type. The message is Go's.
     """
-    if field.kind is FieldType.TRUTH:
+    if field.kind is FieldType.BOOLEAN:
         if value not in TRUE | FALSE:
             raise ValueError(f"strconv.ParseBool: parsing {quote(value)}: invalid syntax")
         return value in TRUE

@@ -41,7 +41,7 @@ _KEYWORDS: Final = frozenset({"and", "or", "not", "in", "is", "contains", "match
 _OPERATORS: Final = {
     FieldType.TEXT: ("Equal", "In", "Matches", "Is Empty"),
     FieldType.NUMBER: ("Equal", "Is Empty"),
-    FieldType.TRUTH: ("Equal", "Is Empty"),
+    FieldType.BOOLEAN: ("Equal", "Is Empty"),
     FieldType.TEXTS: ("In", "Is Empty"),
     FieldType.MAP: ("In", "Is Empty"),
     FieldType.OBJECT: (),

@@ -141,7 +141,7 @@ class _Write:
         self, store: Store, cache: dict[bytes, _Usage], in_flight: dict[bytes, deque[_Usage]]
     ) -> None:
         self._engine = store.engine
-        self._registry = CatalogReader(store.engine)
+        self._catalog = CatalogReader(store.engine)
         self._cache = cache
         self._in_flight = in_flight
         self._written_bytes = 0
@@ -206,13 +206,13 @@ class _Write:
 
     def _stored(self, owner: _Owner) -> _Usage:
         """Read the usage from the store, without decoding the checks."""
-        ids = self._registry.rest(BY_SERVICE, owner.key + b"\0")
+        ids = self._catalog.rest(BY_SERVICE, owner.key + b"\0")
         if self._stored_checks:  # a single owner must stay writable, however many checks it has
             limits.AFFECTED_CHECKS.check(self._stored_checks + len(ids))
         self._stored_checks += len(ids)
         prefix = CHECKS + fold(owner.node) + b"\0"
         checks = {check_id: len(self._engine.get(prefix + check_id) or b"") for check_id in ids}
-        service = self._registry.service(*owner) if owner.service_id else None
+        service = self._catalog.service(*owner) if owner.service_id else None
         return _Usage(checks) if service is None else _of_service(service)._replace(checks=checks)
 
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from kvnode.cli.output import progress, say
+from kvnode.cli.output import print_message, progress
 from kvnode.cli.streams import is_outcome_unknown
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.client import Consistency
@@ -77,7 +77,7 @@ async def read_all(kv: KvnodeClient, prefix: str, mode: Consistency) -> Sequence
     except BadRequest as error:
         if "list_bytes_max" not in str(error):
             raise
-        say(f"{error}: reading page by page, so the result is not a point-in-time view")
+        print_message(f"{error}: reading page by page, so the result is not a point-in-time view")
     total = await kv.count(prefix, consistency=mode)
     pairs: list[KVPair] = []
     after: str | None = None
@@ -106,11 +106,11 @@ async def write_all(
     if await _write_atomically(kv, items, removed):
         return
     if len(items) + len(removed) > 1:
-        say("too large for one transaction; writing each key separately")
+        print_message("too large for one transaction; writing each key separately")
     await _store(kv, items)
     for pair in removed:
         if not await kv.delete(pair.key, cas=pair.modify_index):
-            say(f"{pair.key} was changed concurrently and is kept")
+            print_message(f"{pair.key} was changed concurrently and is kept")
 
 
 async def _write_atomically(
@@ -156,7 +156,9 @@ async def _store(kv: KvnodeClient, items: Sequence[Item]) -> None:
             except KvnodeError as error:
                 outcome = "may have been, too" if is_outcome_unknown(error) else "was not"
                 # "At least", because other writes are still in flight.
-                say(f"at least {stored} of {len(items)} keys were imported; {item.key} {outcome}")
+                print_message(
+                    f"at least {stored} of {len(items)} keys were imported; {item.key} {outcome}"
+                )
                 raise
             stored += 1
             advance(1)

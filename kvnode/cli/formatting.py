@@ -7,7 +7,7 @@ import json
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from kvnode.cli.streams import say
+from kvnode.cli.streams import print_message
 
 if TYPE_CHECKING:
     from kvnode.client.results import KVPair, Member
@@ -80,7 +80,7 @@ def format_members(found: Sequence[Member], leader: str, *, in_json: bool) -> by
             for member in found
         ])  # fmt: skip
     if not found:  # a cluster always has members, so ACLs filtered them out
-        say("kvnode: no member is visible to this token, or no token was given")
+        print_message("kvnode: no member is visible to this token, or no token was given")
     rows = [
         (m.name, m.address, m.status, _role(m, leader), m.build, m.node_id, m.version)
         for m in found

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from kvnode.cli.output import say
+from kvnode.cli.output import print_message
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.origin import number_in
 from kvnode.client.results import parse_pairs
@@ -134,7 +134,7 @@ class KeyWatcher:
             missing_is_an_answer=True,
         )  # fmt: skip
         if not self._is_available:
-            say("the cluster is available again")
+            print_message("the cluster is available again")
         self._is_available = True
         self._backoff.reset()
         # With index 0 the server would not wait.
@@ -142,6 +142,6 @@ class KeyWatcher:
 
     async def _pause(self, error: KvnodeError) -> None:
         if self._is_available:
-            say(f"kvnode: {error}; retrying and keeping the last state")
+            print_message(f"kvnode: {error}; retrying and keeping the last state")
         self._is_available = False
         await asyncio.sleep(self._backoff.next())

@@ -13,7 +13,7 @@ from typing import Annotated, Any, NoReturn
 import typer
 
 from kvnode.cli.formatting import as_json, table
-from kvnode.cli.streams import say as say
+from kvnode.cli.streams import print_message as print_message
 from kvnode.cli.streams import write
 
 _PREVIEW_CHARACTERS = 60
@@ -34,7 +34,7 @@ OutputOption = Annotated[
 
 def fail(message: str, *, code: int = 1) -> NoReturn:
     """Print the reason on stderr and exit with ``code``."""
-    say(f"kvnode: {message}")
+    print_message(f"kvnode: {message}")
     raise typer.Exit(code)
 
 
@@ -85,7 +85,7 @@ def finish(output: Output, done: str, refused: str = "", **facts: object) -> Non
     if output is Output.json:
         emit_json({"success": not refused, **facts})
     else:
-        say(f"kvnode: {refused}" if refused else done)
+        print_message(f"kvnode: {refused}" if refused else done)
     if refused:
         raise typer.Exit(1)
 

@@ -57,12 +57,12 @@ def write(data: bytes) -> int | None:
         return 0
     except OSError as error:
         stop_output()
-        say(f"kvnode: cannot write to standard output: {error.strerror}")
+        print_message(f"kvnode: cannot write to standard output: {error.strerror}")
         return 1
     return None
 
 
-def say(message: str) -> None:
+def print_message(message: str) -> None:
     """Print a message on stderr; bytes that are not UTF-8 are escaped."""
     shown = message.encode(errors="surrogateescape").decode(errors="backslashreplace")
     sys.stderr.write(shown + "\n")
@@ -81,7 +81,7 @@ def report(error: KvnodeError) -> int:
         hint = "; kvnode members shows which nodes are down"
         if "stale reads" not in str(error):
             hint += ", and --stale reads without a leader"
-    say(f"kvnode: {error}{caveat}{hint}")
+    print_message(f"kvnode: {error}{caveat}{hint}")
     return 2 if isinstance(error, BadRequest) else 1
 
 

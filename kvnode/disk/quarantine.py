@@ -18,8 +18,8 @@ from kvnode.errors import CorruptLog, DiskFailed, KvnodeError
 
 MARK_NAME = "DAMAGED"
 MARK_BYTES_MAX = 64 << 10
-SET_ASIDE_PREFIX = "set-aside-"
-TARGET_NAME = f"{SET_ASIDE_PREFIX}damaged"
+QUARANTINE_PREFIX = "set-aside-"
+TARGET_NAME = f"{QUARANTINE_PREFIX}damaged"
 
 
 def write_corruption_marker(fs: FileSystem, directory: str, text: str) -> None:
@@ -78,7 +78,7 @@ def has_quarantined_data(fs: FileSystem, directory: str) -> bool:
     """Return whether the directory holds quarantined data, which means that it once belonged to a
     cluster.
     """
-    return any(name.startswith(SET_ASIDE_PREFIX) for name in fs.listdir(directory))
+    return any(name.startswith(QUARANTINE_PREFIX) for name in fs.listdir(directory))
 
 
 def known_cluster(fs: FileSystem, directory: str) -> str:

@@ -14,7 +14,7 @@ from kvnode.errors import DiskFull
 
 SEGMENT_BYTES_MAX = 16 << 20
 SEGMENT_BYTES_MIN = 64 << 10
-SEGMENT_FREE_SHARE = 16
+SEGMENT_FREE_FRACTION = 16
 """A segment takes at most 1/N of the free space."""
 STEP_BYTES = 1 << 20
 """The number of bytes that one step writes and syncs. This takes about 2 ms, or 10 ms on a slow disk."""
@@ -117,7 +117,9 @@ class SpareSegment:
 
 def _size_for(free: int, need: int) -> int:
     """Return the size of a new segment: a bounded fraction of the free space, but at least ``need``."""
-    fraction = min(max(_round_up(free // SEGMENT_FREE_SHARE), SEGMENT_BYTES_MIN), SEGMENT_BYTES_MAX)
+    fraction = min(
+        max(_round_up(free // SEGMENT_FREE_FRACTION), SEGMENT_BYTES_MIN), SEGMENT_BYTES_MAX
+    )
     return max(_round_up(need), fraction)
 
 

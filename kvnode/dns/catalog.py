@@ -112,23 +112,23 @@ class CatalogCache:
         """The unfinished lookups, in round-robin order."""
         self._next_slice: asyncio.Handle | None = None
         """The scheduled callback for the next slice."""
-        self._share = TimeBudget(budget_table.DNS_CATALOG_S, at_least=_STARTS_MIN)
+        self._budget = TimeBudget(budget_table.DNS_CATALOG_S, at_least=_STARTS_MIN)
         self._later = TimeBudget(budget_table.DNS_CATALOG_S)
         """The time budget for continuing unfinished lookups."""
         self._store: ReadableStore | None = None
-        self._moment: DataVersion | None = None
-        self._version = -1
-        self._registry: CatalogReader | None = None
+        self._version: DataVersion | None = None
+        self._index = -1
+        self._catalog: CatalogReader | None = None
 
     def use_store(self, store: ReadableStore) -> None:
         """Use ``store`` for subsequent lookups. Call this before every query."""
         if store is not self._store:  # an ACL change produces a different filtered store
             self.forget()
-            self._store, self._moment = store, None
-        version = store.moment
-        if version != self._moment:
-            self._moment, self._registry = version, store.registry()
-            self._version = self._registry.newest_index()
+            self._store, self._version = store, None
+        version = store.data_version
+        if version != self._version:
+            self._version, self._catalog = version, store.catalog()
+            self._index = self._catalog.newest_index()
 
     def forget(self) -> None:
         """Clear the cache and cancel all unfinished lookups."""
@@ -160,7 +160,7 @@ class CatalogCache:
         lookup = self._pending.get(question)
         if lookup is None:
             lookup = _Lookup(version, begin())
-            if self._share.has_time() and lookup.advance(self._clock, self._share.left_s()):
+            if self._budget.has_time() and lookup.advance(self._clock, self._budget.left_s()):
                 self._store_result(question, lookup, 0.0)
                 return cast("T", lookup.value)
             self._pending[question] = lookup
@@ -211,9 +211,9 @@ class CatalogCache:
 
         def steps() -> Steps[T]:
             with closing(store.view()) as view:
-                return (yield from read(view.registry()))
+                return (yield from read(view.catalog()))
 
-        return self.find(question, self._version, steps)
+        return self.find(question, self._index, steps)
 
     def healthy(self, service: str) -> HealthyInstances:
         """Return the healthy instances of a service. May raise ``Unfinished``."""
@@ -226,10 +226,10 @@ class CatalogCache:
     def _choose(
         self, question: object, service: str, is_wanted: Callable[[Instance], bool]
     ) -> HealthyInstances:
-        def read(registry: CatalogReader) -> Steps[HealthyInstances]:
+        def read(catalog: CatalogReader) -> Steps[HealthyInstances]:
             found = []
             tags: set[str] = set()
-            for instance in registry.each_instance(service, checks=True):
+            for instance in catalog.each_instance(service, checks=True):
                 if instance is not None and is_wanted(instance):
                     found.append(instance)
                     tags.update([tag.lower() for tag in instance.service.tags])
@@ -244,8 +244,8 @@ class CatalogCache:
 
     def node(self, name: str) -> Node | None:
         """Return a node by name, or None."""
-        assert self._registry is not None, "call use_store first"
-        return self._registry.node(name)
+        assert self._catalog is not None, "call use_store first"
+        return self._catalog.node(name)
 
     def owner_of(self, address: str) -> str:
         """Return the name of the node, or else the service, that has an address, or an empty string.
@@ -255,13 +255,13 @@ class CatalogCache:
         return self._read("addresses", _read_addresses).get(address, "")
 
 
-def _read_addresses(registry: CatalogReader) -> Steps[dict[str, str]]:
+def _read_addresses(catalog: CatalogReader) -> Steps[dict[str, str]]:
     found: dict[str, str] = {}
-    for node in registry.each_node():
+    for node in catalog.each_node():
         if node is not None:
             found.setdefault(node.address, f"{node.name}.node")
         yield
-    for service in registry.each_service():
+    for service in catalog.each_service():
         if service is not None:
             found.setdefault(service.address, f"{service.name}.service")
         yield

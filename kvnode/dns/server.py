@@ -72,7 +72,7 @@ class DnsServer:
         self._clients: set[asyncio.Task[None]] = set()
         self._transports: list[asyncio.DatagramTransport] = []
         self._servers: list[asyncio.Server] = []
-        self._tcp_share = TimeBudget(budget_table.DNS_TCP_S)
+        self._tcp_budget = TimeBudget(budget_table.DNS_TCP_S)
         self.port = 0
 
     # -- listening ------------------------------------------------------------------------------------
@@ -159,7 +159,7 @@ class DnsServer:
             async with asyncio.timeout(self._settings.tcp_idle_s):
                 length = int.from_bytes(await reader.readexactly(2), "big")
                 message = await reader.readexactly(length)
-            await self._tcp_share.wait()
+            await self._tcp_budget.wait()
             response = self.answer(message, is_tcp=True)
             if response is None:
                 return
@@ -228,7 +228,7 @@ class DnsServer:
         """Respond once a long catalog lookup has finished."""
         await asyncio.wait([end])
         if is_tcp:
-            await self._tcp_share.wait()
+            await self._tcp_budget.wait()
         response = self._respond(message, question, is_tcp=is_tcp)
         return response if isinstance(response, bytes) else await response
 
@@ -280,7 +280,7 @@ class DnsServer:
             reply = DnsReply(wire.SERVER_FAILURE)
             return self._encode(message, question, reply, wire.AUTHORITATIVE)
         if is_tcp:
-            await self._tcp_share.wait()
+            await self._tcp_budget.wait()
         response = self._respond(message, question, is_tcp=is_tcp)
         return response if isinstance(response, bytes) else await response
 
@@ -315,7 +315,7 @@ class DnsServer:
         reply = None
         while reply is None:
             if is_tcp:
-                await self._tcp_share.wait()
+                await self._tcp_budget.wait()
             try:
                 reply = self._lookup(question, external, is_tcp=is_tcp)
             except Unfinished as unfinished:

@@ -25,9 +25,9 @@ takes a ``Request`` and returns an operation, which ``runner`` executes::
         # … parse request.rest and request.options …
         return Read(options, answer, watch)
 
-- ``Read(options, answer, watch)`` calls ``answer`` to read the store. The runner handles consistency,
+- ``Read(options, answer, watch)`` calls ``respond`` to read the store. The runner handles consistency,
   staleness, blocking (``watch``), headers and errors.
-- ``Write(command, answer)`` replicates the command and passes its result to ``answer``.
+- ``Write(command, answer)`` replicates the command and passes its result to ``respond``.
 - ``ReplicaCall(ask, answer)`` calls another method of the replica, for example to renew a session.
 - A handler that needs several steps is a coroutine that returns a ``Response`` or a ``Stream``.
 - A handler rejects an invalid request by raising ``ApiError``.

@@ -94,25 +94,25 @@ class BlockingQueryManager:
     def __init__(
         self,
         replica: ReplicaFacade,
-        gate: AdmissionControl,
+        admission_control: AdmissionControl,
         lists: ListBuilder,
         loop: Scheduler | None = None,
         rng: random.Random | None = None,
-        turn_s: float = budget_table.HTTP_S,
+        budget_s: float = budget_table.HTTP_S,
         revocations: Revocations | None = None,
     ) -> None:
         """``loop`` defaults to the running loop and ``rng`` to a new generator. The simulator passes
         its own.
         """
         self._replica = replica
-        self._gate = gate
+        self._admission_control = admission_control
         self._lists = lists
         self._loop: Scheduler = loop or asyncio.get_running_loop()
         self._rng = rng or random.Random()
         self._parked: dict[BlockingQuery, None] = {}
         self._due: dict[Consistency, deque[BlockingQuery]] = {}
         """The queries that are waiting for a pending replica read, in order, by consistency mode."""
-        self._share = TimeBudget(turn_s, self._loop)
+        self._budget = TimeBudget(budget_s, self._loop)
         self._closing = False
         self._revocations = revocations
         """None if ACLs are disabled."""
@@ -151,7 +151,7 @@ class BlockingQueryManager:
     # -- evaluation -------------------------------------------------------------------------------
 
     def _has_time(self) -> bool:
-        return self._share.has_time(_DEFERRED_COST_S)
+        return self._budget.has_time(_DEFERRED_COST_S)
 
     def _begin(
         self, parked: BlockingQuery, view: ReadView | None, error: KvnodeError | None
@@ -221,7 +221,7 @@ class BlockingQueryManager:
             parked.deadline = self._loop.call_later(wait_s, self._expire, parked)
         if parked not in self._parked:
             self._parked[parked] = None
-            self._gate.park()
+            self._admission_control.park()
             if self._revocations is not None:
                 self._revocations.subscribe(parked.secret, parked, partial(self._expire, parked))
 
@@ -231,7 +231,7 @@ class BlockingQueryManager:
         self._unwatch(parked)
         if parked in self._parked:
             del self._parked[parked]
-            self._gate.unpark()
+            self._admission_control.unpark()
             if self._revocations is not None:
                 self._revocations.unsubscribe(parked.secret, parked)
 
@@ -245,8 +245,8 @@ class BlockingQueryManager:
     def _changed(self, parked: BlockingQuery, index: int) -> None:
         """Handle a change to the watched data. A watcher fires only once."""
         parked.watcher = None
-        if parked.watch.patient or index > parked.options.index:
-            parked.final = not parked.watch.patient
+        if parked.watch.recheck or index > parked.options.index:
+            parked.final = not parked.watch.recheck
             self._enqueue(parked)
             return
         try:

@@ -47,7 +47,7 @@ class HttpSettings(Config):
     """The free space that spooling must leave on the volume of ``spool_dir``."""
     pipeline_max: int = 16
     """Pipelined reads in progress on one connection. Further ones wait in the socket."""
-    list_turn_s: float = budget_table.HTTP_S
+    list_budget_s: float = budget_table.HTTP_S
     """The time budget per event-loop iteration for building lists."""
     long_lists_max: int = 2
     """Long lists that are built concurrently. Further ones wait."""

@@ -157,13 +157,15 @@ def _cause(error: errors.NotNow) -> str:
             return str(error)
 
 
-def admit(response: Response, gate: AdmissionControl, *, v1: bool, write: bool) -> Response:
+def admit(
+    response: Response, admission_control: AdmissionControl, *, v1: bool, write: bool
+) -> Response:
     """Count a large response against the buffer limit, or replace it with an overload error.
 
     A write has already been executed, so its error must not invite a retry: it reports an unknown outcome
     (RC-58).
     """
-    overload = gate.reserve_response(len(response.body))
+    overload = admission_control.reserve_response(len(response.body))
     if overload is None:
         return response
     if write:

@@ -19,4 +19,4 @@ def filtered_watch(access: AccessControl, secret: str, watch: WatchCondition) ->
 
         return watch.has_changed(store, visibly_changed_since)
 
-    return watch._replace(has_changed=has_changed, patient=True)
+    return watch._replace(has_changed=has_changed, recheck=True)

@@ -51,9 +51,9 @@ def add_histogram(
 class HttpCollector(Collector):
     """Collects the HTTP metrics from the request counters and admission control."""
 
-    def __init__(self, recorder: RequestCounters, gate: AdmissionControl) -> None:
+    def __init__(self, recorder: RequestCounters, admission_control: AdmissionControl) -> None:
         self._recorder = recorder
-        self._gate = gate
+        self._admission_control = admission_control
 
     def collect(self) -> Iterator[Metric]:
         """Yield the HTTP metric families."""
@@ -81,7 +81,7 @@ class HttpCollector(Collector):
         yield CounterMetricFamily(
             "kvnode_http_rejected",
             "Requests and connections rejected because the node was overloaded.",
-            value=self._gate.rejected,
+            value=self._admission_control.rejected,
         )
         exceeded = CounterMetricFamily(
             "kvnode_http_client_limit_exceeded",
@@ -92,11 +92,23 @@ class HttpCollector(Collector):
             exceeded.add_metric((limit,), count)
         yield exceeded
         for name, text, value in (
-            ("connections", "Open HTTP connections.", self._gate.connections),
-            ("requests_in_progress", "Requests in progress.", self._gate.requests),
-            ("blocking_queries", "Blocking queries waiting for a change.", self._gate.parked),
-            ("streams", "Open change feeds and other endless streams.", self._gate.streams),
-            ("request_bytes_in_progress", "Buffered request body bytes.", self._gate.body_bytes),
+            ("connections", "Open HTTP connections.", self._admission_control.connections),
+            ("requests_in_progress", "Requests in progress.", self._admission_control.requests),
+            (
+                "blocking_queries",
+                "Blocking queries waiting for a change.",
+                self._admission_control.parked,
+            ),
+            (
+                "streams",
+                "Open change feeds and other endless streams.",
+                self._admission_control.streams,
+            ),
+            (
+                "request_bytes_in_progress",
+                "Buffered request body bytes.",
+                self._admission_control.body_bytes,
+            ),
         ):
             yield GaugeMetricFamily(f"kvnode_http_{name}", text, value=value)
 
@@ -195,11 +207,11 @@ class ReplicaCollector(Collector):
 
 
 def build_registry(
-    context: HttpContext, recorder: RequestCounters, gate: AdmissionControl
+    context: HttpContext, recorder: RequestCounters, admission_control: AdmissionControl
 ) -> CollectorRegistry:
     """Build a separate registry for this node, because tests run several nodes in one process."""
     registry = CollectorRegistry(auto_describe=False)
-    registry.register(HttpCollector(recorder, gate))
+    registry.register(HttpCollector(recorder, admission_control))
     registry.register(ReplicaCollector(context))
     ProcessCollector(registry=registry)
     PlatformCollector(registry=registry)

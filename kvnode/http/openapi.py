@@ -40,12 +40,12 @@ def with_description(routes: tuple[Route, ...]) -> tuple[Route, ...]:
     """Return the routes plus the ``/openapi.json`` route, which also describes itself."""
 
     @functools.cache  # built on first use, because it takes longer than the rest of the route table
-    def response() -> Response:
+    def respond() -> Response:
         return Response(200, JSON_TYPE, dump_json(describe(added)))
 
     def handler(_request: object) -> Response:
         """Read the OpenAPI description of this API."""
-        return response()
+        return respond()
 
     added = (*routes, Route("GET", "/openapi.json", handler, needs=no_permission))
     return added

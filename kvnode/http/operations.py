@@ -74,7 +74,7 @@ class Request(NamedTuple):
 
 KEYS: Final[Callable[[ReplicaFacade], Watches]] = attrgetter("watches")
 SESSIONS: Final[Callable[[ReplicaFacade], Watches]] = attrgetter("session_watches")
-CATALOG_WATCHES: Final[Callable[[ReplicaFacade], Watches]] = attrgetter("registry_watches")
+CATALOG_WATCHES: Final[Callable[[ReplicaFacade], Watches]] = attrgetter("catalog_watches")
 EVENTS: Final[Callable[[ReplicaFacade], Watches]] = attrgetter("event_watches")
 
 
@@ -94,7 +94,7 @@ class WatchCondition(NamedTuple):
     callback. If the check is expensive, it returns a ``Listing`` whose index is compared with the
     client's.
     """
-    patient: bool = False
+    recheck: bool = False
     """True if some wake-ups are irrelevant to this read. The query then calls ``has_changed`` after each
     one and keeps waiting if nothing has changed.
     """
@@ -124,7 +124,7 @@ class Listing(NamedTuple):
     """The result of a read that may be large and is therefore built in steps."""
 
     wanted: ListQuery
-    answer: Callable[[ListResult], ReadResult | Response] = _as_listed
+    build_response: Callable[[ListResult], ReadResult | Response] = _as_listed
     store: ReadableStore | None = None
     """The store to read. None means the store filtered by the caller's ACLs."""
 
@@ -133,12 +133,12 @@ class Listing(NamedTuple):
 class Read:
     """An operation that reads the store at the requested consistency."""
 
-    __slots__ = ("answer", "options", "v1", "watch")
+    __slots__ = ("build_response", "options", "v1", "watch")
 
     def __init__(
         self,
         options: QueryOptions,
-        answer: Callable[
+        build_response: Callable[
             [ReadableStore, ReadView, QueryOptions], ReadResult | Listing | Response | Operation
         ],
         watch: WatchCondition | None = None,
@@ -148,55 +148,56 @@ class Read:
 
         Args:
             options: The consistency mode and the blocking parameters.
-            answer: Reads the store, given the options that were applied. If it returns a ``Response``,
+            build_response: Reads the store, given the options that were applied. If it returns a
+            ``Response``,
                 that is sent unchanged. If it returns another operation, that is executed.
             watch: The change to wait for first, or None for a read that does not block.
             v1: Whether to use Consul's error format and read headers.
         """
         self.options: Final = options
-        self.answer: Final = answer
+        self.build_response: Final = build_response
         self.watch: Final = watch
         self.v1: Final = v1
 
     def fresh(self) -> Read:
         """Return this read with default consistency and without blocking."""
-        return Read(self.options.fresh(), self.answer, None, self.v1)
+        return Read(self.options.fresh(), self.build_response, None, self.v1)
 
 
 @final
 class Write:
     """An operation that replicates a command."""
 
-    __slots__ = ("anew", "answer", "command", "v1")
+    __slots__ = ("build_response", "command", "retry", "v1")
 
     def __init__(
         self,
         command: Command,
-        answer: Callable[[Result], Response | Steps[Response]],
+        build_response: Callable[[Result], Response | Steps[Response]],
         v1: bool = True,
-        anew: Operation | None = None,
+        retry: Operation | None = None,
     ) -> None:
         """Create a write.
 
         Args:
             command: The command to replicate.
-            answer: Builds the response from the result, or returns steps that build a large one over
+            build_response: Builds the response from the result, or returns steps that build a large one over
                 several event-loop iterations. It is not called if the store rejects the command.
             v1: Whether to use Consul's error format.
-            anew: For an ACL change, the operation to retry if the ACLs changed concurrently. Such a
+            retry: For an ACL change, the operation to retry if the ACLs changed concurrently. Such a
                 write has already been authorized by its route.
         """
         self.command: Final = command
-        self.answer: Final = answer
+        self.build_response: Final = build_response
         self.v1: Final = v1
-        self.anew: Final = anew
+        self.retry: Final = retry
 
 
 class ReplicaCall(NamedTuple):
     """An operation that calls another method of the replica, for example to renew a session."""
 
-    ask: Callable[[ReplicaFacade, Done[Any]], None]
-    answer: Callable[[Any], Response]
+    call: Callable[[ReplicaFacade, Done[Any]], None]
+    build_response: Callable[[Any], Response]
     writes: bool = False
     """Whether the call can change state, so that an error may leave its outcome unknown."""
     v1: bool = True

@@ -60,14 +60,14 @@ def resolve(method: str, raw_path: bytes, raw_query: bytes) -> bytes | Response:
     return path
 
 
-def _with_reason(answer: Response, reason: bytes, path: bytes) -> Response:
+def _with_reason(response: Response, reason: bytes, path: bytes) -> Response:
     """Add the reason to a response: as the body under ``/kv/``, otherwise as a header next to Consul's
     body.
     """
     if not path.startswith(b"/kv/"):
-        return Response(answer.status, answer.head + _REASON % reason, answer.body)
-    lines = [line for line in answer.head.splitlines(keepends=True) if line not in HTML_TYPE]
-    return Response(answer.status, TEXT_TYPE + b"".join(lines), reason + b"\n")
+        return Response(response.status, response.head + _REASON % reason, response.body)
+    lines = [line for line in response.head.splitlines(keepends=True) if line not in HTML_TYPE]
+    return Response(response.status, TEXT_TYPE + b"".join(lines), reason + b"\n")
 
 
 def clean_path(path: bytes) -> bytes:

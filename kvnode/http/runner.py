@@ -77,7 +77,7 @@ class Runner:
         self._access = access
         """None if ACLs are disabled."""
         self._revocations = revocations
-        self._long_answers = WorkQueue(settings.list_turn_s)
+        self._long_responses = WorkQueue(settings.list_budget_s)
 
     async def run(self, route: Route, request: Request) -> Response | Stream:
         """Authorize a request, call its route's handler, and wait for the response.
@@ -90,7 +90,7 @@ class Runner:
             reject_namespace(request.headers)
             if request.options.enterprise:
                 raise ApiError(400, request.options.enterprise)
-        await self.judge(route, request)
+        await self.authorize(route, request)
         try:
             return await self._handle(route, request)
         except PermissionDenied as denied:
@@ -163,7 +163,7 @@ class Runner:
         """Return the store, filtered by the current ACLs of a token."""
         return self._replica.store if self._access is None else self._access.store(secret)
 
-    async def judge(self, route: Route, request: Request) -> None:
+    async def authorize(self, route: Route, request: Request) -> None:
         """Check that the caller has the permissions that a route declares in addition to those for its
         data.
 
@@ -220,14 +220,14 @@ class Runner:
     ) -> Any:
         assert route.needs is not None, "a route without needs is denied earlier"
         require_permissions(store, route.needs(request, self._replica.store))
-        result = read.answer(store, view, options)
-        if isinstance(result, Write) and result.anew is not None:
+        result = read.build_response(store, view, options)
+        if isinstance(result, Write) and result.retry is not None:
             access = self._access
             if access is not None and route.needs is no_permission:  # bootstrap and logout
                 action = route.path.rpartition("/")[2]
                 access.audit.performed(request.caller, access.accessor(request.secret), action)
             retry = self._reauthorized(route, request, read)
-            return Write(result.command, result.answer, result.v1, retry)
+            return Write(result.command, result.build_response, result.v1, retry)
         return result
 
     def start(
@@ -255,12 +255,12 @@ class Runner:
             self._replica.read(operation.options.consistency, done)
         elif isinstance(operation, Write):
             command = operation.command if stamp is None else stamp(operation.command)
-            if self._access is not None and operation.anew is None:
+            if self._access is not None and operation.retry is None:
                 self._write(self._access, caller, operation, command, respond)
             else:
                 self._replica.write(command, self._result_callback(operation, respond, caller))
         else:
-            operation.ask(self._replica, self._result_callback(operation, respond, caller))
+            operation.call(self._replica, self._result_callback(operation, respond, caller))
         return None
 
     def respond_now(self, operation: Operation, respond: Respond, caller: Caller) -> bool:
@@ -356,7 +356,7 @@ class Runner:
                 self.start(read.fresh(), respond, None, caller)
                 return
             store = self._store(caller.secret)
-            result = read.answer(store, view, options)
+            result = read.build_response(store, view, options)
             if isinstance(result, ReadResult):
                 response = _read_response(read, view, result)
             elif isinstance(result, Listing):
@@ -402,7 +402,7 @@ class Runner:
         ):
             access.refused(caller, unreadable_prefix(wanted.prefix))
         try:
-            result = listing.answer(value_or_raise(listed, error))
+            result = listing.build_response(value_or_raise(listed, error))
             response = (
                 _read_response(read, view, result) if isinstance(result, ReadResult) else result
             )
@@ -423,16 +423,16 @@ class Runner:
             if error is not None:
                 response = errors.error_response(error, v1=operation.v1, write=writes)
             elif isinstance(operation, Write) and isinstance(value.value, Refused):
-                if operation.anew is not None:
-                    self.start(operation.anew, respond, None, caller)
+                if operation.retry is not None:
+                    self.start(operation.retry, respond, None, caller)
                     return
                 response = errors.rejected_write_response(
                     value.value, operation.command, v1=operation.v1
                 )
             else:
-                built = operation.answer(value)
+                built = operation.build_response(value)
                 if not isinstance(built, Response):
-                    self._long_answers.begin(_respond_in_steps(built, operation.v1, respond))
+                    self._long_responses.begin(_respond_in_steps(built, operation.v1, respond))
                     return
                 response = built
         except Exception as failure:  # noqa: BLE001
@@ -440,10 +440,10 @@ class Runner:
         respond(response)
 
 
-def _respond_in_steps(answer: Steps[Response], v1: bool, respond: Respond) -> Steps[None]:
+def _respond_in_steps(steps: Steps[Response], v1: bool, respond: Respond) -> Steps[None]:
     """Build a large response to a write in steps."""
     try:
-        response = yield from answer
+        response = yield from steps
     except Exception as failure:  # noqa: BLE001
         response = errors.error_response(failure, v1=v1, write=True)
     respond(response)

@@ -127,7 +127,7 @@ class Core:
 
         self.lease_us = 0
         """Leader only: time of the last lease request, on the driver's clock; see ``lease``."""
-        self.lease_is_over = False
+        self.lease_ended = False
         """Leader only: TimeoutNow was sent, so there is no lease for the rest of the term."""
         self.promise_ms = config.promise_ms
         """The longest lease promise that this node may give."""
@@ -278,7 +278,7 @@ class Core:
         self.read_round = 0
         self.read_quorum = frozenset()
         self.lease_us = 0
-        self.lease_is_over = False
+        self.lease_ended = False
         self.progress = {}
         self.track_members(Index(self.log.last_index + 1))
         self.uncommitted_bytes = self.log.bytes_after(self.log.commit_index)

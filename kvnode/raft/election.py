@@ -160,8 +160,8 @@ def reachable(core: Core) -> frozenset[NodeId]:
     A member that has not responded to this leader yet counts as reachable for the first election
     timeout.
     """
-    heard = {node for node, progress in core.progress.items() if was_heard(core, progress)}
-    return frozenset(heard | {core.id})
+    responsive = {node for node, progress in core.progress.items() if was_heard(core, progress)}
+    return frozenset(responsive | {core.id})
 
 
 def was_heard(core: Core, progress: Progress) -> bool:
@@ -193,7 +193,7 @@ def advance_transfer(core: Core) -> None:
     target = core.transfer_to
     if target is not None and core.progress[target].match_index == core.log.last_index:
         # The message can be delayed, so the target may campaign at any time in this term.
-        core.lease_is_over = True
+        core.lease_ended = True
         core.send(TimeoutNow(core.id, target, core.term))
 
 

@@ -27,7 +27,7 @@ PROMISE_MS_MAX: Final = 10_000
 """The longest promise that a node gives. A cluster can be without a leader for this long."""
 
 
-def ask(core: Core, now_us: int, promise_ms: int) -> None:
+def request(core: Core, now_us: int, promise_ms: int) -> None:
     """Leader: request a lease that starts at ``now_us`` from all voters."""
     core.lease_us = now_us
     for voter in core.other_voters():
@@ -58,11 +58,7 @@ def since(core: Core) -> int:
     Using the current voters is safe: the majorities of memberships that differ by one voter overlap,
     and a second change starts only after the first is committed (RC-42, RC-43).
     """
-    if (
-        core.role is not Role.LEADER
-        or core.lease_is_over
-        or core.log.commit_index < core.term_start
-    ):
+    if core.role is not Role.LEADER or core.lease_ended or core.log.commit_index < core.term_start:
         return 0
     granted_at = {node: Index(progress.lease_us) for node, progress in core.progress.items()}
     granted_at[core.id] = Index(core.lease_us)

@@ -229,8 +229,10 @@ class RawNode:
         core = self._core
         if core.role is not Role.LEADER:
             return frozenset()
-        heard = {node for node, progress in core.progress.items() if progress.heard_tick > tick}
-        return frozenset(heard | {core.id})
+        responsive = {
+            node for node, progress in core.progress.items() if progress.heard_tick > tick
+        }
+        return frozenset(responsive | {core.id})
 
     @property
     def ticks(self) -> int:
@@ -316,7 +318,7 @@ class RawNode:
             raise NotLeader(self.leader_id)
         self._core.waiting_reads.append(read)
 
-    def ask_for_lease(self, now_us: int, promise_ms: int) -> None:
+    def request_lease(self, now_us: int, promise_ms: int) -> None:
         """Leader: request a lease once per heartbeat interval; see ``lease``. Call this after each
         ``tick``.
 
@@ -326,11 +328,11 @@ class RawNode:
         """
         core = self._core
         if core.role is Role.LEADER and core.tick_count % core.config.heartbeat_ticks == 0:
-            lease.ask(core, now_us, promise_ms)
+            lease.request(core, now_us, promise_ms)
 
     @property
     def leased_since_us(self) -> int:
-        """Start of the current lease on the clock passed to ``ask_for_lease``, or 0 if there is no
+        """Start of the current lease on the clock passed to ``request_lease``, or 0 if there is no
         lease.
         """
         return lease.since(self._core)

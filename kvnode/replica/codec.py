@@ -24,7 +24,7 @@ from kvnode.store.encoding.records import KVPair, named
 from kvnode.store.encoding.validation import checker, constructor, is_session_id
 from kvnode.store.results import Refused, Result, TxnError, TxnOutcome, TxnRecord
 
-PAIRS_AT_ONCE: Final = 2000
+PAIRS_PER_STEP: Final = 2000
 """Key-value pairs of a transaction result to process per step. Decoding this many takes 2 ms."""
 
 _packer = msgpack.Packer(use_bin_type=True)
@@ -140,17 +140,17 @@ def encode_result(result: Result) -> tuple[Any, int, int]:
 
 def is_long(result: Result) -> bool:
     """Whether a result is too large to encode in one event-loop iteration."""
-    return isinstance(result.value, TxnOutcome) and len(result.value.pairs) > PAIRS_AT_ONCE
+    return isinstance(result.value, TxnOutcome) and len(result.value.pairs) > PAIRS_PER_STEP
 
 
 def encoding_result(result: Result) -> Steps[tuple[Any, int, int]]:
-    """Encode a result for which ``is_long`` is true, yielding every ``PAIRS_AT_ONCE`` pairs."""
+    """Encode a result for which ``is_long`` is true, yielding every ``PAIRS_PER_STEP`` pairs."""
     assert isinstance(result.value, TxnOutcome), "only transactions have long results"
     pairs, *rest = result.value.as_plain()
     parts = [_packer.pack_array_header(1 + len(rest)), _packer.pack_array_header(len(pairs))]
-    for at in range(0, len(pairs), PAIRS_AT_ONCE):
+    for at in range(0, len(pairs), PAIRS_PER_STEP):
         yield
-        parts.append(b"".join(map(_pack, pairs[at : at + PAIRS_AT_ONCE])))
+        parts.append(b"".join(map(_pack, pairs[at : at + PAIRS_PER_STEP])))
     yield
     return b"".join([*parts, *map(_pack, rest)]), result.index, result.modify_index
 
@@ -161,7 +161,7 @@ def decode_result(value: Any) -> Result:
 
 
 def decoding_result(value: Any) -> Steps[Result]:
-    """Decode a result received from a peer, yielding every ``PAIRS_AT_ONCE`` pairs.
+    """Decode a result received from a peer, yielding every ``PAIRS_PER_STEP`` pairs.
 
     Raises:
         RemoteProtocolError: The value is not a valid result.
@@ -171,14 +171,14 @@ def decoding_result(value: Any) -> Steps[Result]:
         if type(index) is int and type(modify_index) is int:
             if outcome is None or isinstance(outcome, int) or is_session_id(outcome):
                 return Result(outcome, index, modify_index)
-            if _is_encoded_refused(outcome):
+            if _is_encoded_rejection(outcome):
                 return Result(Refused(*outcome), index, modify_index)
             if type(outcome) is bytes:
                 return Result((yield from _decoding_outcome(outcome)), index, modify_index)
     raise RemoteProtocolError("the result of a forwarded write is malformed")
 
 
-def _is_encoded_refused(answer: Any) -> bool:
+def _is_encoded_rejection(answer: Any) -> bool:
     return isinstance(answer, (list, tuple)) and tuple(map(type, answer)) == (int, int, bytes)
 
 
@@ -189,7 +189,7 @@ def _decoding_outcome(data: bytes) -> Steps[TxnOutcome]:
     try:
         field_count, count = unpacker.read_array_header(), unpacker.read_array_header()
         for at in range(count):
-            if count > PAIRS_AT_ONCE and at % PAIRS_AT_ONCE == 0:
+            if count > PAIRS_PER_STEP and at % PAIRS_PER_STEP == 0:
                 yield
             pairs.append(_pair(unpacker.unpack()))
         errors, *more = [unpacker.unpack() for _ in range(field_count - 1)]

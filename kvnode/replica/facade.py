@@ -202,7 +202,7 @@ class ReplicaFacade(Protocol):
     """Watches on keys. Register inside a read's ``done`` callback so that no change is missed."""
     session_watches: Watches
     """Watches on sessions, by session ID."""
-    registry_watches: Watches
+    catalog_watches: Watches
     """Watches on the catalog, by index name (``store.commands.catalog.advance_index``)."""
     event_watches: Watches
     """Watches on user events. Watch the empty prefix."""

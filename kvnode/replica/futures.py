@@ -35,8 +35,8 @@ async def catch_up(replica: ReplicaFacade) -> None:
     await wait_for(partial(replica.read, Consistency.CONSISTENT))
 
 
-async def wait_for(ask: Callable[[Done[T]], None]) -> T:
-    """Call ``ask`` with a completion callback, and return its result.
+async def wait_for(call: Callable[[Done[T]], None]) -> T:
+    """Call ``call`` with a completion callback, and return its result.
 
     Cancellation does not undo the request; its result is discarded.
 
@@ -53,6 +53,6 @@ async def wait_for(ask: Callable[[Done[T]], None]) -> T:
         else:
             future.set_result(value)
 
-    ask(done)
+    call(done)
     result: T = await future
     return result

@@ -42,7 +42,7 @@ class LeaderLease:
         """Renew the lease and persist any longer promise duration. Called after each tick of the core."""
         node, raft = self._node, self._node.raft
         if self._is_wanted and node.is_leader and node.store.level() >= LEVELS["Lease"]:
-            raft.ask_for_lease(self._now_us(), self._promise_ms)
+            raft.request_lease(self._now_us(), self._promise_ms)
         wanted_ms = raft.promise_wanted_ms
         # Wait until the stored level locks out older versions, which would ignore the promise.
         if wanted_ms > self._storing_ms and node.identity.record.level >= LEVELS["Lease"]:

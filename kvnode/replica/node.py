@@ -72,7 +72,7 @@ class NodeContext:
         self.is_volume_full = False
         """Whether the volume is too full for any log entry (RC-70). Set by the agent."""
         self.is_cycle_due = False
-        self._share = TimeBudget(budget_table.STORE_S, scheduler)
+        self._budget = TimeBudget(budget_table.STORE_S, scheduler)
 
     def make_raft(
         self, hard_state: HardState, base: LogBase, entries: Sequence[Entry], applied: Index
@@ -107,7 +107,7 @@ class NodeContext:
 
     def run_slice(self, work: Steps[Any]) -> Job | None:
         """Run sliced work on the store for one time budget; see ``steps.run_slice``."""
-        return run_slice(work, self.settings.apply_steps_max, self._share.has_time)
+        return run_slice(work, self.settings.apply_steps_max, self._budget.has_time)
 
     def fail(self, error: MustStop) -> None:
         """Stop the node after a fatal error: send nothing more, and notify the agent (RC-8, RC-75)."""

@@ -34,7 +34,7 @@ def describe(node: NodeContext) -> list[Any]:
     return [role, raft.term, node.store.applied_index, node.store.count()]
 
 
-def ask(
+def query(
     node: NodeContext,
     book: AddressBook,
     read: Callable[[Consistency, Done[ReadView]], None],
@@ -138,14 +138,14 @@ def _finish(row: PodStatus, digests: dict[str, str], common: int, newest: int) -
     )
 
 
-def ask_values(
+def query_values(
     node: NodeContext,
-    ask_pods: Callable[[tuple[str, ...], Done[list[PodStatus]]], None],
+    query_pods: Callable[[tuple[str, ...], Done[list[PodStatus]]], None],
     key: bytes,
     addresses: tuple[str, ...],
     done: Done[list[PodValue]],
 ) -> None:
-    """Fetch the local value of a key from every member of this cluster that ``ask_pods`` finds."""
+    """Fetch the local value of a key from every member of this cluster that ``query_pods`` finds."""
     found: dict[str, PodValue] = {}
 
     def on_pods(rows: list[PodStatus] | None, _error: KvnodeError | None) -> None:
@@ -180,7 +180,7 @@ def ask_values(
                     pod.address, "value", key, QUERY_TIMEOUT_S, partial(on_response, pod.address)
                 )
 
-    ask_pods(addresses, on_pods)
+    query_pods(addresses, on_pods)
 
 
 def value_of(node: NodeContext, key: bytes) -> bytes | None:

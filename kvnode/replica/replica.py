@@ -175,7 +175,7 @@ class Replica:
         limit, index = node.settings.watchers_max, node.store.data_index
         self.watches = Watches(limit, index)
         self.session_watches = Watches(limit, index)
-        self.registry_watches = Watches(limit, index)
+        self.catalog_watches = Watches(limit, index)
         self.event_watches = Watches(limit, index)
         self.isolation = Isolation()
 
@@ -221,7 +221,7 @@ class Replica:
         self.lease = LeaderLease(node, lease_clock)
         self.intake = Intake(node, self.pending, self.contact, self.applier.apply_soon, self.lease)
         self.history = HistoryTrimmer(node, self.intake)
-        self.upkeep = Housekeeper(node, self.intake, self.applier, self.sender)
+        self.housekeeper = Housekeeper(node, self.intake, self.applier, self.sender)
 
     def _build_discovery(
         self,
@@ -232,12 +232,12 @@ class Replica:
         """Build the components that find peers and bootstrap or join a cluster."""
         self.book = AddressBook()
         self.peers = PeerFinder(node, self.book, discover)
-        self.invitations = ManualJoins(node)
+        self.manual_joins = ManualJoins(node)
         self.formation = Formation(
             node,
             self.book,
             self.peers,
-            self.invitations,
+            self.manual_joins,
             discover=discover,
             tried=tried,
             write_first=self._bootstrap_cluster,
@@ -248,7 +248,7 @@ class Replica:
     def _build_membership(self, node: NodeContext, scale: ScaleSource | None) -> None:
         """Build the components that add, monitor, upgrade and remove members."""
         self.leadership = Leadership(node)
-        self.handover = StepDownMonitor(node, self.book, self.leadership)
+        self.step_down_monitor = StepDownMonitor(node, self.book, self.leadership)
         self.commits = CommitWaiters(node)
         self.membership_manager = MembershipManager(node, self.leadership, self.commits)
         self.scaling = Scaling(node, self.membership_manager, scale)
@@ -262,7 +262,7 @@ class Replica:
             self.leadership,
             self.membership_manager,
             self.scaling,
-            QuorumCheck(node, self.book, self.autopilot.ask),
+            QuorumCheck(node, self.book, self.autopilot.query),
             self.removal,
         )
         self.upgrade = Upgrade(node, self.book, self.leadership, self.intake.write)
@@ -303,8 +303,8 @@ class Replica:
             self.forwarder,
             self.deletions,
             refusal=self.upgrade.refusal,
-            check_lock=self.sessions.delays.judge,
-            is_overloaded=self.upkeep.is_overloaded,
+            check_lock=self.sessions.delays.check,
+            is_overloaded=self.housekeeper.is_overloaded,
             has_lease=self.lease.holds,
         )
 
@@ -381,27 +381,30 @@ class Replica:
     def _bind_facade(self, node: NodeContext) -> None:
         """Bind the ``ReplicaFacade`` methods directly to components, which saves a call per request."""
         self.autopilot_configuration = partial(autopilot_configuration, node)
-        self.health, self.force_leave = self.autopilot.ask, self.membership_manager.force_leave
+        self.health, self.force_leave = self.autopilot.query, self.membership_manager.force_leave
         self.remove_member = self.membership_manager.remove
         self.transfer_leadership = self.leadership.transfer
-        self.join = self.invitations.join
+        self.join = self.manual_joins.join
         self.write, self.read = self.intake.write, self.intake.read
         self.read_now = self.intake.read_now
-        self.pods = partial(pods.ask, node, self.book, self.read)
-        self.pod_values = partial(pods.ask_values, node, self.pods)
+        self.pods = partial(pods.query, node, self.book, self.read)
+        self.pod_values = partial(pods.query_values, node, self.pods)
         self.await_restore_prepared = partial(
             await_staged, node, self._when_restore_prepared, self.book.hello_of
         )
         self.stop = self.departure.begin
         self.renew_session = self.renewals.renew
-        self.request_upgrade_status, self.finalize_upgrade = self.upgrade.ask, self.upgrade.finalize
+        self.request_upgrade_status, self.finalize_upgrade = (
+            self.upgrade.query,
+            self.upgrade.finalize,
+        )
 
     def _methods(self) -> dict[str, Method]:
         """Return the handler of each method that peers can call."""
         return {
             "who": self.formation.serve_who,
             "pledge": self.formation.serve_pledge,
-            "invite": self.invitations.serve_invite,
+            "invite": self.manual_joins.serve_invite,
             "join": self.admission.serve_join,
             "join_hop": self.admission.serve_join_hop,
             "where": partial(serve_where, self.book),
@@ -418,7 +421,7 @@ class Replica:
             "value": self._serve_value,
             "digest": self.digest_checker.serve_digest,
             "diverged": self.digest_checker.serve_diverged,
-            "has_room": self.handover.serve_has_room,
+            "has_room": self.step_down_monitor.serve_has_space,
             "prepare": self.precomputer.serve_prepare,
             "prepare_command": self.precomputer.serve_prepare_command,
             "restore_prepared": lambda _sender, _payload, done: self._when_restore_prepared(done),
@@ -576,7 +579,7 @@ class Replica:
         self.dispatcher.propose_stragglers()
         self.leader_clock.tick()
         self.history.trim_if_needed()
-        self.handover.slow_disk.tick()
+        self.step_down_monitor.slow_disk.tick()
         if self._ticks % SWEEP_TICKS == 0:
             has_leader = node.raft.leader_id is not None
             self.pending.sweep(now, node.raft.log.commit_index, has_leader=has_leader)
@@ -594,9 +597,9 @@ class Replica:
                 self.upgrade.run()
                 self.membership_manager.run(now)
                 self.autopilot.run(now)
-                self.handover.run(now)
+                self.step_down_monitor.run(now)
         if self._ticks % (4 * SWEEP_TICKS) == 0 and node.cluster_id:
-            self.upkeep.run(now)
+            self.housekeeper.run(now)
             self.sessions.reap()
             self.digest_checker.run(now)
             self.scaling.run(now)
@@ -654,7 +657,7 @@ class Replica:
         self.sessions.changed(index, session_id, session)
 
     def _catalog_changed(self, index: int, name: bytes) -> None:
-        self.registry_watches.changed(index, name, not name)
+        self.catalog_watches.changed(index, name, not name)
 
     def _applied(self, membership_changed: bool) -> None:
         """Notify watchers and membership components after entries have been applied."""
@@ -668,7 +671,7 @@ class Replica:
         return bool(
             self.watches.count
             or self.session_watches.count
-            or self.registry_watches.count
+            or self.catalog_watches.count
             or self.event_watches.count
         )
 
@@ -676,7 +679,7 @@ class Replica:
         """Call the watchers that the changes recorded so far affect."""
         self.watches.wake(self.node.store.data_index)
         self.session_watches.wake()
-        self.registry_watches.wake()
+        self.catalog_watches.wake()
         self.event_watches.wake()
 
     def _close_requests(self, closing: bool) -> bool:

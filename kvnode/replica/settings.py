@@ -13,7 +13,7 @@ from kvnode.wire_limits import ENTRY_BYTES_MAX
 class ReplicaSettings(Config):
     """The configuration and the internal limits of one node."""
 
-    founding_ruled_out: str = ""
+    no_bootstrap_reason: str = ""
     """Why ``bootstrap_expect`` is 0 although the operator set it. Otherwise empty."""
     read_index_timeout_s: float = 2.0
     """How long a follower waits for a read index from the leader before it retries."""

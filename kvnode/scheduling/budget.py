@@ -32,14 +32,14 @@ class Loop(Protocol):
 class _Iteration:
     """One iteration of an event loop."""
 
-    __slots__ = ("began", "is_over")
+    __slots__ = ("began", "has_ended")
 
     def __init__(self, began: float) -> None:
         self.began = began
-        self.is_over = False
+        self.has_ended = False
 
     def end(self) -> None:
-        self.is_over = True
+        self.has_ended = True
 
 
 _ITERATIONS: Final[WeakKeyDictionary[Loop, _Iteration]] = WeakKeyDictionary()
@@ -72,9 +72,9 @@ class TimeBudget:
         """Return the seconds left in this iteration. The result is negative if the budget is overdrawn."""
         loop = self._loop or asyncio.get_running_loop()
         now = loop.time()
-        if self._iteration.is_over:
+        if self._iteration.has_ended:
             iteration = _ITERATIONS.get(loop)
-            if iteration is None or iteration.is_over:
+            if iteration is None or iteration.has_ended:
                 iteration = _ITERATIONS[loop] = _Iteration(now)
                 loop.call_soon(iteration.end)
             self._iteration, self._checks = iteration, 0
@@ -111,12 +111,12 @@ def deadline(seconds: float, clock: Callable[[], float]) -> Callable[[], bool]:
 class WorkQueue:
     """A FIFO queue of generators that share one time budget, however many of them are waiting."""
 
-    __slots__ = ("_is_due", "_loop", "_share", "_waiting")
+    __slots__ = ("_budget", "_is_due", "_loop", "_waiting")
 
     def __init__(self, budget_s: float, loop: Loop | None = None) -> None:
         """Run queued work for ``budget_s`` seconds per iteration. With 0, each iteration runs one step."""
         self._loop = loop
-        self._share = TimeBudget(budget_s, loop)
+        self._budget = TimeBudget(budget_s, loop)
         self._waiting: deque[Steps[None]] = deque()
         self._is_due = False
 
@@ -131,8 +131,8 @@ class WorkQueue:
         waiting = self._waiting
         self._is_due = True
         try:
-            if self._share.has_time():
-                drain(waiting, self._step, self._share.has_time)
+            if self._budget.has_time():
+                drain(waiting, self._step, self._budget.has_time)
         finally:
             self._is_due = bool(waiting)
             if waiting:

@@ -103,17 +103,17 @@ class ReadableStore:
         return self._meta.data_index
 
     @property
-    def moment(self) -> DataVersion:
+    def data_version(self) -> DataVersion:
         """The current version of the whole store."""
         return DataVersion(self._meta.data_index, self.viewer)
 
     @property
-    def registry_moment(self) -> DataVersion:
+    def catalog_version(self) -> DataVersion:
         """The current version of the catalog."""
-        return DataVersion(self.registry().newest_index(), self.viewer, "registry")
+        return DataVersion(self.catalog().newest_index(), self.viewer, "catalog")
 
     @property
-    def sessions_moment(self) -> DataVersion:
+    def sessions_version(self) -> DataVersion:
         """The current version of the sessions."""
         return DataVersion(self.session_index(), self.viewer, "sessions")
 
@@ -183,7 +183,7 @@ class ReadableStore:
         """Return the number of stored idempotency keys."""
         return idempotency.decode_count(self.engine.get(IDEMPOTENCY_COUNT))[0]
 
-    def registry(self) -> CatalogReader:
+    def catalog(self) -> CatalogReader:
         """Return a reader for the catalog."""
         return CatalogReader(self.engine)
 

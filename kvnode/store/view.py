@@ -74,7 +74,7 @@ class View:
         """Return one record, or None."""
         return self._snapshot.get(raw)
 
-    def registry(self) -> CatalogReader:
+    def catalog(self) -> CatalogReader:
         """Return the catalog as this view sees it."""
         return CatalogReader(self._snapshot, self.each_row)
 

@@ -71,7 +71,7 @@ class TlsListener:
         self._context = context
         self._make_protocol = make_protocol
         self._refused = refused
-        self._plain_answer = plain_response
+        self._plain_response = plain_response
         self._allow_plain = allow_plain
         self._handshake_timeout_s = handshake_timeout_s
         self._shutdown_timeout_s = shutdown_timeout_s
@@ -263,7 +263,7 @@ class TlsListener:
         """
         with suppress(OSError, TimeoutError):
             accepted.recv(65536)
-            accepted.send(self._plain_answer())
+            accepted.send(self._plain_response())
             accepted.shutdown(socket.SHUT_WR)
             async with asyncio.timeout(_LINGER_S):
                 await self._readable(accepted)

@@ -126,15 +126,17 @@ class PeerConnection(asyncio.Protocol):
     ``HELLO``.
     """
 
-    def __init__(self, hub: ConnectionOwner, lane: Lane | None = None, expected: str = "") -> None:
+    def __init__(
+        self, owner: ConnectionOwner, lane: Lane | None = None, expected: str = ""
+    ) -> None:
         """Create an end that is not connected yet.
 
         Args:
-            hub: The transport that owns the connection.
+            owner: The transport that owns the connection.
             lane: The purpose of an outgoing connection, or None for an incoming one.
             expected: The node id that a dialer expects, or empty for any node.
         """
-        self.hub = hub
+        self.owner = owner
         self.dialed = lane is not None
         self.lane = lane
         self.expected = expected
@@ -144,12 +146,12 @@ class PeerConnection(asyncio.Protocol):
         """The peer's IP address, for logging only."""
         self.deadline = float("inf")
         """When to abort the connection if its handshake or its close has not finished."""
-        self.outcome: asyncio.Future[Hello | KvnodeError] = hub.loop.create_future()
+        self.outcome: asyncio.Future[Hello | KvnodeError] = owner.loop.create_future()
         """For dialers: resolves to the peer's ``Hello``, or to the handshake error."""
-        self.closed: asyncio.Future[str] = hub.loop.create_future()
+        self.closed: asyncio.Future[str] = owner.loop.create_future()
         """Resolves to the reason once the connection is closed."""
         self._ended = False
-        self.asked = OutgoingRequests()
+        self.outgoing_requests = OutgoingRequests()
         self.serving = 0
         self.snapshot: SnapshotEnd | None = None
         self.dropping = False
@@ -180,13 +182,13 @@ class PeerConnection(asyncio.Protocol):
         # The channel binding is the client's Finished message: a MAC over the whole handshake under a
         # key of this connection, also in TLS 1.3. Sessions are not resumed, so it is unique.
         channel = b"" if tls is None else tls.get_channel_binding("tls-unique") or b""
-        self._secret = SecretExchange(self.hub.secrets, dialed=self.dialed, channel=channel)
+        self._secret = SecretExchange(self.owner.secrets, dialed=self.dialed, channel=channel)
         peer_name = transport.get_extra_info("peername")
         self.host = str(peer_name[0]) if peer_name else "?"
         if sock := transport.get_extra_info("socket"):
             enable_keepalive(sock)
-        transport.set_write_buffer_limits(high=self.hub.settings.bulk_bytes_max)
-        self.hub.opened(self)
+        transport.set_write_buffer_limits(high=self.owner.settings.bulk_bytes_max)
+        self.owner.opened(self)
         if self.lane is None or not self.is_open:
             return
         challenge = self._secret.challenge()
@@ -210,8 +212,8 @@ class PeerConnection(asyncio.Protocol):
             self.outcome.set_result(PeerUnreachable(reason, took_effect="no"))
         if not self.closed.done():
             self.closed.set_result(reason)
-        self.hub.lost(self)
-        self.asked.fail_on_disconnect(reason)
+        self.owner.lost(self)
+        self.outgoing_requests.fail_on_disconnect(reason)
         if self.snapshot is not None:
             self.snapshot.on_lost()
 
@@ -236,7 +238,7 @@ class PeerConnection(asyncio.Protocol):
             self._flush()
             self.reason = reason
             # A peer that does not read must not keep the connection open.
-            self.deadline = self.hub.loop.time() + self.hub.settings.greet_timeout_s
+            self.deadline = self.owner.loop.time() + self.owner.settings.greet_timeout_s
             self._transport.close()
 
     def abort(self, reason: str) -> None:
@@ -247,7 +249,7 @@ class PeerConnection(asyncio.Protocol):
             # is unwritable but does not report that it is closing, so drop the reference to it.
             transport, self._transport = self._transport, None
             transport.abort()
-            self.hub.loop.call_soon(self.connection_lost, None)
+            self.owner.loop.call_soon(self.connection_lost, None)
 
     # --- receiving --------------------------------------------------------------------------------
 
@@ -270,7 +272,7 @@ class PeerConnection(asyncio.Protocol):
         except RemoteProtocolError as error:
             is_tls = self.peer is None and data[:2] == _TLS_RECORD
             violation = RemoteProtocolError(SPEAKS_TLS) if is_tls else error
-            self.hub.reports.protocol_violated(self.node_id or self.host, violation)
+            self.owner.reports.protocol_violated(self.node_id or self.host, violation)
             self.abort(f"protocol violation: {violation}")
 
     def eof_received(self) -> bool:
@@ -299,7 +301,7 @@ class PeerConnection(asyncio.Protocol):
                 return
             frame = self._secret.verify(frame)
         except SecretNotProven as error:
-            self.hub.reports.secret_refused(self.host, self.expected, str(error))
+            self.owner.reports.secret_refused(self.host, self.expected, str(error))
             self.refuse(RejectReason.SECRET, str(error))
             return
         if self.dialed and frame[0] == framing.REFUSED:
@@ -313,23 +315,23 @@ class PeerConnection(asyncio.Protocol):
             self.lane = greeting.lane
         elif greeting.lane is not self.lane:
             raise RemoteProtocolError("the peer responded for a different lane")
-        rejection = self.hub.greet(self, greeting)
+        rejection = self.owner.greet(self, greeting)
         if rejection is not None:
             self.refuse(*rejection)
             return
-        if not self.dialed or self._sent_hello != self.hub.hello:
+        if not self.dialed or self._sent_hello != self.owner.hello:
             self._send_hello()  # a dialer resends a Hello that changed while it was dialing
         self.peer = greeting.hello
-        self._decoder.frame_bytes_max = self.hub.settings.frame_bytes_max
+        self._decoder.frame_bytes_max = self.owner.settings.frame_bytes_max
         if not self.outcome.done():
             self.outcome.set_result(greeting.hello)
-        self.hub.greeted(self)
+        self.owner.greeted(self)
 
     def _on_refused(self, frame: tuple[Any, ...], *, proven: bool) -> None:
         rejection = parse_refused(frame)
         if not self.outcome.done():
             self.outcome.set_result(PeerUnreachable(f"refused: {rejection.text}", took_effect="no"))
-        self.hub.refused(self, rejection, proven=proven)
+        self.owner.refused(self, rejection, proven=proven)
         self.abort(f"refused: {rejection.text}")
 
     def _on_frame(self, frame: tuple[Any, ...]) -> None:
@@ -337,14 +339,14 @@ class PeerConnection(asyncio.Protocol):
             self.counters.frames_in += 1
         kind = frame[0]
         if kind == framing.RAFT and not self.dialed and self.lane in _RAFT_LANES:
-            self.hub.raft_frame(self, frame)
+            self.owner.raft_frame(self, frame)
         elif kind == framing.ANSWER and self.dialed:
             _, request_id, payload = _check_length(frame, 3)
             framing.check_plain(payload)
-            self.asked.answer(request_id, payload, None)
+            self.outgoing_requests.complete(request_id, payload, None)
         elif kind == framing.FAILURE and self.dialed:
             _, request_id, *error = _check_length(frame, 6)
-            self.asked.answer(request_id, None, decode_error(tuple(error)))
+            self.outgoing_requests.complete(request_id, None, decode_error(tuple(error)))
         elif kind == framing.REQUEST and not self.dialed and self.lane in _REQUEST_LANES:
             self._on_request(frame)
         elif kind == framing.PING:
@@ -367,12 +369,12 @@ class PeerConnection(asyncio.Protocol):
         framing.check_plain(payload)
         self.serving += 1
         responder = Responder(request_id, self._respond)
-        if self.serving > self.hub.settings.requests_max:
+        if self.serving > self.owner.settings.requests_max:
             # Not a protocol violation: the peer may have timed out on requests that the driver still
             # holds.
             responder.fail(Overloaded("too many pending requests from one peer"))
         else:
-            self.hub.requested(self, method, payload, responder)
+            self.owner.requested(self, method, payload, responder)
 
     def _on_pong(self) -> None:
         if self._ping_sent_at is not None and self.counters is not None and self.lane is Lane.FAST:
@@ -384,18 +386,18 @@ class PeerConnection(asyncio.Protocol):
         assert self.peer is not None, "the handshake is not complete"
         if greeting.hello.node_id != self.peer.node_id or greeting.hello.boot != self.peer.boot:
             raise RemoteProtocolError("the peer changed its identity")
-        rejection = self.hub.greet(self, greeting)
+        rejection = self.owner.greet(self, greeting)
         if rejection is not None:
             self.refuse(*rejection)
             return
         self.peer = greeting.hello
-        self.hub.greeted(self)
+        self.owner.greeted(self)
 
     def _on_snapshot_frame(self, frame: tuple[Any, ...]) -> None:
         if self.snapshot is None:
             if self.dialed or frame[0] != framing.SNAPSHOT_BEGIN:
                 raise RemoteProtocolError("no snapshot stream is open")
-            self.snapshot = self.hub.snapshot_offered(self, frame)
+            self.snapshot = self.owner.snapshot_offered(self, frame)
         else:
             self.snapshot.on_frame(frame)
 
@@ -418,13 +420,13 @@ class PeerConnection(asyncio.Protocol):
     def send_soon(self, frame: bytes) -> None:
         """Queue a packed frame, to be written together with others in the next event-loop iteration."""
         if not self._queue:
-            self.hub.loop.call_soon(self._flush)
+            self.owner.loop.call_soon(self._flush)
         self._queue.append(frame)
         self._queued_bytes += len(frame)
 
     def refuse(self, refusal: RejectReason, text: str) -> None:
         """Send a ``REFUSED`` frame with the reason, and close the connection."""
-        frame = pack_frame(refused_frame(refusal, text, self.hub.hello))
+        frame = pack_frame(refused_frame(refusal, text, self.owner.hello))
         self._write(frame if self.dialed else self._with_proof(frame))
         self.close(f"refused: {text}")
 
@@ -439,19 +441,19 @@ class PeerConnection(asyncio.Protocol):
         Raises:
             LocalProtocolError: The payload cannot be encoded. Nothing was sent.
         """
-        request_id = self.asked.add(deadline, done)
+        request_id = self.outgoing_requests.add(deadline, done)
         try:
             frame = pack_payload(
-                (framing.REQUEST, request_id, method, payload), self.hub.settings.frame_bytes_max
+                (framing.REQUEST, request_id, method, payload), self.owner.settings.frame_bytes_max
             )
         except LocalProtocolError:
-            self.asked.withdraw(request_id)
+            self.outgoing_requests.withdraw(request_id)
             raise
         self.send_soon(frame)
 
     def _send_hello(self) -> None:
         assert self.lane is not None, "the lane must be known before HELLO is sent"
-        self._sent_hello = self.hub.hello
+        self._sent_hello = self.owner.hello
         frame = pack_frame(hello_frame(self._sent_hello, self.lane, self.expected))
         self._write(self._with_proof(frame))
 
@@ -462,14 +464,14 @@ class PeerConnection(asyncio.Protocol):
         self.serving -= 1
         if not self.is_open:
             return
-        if self.write_buffer_size() > 2 * self.hub.settings.bulk_bytes_max:
+        if self.write_buffer_size() > 2 * self.owner.settings.bulk_bytes_max:
             self.abort("the peer is not reading its responses")
             return
         if error is None:
             try:
                 self.send_soon(
                     pack_payload(
-                        (framing.ANSWER, request_id, value), self.hub.settings.frame_bytes_max
+                        (framing.ANSWER, request_id, value), self.owner.settings.frame_bytes_max
                     )
                 )
             except LocalProtocolError as failure:
@@ -485,7 +487,7 @@ class PeerConnection(asyncio.Protocol):
         count = len(self._queue)
         self._queue.clear()
         self._queued_bytes = 0
-        self.asked.mark_written()
+        self.outgoing_requests.mark_written()
         self._write(data, count)
 
     def _write(self, data: bytes, frames: int = 1) -> None:
@@ -502,7 +504,7 @@ class PeerConnection(asyncio.Protocol):
         """Send a ping if this is the dialer, and abort if the peer is silent. Called once per ping
         interval.
         """
-        settings = self.hub.settings
+        settings = self.owner.settings
         size = self.write_buffer_size()
         if self._heard or size < self._buffer_seen:
             self._silent = 0

@@ -24,15 +24,15 @@ IPS_MAX = 4
 class Dialer:
     """Opens outgoing connections for a transport."""
 
-    def __init__(self, hub: ConnectionOwner, resolve: Resolve, tls: PeerTls | None) -> None:
+    def __init__(self, owner: ConnectionOwner, resolve: Resolve, tls: PeerTls | None) -> None:
         """Store the dependencies.
 
         Args:
-            hub: The transport that owns the new connections.
+            owner: The transport that owns the new connections.
             resolve: Resolves host names.
             tls: The TLS configuration, or None for plaintext connections.
         """
-        self._hub = hub
+        self._owner = owner
         self._resolve = resolve
         self._tls = tls
 
@@ -50,7 +50,7 @@ class Dialer:
         if not candidates:
             raise PeerUnreachable("no address is known", took_effect="no")
         tasks = {
-            self._hub.loop.create_task(
+            self._owner.loop.create_task(
                 self._try_address(address, lane, expected), name=f"dial {address}"
             )
             for address in candidates
@@ -99,7 +99,7 @@ class Dialer:
             async with asyncio.timeout_at(deadline):
                 connection = await self.dial([address], Lane.ASK, "")
             response: asyncio.Future[tuple[Any, KvnodeError | None]] = (
-                self._hub.loop.create_future()
+                self._owner.loop.create_future()
             )
 
             def on_response(value: Any, problem: KvnodeError | None) -> None:
@@ -132,7 +132,7 @@ class Dialer:
         plaintext.
         """
         try:
-            async with asyncio.timeout(self._hub.settings.resolve_timeout_s):
+            async with asyncio.timeout(self._owner.settings.resolve_timeout_s):
                 targets = await self._resolve(address)
         except TimeoutError:
             return PeerUnreachable(f"{address}: name resolution timed out")
@@ -152,8 +152,8 @@ class Dialer:
     async def _try_ip(
         self, target: Address, name: str, lane: Lane, expected: str, tls: PeerTls | None
     ) -> PeerConnection | KvnodeError:
-        settings = self._hub.settings
-        connection = PeerConnection(self._hub, lane, expected)
+        settings = self._owner.settings
+        connection = PeerConnection(self._owner, lane, expected)
         timeout_s, options = settings.connect_timeout_s, dict[str, Any]()
         if tls is not None:
             timeout_s += settings.greet_timeout_s
@@ -166,7 +166,7 @@ class Dialer:
             }
         try:
             async with asyncio.timeout(timeout_s):
-                await self._hub.loop.create_connection(
+                await self._owner.loop.create_connection(
                     lambda: connection, target.host, target.port, **options
                 )
             async with asyncio.timeout(settings.greet_timeout_s):

@@ -42,7 +42,7 @@ class OutgoingRequests:
         """Record that all requests so far were written to the socket and may therefore take effect."""
         self._written_id = self._last_id
 
-    def answer(self, request_id: Any, value: Any, error: KvnodeError | None) -> None:
+    def complete(self, request_id: Any, value: Any, error: KvnodeError | None) -> None:
         """Complete a request with the peer's response. An unknown id is ignored: it may have timed out."""
         found = self._waiting.pop(request_id, None)
         if found is not None:

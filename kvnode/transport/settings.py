@@ -23,7 +23,7 @@ class TransportSettings:
     """
     requests_max: int = 4096
     """Maximum number of pending requests, enforced by both the sender and the receiver."""
-    asks_max: int = ADDRESS_REQUESTS_MAX
+    address_requests_max: int = ADDRESS_REQUESTS_MAX
     """Maximum number of concurrent ``request_address`` calls per node."""
     accepted_max: int = 512
     """Maximum number of incoming connections per node."""

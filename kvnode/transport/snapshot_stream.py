@@ -42,7 +42,7 @@ class SnapshotStreamSender:
     def __init__(self, connection: PeerConnection) -> None:
         """Take over an established connection on the snapshot lane."""
         self._connection = connection
-        self._settings = connection.hub.settings
+        self._settings = connection.owner.settings
         self._changed = asyncio.Event()
         self._lost = not connection.is_open  # it may have closed since it was dialed
         self._accepted: tuple[bool, str] | None = None
@@ -167,8 +167,8 @@ class SnapshotStreamReceiver:
         self.term = 0
         self._handler = handler
         self._finished = finished
-        self._window = connection.hub.settings.snapshot_window
-        self._window_bytes = connection.hub.settings.snapshot_window_bytes
+        self._window = connection.owner.settings.snapshot_window
+        self._window_bytes = connection.owner.settings.snapshot_window_bytes
         self._waiting: deque[bytes] = deque()
         self._busy = False
         self._begun = False

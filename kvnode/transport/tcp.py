@@ -120,7 +120,7 @@ class TcpTransport:
         self._boots = BootTracker()
         self._incoming: SnapshotStreamReceiver | None = None
         self._streaming: set[NodeId] = set()
-        self._asks = 0
+        self._address_requests = 0
         self._tasks: set[asyncio.Task[None]] = set()
         self._timer: Timer | None = None
         self._next_ping_at = 0.0
@@ -250,7 +250,7 @@ class TcpTransport:
         if connection is None:
             error = PeerUnreachable(f"not connected to {to}", took_effect="no")
         elif (
-            len(connection.asked) >= self.settings.requests_max
+            len(connection.outgoing_requests) >= self.settings.requests_max
             or connection.write_buffer_size() > self.settings.bulk_bytes_max
         ):
             error = Overloaded(f"too many pending requests to {to}")
@@ -282,8 +282,8 @@ class TcpTransport:
         except ValueError as problem:
             error = PeerUnreachable(str(problem), took_effect="no")
         else:
-            if self._asks < self.settings.asks_max and not self._closing:
-                self._asks += 1
+            if self._address_requests < self.settings.address_requests_max and not self._closing:
+                self._address_requests += 1
                 deadline = self.loop.time() + timeout_s
                 task = self.spawn(
                     self.dialer.ask(target, method, payload, deadline, done), f"ask {address}"
@@ -329,7 +329,7 @@ class TcpTransport:
         return {node_id: peer.is_connected for node_id, peer in self._peers.items()}
 
     def _address_request_done(self, _: object) -> None:
-        self._asks -= 1
+        self._address_requests -= 1
 
     # --- sending ----------------------------------------------------------------------------------
 
@@ -550,8 +550,8 @@ class TcpTransport:
         if pinging:
             self._next_ping_at = now + self.settings.ping_s
         for connection in list(self._connections):
-            if connection.asked:
-                self.metrics.requests_timed_out += connection.asked.expire(now)
+            if connection.outgoing_requests:
+                self.metrics.requests_timed_out += connection.outgoing_requests.expire(now)
             if connection.deadline <= now:
                 self._drop_stranger(connection, "the handshake or close timed out")
             elif pinging and connection.is_greeted:

@@ -24,9 +24,9 @@ class AclClient:
         return await self.node.wire(method, path, body, headers=headers)
 
     async def make(self, what, **members):
-        answer = await self.ask("PUT", f"/v1/acl/{what}", json.dumps(members).encode())
-        assert answer.status == 200, answer.body
-        return json.loads(answer.body)
+        response = await self.ask("PUT", f"/v1/acl/{what}", json.dumps(members).encode())
+        assert response.status == 200, response.body
+        return json.loads(response.body)
 
     async def token(self, rules: str) -> dict:
         """Create a token with these rules."""

@@ -118,7 +118,7 @@ async def test_random_tokens_have_the_same_permissions_as_in_consul(consul, star
             break
         await asyncio.sleep(0.1)
     rng = random.Random(18)
-    compared = refused = 0
+    compared = rejected = 0
     differences = []
     sides = (consul, node.wire)
     for number in range(ROUNDS):
@@ -139,15 +139,15 @@ async def test_random_tokens_have_the_same_permissions_as_in_consul(consul, star
         for _ in range(REQUESTS):
             method, path, body = request(rng)
             by_manager = rng.random() < 0.1
-            answers = []
+            responses = []
             for wire, secret in zip(sides, secrets, strict=True):
                 shown = {"X-Consul-Token": MANAGEMENT if by_manager else secret}
-                answers.append(comparable(path, await wire(method, path, body, headers=shown)))
+                responses.append(comparable(path, await wire(method, path, body, headers=shown)))
             compared += 1
-            refused += isinstance(answers[0], tuple) and answers[0][0] == 403
-            if answers[0] != answers[1]:
-                differences.append((texts, method, path, body, by_manager, *answers))
+            rejected += isinstance(responses[0], tuple) and responses[0][0] == 403
+            if responses[0] != responses[1]:
+                differences.append((texts, method, path, body, by_manager, *responses))
     await consul.close()
     assert not differences, f"{len(differences)} of {compared}, such as {differences[:3]}"
     assert compared >= 5000
-    assert compared / 10 < refused < compared
+    assert compared / 10 < rejected < compared

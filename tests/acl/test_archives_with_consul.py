@@ -46,27 +46,27 @@ def names(rows: list[dict[str, Any]]) -> set[str]:
 async def test_acls_migrate_from_consul_and_back(theirs: Wire, start: Start) -> None:
     """Secrets are preserved on import. On export, each token gets a new secret."""
 
-    async def ask(
+    async def send(
         method: str, path: str, body: bytes = b"", secret: str = MANAGEMENT
     ) -> WireResponse:
         return await theirs(method, path, body, headers={"X-Consul-Token": secret})
 
     async def make(what: str, **members: Any) -> dict[str, Any]:
-        answer = await ask("PUT", f"/v1/acl/{what}", json.dumps(members).encode())
-        assert answer.status == 200, answer.text
-        made: dict[str, Any] = answer.json
+        response = await send("PUT", f"/v1/acl/{what}", json.dumps(members).encode())
+        assert response.status == 200, response.text
+        made: dict[str, Any] = response.json
         return made
 
     policy = await make("policy", Name="shop", Rules=RULES)
     role = await make("role", Name="team", Policies=[{"ID": policy["ID"]}])
     identities = {"ServiceIdentities": [{"ServiceName": "web"}], "ExpirationTTL": "1h"}
     token = await make("token", Description="x", Roles=[{"ID": role["ID"]}], **identities)
-    await ask("PUT", "/v1/kv/shop/x", b"1")
-    lists = {kind: (await ask("GET", f"/v1/acl/{kind}")).json for kind in KINDS}
+    await send("PUT", "/v1/kv/shop/x", b"1")
+    lists = {kind: (await send("GET", f"/v1/acl/{kind}")).json for kind in KINDS}
 
     chosen = {"acl_default_policy": "deny", "acl_initial_management": MANAGEMENT}
     ours = AclClient(await start(acl_enabled=True, **chosen))
-    saved = (await ask("GET", "/v1/snapshot")).body
+    saved = (await send("GET", "/v1/snapshot")).body
     assert (await ours.ask("PUT", "/v1/snapshot", saved)).status == 200
     shown = token["SecretID"]
     assert (await ours.ask("GET", "/v1/kv/shop/x?raw", secret=shown)).body == b"1"
@@ -78,11 +78,11 @@ async def test_acls_migrate_from_consul_and_back(theirs: Wire, start: Start) -> 
     assert mine["ExpirationTime"][:19] == token["ExpirationTime"][:19]
 
     back = (await ours.ask("GET", "/v1/snapshot")).body
-    assert (await ask("PUT", "/v1/snapshot", back)).status == 200
+    assert (await send("PUT", "/v1/snapshot", back)).status == 200
     async with asyncio.timeout(30):  # Consul's leader recreates its configured token after a delay
-        while (moved := await ask("GET", f"/v1/acl/token/{token['AccessorID']}")).status != 200:  # noqa: ASYNC110
+        while (moved := await send("GET", f"/v1/acl/token/{token['AccessorID']}")).status != 200:  # noqa: ASYNC110
             await asyncio.sleep(0.1)
     assert moved.json["ExpirationTime"][:19] == token["ExpirationTime"][:19]
-    assert (await ask("GET", "/v1/kv/shop/x", secret=moved.json["SecretID"])).status == 200
-    assert (await ask("GET", "/v1/kv/other", secret=moved.json["SecretID"])).status == 403
-    assert (await ask("PUT", "/v1/acl/bootstrap", secret="")).status == 403
+    assert (await send("GET", "/v1/kv/shop/x", secret=moved.json["SecretID"])).status == 200
+    assert (await send("GET", "/v1/kv/other", secret=moved.json["SecretID"])).status == 403
+    assert (await send("PUT", "/v1/acl/bootstrap", secret="")).status == 403

@@ -66,8 +66,8 @@ async def test_feed_shows_only_visible_keys_and_ends_when_its_token_is_deleted(r
     for key in ("b/x", "a/x"):
         await ruled.ask("PUT", f"/v1/kv/{key}", b"1")
     async with asyncio.timeout(5):
-        told = await reader.readuntil(b'"Key":"a/x"')
-        assert b"b/x" not in told
+        reported = await reader.readuntil(b'"Key":"a/x"')
+        assert b"b/x" not in reported
         await ruled.ask("DELETE", f"/v1/acl/token/{token['AccessorID']}")
         await ruled.ask("PUT", "/v1/kv/a/x", b"2")
         rest = await reader.readuntil(b"event: cut")
@@ -84,5 +84,5 @@ async def test_acl_change_invalidates_a_cached_service_list(ruled):
     for access, seen in (("read", 1), ("deny", 0), ("read", 1)):
         await ruled.make(f"policy/{policy['ID']}", Name="web", Rules=rules % access)
         for _ in range(2):
-            answer = await ruled.ask("GET", "/v1/health/service/web", secret=secret)
-            assert len(json.loads(answer.body)) == seen
+            response = await ruled.ask("GET", "/v1/health/service/web", secret=secret)
+            assert len(json.loads(response.body)) == seen

@@ -55,8 +55,8 @@ async def test_registration_requires_write_on_the_replaced_records(
     assert (await ruled.ask("PUT", PATH, json.dumps(THERE | theirs).encode())).status == 200
     secret = (await ruled.token(RULES))["SecretID"]
     before = ruled.node.replica.store.digest
-    answer = await ruled.ask("PUT", PATH, json.dumps(body).encode(), secret)
-    assert answer.status == status, answer.body
+    response = await ruled.ask("PUT", PATH, json.dumps(body).encode(), secret)
+    assert response.status == status, response.body
     assert (ruled.node.replica.store.digest == before) == (status == 403)
 
 
@@ -102,10 +102,10 @@ async def test_transaction_requires_write_on_the_replaced_records(
     assert (await ruled.ask("PUT", PATH, json.dumps(THERE | theirs).encode())).status == 200
     secret = (await ruled.token(RULES))["SecretID"]
     body = json.dumps(operations).encode()
-    answer = await ruled.ask("PUT", "/v1/txn", body, secret)
-    assert answer.status == status, answer.body
+    response = await ruled.ask("PUT", "/v1/txn", body, secret)
+    assert response.status == status, response.body
     if status == 409:
-        assert answer.json["Errors"] == [{"OpIndex": 0, "What": "Permission denied"}]
+        assert response.json["Errors"] == [{"OpIndex": 0, "What": "Permission denied"}]
 
 
 def test_transaction_results_are_filtered_before_they_are_returned() -> None:
@@ -158,9 +158,9 @@ async def test_lagging_node_authorizes_against_the_latest_names(
         read(consistency, done)
 
     monkeypatch.setattr(replica, "read", catch_up)
-    answer = await ruled.ask("PUT", path, json.dumps(body).encode(), secret)
-    assert answer.status in (403, 409), answer.body
-    found = replica.store.registry().service("there", "y")
+    response = await ruled.ask("PUT", path, json.dumps(body).encode(), secret)
+    assert response.status in (403, 409), response.body
+    found = replica.store.catalog().service("there", "y")
     assert found is not None
     assert found.name == "yours"
 
@@ -180,9 +180,9 @@ def test_node_ids_are_resolved_with_one_scan_and_without_decoding(
     scans, scan = [], MemoryEngine.scan
     monkeypatch.setattr(MemoryEngine, "scan", lambda *args: scans.append(args) or scan(*args))
     # Reads match a node ID in any case, but renames require an exact match.
-    asked = [(Verb.SET, "Id-7"), (Verb.SET, "id-7"), (Verb.SET, "Id-77"), (Verb.SET, "")]
-    asked += [(Verb.GET, "ID-7"), (Verb.GET, "Id-8"), (Verb.GET, "none")]
-    ops = [TxnOp(verb, b"", record=AnyRecord(Node(id_, "new", ""))) for verb, id_ in asked]
+    requested = [(Verb.SET, "Id-7"), (Verb.SET, "id-7"), (Verb.SET, "Id-77"), (Verb.SET, "")]
+    requested += [(Verb.GET, "ID-7"), (Verb.GET, "Id-8"), (Verb.GET, "none")]
+    ops = [TxnOp(verb, b"", record=AnyRecord(Node(id_, "new", ""))) for verb, id_ in requested]
     authorizer = Authorizer([Rule("node", "n7", False, Access.DENY)], default_allow=True)
     with pytest.raises(OperationsDenied) as denied:
         authorize_operations(authorizer, Txn(tuple(ops), 1000), store)

@@ -24,14 +24,14 @@ def before(
 ) -> list[int]:
     """Apply a concurrent change just before this node's next read or write."""
     replica, done = ruled.node.replica, []
-    ask: Callable[..., None] = getattr(replica, name)
+    send: Callable[..., None] = getattr(replica, name)
 
     def late(*args: Any, **kwargs: Any) -> None:
         if not done:
             done.append(replica.next_index)
             replica.store.apply_batch([(replica.next_index, change)])
             replica.next_index += 1
-        ask(*args, **kwargs)
+        send(*args, **kwargs)
 
     monkeypatch.setattr(replica, name, late)
     return done
@@ -58,9 +58,9 @@ async def test_permission_that_is_revoked_during_a_request_is_not_used(
     method, _, path = asked.partition(" ")
     token = await ruled.token(MANAGES)
     changed = before(ruled, monkeypatch, name, without_policy(token))
-    answer = await ruled.ask(method, path, b"{}", token["SecretID"])
+    response = await ruled.ask(method, path, b"{}", token["SecretID"])
     assert changed
-    assert answer.status == 403
+    assert response.status == 403
     assert not ruled.node.replica.transferred
     assert len((await ruled.ask("GET", "/v1/acl/tokens")).json) == 3, "two are built in"
 
@@ -85,9 +85,9 @@ async def test_transaction_returns_its_result_although_its_token_was_deleted(
     monkeypatch.setattr(replica, "_apply", and_delete)
     items = [{"KV": {"Verb": "set", "Key": "a/x", "Value": "MQ=="}}]
     async with asyncio.timeout(5):
-        answer = await ruled.ask("PUT", "/v1/txn", json.dumps(items).encode(), token["SecretID"])
-    assert answer.status == 200
-    assert answer.json["Results"][0]["KV"]["Key"] == "a/x"
+        response = await ruled.ask("PUT", "/v1/txn", json.dumps(items).encode(), token["SecretID"])
+    assert response.status == 200
+    assert response.json["Results"][0]["KV"]["Key"] == "a/x"
 
 
 async def test_a_session_that_this_node_does_not_know_yet_is_protected(
@@ -100,8 +100,8 @@ async def test_a_session_that_this_node_does_not_know_yet_is_protected(
     await ruled.ask("PUT", f"/v1/session/destroy/{made['ID']}")
     secret = (await ruled.token('key_prefix "" { policy = "write" }'))["SecretID"]
     assert before(ruled, monkeypatch, "read", command) == []
-    answer = await ruled.ask("PUT", f"/v1/session/destroy/{made['ID']}", secret=secret)
-    assert answer.status == 403
+    response = await ruled.ask("PUT", f"/v1/session/destroy/{made['ID']}", secret=secret)
+    assert response.status == 403
     assert ruled.node.replica.store.session(made["ID"]) is not None
 
 
@@ -113,14 +113,14 @@ async def test_transaction_with_many_keys_is_filtered_by_ranges(ruled, monkeypat
         key "t/0200" { policy = "deny" }
     """
     secret = (await ruled.token(rules))["SecretID"]
-    replica, asked, allows = ruled.node.replica, [], Authorizer.allows
+    replica, requested, allows = ruled.node.replica, [], Authorizer.allows
     keys = [f"t/{number:04d}" for number in range(1200)]
     commands = [KvSet(key.encode(), b"") for key in keys]
     replica.store.apply_batch(list(enumerate(commands, replica.next_index)))
     replica.next_index += len(keys)
-    monkeypatch.setattr(Authorizer, "allows", lambda *args: asked.append(args) or allows(*args))
+    monkeypatch.setattr(Authorizer, "allows", lambda *args: requested.append(args) or allows(*args))
     body = [{"KV": {"Verb": verb, "Key": "t/"}} for verb in ("delete", "get-tree")]
-    answer = await ruled.ask("PUT", "/v1/txn", json.dumps(body).encode(), secret)
-    told = [result["KV"]["Key"] for result in answer.json["Results"]]
-    assert told == [*keys[:100], "t/0150", *keys[201:]]
-    assert len(asked) < 10
+    response = await ruled.ask("PUT", "/v1/txn", json.dumps(body).encode(), secret)
+    reported = [result["KV"]["Key"] for result in response.json["Results"]]
+    assert reported == [*keys[:100], "t/0150", *keys[201:]]
+    assert len(requested) < 10

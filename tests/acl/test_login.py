@@ -44,13 +44,13 @@ async def serve():
     """Serve documents on loopback, as an identity provider."""
     runners = []
 
-    async def start(answers) -> tuple[str, list]:
-        asked = []
+    async def start(responses) -> tuple[str, list]:
+        requested = []
 
         async def handle(request: web.Request) -> web.Response:
-            asked.append((request.headers.get("Authorization"), await request.text()))
-            found = answers[request.path]
-            return web.json_response(found(asked[-1][1]) if callable(found) else found)
+            requested.append((request.headers.get("Authorization"), await request.text()))
+            found = responses[request.path]
+            return web.json_response(found(requested[-1][1]) if callable(found) else found)
 
         app = web.Application()
         app.router.add_route("*", "/{path:.*}", handle)
@@ -59,7 +59,7 @@ async def serve():
         site = web.TCPSite(runner, "127.0.0.1", 0)
         await site.start()
         runners.append(runner)
-        return f"http://127.0.0.1:{runner.addresses[0][1]}", asked
+        return f"http://127.0.0.1:{runner.addresses[0][1]}", requested
 
     yield start
     for runner in runners:
@@ -81,9 +81,9 @@ async def login(ruled, bearer, **more):
 
 async def test_jwt_login_grants_the_bound_role_until_logout(ruled):
     await prepare(ruled, CONFIG, MaxTokenTTL="5m")
-    answer = await login(ruled, signed(), Meta={"pod": "x"})
-    assert answer.status == 200
-    token = answer.json
+    response = await login(ruled, signed(), Meta={"pod": "x"})
+    assert response.status == 200
+    token = response.json
     assert token["Description"] == 'token created via login: {"pod":"x"}'
     assert [role["Name"] for role in token["Roles"]] == ["team-red"]
     assert token["ExpirationTime"]
@@ -113,8 +113,8 @@ async def test_jwt_login_grants_the_bound_role_until_logout(ruled):
 )
 async def test_invalid_jwt_is_rejected_with_a_reason(ruled, claims, status, why):
     await prepare(ruled, CONFIG)
-    answer = await login(ruled, signed(**claims))
-    assert (answer.status, why in answer.text) == (status, True), answer.text
+    response = await login(ruled, signed(**claims))
+    assert (response.status, why in response.text) == (status, True), response.text
 
 
 async def test_public_key_is_not_accepted_as_an_hmac_secret(ruled):
@@ -139,47 +139,47 @@ async def test_keys_are_fetched_from_a_jwks_url(ruled, serve, monkeypatch):
     """The key set can be large, and failed logins must not fetch it again."""
     monkeypatch.setattr("kvnode.auth.key_sets.PAUSE_S", 300.0)
     others = [JWK | {"kid": f"other-{number}"} for number in range(2000)]
-    url, asked = await serve({"/keys": {"keys": [*others, JWK]}})
+    url, requested = await serve({"/keys": {"keys": [*others, JWK]}})
     await prepare(ruled, WITHOUT_KEYS | {"JWKSURL": f"{url}/keys"})
     stranger = ec.generate_private_key(ec.SECP256R1())
     for _ in range(3):
         assert (await login(ruled, signed())).status == 200
         assert "no known key" in (await login(ruled, signed(stranger))).text
-    assert len(asked) == 1
+    assert len(requested) == 1
 
 
 async def test_new_keys_are_found_after_a_pause(ruled, serve, monkeypatch):
-    answers = {"/keys": {"keys": [JWK | {"kid": "old"}]}}
-    url, asked = await serve(answers)
+    responses = {"/keys": {"keys": [JWK | {"kid": "old"}]}}
+    url, requested = await serve(responses)
     await prepare(ruled, WITHOUT_KEYS | {"JWKSURL": f"{url}/keys"})
     assert "no known key" in (await login(ruled, signed())).text
-    answers["/keys"] = {"error": "maintenance"}
+    responses["/keys"] = {"error": "maintenance"}
     monkeypatch.setattr("kvnode.auth.key_sets.PAUSE_S", 0.0)
     for _ in range(2):
         assert "not a JWKS" in (await login(ruled, signed())).text
-    answers["/keys"] = {"keys": [JWK]}
+    responses["/keys"] = {"keys": [JWK]}
     assert (await login(ruled, signed())).status == 200
-    assert len(asked) == 4
+    assert len(requested) == 4
 
 
 async def test_concurrent_lookups_share_one_jwks_request(ruled, serve):
-    url, asked = await serve({"/keys": {"keys": [JWK]}})
+    url, requested = await serve({"/keys": {"keys": [JWK]}})
     source = KeySource(f"{url}/keys", "", False)
     key_sets = KeySets()
     impatient = asyncio.create_task(key_sets.find(source))
     await asyncio.sleep(0)
     impatient.cancel()
     found = await asyncio.gather(*[key_sets.find(source) for _ in range(10)])
-    assert len(asked) == 1
+    assert len(requested) == 1
     assert {id(each) for each in found} == {id(found[0])}
 
 
 async def test_discovery_rejects_tokens_of_another_issuer(ruled, serve):
     """Some providers sign for all of their customers with the same keys."""
-    answers = {"/a/.well-known/openid-configuration": {}, "/keys": {"keys": [JWK]}}
-    url, _ = await serve(answers)
+    responses = {"/a/.well-known/openid-configuration": {}, "/keys": {"keys": [JWK]}}
+    url, _ = await serve(responses)
     about = {"issuer": f"{url}/a", "jwks_uri": f"{url}/keys"}
-    answers["/a/.well-known/openid-configuration"] = about
+    responses["/a/.well-known/openid-configuration"] = about
     config = {name: value for name, value in WITHOUT_KEYS.items() if name != "BoundIssuer"}
     await prepare(ruled, config | {"OIDCDiscoveryURL": f"{url}/a"})
     assert (await login(ruled, signed(iss=f"{url}/a"))).status == 200
@@ -225,16 +225,16 @@ async def test_a_pod_logs_in_by_its_service_account(ruled, serve):
             return {"status": {"authenticated": False, "error": "it has expired"}}
         return {"status": {"authenticated": True, "user": user}}
 
-    url, asked = await serve({"/apis/authentication.k8s.io/v1/tokenreviews": review})
+    url, requested = await serve({"/apis/authentication.k8s.io/v1/tokenreviews": review})
     config = {"Host": url, "CACert": make_ca().cert.decode(), "ServiceAccountJWT": "mine"}
     await prepare(ruled, config, "serviceaccount.namespace==shop", "team-red", Type="kubernetes")
     assert (await login(ruled, "shop")).status == 200
-    assert asked[0][0] == "Bearer mine"
+    assert requested[0][0] == "Bearer mine"
     with capture_logs() as logged:
         for bearer in ("bank", "none"):
             assert (await login(ruled, bearer)).status == 403
-    refusals = [line["lacks"] for line in logged if line["event"] == "access_refused"]
-    assert refusals == ["a binding rule", "a service account's token: it has expired"]
+    rejections = [line["lacks"] for line in logged if line["event"] == "access_refused"]
+    assert rejections == ["a binding rule", "a service account's token: it has expired"]
     assert (await login(ruled, "")).status == 500
 
 
@@ -273,9 +273,9 @@ async def test_deleting_a_method_deletes_its_tokens_and_rules(ruled):
 )
 async def test_invalid_method_or_binding_rule_is_rejected(ruled, what, members, why):
     await prepare(ruled, CONFIG)
-    answer = await ruled.ask("PUT", f"/v1/acl/{what}", json.dumps(members).encode())
-    assert answer.status == 500
-    assert why in answer.text
+    response = await ruled.ask("PUT", f"/v1/acl/{what}", json.dumps(members).encode())
+    assert response.status == 500
+    assert why in response.text
 
 
 async def test_logins_remove_expired_tokens(ruled):

@@ -19,23 +19,23 @@ async def test_node_without_a_leader_accepts_tokens_for_a_limited_time(
     rules = [f'{kind}_prefix "" {{ policy = "read" }}' for kind in ("key", "node", "agent")]
     secret = (await ruled.token("\n".join([*rules, 'acl = "write"'])))["SecretID"]
 
-    async def ask(path: str, secret: str = secret) -> int:
+    async def send(path: str, secret: str = secret) -> int:
         return int((await ruled.ask("GET", path, secret=secret)).status)
 
     manager = (await ruled.make("token", Policies=[{"Name": "global-management"}]))["SecretID"]
     ruled.node.replica.read_error = NoLeader()  # before the node has served any stale read
-    assert [await ask(path) for path in PATHS] == [200] * 3
+    assert [await send(path) for path in PATHS] == [200] * 3
     monkeypatch.setattr(freshness, "OUTAGE_S", -freshness.REFRESH_S)
-    assert [await ask(path) for path in (*PATHS, "/v1/snapshot?stale")] == [500] * 4
+    assert [await send(path) for path in (*PATHS, "/v1/snapshot?stale")] == [500] * 4
     for path in ("self", "services", "checks", "members"):
-        assert await ask(f"/v1/agent/{path}") == 200, "agent routes still use the local ACLs"
-    assert await ask("/v1/status/leader?stale") == 200
-    assert await ask("/v1/snapshot?stale", MANAGEMENT) == 200, "the last way to save the data"
-    assert await ask("/v1/snapshot?stale", manager) == 200
-    assert await ask(PATHS[0], manager) == 500, "only the snapshot is exempt"
+        assert await send(f"/v1/agent/{path}") == 200, "agent routes still use the local ACLs"
+    assert await send("/v1/status/leader?stale") == 200
+    assert await send("/v1/snapshot?stale", MANAGEMENT) == 200, "the last way to save the data"
+    assert await send("/v1/snapshot?stale", manager) == 200
+    assert await send(PATHS[0], manager) == 500, "only the snapshot is exempt"
     rejected = await ruled.ask("GET", "/v1/snapshot?stale", secret=secret)
     assert rejected.body.startswith(b"No cluster leader")
     assert b"global-management" in rejected.body
     monkeypatch.setattr(freshness, "OUTAGE_S", 30.0)
     ruled.node.replica.read_error = None
-    assert [await ask(path) for path in PATHS] == [200] * 3
+    assert [await send(path) for path in PATHS] == [200] * 3

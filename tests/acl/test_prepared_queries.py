@@ -45,5 +45,5 @@ async def test_query_results_are_filtered_by_the_callers_token(ruled: AclClient)
     )
     sees = 'service "web" { policy = "read" } node "n" { policy = "read" }'
     for secret, count in (((await ruled.token(sees))["SecretID"], 1), ("", 0)):
-        answer = await ruled.ask("GET", "/v1/query/q/execute", secret=secret)
-        assert len(answer.json["Nodes"]) == count
+        response = await ruled.ask("GET", "/v1/query/q/execute", secret=secret)
+        assert len(response.json["Nodes"]) == count

@@ -88,8 +88,8 @@ async def test_deleting_a_method_over_http_is_sliced(
     ruled: AclClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     counted = fill(ruled.node.replica, monkeypatch)
-    answer = await measure(counted, partial(ruled.ask, "DELETE", "/v1/acl/auth-method/gone"))
-    assert (answer.status, answer.json) == (200, True)
+    response = await measure(counted, partial(ruled.ask, "DELETE", "/v1/acl/auth-method/gone"))
+    assert (response.status, response.json) == (200, True)
     assert counted.most <= ROWS_MAX < counted.all
     assert_one_is_left(ruled.node.replica)
 
@@ -100,10 +100,10 @@ async def test_concurrent_logins_neither_survive_nor_prevent_the_deletion(
     replica = FakeReplica()
     fill(replica, monkeypatch)
     deleting = asyncio.ensure_future(delete(replica))
-    for turn in range(1000):
+    for iteration in range(1000):
         if not replica.commands:
             # sorts before the tokens that were already scanned
-            log_in(replica, "gone", f"early-{turn}")
+            log_in(replica, "gone", f"early-{iteration}")
         await asyncio.sleep(0)
     assert deleting.done()
     await deleting

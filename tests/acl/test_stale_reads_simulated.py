@@ -93,7 +93,7 @@ def play(seed: int) -> tuple[int, int]:
     cluster.ask(leader, RaiseLevel(LEVEL))
     doors = {machine.name: StaleReader(machine) for machine in cluster.machines}
     history = TokenHistory(cluster)
-    late = refused = 0
+    late = rejected = 0
     for _ in range(STEPS):
         gone_since = history.gone_since
         for machine in cluster.machines:
@@ -105,7 +105,7 @@ def play(seed: int) -> tuple[int, int]:
                 if gone_since is not None and asked_at > gone_since:
                     assert not was_allowed or asked_at - gone_since <= AGE_S, f"seed {seed}"
                     late += was_allowed
-                    refused += not was_allowed
+                    rejected += not was_allowed
             door.answers.clear()
         history.look()
         machine = rng.choice(cluster.machines)
@@ -125,7 +125,7 @@ def play(seed: int) -> tuple[int, int]:
                 if machine is not leading:
                     cluster.isolate(machine)  # so that it misses the change
                 history.change(leading)
-    return late, refused
+    return late, rejected
 
 
 @pytest.mark.slow
@@ -133,9 +133,9 @@ def test_deleted_token_is_not_accepted_longer_than_documented(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(freshness, "OUTAGE_S", AGE_S - freshness.REFRESH_S)
-    late, refused = map(sum, zip(*map(play, range(SEEDS)), strict=True))
+    late, rejected = map(sum, zip(*map(play, range(SEEDS)), strict=True))
     assert late, "no node was behind"
-    assert refused, "no node learned of a deletion"
+    assert rejected, "no node learned of a deletion"
 
 
 def test_every_node_serves_its_first_stale_read_throughout_the_promised_outage() -> None:

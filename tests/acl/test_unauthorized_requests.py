@@ -117,15 +117,15 @@ async def test_unauthorized_request_changes_and_reveals_nothing(ruled, attempt, 
     store = ruled.node.replica.store
     before = store.digest
     method, _, path = attempt.partition(" ")
-    answer = await ruled.ask(method, path, BODIES.get(attempt, b"1"), secret)
+    response = await ruled.ask(method, path, BODIES.get(attempt, b"1"), secret)
     assert store.digest == before, "nothing was changed"
-    assert answer.status in {403, 404} or answer.body in {b"[]", b"[]\n", b"0\n"}, answer
-    assert SECRET_TEXT not in answer.body
-    assert b"b/" not in answer.body
+    assert response.status in {403, 404} or response.body in {b"[]", b"[]\n", b"0\n"}, response
+    assert SECRET_TEXT not in response.body
+    assert b"b/" not in response.body
     # The same request succeeds with the required permissions.
     allowed = (await ruled.token(ATTEMPTS[attempt]))["SecretID"]
-    answer = await ruled.ask(method, path, BODIES.get(attempt, b"1"), allowed)
-    assert answer.status in {200, 409}, answer
+    response = await ruled.ask(method, path, BODIES.get(attempt, b"1"), allowed)
+    assert response.status in {200, 409}, response
 
 
 async def test_every_route_declares_its_permissions(ruled):
@@ -181,14 +181,17 @@ async def test_each_operation_of_a_transaction_is_authorized(ruled, operation, _
     secret = (await ruled.token('key_prefix "a/" { policy = "write" }'))["SecretID"]
     items = [{"KV": operation}] + ([{"KV": beside}] if beside else [])
     before = ruled.node.replica.store.digest
-    told = []
+    reported = []
     for key in (operation["Key"], "b/none/"):
         items[0] = {"KV": operation | {"Key": key}}
-        answer = await ruled.ask("PUT", "/v1/txn", json.dumps(items).encode(), secret)
-        told.append((answer.status, answer.body))
+        response = await ruled.ask("PUT", "/v1/txn", json.dumps(items).encode(), secret)
+        reported.append((response.status, response.body))
     assert ruled.node.replica.store.digest == before
-    assert told[0] == told[1]
-    assert told[0] == (409, b'{"Results":null,"Errors":[{"OpIndex":0,"What":"Permission denied"}]}')
+    assert reported[0] == reported[1]
+    assert reported[0] == (
+        409,
+        b'{"Results":null,"Errors":[{"OpIndex":0,"What":"Permission denied"}]}',
+    )
 
 
 async def test_get_tree_returns_only_visible_keys(ruled):
@@ -198,7 +201,7 @@ async def test_get_tree_returns_only_visible_keys(ruled):
     secret = (await ruled.token(rules))["SecretID"]
     tree = {"KV": {"Verb": "get-tree", "Key": "a/"}}
     for more in ([], [{"KV": {"Verb": "set", "Key": "a/y", "Value": "MQ=="}}]):
-        answer = await ruled.ask("PUT", "/v1/txn", json.dumps([tree, *more]).encode(), secret)
-        assert answer.status == 200
-        found = {item["KV"]["Key"] for item in answer.json["Results"]}
+        response = await ruled.ask("PUT", "/v1/txn", json.dumps([tree, *more]).encode(), secret)
+        assert response.status == 200
+        found = {item["KV"]["Key"] for item in response.json["Results"]}
         assert found == {"a/x"} | ({"a/y"} if more else set())

@@ -38,7 +38,7 @@ async def until(condition: Callable[[], bool]) -> None:
 
 async def test_metadata_is_written_once_and_restored_when_lost(replica: FakeReplica) -> None:
     def meta() -> dict[str, str]:
-        node = replica.store.registry().node(NODE)
+        node = replica.store.catalog().node(NODE)
         return dict(node.meta) if node is not None else {}
 
     await until(lambda: len(replica.commands) > 1)  # the first write was rejected and retried

@@ -56,9 +56,9 @@ async def replica() -> FakeReplica:
 
 
 def found(replica: FakeReplica) -> tuple[set[str], set[str]]:
-    registry = replica.store.registry()
-    services = {service.service_id for service in registry.services(NODE)}
-    checks = {check.check_id for check in registry.checks(NODE)}
+    catalog = replica.store.catalog()
+    services = {service.service_id for service in catalog.services(NODE)}
+    checks = {check.check_id for check in catalog.checks(NODE)}
     return services - {"consul"}, checks - {"serfHealth"}
 
 
@@ -82,7 +82,7 @@ async def test_registrations_follow_their_files(replica: FakeReplica, tmp_path: 
         replica.write(UpdateCheck(NODE, "service:db:1", "ttl", "passing", "ok"), lambda *_: None)
         services.change(read(HCL.replace('"disk"', '"room"'), tmp_path))
         await until(lambda: found(replica)[1] == {*CHECKS, "room"} - {"disk"})
-    check = replica.store.registry().check(NODE, "service:db:1")
+    check = replica.store.catalog().check(NODE, "service:db:1")
     assert check is not None
     assert check.status == "passing", "reading files again says nothing about a service"
     services = ConfiguredServices(replica, NODE, str(tmp_path), read("", tmp_path))
@@ -113,14 +113,14 @@ async def test_definition_that_waits_for_an_upgrade_does_not_block_others(
 ) -> None:
     write, tried, finished = replica.write, [], False
 
-    def judge(command: Any, done: Any) -> None:
+    def check(command: Any, done: Any) -> None:
         if command.service and command.service.name == "new" and not finished:
             tried.append(command)
             done(None, LevelTooLow("the upgrade is not finished"))
         else:
             write(command, done)
 
-    monkeypatch.setattr(replica, "write", judge)
+    monkeypatch.setattr(replica, "write", check)
     text = 'service { name = "new" }\nservice { name = "old" }'
     services = ConfiguredServices(replica, NODE, str(tmp_path), read(text, tmp_path))
     async with background(services.run(), "services"):

@@ -124,7 +124,7 @@ def test_every_index_that_clients_watch_jumps(tmp_path: Path) -> None:
         assert pair is not None
         assert pair.modify_index < BUMP < store.key_index(pair)
         assert min(store.kv_index(), store.session_index()) > BUMP
-        assert store.registry().service_index("consul", checks=True) > BUMP
+        assert store.catalog().service_index("consul", checks=True) > BUMP
         assert store.sessions() == []
         with pytest.raises(Compacted):
             store.changes(Position(pair.modify_index, None))

@@ -60,14 +60,14 @@ class Volume:
 
 @pytest.fixture
 def world() -> tuple[Loop, Volume, list[str], DiskSpaceMonitor]:
-    loop, volume, said = Loop(), Volume(1000), list[str]()
+    loop, volume, messages = Loop(), Volume(1000), list[str]()
     watch = DiskSpaceMonitor(
-        free_bytes=volume.ask, reserve=100, refuse=said.append, pause=volume.paused.append,
+        free_bytes=volume.ask, reserve=100, refuse=messages.append, pause=volume.paused.append,
         scheduler=loop, worker=loop,
         rows=lambda: volume.rows, reclaim=volume.reclaim,
     )  # fmt: skip
     watch.start()
-    return loop, volume, said, watch
+    return loop, volume, messages, watch
 
 
 def run_next_check(loop: Loop) -> float:
@@ -82,26 +82,26 @@ def test_writes_are_rejected_below_the_reserve_with_hysteresis(
     world: tuple[Loop, Volume, list[str], DiskSpaceMonitor],
 ) -> None:
     """Without hysteresis, the state would flap at the threshold."""
-    loop, volume, said, _ = world
-    for free, refused in ((100, False), (99, True), (110, True), (125, True), (126, False)):
+    loop, volume, messages, _ = world
+    for free, rejected in ((100, False), (99, True), (110, True), (125, True), (126, False)):
         volume.free = free
         run_next_check(loop)
-        assert bool(said and said[-1]) == refused, free
-    assert len(said) == 2, "said once each, not at every look"
-    assert "nearly full" in said[0]
+        assert bool(messages and messages[-1]) == rejected, free
+    assert len(messages) == 2, "said once each, not at every look"
+    assert "nearly full" in messages[0]
 
 
 def test_full_volume_pauses_the_log_until_there_is_space(
     world: tuple[Loop, Volume, list[str], DiskSpaceMonitor],
 ) -> None:
     """The threshold is an eighth of the reserve, with the same hysteresis."""
-    loop, volume, said, watch = world
+    loop, volume, messages, watch = world
     for free, full in ((12, False), (11, True), (15, True), (16, False), (0, True), (1000, False)):
         volume.free = free
         run_next_check(loop)
         assert watch.full == full, free
     assert volume.paused == [True, False, True, False]
-    assert len(said) == 2, "writes were refused all the time in between"
+    assert len(messages) == 2, "writes were refused all the time in between"
 
 
 def test_checks_are_more_frequent_when_space_is_low(
@@ -118,13 +118,13 @@ def test_failing_volume_does_not_change_the_state(
     world: tuple[Loop, Volume, list[str], DiskSpaceMonitor],
 ) -> None:
     """The next sync detects the failure and stops the node."""
-    loop, volume, said, watch = world
+    loop, volume, messages, watch = world
     volume.free = 1
     run_next_check(loop)
     volume.free = DiskFailed("gone")
     run_next_check(loop)
     assert watch.is_rejecting
-    assert len(said) == 1
+    assert len(messages) == 1
     volume.free = 1000
     run_next_check(loop)
     assert not watch.is_rejecting
@@ -133,11 +133,11 @@ def test_failing_volume_does_not_change_the_state(
 def test_stopped_monitor_reports_nothing(
     world: tuple[Loop, Volume, list[str], DiskSpaceMonitor],
 ) -> None:
-    loop, volume, said, watch = world
+    loop, volume, messages, watch = world
     watch.stop()
     volume.free = 1
     run_next_check(loop)
-    assert said == []
+    assert messages == []
     assert loop.later == []
 
 
@@ -154,13 +154,13 @@ def test_space_is_reclaimed_after_deletes_while_writes_are_rejected(
     world: tuple[Loop, Volume, list[str], DiskSpaceMonitor],
 ) -> None:
     """It is reclaimed once per batch of deletes, not at every check."""
-    loop, volume, said, watch = world
+    loop, volume, messages, watch = world
     volume.rows = 5
     watch.start()
     assert volume.reclaimed == [], "there is space"
     volume.free = 50
     watch.start()
-    assert said[-1]
+    assert messages[-1]
     watch.start()
     assert volume.reclaimed == [], "nothing was deleted since"
     volume.rows = 3

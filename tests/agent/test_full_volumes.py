@@ -63,8 +63,8 @@ async def small_volumes(directory: Path) -> AsyncIterator[Cluster]:
 
 
 async def text_of(made: Cluster, node: Node, path: str) -> str:
-    async with made.session.get(f"{node.url}{path}") as answer:
-        return await answer.text()
+    async with made.session.get(f"{node.url}{path}") as response:
+        return await response.text()
 
 
 async def test_a_follower_whose_volume_fills_up_stays_and_catches_up(tmp_path: Path) -> None:
@@ -156,12 +156,12 @@ async def test_compactions_fit_into_the_reserve_of_a_small_volume(
         while not any(node.events("volume_nearly_full") for node in made.nodes):
             for _ in range(50):
                 url = f"{leader.url}/v1/kv/big/{rng.getrandbits(64)}"
-                async with made.session.put(url, data=rng.randbytes(4000)) as answer:
-                    await answer.read()
+                async with made.session.put(url, data=rng.randbytes(4000)) as response:
+                    await response.read()
 
         async def deleted() -> bool:
-            async with made.session.delete(f"{leader.url}/v1/kv/big/?recurse") as answer:
-                return answer.status == 200
+            async with made.session.delete(f"{leader.url}/v1/kv/big/?recurse") as response:
+                return response.status == 200
 
         await made.until(deleted, "the keys are deleted")
         await made.write(leader, "k", "v")

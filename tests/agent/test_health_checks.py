@@ -192,7 +192,7 @@ async def test_only_changes_are_written(
     replica: FakeReplica, runner: CheckRunner, service: Service
 ) -> None:
     def status() -> str:
-        found = replica.store.registry().check("kvnode-0", "c")
+        found = replica.store.catalog().check("kvnode-0", "c")
         return found.status if found is not None else ""
 
     looked = check("http", f"http://127.0.0.1:{service.port}/")
@@ -237,7 +237,7 @@ def test_a_status_changes_at_its_thresholds(
         failures_before_critical=thresholds[2],
     )
     tally = ResultCounter(Check("n", "c", "c", began, definition=definition))
-    results = [tally.judge(ProbeResult(names[letter], "")) for letter in found]
+    results = [tally.record(ProbeResult(names[letter], "")) for letter in found]
     assert [result.status[0] if result else "-" for result in results] == list(became)
 
 
@@ -245,7 +245,7 @@ async def test_single_failure_is_tolerated_with_a_threshold_of_three(
     replica: FakeReplica, runner: CheckRunner, service: Service
 ) -> None:
     def status() -> str:
-        found = replica.store.registry().check("kvnode-0", "c")
+        found = replica.store.catalog().check("kvnode-0", "c")
         return found.status if found is not None else ""
 
     url = f"http://127.0.0.1:{service.port}"
@@ -316,13 +316,13 @@ async def test_many_checks_are_read_in_pages_and_not_reread_immediately(
     one = check("tcp", "127.0.0.1:1")  # it is never run
     checks = tuple([one._replace(check_id=f"c{number}") for number in range(100)])
     replica.store.apply_batch([(10, Register("kvnode-0", checks=checks))])
-    learning, turns = asyncio.create_task(runner._refresh(0.0)), 0
+    learning, iterations = asyncio.create_task(runner._refresh(0.0)), 0
     while not learning.done():
         await asyncio.sleep(0)
-        turns += 1
-        if turns == 5:  # it was read already
+        iterations += 1
+        if iterations == 5:  # it was read already
             replica.store.apply_batch([(11, Deregister("kvnode-0", check_id="c0"))])
-    assert turns >= 10
+    assert iterations >= 10
     for now, followed in ((9 * health_checks.REST_S, 100), (11 * health_checks.REST_S, 99)):
         await runner._refresh(now)
         assert len(runner._scheduled) == followed

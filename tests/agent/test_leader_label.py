@@ -44,12 +44,12 @@ async def test_label_follows_leadership_and_is_cleared_at_shutdown(
         label = LeaderLabel(ApiServer(settings), lambda: leads)
         async with background(label.run(), "leader label"):
             await shows(server, "false")
-            asked = len(server.requests)
+            requested = len(server.requests)
             await asyncio.sleep(0.1)
-            assert len(server.requests) == asked, "nothing changed, so nobody is asked"
+            assert len(server.requests) == requested, "nothing changed, so nobody is asked"
             server.fault = 503
             leads = True
-            await until(lambda: len(server.requests) >= asked + 3)
+            await until(lambda: len(server.requests) >= requested + 3)
             server.fault = 0
             await shows(server, "true")
         assert server.labels("kvnode-0")[LABEL] == "false"

@@ -47,9 +47,9 @@ async def watched(*turns: Callable[[], object]) -> tuple[LoopMonitor, list[dict[
     with capture_logs() as lines:
         monitor.start()
         try:
-            for turn in turns:
+            for iteration in turns:
                 await asyncio.sleep(0.05)
-                turn()
+                iteration()
                 await asyncio.sleep(0.05)
         finally:
             monitor.close()

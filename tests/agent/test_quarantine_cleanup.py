@@ -51,16 +51,16 @@ async def test_nothing_is_deleted_before_the_node_has_caught_up(
 ) -> None:
     monkeypatch.setattr(quarantine_cleanup, "INTERVAL_S", 0.001)
     old = made(tmp_path, "set-aside-a", 1e6)
-    asked = 0
+    requested = 0
 
     def is_complete() -> bool:
-        nonlocal asked
-        asked += 1
-        assert asked > 20 or (old / "identity.json").exists()
-        return asked > 20
+        nonlocal requested
+        requested += 1
+        assert requested > 20 or (old / "identity.json").exists()
+        return requested > 20
 
     async with background(QuarantineCleaner(str(tmp_path), 0, is_complete).run(), "old data"):
         async with asyncio.timeout(10):
             for _ in iter((old / "identity.json").exists, False):
                 await asyncio.sleep(0.001)
-    assert asked > 20
+    assert requested > 20

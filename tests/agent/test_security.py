@@ -87,17 +87,17 @@ async def test_changed_files_are_reloaded_and_counted(files, tmp_path):
     path = tmp_path / "secret"
     path.write_text(ONE)
     security = Security(config(f"--peer-secret-file={path}", files=files))
-    told = []
-    security.on_secrets = told.append
+    reported = []
+    security.on_secrets = reported.append
     await security.poll()
-    assert (metrics(security)["kvnode_tls_reloads_total", "certificate"], told) == (0, [])
+    assert (metrics(security)["kvnode_tls_reloads_total", "certificate"], reported) == (0, [])
     before = security.http()
     files.issue()
     path.write_text(f"{TWO}\n{ONE}\n")
     with capture_logs() as logs:
         await security.poll()
     assert security.http() is not before
-    assert [secrets.proving for secrets in told] == [TWO.encode()]
+    assert [secrets.proving for secrets in reported] == [TWO.encode()]
     assert [entry["event"] for entry in logs] == ["certificate_reloaded", "peer_secret_reloaded"]
     assert TWO not in str(logs)
     files.break_key()

@@ -21,8 +21,8 @@ from tests.ports import free_ports
 
 def get(url: str, context: ssl.SSLContext | None = None) -> tuple[int, str]:
     try:
-        with urllib.request.urlopen(url, timeout=5, context=context) as answer:
-            return answer.status, answer.read().decode()
+        with urllib.request.urlopen(url, timeout=5, context=context) as response:
+            return response.status, response.read().decode()
     except urllib.error.HTTPError as error:
         with error:
             return error.code, error.read().decode()
@@ -61,12 +61,12 @@ def test_write_with_a_body_gets_a_complete_response() -> None:
         request = urllib.request.Request(
             f"http://127.0.0.1:{port}/v1/kv/a", data=b"v" * 400_000, method="PUT"
         )
-        with pytest.raises(urllib.error.HTTPError) as refused:
+        with pytest.raises(urllib.error.HTTPError) as rejected:
             urllib.request.urlopen(request, timeout=5)
-        with refused.value as answer:
-            assert answer.read() == b"No cluster leader"
-            assert answer.headers["Retry-After"] == "1"
-            assert answer.headers["X-Kvnode-Node"] == "n0"
+        with rejected.value as response:
+            assert response.read() == b"No cluster leader"
+            assert response.headers["Retry-After"] == "1"
+            assert response.headers["X-Kvnode-Node"] == "n0"
     finally:
         probes.close()
 

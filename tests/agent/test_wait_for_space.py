@@ -43,21 +43,21 @@ async def test_node_waits_only_if_the_volume_is_full(
 ) -> None:
     free[:] = [left]
     assert begin_waiting(error, "data") == waits
-    told: list[str] = []
+    reported: list[str] = []
     free[:] = [left, left, RESERVE]
-    await wait_for_free_space("data", told.append, asyncio.Event())
-    assert bool(told) == waits
+    await wait_for_free_space("data", reported.append, asyncio.Event())
+    assert bool(reported) == waits
 
 
 async def test_node_waits_once_for_half_the_reserve(free: list[int]) -> None:
     assert begin_waiting(DiskFull("no space left"), "data")
-    told: list[str] = []
+    reported: list[str] = []
     free[:] = [0, RESERVE // 2 - 1, RESERVE // 2, 0]
-    await wait_for_free_space("data", told.append, asyncio.Event())
-    assert len(told) == 2
-    assert told[0] == "the volume is full: 0 KiB are free, and 8192 KiB are needed"
-    await wait_for_free_space("data", told.append, asyncio.Event())
-    assert len(told) == 2, "the next start is an ordinary one"
+    await wait_for_free_space("data", reported.append, asyncio.Event())
+    assert len(reported) == 2
+    assert reported[0] == "the volume is full: 0 KiB are free, and 8192 KiB are needed"
+    await wait_for_free_space("data", reported.append, asyncio.Event())
+    assert len(reported) == 2, "the next start is an ordinary one"
 
 
 async def test_a_node_that_waits_can_be_stopped(free: list[int]) -> None:

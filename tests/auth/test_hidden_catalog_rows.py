@@ -167,7 +167,7 @@ async def test_writing_a_prepared_query_is_not_an_acl_change(start) -> None:
     assert index, "entries below level 2 apply as they always did"
     await finalize_upgrade(ruled)
     waiting = asyncio.create_task(send("GET", f"/v1/query?index={index}"))
-    while not ruled.node.server.gate.parked:  # noqa: ASYNC110
+    while not ruled.node.server.admission_control.parked:  # noqa: ASYNC110
         await asyncio.sleep(0.001)
     assert sorted(await asyncio.gather(create("after"), create("after"))) == [200, 500]
     listed = await waiting

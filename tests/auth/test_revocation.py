@@ -68,8 +68,8 @@ class Tenant:
         elif how == "policy":
             await self.ruled.make(f"policy/{self.policy['ID']}", Name="p")
         else:
-            is_over, later = Token.is_over, datetime.now(UTC) + timedelta(hours=2)
-            monkeypatch.setattr(Token, "is_over", lambda token, _: is_over(token, later))
+            has_expired, later = Token.has_expired, datetime.now(UTC) + timedelta(hours=2)
+            monkeypatch.setattr(Token, "has_expired", lambda token, _: has_expired(token, later))
 
 
 @pytest.fixture

@@ -75,14 +75,16 @@ class RandomWrites:
         options = {"secret": self._known("login")} if path.endswith("logout") else {}
         if not isinstance(body, bytes):
             body = json.dumps(body).encode()
-        answer = await self._ask(method, path.partition("{")[0] + suffix, body, **options)
-        if answer.status >= 300 or answer.body == b"false":
+        response = await self._ask(method, path.partition("{")[0] + suffix, body, **options)
+        if response.status >= 300 or response.body == b"false":
             return
         self.accepted[route] += 1
         kind = path.removeprefix("/v1/").removeprefix("acl/").removesuffix("/create")
-        if answer.body.startswith(b"{"):
+        if response.body.startswith(b"{"):
             fields = ("SecretID",) if kind == "login" else ("AccessorID", "ID", "Name")
-            self._created[kind] += [answer.json[name] for name in fields if name in answer.json][:1]
+            self._created[kind] += [
+                response.json[name] for name in fields if name in response.json
+            ][:1]
 
     def _routes(self) -> dict[str, Callable[[], tuple[str, Any]]]:
         """Return, for each route, a function that draws the end of the URL and the body."""
@@ -380,9 +382,9 @@ async def dump(ask: Ask) -> dict[str, Any]:
     """
 
     async def listed(path: str) -> Any:
-        answer = await ask("GET", path)
-        assert answer.status in (200, 404), (path, answer.body)
-        return answer.json if answer.status == 200 else []
+        response = await ask("GET", path)
+        assert response.status in (200, 404), (path, response.body)
+        return response.json if response.status == 200 else []
 
     found: dict[str, Any] = {}
     for number, pair in enumerate(await listed("/v1/kv/?recurse")):

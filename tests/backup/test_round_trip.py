@@ -53,13 +53,13 @@ async def empty_node(start: Start) -> AclClient:
 def hidden_state(store: Store) -> dict[str, Any]:
     """Return stored data that the API does not show: check definitions, secrets and lock-delays."""
     view = store.view()
-    registry = view.registry()
+    catalog = view.catalog()
     found: dict[str, Any] = {}
-    for node in list(registry.nodes()):
+    for node in list(catalog.nodes()):
         # A record may spell the name of its node in another case, which means the same node.
-        for service in list(registry.services(node.name)):
+        for service in list(catalog.services(node.name)):
             found[f"service {node.name} {service.service_id}"] = service._replace(node=node.name)
-        for check in list(registry.checks(node.name)):
+        for check in list(catalog.checks(node.name)):
             found[f"check {node.name} {check.check_id}"] = check._replace(node=node.name)
     del found["service kvnode-0 consul"], found[f"check kvnode-0 {MEMBER_CHECK}"]
     found |= {f"delay {raw!r}": decode_delay(raw, row)[1] for raw, row in view.rows(DELAYS)}
@@ -131,14 +131,14 @@ async def test_consul_restores_an_archive_of_random_writes(start: Start, consul:
         assert (await consul("PUT", SNAPSHOT, await save(node.ask))).status == 200
         (instance,) = (await consul("GET", "/v1/catalog/service/odd")).json
         assert instance["ServiceMeta"] == {"valid": "1"}
-        keys = [(await ask("GET", "/v1/kv/k/?keys")).json for ask in (consul, node.ask)]
+        keys = [(await send("GET", "/v1/kv/k/?keys")).json for send in (consul, node.ask)]
         assert keys[0] == keys[1]
     finally:
         await consul.close()
 
 
 def asking(made: Cluster) -> Ask:
-    async def ask(
+    async def send(
         method: str, path: str, body: bytes = b"", secret: str = MANAGEMENT
     ) -> WireResponse:
         wire = Wire("127.0.0.1", made.nodes[0].http_port)
@@ -147,7 +147,7 @@ def asking(made: Cluster) -> Ask:
         finally:
             await wire.close()
 
-    return ask
+    return send
 
 
 @pytest.mark.slow
@@ -173,8 +173,8 @@ async def test_records_that_only_0_2_0_accepted_can_be_saved_and_restored(tmp_pa
         ask_old, ask_new = asking(old), asking(new)
         await RandomWrites(ask_old, 0, "kvnode-0", probes=False).run(200)
         for method, path, body in large:
-            answer = await ask_old(method, path, json.dumps(body).encode())
-            assert answer.status == 200, answer.body
+            response = await ask_old(method, path, json.dumps(body).encode())
+            assert response.status == 200, response.body
         assert (await ask_old("GET", SNAPSHOT)).status == 500, "0.2.0 cannot save these records"
         (node,) = old.nodes
         node.stop()

@@ -88,10 +88,10 @@ def test_listing_is_parsed_into_keys_and_values(dialect):
     encoded = base64.b64encode(value).decode()
     if isinstance(dialect, EtcdDialect):
         row = {"key": base64.b64encode(key.encode()).decode(), "value": encoded}
-        answer = json.dumps({"header": {}, "kvs": [row], "count": "1"})
+        response = json.dumps({"header": {}, "kvs": [row], "count": "1"})
     else:
-        answer = json.dumps([{"Key": key, "Value": encoded}])
-    assert dialect.parse_listing(answer.encode()) == {key: value}
+        response = json.dumps([{"Key": key, "Value": encoded}])
+    assert dialect.parse_listing(response.encode()) == {key: value}
 
 
 def test_etcd_listing_without_a_kvs_field_is_empty():

@@ -161,4 +161,4 @@ def test_leader_rejects_growth_that_a_follower_forwards() -> None:
     ]
     cluster.until(lambda: all(write.calls for write in writes))
     assert [type(write.error) for write in writes] == [type(None), type(None), BadRequest]
-    assert len(leader.replica.store.registry().checks_of("n", "s")) == FULL
+    assert len(leader.replica.store.catalog().checks_of("n", "s")) == FULL

@@ -121,9 +121,9 @@ class LabNode(Node):
         )  # fmt: skip
         try:
             assert tracer.stderr is not None
-            said = tracer.stderr.readline()
-            if "attached" not in said:
-                raise OSError(f"strace: {said.strip()}")
+            line = tracer.stderr.readline()
+            if "attached" not in line:
+                raise OSError(f"strace: {line.strip()}")
             yield tracer
         finally:
             if tracer.poll() is None:

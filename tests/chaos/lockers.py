@@ -38,20 +38,20 @@ class Asker:
             node = self._rng.choice(running)
             self._connection = Connection(self._made.socket, node.host, node.http_port)
         try:
-            answer = await self._connection.request(
+            response = await self._connection.request(
                 method, target, body, timeout_s=_REQUEST_TIMEOUT_S
             )
         except (NeverSent, NoAnswer):
             self.close()
             await asyncio.sleep(0.02)
             return None
-        return answer if answer.status in (200, 404) else None
+        return response if response.status in (200, 404) else None
 
     async def until_answered(self, method: str, target: str, body: bytes = b"") -> Answer:
         """Retry a request until it succeeds. The request must be idempotent."""
-        while (answer := await self.try_once(method, target, body)) is None:
+        while (response := await self.try_once(method, target, body)) is None:
             self.close()
-        return answer
+        return response
 
     def close(self) -> None:
         if self._connection is not None:
@@ -124,11 +124,11 @@ class Locker:
                 if not alive:
                     return
             value = f"{self._number} {session}".encode()
-            answer = await self._client.try_once("PUT", f"/v1/kv/{key}?acquire={session}", value)
-            if answer is None:
+            response = await self._client.try_once("PUT", f"/v1/kv/{key}?acquire={session}", value)
+            if response is None:
                 break  # the acquisition may still be applied, so destroy the session
-            if answer.body == b"true":
-                hold = Hold(key, session, answer.index, time.monotonic(), renewed_at)
+            if response.body == b"true":
+                hold = Hold(key, session, response.index, time.monotonic(), renewed_at)
                 self._notes.holds.append(hold)
                 await self._hold(hold)
                 return
@@ -153,10 +153,10 @@ class Locker:
         if way < 0.6:
             target = f"/v1/kv/{hold.key}?release={hold.session}"
             asked_at = time.monotonic()
-            answer = await self._client.try_once("PUT", target, b"free")
-            hold.release_asked_at = asked_at if answer is None else 0.0
-            if answer is not None and answer.body == b"true":
-                hold.released = answer.index
+            response = await self._client.try_once("PUT", target, b"free")
+            hold.release_asked_at = asked_at if response is None else 0.0
+            if response is not None and response.body == b"true":
+                hold.released = response.index
                 await self._client.until_answered("PUT", f"/v1/session/destroy/{hold.session}")
                 return
         if way < 0.9:
@@ -165,10 +165,10 @@ class Locker:
 
     async def _renew(self, session: str, renewed_at: float) -> tuple[bool, float]:
         sent = time.monotonic()
-        answer = await self._client.try_once("PUT", f"/v1/session/renew/{session}")
-        if answer is None:
+        response = await self._client.try_once("PUT", f"/v1/session/renew/{session}")
+        if response is None:
             return True, renewed_at
-        if answer.status == 200:
+        if response.status == 200:
             return True, sent
         age = time.monotonic() - renewed_at
         if age < TTL_S:
@@ -216,18 +216,18 @@ class Watcher:
     async def run(self) -> None:
         while True:
             target = f"/v1/kv/{self.prefix}?recurse&wait=10s"
-            answer = await self._client.try_once(
+            response = await self._client.try_once(
                 "GET", target + (f"&index={self.index}" if self.index else "")
             )
-            if answer is None:
+            if response is None:
                 self._client.close()
                 continue
-            index = int(answer.headers["x-consul-index"])
+            index = int(response.headers["x-consul-index"])
             if index < self.index:
                 self.fell.append((self.index, index))
             self.wakes += index != self.index
             self.index = index
-            self.state = pairs(answer)
+            self.state = pairs(response)
 
 
 def pairs(answer: Answer) -> dict[str, tuple[str, int]]:
@@ -244,18 +244,18 @@ async def write_under(
 ) -> None:
     """Put and delete random keys under a prefix until ``stop`` is set."""
     rng = random.Random(f"writer {number}")
-    ask = Asker(made, rng)
+    send = Asker(made, rng)
     sequence = 0
     while not stop.is_set():
         sequence += 1
         key = f"{prefix}{rng.randrange(5)}"
         way = rng.random()
         if way < 0.75:
-            answer = await ask.try_once("PUT", f"/v1/kv/{key}", f"{sequence}".encode())
+            response = await send.try_once("PUT", f"/v1/kv/{key}", f"{sequence}".encode())
         elif way < 0.95:
-            answer = await ask.try_once("DELETE", f"/v1/kv/{key}")
+            response = await send.try_once("DELETE", f"/v1/kv/{key}")
         else:
-            answer = await ask.try_once("DELETE", f"/v1/kv/{prefix}?recurse")
-        counts["acknowledged" if answer is not None else "unknown"] += 1
+            response = await send.try_once("DELETE", f"/v1/kv/{prefix}?recurse")
+        counts["acknowledged" if response is not None else "unknown"] += 1
         await asyncio.sleep(rng.uniform(0.0, 0.1))
-    ask.close()
+    send.close()

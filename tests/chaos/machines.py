@@ -150,8 +150,8 @@ class Machine:
             stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, start_new_session=True,
         )  # fmt: skip
         assert self._holder.stdout is not None
-        with self._holder.stdout as said:
-            if said.readline() != b"ready\n":
+        with self._holder.stdout as messages:
+            if messages.readline() != b"ready\n":
                 raise OSError(f"cannot create machine {number}")
         self.run("ip", "link", "set", "lo", "up")
         self.run("ip", "tuntap", "add", "mode", "tun", "name", DEVICE)
@@ -340,8 +340,8 @@ class Network:
 
     def counts(self) -> dict[str, int]:
         """Return the switch's packet counters: carried, cut, lost, duplicated, delayed and refused."""
-        answer = self._command({"count": True})
-        return {name: int(value) for name, value in answer.items() if name != "ok"}
+        response = self._command({"count": True})
+        return {name: int(value) for name, value in response.items() if name != "ok"}
 
     def _send(self) -> None:
         rules = [
@@ -355,10 +355,10 @@ class Network:
         assert self._process.stdout is not None
         self._process.stdin.write(json.dumps(command).encode() + b"\n")
         self._process.stdin.flush()
-        answer = json.loads(self._process.stdout.readline() or b"{}")
-        if not answer.get("ok"):
-            raise OSError(f"the switch rejected {command}: {answer.get('error', 'it exited')}")
-        return dict(answer)
+        response = json.loads(self._process.stdout.readline() or b"{}")
+        if not response.get("ok"):
+            raise OSError(f"the switch rejected {command}: {response.get('error', 'it exited')}")
+        return dict(response)
 
     def close(self) -> None:
         """Stop the switch. Idempotent."""

@@ -340,8 +340,8 @@ class Nemesis:
         for _ in range(self.rng.randrange(1, 4)):
             url = f"{leader.url}/v1/operator/raft/transfer-leader"
             try:
-                async with asyncio.timeout(5.0), self.cluster.session.post(url) as answer:
-                    statuses.append(answer.status)
+                async with asyncio.timeout(5.0), self.cluster.session.post(url) as response:
+                    statuses.append(response.status)
             except (aiohttp.ClientError, OSError, TimeoutError):
                 statuses.append(0)
             await self._hold(0.3, 1.0)
@@ -408,10 +408,10 @@ class Nemesis:
             return f"{description} never called {call}"
         assert code == DIED_OF_DISK, (code, self.cluster.tails())
         # The node may still have been starting after an earlier fault.
-        said = victim.events("node_must_stop", "node_cannot_start")[-1]["error"]
+        message = victim.events("node_must_stop", "node_cannot_start")[-1]["error"]
         # RocksDB returns "Seen error" for a write that arrives after a sync failed but before the
         # failure is reported.
-        assert re.search("Input/output error|No space left on device|Seen error", said), said
+        assert re.search("Input/output error|No space left on device|Seen error", message), message
         victim.start()
         return description
 

@@ -205,8 +205,8 @@ def run(seed: int) -> None:
                     return
                 *lines, pending = (pending + data).split(b"\n")
                 for line in lines:
-                    answer = _execute(switch, poll, port_of, line)
-                    sys.stdout.write(json.dumps(answer) + "\n")
+                    response = _execute(switch, poll, port_of, line)
+                    sys.stdout.write(json.dumps(response) + "\n")
                     sys.stdout.flush()
                 continue
             if event & (select.EPOLLERR | select.EPOLLHUP):

@@ -66,16 +66,16 @@ class Connection:
                 sent = True
                 writer.write(head.encode() + b"\r\n" + body)
                 await writer.drain()
-                answer = await _read_response(reader)
+                response = await _read_response(reader)
         except (OSError, TimeoutError, EOFError, ValueError) as error:
             self.close()
             raise (NoAnswer if sent else NeverSent)(repr(error)) from error
         except asyncio.CancelledError:
             self.close()
             raise
-        if answer.headers.get("connection", "").lower() == "close":
+        if response.headers.get("connection", "").lower() == "close":
             self.close()
-        return answer
+        return response
 
     async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         made = self._make_socket()

@@ -157,8 +157,8 @@ class Cluster:
     async def status(self, node: Node) -> dict[str, Any] | None:
         """Return a node's Raft statistics from ``/v1/agent/self``, or None if it does not respond."""
         try:
-            async with self.session.get(f"{node.url}/v1/agent/self") as answer:
-                body = await answer.json()
+            async with self.session.get(f"{node.url}/v1/agent/self") as response:
+                body = await response.json()
                 return dict(body["Stats"]["raft"])
         except (aiohttp.ClientError, TimeoutError, OSError):
             return None
@@ -197,8 +197,8 @@ class Cluster:
 
     async def is_ready(self, node: Node) -> bool:
         try:
-            async with self.session.get(f"{node.url}/health/ready") as answer:
-                return answer.status == 200
+            async with self.session.get(f"{node.url}/health/ready") as response:
+                return response.status == 200
         except (aiohttp.ClientError, TimeoutError, OSError):
             return False
 
@@ -227,9 +227,11 @@ class Cluster:
     async def put_once(self, node: Node, key: str, value: str, timeout_s: float) -> bool:
         """Write a key like ``put``, but raise connection errors and timeouts."""
         limit = aiohttp.ClientTimeout(total=timeout_s)
-        async with self.session.put(f"{node.url}/v1/kv/{key}", data=value, timeout=limit) as answer:
-            body = await answer.text()
-            return answer.status == 200 and body == "true"
+        async with self.session.put(
+            f"{node.url}/v1/kv/{key}", data=value, timeout=limit
+        ) as response:
+            body = await response.text()
+            return response.status == 200 and body == "true"
 
     async def write(
         self, node: Node, key: str, value: str, timeout_s: float = START_TIMEOUT_S
@@ -242,34 +244,34 @@ class Cluster:
         await self.until(lambda: self.put(node, key, value), f"{key} is written", timeout_s)
 
     async def get(self, node: Node, key: str, query: str = "") -> str | None:
-        async with self.session.get(f"{node.url}/v1/kv/{key}?raw{query}") as answer:
-            if answer.status == 404:
+        async with self.session.get(f"{node.url}/v1/kv/{key}?raw{query}") as response:
+            if response.status == 404:
                 return None
-            assert answer.status == 200, (answer.status, await answer.text())
-            return await answer.text()
+            assert response.status == 200, (response.status, await response.text())
+            return await response.text()
 
     async def dump(self, node: Node, prefix: str = "") -> dict[str, bytes]:
         """Return all keys and values under a prefix, using a linearizable read."""
         import base64
 
-        async with self.session.get(f"{node.url}/v1/kv/{prefix}?recurse") as answer:
-            if answer.status == 404:
+        async with self.session.get(f"{node.url}/v1/kv/{prefix}?recurse") as response:
+            if response.status == 404:
                 return {}
-            assert answer.status == 200, (answer.status, await answer.text())
+            assert response.status == 200, (response.status, await response.text())
             return {
-                item["Key"]: base64.b64decode(item["Value"] or "") for item in await answer.json()
+                item["Key"]: base64.b64decode(item["Value"] or "") for item in await response.json()
             }
 
     async def members(self, node: Node) -> list[dict[str, Any]]:
-        async with self.session.get(f"{node.url}/v1/operator/raft/configuration") as answer:
-            if answer.status != 200:
+        async with self.session.get(f"{node.url}/v1/operator/raft/configuration") as response:
+            if response.status != 200:
                 return []
-            return list((await answer.json())["Servers"])
+            return list((await response.json())["Servers"])
 
     async def pods(self, node: Node) -> list[dict[str, Any]]:
         headers = {"Accept": "application/json"}
-        async with self.session.get(f"{node.url}/pods", headers=headers) as answer:
-            body = await answer.json()
+        async with self.session.get(f"{node.url}/pods", headers=headers) as response:
+            body = await response.json()
             return list(body["pods"] if isinstance(body, dict) else body)
 
     def tails(self) -> str:
@@ -407,6 +409,6 @@ def check_kept(writers: Writers, found: dict[str, bytes]) -> None:
     """Check that every acknowledged write is present and that no other value appeared unwritten."""
     missing = [key for key in writers.acknowledged if key not in found]
     assert not missing, f"{len(missing)} acknowledged writes are lost: {missing[:5]}"
-    asked = writers.acknowledged | writers.unknown
+    requested = writers.acknowledged | writers.unknown
     for key, value in found.items():
-        assert asked.get(key, "").encode() == value, (key, value)
+        assert requested.get(key, "").encode() == value, (key, value)

@@ -28,9 +28,9 @@ def use_token(made: Cluster, secret: str) -> None:
 async def make(made: Cluster, node: Node, what: str, **members: object) -> dict[str, object]:
     url = f"{node.url}/v1/acl/{what}"
     headers = {"X-Consul-Token": MANAGEMENT}
-    async with made.session.put(url, json=members, headers=headers) as answer:
-        assert answer.status == 200, await answer.text()
-        found: dict[str, object] = await answer.json()
+    async with made.session.put(url, json=members, headers=headers) as response:
+        assert response.status == 200, await response.text()
+        found: dict[str, object] = await response.json()
         return found
 
 
@@ -64,11 +64,11 @@ async def test_acls_are_enabled_without_denying_a_write(tmp_path: Path) -> None:
             before = len(made.events("access_would_be_refused"))
             await restart_all(made, writers, "deny")
             assert len(made.events("access_would_be_refused")) == before, "new ACL warnings"
-        refused = [event for event in made.events("access_refused") if "rules/" in event["lacks"]]
-        assert not refused, "an authorized write was denied"
+        rejected = [event for event in made.events("access_refused") if "rules/" in event["lacks"]]
+        assert not rejected, "an authorized write was denied"
         await digests_equal(made, nobody_else=True)
         check_kept(writers, await made.dump(await made.leader(), "rules/"))
         use_token(made, "")
-        async with made.session.put(f"{made.nodes[2].url}/v1/kv/rules/x", data=b"1") as answer:
-            assert answer.status == 403
+        async with made.session.put(f"{made.nodes[2].url}/v1/kv/rules/x", data=b"1") as response:
+            assert response.status == 403
     print(json.dumps({"acknowledged": len(writers.acknowledged), "lost": 0}))

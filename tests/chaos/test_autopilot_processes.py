@@ -16,8 +16,8 @@ CONFIGURATION = "/v1/operator/autopilot/configuration"
 
 
 async def get(made: Cluster, node: Node, path: str) -> tuple[int, Any]:
-    async with made.session.get(node.url + path) as answer:
-        return answer.status, await answer.json(content_type=None)
+    async with made.session.get(node.url + path) as response:
+        return response.status, await response.json(content_type=None)
 
 
 async def names(made: Cluster, node: Node) -> list[str]:
@@ -29,26 +29,26 @@ async def test_dead_server_is_removed_and_rejoins_as_a_new_member(tmp_path: Path
     async with cluster(tmp_path, 4, flags=flags) as made:
         await made.ready()
         lost, *rest = made.nodes[::-1]
-        asked = rest[0]
+        requested = rest[0]
 
         async def is_healthy() -> bool:
             # A server is unhealthy after 200 ms without contact, so a busy host needs retries.
-            return (await get(made, asked, "/v1/operator/autopilot/health"))[0] == 200
+            return (await get(made, requested, "/v1/operator/autopilot/health"))[0] == 200
 
         await made.until(is_healthy, "all servers are healthy")
-        await made.write(asked, "kept", "1")
-        ids = {member["Node"]: member["ID"] for member in await made.members(asked)}
+        await made.write(requested, "kept", "1")
+        ids = {member["Node"]: member["ID"] for member in await made.members(requested)}
 
         lost.kill()
 
         async def is_unhealthy() -> bool:
-            status, health = await get(made, asked, "/v1/operator/autopilot/health")
+            status, health = await get(made, requested, "/v1/operator/autopilot/health")
             return status == 429 and [s["Name"] for s in health["Servers"] if not s["Healthy"]] == [
                 lost.name
             ]
 
         async def is_gone() -> bool:
-            return lost.name not in await names(made, asked)
+            return lost.name not in await names(made, requested)
 
         await made.until(is_unhealthy, "the killed server is unhealthy")
         await made.until(is_gone, "the killed server is removed", 30)
@@ -56,14 +56,16 @@ async def test_dead_server_is_removed_and_rejoins_as_a_new_member(tmp_path: Path
 
         # Autopilot does not shrink the cluster below three servers.
         rest[-1].kill()
-        await made.until(lambda: _failed(made, asked, rest[-1].name), "a second server has failed")
-        assert len(await names(made, asked)) == 3
+        await made.until(
+            lambda: _failed(made, requested, rest[-1].name), "a second server has failed"
+        )
+        assert len(await names(made, requested)) == 3
         rest[-1].start()
 
         lost.start()
 
         async def is_back() -> bool:
-            members = {m["Node"]: m for m in await made.members(asked)}
+            members = {m["Node"]: m for m in await made.members(requested)}
             found = members.get(lost.name)
             return found is not None and found["Voter"] and found["ID"] != ids[lost.name]
 
@@ -83,10 +85,10 @@ async def test_configuration_and_events_survive_killing_all_nodes(tmp_path: Path
         await made.ready()
         node = made.nodes[0]
         body = '{"CleanupDeadServers":false,"LastContactThreshold":"1s","MaxTrailingLogs":9}'
-        async with made.session.put(node.url + CONFIGURATION, data=body) as answer:
-            assert await answer.text() == "true"
-        async with made.session.put(f"{node.url}/v1/event/fire/deploy", data="v2") as answer:
-            fired = (await answer.json())["ID"]
+        async with made.session.put(node.url + CONFIGURATION, data=body) as response:
+            assert await response.text() == "true"
+        async with made.session.put(f"{node.url}/v1/event/fire/deploy", data="v2") as response:
+            fired = (await response.json())["ID"]
         before = (await get(made, node, CONFIGURATION))[1]
         for one in made.nodes:
             one.kill()

@@ -106,9 +106,9 @@ class Writers:
         key = f"{rng.choice('ab')}/{rng.randrange(4)}"
         kind = rng.random()
         if kind < 0.75:
-            async with session.put(f"{url}/v1/kv/{key}", data=value) as answer:
-                if answer.status == 200:
-                    self.acknowledged.append((int(answer.headers["X-Kvnode-Index"]), key, value))
+            async with session.put(f"{url}/v1/kv/{key}", data=value) as response:
+                if response.status == 200:
+                    self.acknowledged.append((int(response.headers["X-Kvnode-Index"]), key, value))
         elif kind < 0.85:
             await session.delete(f"{url}/v1/kv/{key}")
         elif kind < 0.9:

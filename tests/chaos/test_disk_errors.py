@@ -96,14 +96,14 @@ async def test_killing_all_nodes_at_random_syncs_loses_nothing(tmp_path: Path) -
     """Each node is killed at a different sync while writes are in flight (RC-1)."""
     rng = random.Random(5)
     async with lab_cluster(tmp_path, flags=["--log-entries-max=100"]) as made:
-        for turn in range(ROUNDS):
+        for iteration in range(ROUNDS):
             await healthy(made)
             for node in made.lab_nodes:
                 node.kill()
             numbers = [rng.randrange(2, 60) for _ in made.lab_nodes]
             for node, number in zip(made.lab_nodes, numbers, strict=True):
                 node.start("-e", "trace=fdatasync,fsync", "-e", KILL_AT.format(number))
-            async with Writers(made, 4, f"turn{turn}") as writers:
+            async with Writers(made, 4, f"turn{iteration}") as writers:
                 # After the quorum is lost, the last node may never sync again.
                 deadline = time.monotonic() + 25
                 while sum(node.is_running for node in made.lab_nodes) > 1:
@@ -112,4 +112,4 @@ async def test_killing_all_nodes_at_random_syncs_loses_nothing(tmp_path: Path) -
             for node in made.lab_nodes:
                 node.kill()
                 node.start()
-            await check_everything(made, writers, f"turn{turn}/")
+            await check_everything(made, writers, f"turn{iteration}/")

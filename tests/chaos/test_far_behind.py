@@ -64,8 +64,8 @@ async def test_node_paused_for_12000_small_writes_catches_up(
             stopped.signal(signal.SIGCONT)
 
         async def reads_the_last() -> bool:
-            answer = await made.session.get(f"{stopped.url}/v1/kv/k11999?raw")
-            return answer.status == 200 and await answer.text() == "v"
+            response = await made.session.get(f"{stopped.url}/v1/kv/k11999?raw")
+            return response.status == 200 and await response.text() == "v"
 
         await made.until(reads_the_last, "the resumed node serves reads", 30)
         await made.ready(30)
@@ -75,8 +75,8 @@ async def test_node_paused_for_12000_small_writes_catches_up(
 async def transfer_leadership(made: Cluster, leader: Node, successor: Node) -> None:
     ids = {member["Node"]: member["ID"] for member in await made.members(leader)}
     path = f"/v1/operator/raft/transfer-leader?id={ids[successor.name]}"
-    async with made.session.post(leader.url + path) as answer:
-        await answer.read()
+    async with made.session.post(leader.url + path) as response:
+        await response.read()
 
 
 async def test_new_node_becomes_a_voter_after_9500_small_writes(tmp_path: Path) -> None:
@@ -135,17 +135,19 @@ async def test_stuck_follower_is_not_ready_and_is_reported(tmp_path: Path) -> No
     ):
 
         async def reports_not_ready() -> bool:
-            async with made.session.get(f"{picky.url}/health/ready") as answer:
-                body = await answer.text()
-                return answer.status == 503 and "behind the leader, and not catching up for" in body
+            async with made.session.get(f"{picky.url}/health/ready") as response:
+                body = await response.text()
+                return (
+                    response.status == 503 and "behind the leader, and not catching up for" in body
+                )
 
         async def is_named() -> bool:
             return [event["member"] for event in leader.events("member_stuck")] == [picky.name]
 
         await made.until(reports_not_ready, "the follower is not ready")
         await made.until(is_named, "the leader logs the stuck follower")
-        async with made.session.get(f"{leader.url}/metrics") as answer:
-            lines = [line.split() for line in (await answer.text()).splitlines()]
+        async with made.session.get(f"{leader.url}/metrics") as response:
+            lines = [line.split() for line in (await response.text()).splitlines()]
         name = "kvnode_raft_follower_stuck_seconds"
         stuck = [line[0] for line in lines if line[0].startswith(name) and float(line[1])]
         assert stuck == [f'{name}{{member="{picky.name}"}}']

@@ -28,8 +28,8 @@ REASON = "the volume is nearly full"
 
 async def write(made: LabCluster, node: LabNode, key: str, size: int = 100) -> tuple[int, str]:
     """Write through ``/kv`` and return the response's status and body."""
-    async with made.session.put(f"{node.url}/kv/{key}", data=b"x" * size) as answer:
-        return answer.status, await answer.text()
+    async with made.session.put(f"{node.url}/kv/{key}", data=b"x" * size) as response:
+        return response.status, await response.text()
 
 
 async def until_written(made: LabCluster, node: LabNode, key: str, timeout_s: float) -> None:
@@ -77,9 +77,9 @@ async def fill_and_relieve(made: LabCluster) -> list[str]:
         assert "nothing was stored" in text
         assert await made.get(node, "k3") == "x" * 100
         assert await made.get(node, "refused") is None
-        async with made.session.delete(f"{node.url}/kv/k{number}") as answer:
-            if answer.status != 200:
-                trouble.append(f"{node.name} rejected a delete: {await answer.text()}")
+        async with made.session.delete(f"{node.url}/kv/k{number}") as response:
+            if response.status != 200:
+                trouble.append(f"{node.name} rejected a delete: {await response.text()}")
         if await made.get(node, f"k{number}") is not None:
             trouble.append(f"{node.name} still has k{number}")
         if not await made.is_ready(node):
@@ -105,36 +105,36 @@ async def test_clients_filling_the_volume_never_crash_a_node(
         leader = await made.lab_leader()
         rng = random.Random(3)
         stored: set[str] = set()
-        refused = asyncio.Event()
+        rejected = asyncio.Event()
 
         async def writer(name: str) -> None:
             number = 0
-            while not refused.is_set() and number < 400:
+            while not rejected.is_set() and number < 400:
                 key = f"fill/{name}/{number}"
                 number += 1
                 body = rng.randbytes(100_000)  # does not compress
-                async with made.session.put(f"{leader.url}/kv/{key}", data=body) as answer:
-                    text = await answer.text()
-                    if answer.status == 200:
+                async with made.session.put(f"{leader.url}/kv/{key}", data=body) as response:
+                    text = await response.text()
+                    if response.status == 200:
                         stored.add(key)
                     else:
-                        assert REASON in text, (answer.status, text)
-                        refused.set()
+                        assert REASON in text, (response.status, text)
+                        rejected.set()
 
         await asyncio.gather(*(writer(f"w{n}") for n in range(4)))
-        assert refused.is_set(), f"{len(stored)} writes of 100 kB fit into {MIB} MiB"
+        assert rejected.is_set(), f"{len(stored)} writes of 100 kB fit into {MIB} MiB"
         assert pids(made) == before
         assert all(node.is_running for node in made.lab_nodes)
         for node in made.lab_nodes:
-            async with made.session.get(f"{node.url}/kv/fill/?keys") as answer:
-                assert set(await answer.json()) == stored
+            async with made.session.get(f"{node.url}/kv/fill/?keys") as response:
+                assert set(await response.json()) == stored
 
         async def is_deleted() -> bool:
-            async with made.session.delete(f"{leader.url}/v1/kv/fill/?recurse") as answer:
+            async with made.session.delete(f"{leader.url}/v1/kv/fill/?recurse") as response:
                 # On a busy host, the volume may be so full that the leader must free space first.
-                text = await answer.text()
-                assert answer.status == 200 or REASON in text, (answer.status, text)
-                return answer.status == 200
+                text = await response.text()
+                assert response.status == 200 or REASON in text, (response.status, text)
+                return response.status == 200
 
         await made.until(is_deleted, "the keys are deleted")
         await until_written(made, leader, "after", 60.0)

@@ -35,10 +35,10 @@ async def test_a_node_is_restarted_while_another_is_down(tmp_path: Path) -> None
                 await asyncio.sleep(1.0)
                 await writers.first_after(time.monotonic(), 5.0)
             assert going.is_running
-            async with made.session.get(f"{going.url}/health/ready") as answer:
-                said = await answer.text()
-                assert answer.status == 503
-                assert f"is waiting for {dead.name}" in said
+            async with made.session.get(f"{going.url}/health/ready") as response:
+                text = await response.text()
+                assert response.status == 503
+                assert f"is waiting for {dead.name}" in text
             assert await made.put(going, "still", "served")
             dead.start()
             assert await wait_for_exit(going, 20.0) == 0
@@ -95,6 +95,6 @@ async def test_restarts_fail_no_request(tmp_path: Path) -> None:
                 assert await wait_for_exit(node, 20.0) == 0
                 node.start()
                 await made.ready()
-        refused = [text for text in writers.broken if "ClientConnectorError" in text]
-        assert len(writers.unknown) == len(refused), (writers.unknown, writers.broken)
+        rejected = [text for text in writers.broken if "ClientConnectorError" in text]
+        assert len(writers.unknown) == len(rejected), (writers.unknown, writers.broken)
         check_kept(writers, await made.dump(made.nodes[0], "w/"))

@@ -35,12 +35,12 @@ async def remove(made: Cluster, asked: Node, member: str) -> None:
     while True:
         async with made.session.delete(
             f"{asked.url}/v1/operator/raft/peer", params={"id": member}
-        ) as answer:
-            text = await answer.text()
+        ) as response:
+            text = await response.text()
         # An earlier attempt with an unknown outcome may have succeeded.
-        if answer.status == 200 or (asked_before and "was not found" in text):
+        if response.status == 200 or (asked_before and "was not found" in text):
             return
-        assert time.monotonic() < deadline, (answer.status, text)
+        assert time.monotonic() < deadline, (response.status, text)
         asked_before = True
         await asyncio.sleep(0.1)
 
@@ -232,8 +232,8 @@ async def test_leave_removes_the_node_and_exits_cleanly(tmp_path: Path) -> None:
         leader = await made.leader()
         await made.ready()
         old_id = node_id(leader)
-        async with made.session.put(f"{leader.url}/v1/agent/leave") as answer:
-            assert answer.status == 200
+        async with made.session.put(f"{leader.url}/v1/agent/leave") as response:
+            assert response.status == 200
 
         async def gone() -> bool:
             return not leader.is_running

@@ -29,9 +29,9 @@ async def test_many_large_responses_are_forwarded_by_a_follower(tmp_path: Path) 
                 {"KV": {"Verb": "get-tree", "Key": "large/"}},
             ]
             url = f"{follower.url}/v1/txn"
-            async with made.session.put(url, data=json.dumps(operations)) as answer:
-                assert answer.status == 200, await answer.text()
-                return len((await answer.json())["Results"])
+            async with made.session.put(url, data=json.dumps(operations)) as response:
+                assert response.status == 200, await response.text()
+                return len((await response.json())["Results"])
 
         assert await asyncio.gather(*map(transact, range(20))) == [9] * 20
         assert not made.events("peer_lost", "protocol_violated")
@@ -48,8 +48,8 @@ async def test_write_too_large_for_a_frame_is_rejected_without_a_crash(tmp_path:
                 ("k", 200, "true"),
             ):
                 body = io.BytesIO(bytes(8 << 20))
-                async with made.session.put(f"{node.url}/v1/kv/{key}", data=body) as answer:
-                    assert answer.status == status
-                    assert text in await answer.text()
+                async with made.session.put(f"{node.url}/v1/kv/{key}", data=body) as response:
+                    assert response.status == status
+                    assert text in await response.text()
         await made.ready()
         assert all(node.is_running for node in made.nodes)

@@ -96,17 +96,17 @@ async def kill_leaders(made: Cluster, seconds: float) -> int:
 
 async def final_states_are_seen(made: Cluster, watchers: list[Watcher]) -> None:
     """Check that every watcher reaches the final state after the writes stop."""
-    ask = Asker(made, random.Random(32))
+    send = Asker(made, random.Random(32))
     # let writes with an unknown outcome finish; a node holds them for up to 7 s
     await asyncio.sleep(8.0)
-    final = pairs(await ask.until_answered("GET", "/v1/kv/watched/?recurse"))
+    final = pairs(await send.until_answered("GET", "/v1/kv/watched/?recurse"))
 
     async def all_seen() -> bool:
         return all(watcher.state == under(final, watcher.prefix) for watcher in watchers)
 
     await made.until(all_seen, "every watcher saw the final state", 15.0)
-    assert pairs(await ask.until_answered("GET", "/v1/kv/watched/?recurse")) == final
-    ask.close()
+    assert pairs(await send.until_answered("GET", "/v1/kv/watched/?recurse")) == final
+    send.close()
 
 
 def under(final: dict[str, tuple[str, int]], prefix: str) -> dict[str, tuple[str, int]]:

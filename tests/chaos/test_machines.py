@@ -52,8 +52,8 @@ def ping(
         "    back+=1; best=min(best,time.monotonic()-began)\n"
         "print(back, 1000*best)\n"
     )
-    said = source.run(sys.executable, "-c", script, target.address, str(count), str(wait_s))
-    back, ms = said.split()
+    output = source.run(sys.executable, "-c", script, target.address, str(count), str(wait_s))
+    back, ms = output.split()
     return int(back), float(ms)
 
 

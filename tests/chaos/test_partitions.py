@@ -78,11 +78,11 @@ async def test_partitioned_leader_serves_no_linearizable_read_and_acknowledges_n
         while new is old:
             new = await made.lab_leader()
         await made.write(new, "k", "after")
-        for answer in await early:
-            assert answer is None or answer.status in {500, 503, 504}, answer
-            if answer is not None and answer.status != 504:
-                refused = "retry-after" in answer.headers or b"unknown" in answer.body
-                assert refused or b"timed out" in answer.body, answer
+        for response in await early:
+            assert response is None or response.status in {500, 503, 504}, response
+            if response is not None and response.status != 504:
+                rejected = "retry-after" in response.headers or b"unknown" in response.body
+                assert rejected or b"timed out" in response.body, response
         # Send these after it has stepped down.
         late = await asyncio.gather(
             ask(made, old, "GET", "/v1/kv/k"),
@@ -90,10 +90,10 @@ async def test_partitioned_leader_serves_no_linearizable_read_and_acknowledges_n
             ask(made, old, "PUT", "/v1/kv/k", b"late"),
             ask(made, old, "PUT", "/kv/k", b"late"),
         )
-        for answer, status in zip(late, (500, 503, 500, 503), strict=True):
-            assert answer is not None
-            assert (answer.status, answer.body.strip()) == (status, b"No cluster leader")
-            assert "retry-after" in answer.headers
+        for response, status in zip(late, (500, 503, 500, 503), strict=True):
+            assert response is not None
+            assert (response.status, response.body.strip()) == (status, b"No cluster leader")
+            assert "retry-after" in response.headers
         stale = await ask(made, old, "GET", "/v1/kv/k?stale&raw")
         assert stale is not None
         assert (stale.status, stale.body) == (200, b"before")

@@ -42,9 +42,9 @@ async def test_a_power_cut_of_all_nodes_loses_nothing_acknowledged(tmp_path: Pat
     total = 0
     # Snapshot and compact often, so that some power cuts interrupt these operations.
     async with lab_cluster(tmp_path, volume_mib=64, flags=["--log-entries-max=100"]) as made:
-        for turn in range(ROUNDS):
+        for iteration in range(ROUNDS):
             await healthy(made)
-            async with Writers(made, 6, f"turn{turn}") as writers:
+            async with Writers(made, 6, f"turn{iteration}") as writers:
                 await writers.first_after(0.0, 20.0)
                 await asyncio.sleep(rng.uniform(0.2, 2.0))
                 await asyncio.to_thread(cut_power, made.lab_nodes)
@@ -52,7 +52,7 @@ async def test_a_power_cut_of_all_nodes_loses_nothing_acknowledged(tmp_path: Pat
                 node.start()
             await healthy(made)
             for node in made.lab_nodes:
-                check_kept(writers, await made.dump(node, f"turn{turn}/"))
+                check_kept(writers, await made.dump(node, f"turn{iteration}/"))
             total += len(writers.acknowledged)
         await digests_equal(made)
         check_logs(made)

@@ -51,11 +51,11 @@ async def restore(node: Node, data: bytes) -> bool | None:
         # executed, and the response to the second would not show that.
         session._retry_connection = False
         try:
-            async with session.put(f"{node.url}/v1/snapshot?acls=replace", data=data) as answer:
-                text = await answer.text()
-                if answer.status == 200:
+            async with session.put(f"{node.url}/v1/snapshot?acls=replace", data=data) as response:
+                text = await response.text()
+                if response.status == 200:
                     return True
-                assert answer.status == 500, (answer.status, text)
+                assert response.status == 500, (response.status, text)
                 return False if "No cluster leader" in text else None
         except (aiohttp.ClientError, TimeoutError, OSError):
             return None
@@ -104,9 +104,9 @@ async def test_restore_is_atomic_when_nodes_are_killed(tmp_path: Path) -> None:
         before = 0
         for number in range(1, ROUNDS + 1):
             leader = await made.leader()
-            asked = rng.choice(made.nodes)
-            victims = rng.choice(([leader], [asked], [leader], made.nodes, []))
-            task = asyncio.create_task(restore(asked, generation(number)))
+            target = rng.choice(made.nodes)
+            victims = rng.choice(([leader], [target], [leader], made.nodes, []))
+            task = asyncio.create_task(restore(target, generation(number)))
             await asyncio.sleep(rng.uniform(0.02, 0.7))
             if not victims:
                 task.cancel()  # the client disconnects
@@ -116,9 +116,9 @@ async def test_restore_is_atomic_when_nodes_are_killed(tmp_path: Path) -> None:
             for victim in victims:
                 victim.start()
             await asyncio.wait([task])
-            answer = None if task.cancelled() else task.result()
+            response = None if task.cancelled() else task.result()
             await made.ready()
-            await made.until(partial(is_idle, made, asked), "the restore has ended")
+            await made.until(partial(is_idle, made, target), "the restore has ended")
             # a barrier, in case the restore's final entry is still in flight
             for node in made.nodes:
                 await made.until(partial(made.put, node, "barrier", ""), "a write succeeds")
@@ -127,8 +127,8 @@ async def test_restore_is_atomic_when_nodes_are_killed(tmp_path: Path) -> None:
             assert len(states) == 1, states
             after = states.pop()
             assert after in {before, number}
-            if answer is not None:
-                assert after == (number if answer else before)
+            if response is not None:
+                assert after == (number if response else before)
             done += after == number
             undone += after == before
             before = after

@@ -79,13 +79,13 @@ async def final_reads(cluster: Cluster, load: Workload) -> dict[str, dict[str, A
 
 
 async def _everything(cluster: Cluster, node: Node) -> dict[str, tuple[str, int]]:
-    async with cluster.session.get(f"{node.url}/v1/kv/?recurse") as answer:
-        if answer.status == 404:
+    async with cluster.session.get(f"{node.url}/v1/kv/?recurse") as response:
+        if response.status == 404:
             return {}
-        assert answer.status == 200, (node.name, answer.status, await answer.text())
+        assert response.status == 200, (node.name, response.status, await response.text())
         return {
             item["Key"]: (base64.b64decode(item["Value"] or "").decode(), int(item["ModifyIndex"]))
-            for item in await answer.json()
+            for item in await response.json()
         }
 
 
@@ -93,10 +93,10 @@ def check_ledger(load: Workload, found: dict[str, tuple[str, int]], where: str) 
     """Check that all acknowledged ledger writes are present, and only attempted ones (RC-1)."""
     lost = [key for key in load.ledger if key not in found]
     assert not lost, f"{where}: {len(lost)} acknowledged writes are lost: {lost[:5]}"
-    asked = load.ledger | load.in_doubt
+    requested = load.ledger | load.in_doubt
     for key, (value, _) in found.items():
         if key.startswith("w/"):
-            assert asked.get(key) == value, f"{where}: {key} holds {value!r:.80}"
+            assert requested.get(key) == value, f"{where}: {key} holds {value!r:.80}"
 
 
 def check_listings(listings: Sequence[Listing], operations: Sequence[Operation]) -> None:

@@ -195,13 +195,13 @@ class _Client:
         key = self._key()
         pending = self._call("read", key)
         style = self._rng.choice(("/v1/kv/{}", "/v1/kv/{}?raw", "/v1/kv/{}?consistent", "/kv/{}"))
-        answer = await self._request("GET", style.format(key), pending)
-        if answer is None:
+        response = await self._request("GET", style.format(key), pending)
+        if response is None:
             return False
-        if answer.status == 404:
+        if response.status == 404:
             pending.ok(time.monotonic())
             return True
-        value, index = _value_of(answer, v1=style in {"/v1/kv/{}", "/v1/kv/{}?consistent"})
+        value, index = _value_of(response, v1=style in {"/v1/kv/{}", "/v1/kv/{}?consistent"})
         self._seen[key] = index
         pending.ok(time.monotonic(), value=value, index=index)
         return True
@@ -226,14 +226,14 @@ class _Client:
         v1 = self._rng.random() < 0.5
         target = f"{'/v1' if v1 else ''}/kv/{key}" + ("" if cas is None else f"?cas={cas}")
         method = "DELETE" if kind == "delete" else self._rng.choice(("PUT", "PUT", "POST"))
-        answer = await self._request(method, target, pending, (value or "").encode())
-        if answer is None:
+        response = await self._request(method, target, pending, (value or "").encode())
+        if response is None:
             return False
-        applied = answer.body == b"true" if v1 else answer.status == 200
+        applied = response.body == b"true" if v1 else response.status == 200
         now = time.monotonic()
-        pending.ok(now, applied=applied, index=answer.index)
+        pending.ok(now, applied=applied, index=response.index)
         if applied:
-            self._seen[key] = answer.index
+            self._seen[key] = response.index
             self._load.acknowledged.append((pending.called, now))
         return True
 
@@ -242,11 +242,11 @@ class _Client:
         self._sequence += 1
         key, value = f"w/{self._name}/{self._sequence}", self._value()
         called = time.monotonic()
-        answer = await self._request("PUT", f"/v1/kv/{key}", None, value.encode(), key)
-        if answer is None:
+        response = await self._request("PUT", f"/v1/kv/{key}", None, value.encode(), key)
+        if response is None:
             return False
-        if answer.body != b"true":
-            load.surprises.append(f"{key}: a plain write returned {answer.body!r}")
+        if response.body != b"true":
+            load.surprises.append(f"{key}: a plain write returned {response.body!r}")
         load.ledger[key] = value
         load.acknowledged.append((called, time.monotonic()))
         return True
@@ -254,10 +254,10 @@ class _Client:
     async def _list(self) -> bool:
         """Read all keys of the epoch in one request."""
         epoch, called = self._load.epochs, time.monotonic()
-        answer = await self._request("GET", f"/v1/kv/h{epoch}/?recurse", None)
-        if answer is None:
+        response = await self._request("GET", f"/v1/kv/h{epoch}/?recurse", None)
+        if response is None:
             return False
-        items = json.loads(answer.body) if answer.status == 200 else []
+        items = json.loads(response.body) if response.status == 200 else []
         found = {item["Key"]: item for item in items}
         now = time.monotonic()
         for key in shared_keys(epoch):
@@ -274,10 +274,10 @@ class _Client:
     async def _names(self) -> bool:
         """List the epoch's key names, and record each absent key as a read of a missing key."""
         epoch, called = self._load.epochs, time.monotonic()
-        answer = await self._request("GET", f"/kv/h{epoch}/?keys", None)
-        if answer is None:
+        response = await self._request("GET", f"/kv/h{epoch}/?keys", None)
+        if response is None:
             return False
-        names = set(json.loads(answer.body))
+        names = set(json.loads(response.body))
         now = time.monotonic()
         for key in shared_keys(epoch):
             if key not in names:
@@ -286,11 +286,11 @@ class _Client:
 
     async def _stale(self) -> bool:
         """Do a stale read. The value may be old, but some client must have written it."""
-        answer = await self._request("GET", f"/v1/kv/{self._key()}?stale", None)
-        if answer is None:
+        response = await self._request("GET", f"/v1/kv/{self._key()}?stale", None)
+        if response is None:
             return False
-        if answer.status == 200:
-            value, _ = _value_of(answer, v1=True)
+        if response.status == 200:
+            value, _ = _value_of(response, v1=True)
             if value not in self._load._attempted_values:
                 self._load.surprises.append(f"a stale read showed {value!r:.80}")
         return True
@@ -299,12 +299,12 @@ class _Client:
         """Delete the epoch's keys recursively, and record one delete per key at the same index."""
         epoch = self._load.epochs
         pendings = [self._call("delete", key) for key in shared_keys(epoch)]
-        answer = await self._request("DELETE", f"/v1/kv/h{epoch}/?recurse", pendings)
-        if answer is None:
+        response = await self._request("DELETE", f"/v1/kv/h{epoch}/?recurse", pendings)
+        if response is None:
             return False
         now = time.monotonic()
         for pending in pendings:
-            pending.ok(now, applied=True, index=answer.index)
+            pending.ok(now, applied=True, index=response.index)
         self._load.acknowledged.append((pendings[0].called, now))
         return True
 
@@ -323,7 +323,7 @@ class _Client:
         node = self._node
         try:
             connection = self._connection(node)
-            answer = await connection.request(method, target, body, timeout_s=TIMEOUT_S)
+            response = await connection.request(method, target, body, timeout_s=TIMEOUT_S)
         except NeverSent:
             for call in calls:
                 call.failed()
@@ -331,18 +331,18 @@ class _Client:
         except NoAnswer:
             self._record_unknown(calls, ledger_key, body)
             return None
-        outcome = _classify(method, target, answer)
+        outcome = _classify(method, target, response)
         if outcome == "ok":
-            return answer
-        text = answer.body.decode(errors="replace").strip()
-        self._load.refusals[f"{answer.status} {text[:100]}"] += 1
+            return response
+        text = response.body.decode(errors="replace").strip()
+        self._load.refusals[f"{response.status} {text[:100]}"] += 1
         if outcome == "refused":
             for call in calls:
                 call.failed()
         else:
             if outcome == "surprise":
                 self._load.surprises.append(
-                    f"{method} {target} -> {node.name}: {answer.status} {text[:200]}"
+                    f"{method} {target} -> {node.name}: {response.status} {text[:200]}"
                 )
             self._record_unknown(calls, ledger_key, body)
         return None

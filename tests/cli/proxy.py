@@ -29,10 +29,10 @@ def proxied(node: str, below: str = "/consul") -> Iterator[str]:
             connection = HTTPConnection(urlsplit(node).netloc, timeout=20)
             try:
                 connection.request(self.command, self.path.removeprefix(below), body)
-                answer = connection.getresponse()
-                content = answer.read()
-                heads = [(n, v) for n, v in answer.getheaders() if n.lower() not in _HOP_HEADERS]
-                self._respond(answer.status, heads, content)
+                response = connection.getresponse()
+                content = response.read()
+                heads = [(n, v) for n, v in response.getheaders() if n.lower() not in _HOP_HEADERS]
+                self._respond(response.status, heads, content)
             finally:
                 connection.close()
 

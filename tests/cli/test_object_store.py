@@ -118,10 +118,10 @@ def test_errors_give_the_reason_without_the_secret(
     assert run("save", "s3://backups").exit_code == 2
     assert run("save", "--keep", "2", "s3://backups/one.snap").exit_code == 2
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "another")
-    refused = run("save", "s3://backups/two.snap")
-    assert refused.exit_code == 1
-    assert "signature" in refused.stderr
-    assert "another" not in refused.output
+    rejected = run("save", "s3://backups/two.snap")
+    assert rejected.exit_code == 1
+    assert "signature" in rejected.stderr
+    assert "another" not in rejected.output
     monkeypatch.delenv("AWS_ACCESS_KEY_ID")
     assert "no credentials" in run("save", "s3://backups/two.snap").stderr
 
@@ -281,9 +281,9 @@ def test_backup_and_restore_jobs_of_the_chart(
     )
     forgetful.chmod(0o755)
     environment["PATH"] = f"{tmp_path}:{environment['PATH']}"
-    said = job("restore.sh")
-    assert said.count("Restored snapshot") == 1
-    assert "already restored from jobs" in said
+    result = job("restore.sh")
+    assert result.count("Restored snapshot") == 1
+    assert "already restored from jobs" in result
     for key, value in (("s3/jobs", "kept"), ("s3/later", "1")):
         get = ["kv", "get", "--http-addr", environment["KVNODE_HTTP_ADDR"], key]
         assert CliRunner().invoke(app, get).stdout.strip() == value

@@ -113,7 +113,7 @@ async def test_running_watcher_waits_for_a_prefix_that_it_needs_later(
     wider = {"Name": "render", "Rules": 'key_prefix "" { policy = "read" }'}
     monkeypatch.setattr(key_watcher, "SETTLE_S", 0.01)
     monkeypatch.setattr(
-        key_watcher, "say", lambda _: put(address, f"acl/policy/{policy['ID']}", wider)
+        key_watcher, "print_message", lambda _: put(address, f"acl/policy/{policy['ID']}", wider)
     )
     async with KvnodeClient(address, token=secret) as client:
         follower = KeyWatcher(client, lasting=True)

@@ -49,9 +49,9 @@ def scripted_handler(*answers: web.Response) -> tuple[Handler, list[web.Request]
 
     async def handler(request: web.Request) -> web.StreamResponse:
         await request.read()
-        answer = answers[min(len(seen), len(answers) - 1)]
+        response = answers[min(len(seen), len(answers) - 1)]
         seen.append(request)
-        return web.Response(body=answer.body, status=answer.status, headers=answer.headers)
+        return web.Response(body=response.body, status=response.status, headers=response.headers)
 
     return handler, seen
 
@@ -129,11 +129,11 @@ async def test_a_missing_key_is_none_and_keeps_its_index() -> None:
     }  # fmt: skip
     handler, seen = scripted_handler(web.Response(status=404, headers=headers))
     async with serving(handler) as url, client(url) as kv:
-        answer = await kv.read("x", consistency="stale", index=7, wait_s=1.5)
+        response = await kv.read("x", consistency="stale", index=7, wait_s=1.5)
         assert await kv.list("x") == ()
         assert await kv.keys("x", separator="/") == ()
-    assert (answer.value, answer.index, answer.known_leader) == (None, 7, True)
-    assert (answer.last_contact_ms, answer.node) == (12, "kvnode-1")
+    assert (response.value, response.index, response.known_leader) == (None, 7, True)
+    assert (response.last_contact_ms, response.node) == (12, "kvnode-1")
     assert seen[0].query_string == "stale=&index=7&wait=1500ms"
     assert seen[2].query_string == "keys=&separator=/"
 
@@ -326,14 +326,14 @@ async def test_timeout_mentions_an_earlier_missing_leader(writing: bool) -> None
     """A node without a leader holds each attempt for seven seconds, so the last attempt usually times
     out.
     """
-    refused, _ = scripted_handler(web.Response(status=503, text="No cluster leader"))
+    rejected, _ = scripted_handler(web.Response(status=503, text="No cluster leader"))
     requests = 0
 
     async def handler(request: web.Request) -> web.StreamResponse:
         nonlocal requests
         requests += 1
         if requests == 1:
-            return await refused(request)
+            return await rejected(request)
         await asyncio.sleep(30)
         raise AssertionError
 
@@ -473,7 +473,7 @@ async def test_stale_read_without_a_leader_moves_later_requests_to_the_next_addr
     )
     async with serving(cut_off) as one, serving(healthy) as two, KvnodeClient([one, two]) as client:
         found = [await client.read("a", consistency="stale") for _ in range(3)]
-    assert [answer.known_leader for answer in found] == [False, True, True]
+    assert [response.known_leader for response in found] == [False, True, True]
     assert (len(first), len(second)) == (1, 2)
 
 

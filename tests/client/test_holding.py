@@ -52,14 +52,14 @@ async def test_lock_acquired_during_cancellation_is_released(
     kv: KvnodeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise the lock would be unavailable for the lock-delay."""
-    ask = kv.requester.ask
+    send = kv.requester.ask
 
     async def hold() -> None:
         async with kv.lock("deploy"):
             raise AssertionError
 
     async def ask_and_give_up(method: str, path: str, query: Query = (), **options: Any) -> Reply:
-        reply = await ask(method, path, query, **options)
+        reply = await send(method, path, query, **options)
         if "acquire" in dict(query):
             waiting.cancel()
         return reply
@@ -196,12 +196,12 @@ async def test_slow_session_creation_is_followed_by_a_renewal(
     kv: KvnodeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Creation is slow while the cluster has no leader, which uses up part of the TTL."""
-    ask = kv.requester.ask
+    send = kv.requester.ask
 
     async def ask_late(method: str, path: str, **options: Any) -> Reply:
         if path.endswith("/create"):
             await asyncio.sleep(0.6)
-        return await ask(method, path, **options)
+        return await send(method, path, **options)
 
     monkeypatch.setattr(kv.requester, "ask", ask_late)
     lease = Lease(kv, name="", ttl_s=1.5, delete=False, lock_delay_s=0)

@@ -145,9 +145,9 @@ async def test_counters(kv: KvnodeClient) -> None:
 async def test_key_expires_after_its_ttl(kv: KvnodeClient) -> None:
     # a stall counts for at most one second, so the key is still there
     await kv.put("a", "1", ttl_s=2)
-    answer = await kv.read("a")
-    assert answer.value is not None
-    assert (await kv.read("a", index=answer.index, wait_s=10)).value is None
+    response = await kv.read("a")
+    assert response.value is not None
+    assert (await kv.read("a", index=response.index, wait_s=10)).value is None
 
 
 async def test_copies_and_moves(kv: KvnodeClient) -> None:

@@ -98,8 +98,8 @@ async def test_commands_log_in_too(
     monkeypatch.setenv("KVNODE_HTTP_ADDR", f"127.0.0.1:{ruled.node.server.port}")
     monkeypatch.setenv("KVNODE_AUTH_TOKEN_FILE", str(tmp_path / "token"))
     command = ["kv", "put", "shop/a", "1"]
-    refused = await asyncio.to_thread(CliRunner().invoke, app, command)
-    assert "Permission denied" in refused.output
+    rejected = await asyncio.to_thread(CliRunner().invoke, app, command)
+    assert "Permission denied" in rejected.output
     done = await asyncio.to_thread(CliRunner().invoke, app, [*command, "--auth-method", "m"])
     assert done.exit_code == 0, done.output
     assert await tokens(ruled) == []

@@ -73,12 +73,12 @@ def test_changes_come_as_an_iterator(kv: SyncKvnodeClient) -> None:
 
 
 def test_a_lost_lock_ends_its_block_with_an_error(kv: SyncKvnodeClient) -> None:
-    told = threading.Event()
+    reported = threading.Event()
 
     def lose() -> None:
-        with kv.lock("deploy", on_lost=told.set) as lock:
+        with kv.lock("deploy", on_lost=reported.set) as lock:
             kv.delete(lock.key)
-            assert told.wait(10)
+            assert reported.wait(10)
             with pytest.raises(LockLost):
                 lock.check()
 

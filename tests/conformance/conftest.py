@@ -167,10 +167,10 @@ def consul(tmp_path: Path, consul_settings: dict[str, object]) -> Iterator[Wire]
 async def _started(wire: Wire) -> None:
     while True:
         try:
-            answer = await wire("PUT", "/v1/kv/ready", b"1")
-            if answer.body == b"true":
+            response = await wire("PUT", "/v1/kv/ready", b"1")
+            if response.body == b"true":
                 await wire("DELETE", "/v1/kv/ready")
-            if answer.status in {200, 403}:  # with ACLs, the write is denied
+            if response.status in {200, 403}:  # with ACLs, the write is denied
                 return
         except OSError:
             pass

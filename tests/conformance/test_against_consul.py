@@ -54,18 +54,18 @@ class Side:
     async def ask(self, method: str, target: str, body: bytes) -> tuple[WireResponse, object]:
         # "@key" stands for the index that this system has given to the key.
         concrete = re.sub(r"@(\w+)", lambda match: str(self.current.get(match[1], 1)), target)
-        answer = await self.wire(method, concrete, body)
-        headers = {n: v for n, v in answer.headers.items() if n in COMPARED}
+        response = await self.wire(method, concrete, body)
+        headers = {n: v for n, v in response.headers.items() if n in COMPARED}
         if "x-consul-index" in headers:
             headers["x-consul-index"] = str(self.rename(int(headers["x-consul-index"])))
-        text = answer.body
+        text = response.body
         if headers.get("content-type") == "application/json":
             text = re.sub(
                 rb'"(CreateIndex|ModifyIndex)": ?(\d+)',
                 lambda match: b"%b %d" % (match[1], self.rename(int(match[2]))),
                 text,
             )
-        return answer, (answer.status, headers, text)
+        return response, (response.status, headers, text)
 
 
 def wanted_difference(
@@ -200,7 +200,7 @@ async def test_random_requests_get_the_same_responses(consul: Wire, ours: Wire, 
         if method == "PUT" and theirs.body == b"true":
             for side in sides:
                 name = target.split("?")[0].removeprefix("/v1/kv/")
-                answer = await side.wire("GET", f"/v1/kv/{name}")
-                side.current[name] = answer.json[0]["ModifyIndex"]
+                response = await side.wire("GET", f"/v1/kv/{name}")
+                side.current[name] = response.json[0]["ModifyIndex"]
     await sides[0].wire.close()
     assert not differences, f"{len(differences)} differences\n" + "\n".join(differences[:10])

@@ -18,12 +18,12 @@ async def test_value_size_limit_is_512_kib(kv: Kv) -> None:
     limit = 512 * KIB
     assert (await kv.put("a", b"x" * limit)).body == b"true"
     assert len((await kv.get("a", "raw")).body) == limit
-    answer = await kv.put("b", b"x" * (limit + 1))
-    assert answer.status == 413
-    assert answer.text.startswith(
+    response = await kv.put("b", b"x" * (limit + 1))
+    assert response.status == 413
+    assert response.text.startswith(
         "Request body(524289 bytes) too large, max size: 524288 bytes. See "
     )
-    assert answer.headers["connection"] == "close"
+    assert response.headers["connection"] == "close"
     assert (await kv.get("b")).status == 404
 
 
@@ -43,24 +43,24 @@ async def test_chunks_count_against_the_limit(kv: Kv) -> None:
     writer.write(head.encode())
     for _ in range(10):
         writer.write(chunk)
-    answer = await read_wire_response(reader)
-    assert answer.status == 413
-    assert answer.text.startswith("Request body too large, max size: 524288 bytes. See ")
+    response = await read_wire_response(reader)
+    assert response.status == 413
+    assert response.text.startswith("Request body too large, max size: 524288 bytes. See ")
     writer.close()
     assert (await kv.get("a")).status == 404
 
 
 async def test_invalid_query_is_reported_before_the_body_size(kv: Kv) -> None:
-    answer = await kv.put("a", b"x" * 600 * KIB, "cas=1&acquire=2")
-    assert (answer.status, answer.text) == (400, "Conflicting flags: acquire=2&cas=1\n")
+    response = await kv.put("a", b"x" * 600 * KIB, "cas=1&acquire=2")
+    assert (response.status, response.text) == (400, "Conflicting flags: acquire=2&cas=1\n")
 
 
 async def test_keys_up_to_4_kib(kv: Kv) -> None:
     key = "k" * (4 * KIB - len(kv.prefix))
     assert (await kv.put(key, "1")).body == b"true"
     assert (await kv.get(key, "raw")).body == b"1"
-    answer = await kv.put(key + "k", "1")
-    assert (answer.status, answer.text) == (
+    response = await kv.put(key + "k", "1")
+    assert (response.status, response.text) == (
         400,
         "Key is too long (4097 > 4096 bytes). The setting is key_bytes_max.",
     )
@@ -89,13 +89,13 @@ async def test_every_combination_of_parameters_gets_a_response(kv: Kv) -> None:
             continue  # a future index would block, as it should
         method = chance.choice(["GET", "PUT", "DELETE"])
         query = query.replace("index=1", "index=0").replace("index=99999999999999999999", "index=x")
-        answer = await kv.wire(method, kv.path("a", query), b"v" if method == "PUT" else b"")
-        assert answer.status in {200, 400, 404, 500}, (method, query, answer)
-        if answer.status == 500:
-            assert answer.text != "internal error", (method, query)
+        response = await kv.wire(method, kv.path("a", query), b"v" if method == "PUT" else b"")
+        assert response.status in {200, 400, 404, 500}, (method, query, response)
+        if response.status == 500:
+            assert response.text != "internal error", (method, query)
         stored = (await kv.get("a")).status == 200
         if stored:
-            assert (method, answer.body.strip()) == ("PUT", b"true"), (method, query, answer)
+            assert (method, response.body.strip()) == ("PUT", b"true"), (method, query, response)
             await kv.delete("a")
 
 
@@ -125,8 +125,8 @@ async def test_every_combination_of_parameters_gets_a_response(kv: Kv) -> None:
 async def test_unusual_request_targets_get_a_response(wire: Wire, target: bytes) -> None:
     reader, writer = await wire.connect()
     writer.write(b"GET " + target + b" HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
-    answer = await asyncio.wait_for(read_wire_response(reader), 5)
-    assert answer.status in {200, 301, 400, 404}, answer
+    response = await asyncio.wait_for(read_wire_response(reader), 5)
+    assert response.status in {200, 301, 400, 404}, response
     writer.close()
 
 
@@ -156,8 +156,8 @@ async def test_a_missing_host_is_400(wire: Wire) -> None:
     """RFC 9112 §3.2 requires this, and Go's server does the same."""
     reader, writer = await wire.connect()
     writer.write(b"GET /v1/kv/a HTTP/1.1\r\n\r\n")
-    answer = await read_wire_response(reader)
-    assert (answer.status, answer.headers["connection"]) == (400, "close")
+    response = await read_wire_response(reader)
+    assert (response.status, response.headers["connection"]) == (400, "close")
     writer.close()
 
 
@@ -172,8 +172,8 @@ async def test_http_1_0_is_served(kv: Kv) -> None:
 async def test_a_gzipped_body_is_stored_as_sent(kv: Kv) -> None:
     """The node stores the bytes and ignores ``Content-Encoding``."""
     body = b"\x1f\x8b\x08not really gzip"
-    answer = await kv.wire("PUT", kv.path("a"), body, {"Content-Encoding": "gzip"})
-    assert answer.body == b"true"
+    response = await kv.wire("PUT", kv.path("a"), body, {"Content-Encoding": "gzip"})
+    assert response.body == b"true"
     assert (await kv.get("a", "raw")).body == body
 
 

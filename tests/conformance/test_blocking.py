@@ -46,17 +46,17 @@ async def test_a_key_wakes_when_it_changes(kv: Kv, other: Wire) -> None:
     await kv.put("b", "unrelated")
     assert await parked.still_waits(kv)
     await kv.put("a", "2")
-    answer = await parked.answer()
-    assert answer.status == 200
-    assert answer.json[0]["Value"] == "Mg=="
-    assert answer.index == answer.json[0]["ModifyIndex"] > index
+    response = await parked.answer()
+    assert response.status == 200
+    assert response.json[0]["Value"] == "Mg=="
+    assert response.index == response.json[0]["ModifyIndex"] > index
 
 
 async def test_query_with_an_old_index_returns_immediately(kv: Kv) -> None:
     await kv.put("a", "1")
     index = (await kv.get("a")).index
-    answer = await asyncio.wait_for(kv.get("a", f"index={index - 1}&{LONG}"), 10)
-    assert answer.index == index
+    response = await asyncio.wait_for(kv.get("a", f"index={index - 1}&{LONG}"), 10)
+    assert response.index == index
 
 
 async def test_index_zero_never_waits(kv: Kv) -> None:
@@ -78,10 +78,10 @@ async def test_timeout_returns_the_current_state(kv: Kv) -> None:
     await kv.put("a", "1")
     index = (await kv.get("a")).index
     began = time.monotonic()
-    answer = await kv.get("a", f"index={index}&{SHORT}")
+    response = await kv.get("a", f"index={index}&{SHORT}")
     assert time.monotonic() - began >= 0.3
-    assert answer.status == 200
-    assert answer.index == index
+    assert response.status == 200
+    assert response.index == index
 
 
 async def test_future_index_blocks_until_the_timeout(kv: Kv, other: Wire) -> None:
@@ -90,9 +90,9 @@ async def test_future_index_blocks_until_the_timeout(kv: Kv, other: Wire) -> Non
     began = time.monotonic()
     parked = PendingQuery(other, kv.path("a", f"index={index + 10_000}&wait=300ms"))
     await kv.put("a", "2")
-    answer = await parked.answer()
+    response = await parked.answer()
     assert time.monotonic() - began >= 0.3, "the write must not wake the query"
-    assert answer.index < index + 10_000
+    assert response.index < index + 10_000
 
 
 async def test_a_deleted_key_wakes_with_404_and_the_deletes_index(kv: Kv, other: Wire) -> None:
@@ -101,9 +101,9 @@ async def test_a_deleted_key_wakes_with_404_and_the_deletes_index(kv: Kv, other:
     parked = PendingQuery(other, kv.path("a", f"index={index}&{LONG}"))
     assert await parked.still_waits(kv)
     await kv.delete("a")
-    answer = await parked.answer()
-    assert answer.status == 404
-    assert answer.index > index
+    response = await parked.answer()
+    assert response.status == 404
+    assert response.index > index
 
 
 async def test_missing_key_wakes_only_when_it_is_created(kv: Kv, other: Wire) -> None:
@@ -125,10 +125,10 @@ async def test_a_prefix_wakes_on_any_change_under_it(kv: Kv, other: Wire, shape:
     await kv.put("q", "unrelated")
     assert await parked.still_waits(kv)
     await kv.put("p/b", "2")
-    answer = await parked.answer()
-    assert answer.status == 200
-    assert len(answer.json) == 2
-    assert answer.index > index
+    response = await parked.answer()
+    assert response.status == 200
+    assert len(response.json) == 2
+    assert response.index > index
 
 
 async def test_an_empty_prefix_result_wakes_only_for_its_prefix(kv: Kv, other: Wire) -> None:
@@ -153,9 +153,9 @@ async def test_deleting_the_tree_wakes_the_key_and_the_prefix(
     key = PendingQuery(third, kv.path("p/a", f"index={index}&{LONG}"))
     assert await prefix.still_waits(kv)
     await kv.delete("p/", "recurse")
-    for answer in (await prefix.answer(), await key.answer()):
-        assert answer.status == 404
-        assert answer.index > index
+    for response in (await prefix.answer(), await key.answer()):
+        assert response.status == 404
+        assert response.index > index
     await third.close()
 
 
@@ -166,9 +166,9 @@ async def test_every_consistency_mode_supports_blocking(kv: Kv, other: Wire, mod
     parked = PendingQuery(other, kv.path("a", f"{mode}&index={index}&{LONG}"))
     assert await parked.still_waits(kv)
     await kv.put("a", "2")
-    answer = await parked.answer()
-    assert answer.headers["x-consul-effective-consistency"] == mode
-    assert answer.json[0]["Value"] == "Mg=="
+    response = await parked.answer()
+    assert response.headers["x-consul-effective-consistency"] == mode
+    assert response.json[0]["Value"] == "Mg=="
 
 
 async def test_raw_read_supports_blocking(kv: Kv, other: Wire) -> None:

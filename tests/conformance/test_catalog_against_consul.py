@@ -34,21 +34,21 @@ class RegistrySide(Side):
     """One of the compared systems, without the data that identifies its server."""
 
     async def ask(self, method: str, target: str, body: bytes) -> tuple[WireResponse, object]:
-        answer = await self.wire(method, target, body)
-        headers = {n: v for n, v in answer.headers.items() if n in COMPARED}
-        text = answer.body
-        if answer.status == 200 and headers.get("content-type") == "application/json":
-            document = without_servers(answer.json)
+        response = await self.wire(method, target, body)
+        headers = {n: v for n, v in response.headers.items() if n in COMPARED}
+        text = response.body
+        if response.status == 200 and headers.get("content-type") == "application/json":
+            document = without_servers(response.json)
             if "passing" in target and isinstance(document, list):
                 # Consul replaces a failing instance by the last one, which changes the order.
                 document.sort(key=lambda item: json.dumps(item.get("Service")))
             text = json.dumps(document, separators=(",", ":")).encode()
             text = INDEX.sub(lambda match: b"%b %d" % (match[1], self.rename(int(match[2]))), text)
-        if answer.status >= 400:  # Consul reports index 1 and no known leader
+        if response.status >= 400:  # Consul reports index 1 and no known leader
             headers = {n: v for n, v in headers.items() if not n.startswith("x-consul-")}
         if "x-consul-index" in headers:
             headers["x-consul-index"] = str(self.rename(int(headers["x-consul-index"])))
-        return answer, (answer.status, headers, text)
+        return response, (response.status, headers, text)
 
 
 def without_servers(document: Any) -> Any:

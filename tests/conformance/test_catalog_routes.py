@@ -32,9 +32,9 @@ class Agent:
         return await self._wire("PUT", path, body)
 
     async def get(self, path: str) -> Any:
-        answer = await self._wire("GET", path)
-        assert answer.status == 200, answer.text
-        return answer.json
+        response = await self._wire("GET", path)
+        assert response.status == 200, response.text
+        return response.json
 
     async def clean(self) -> None:
         for service in self._services:
@@ -50,10 +50,10 @@ async def agent(wire: Wire) -> AsyncIterator[Agent]:
 
 async def test_the_servers_are_nodes_of_the_catalog(agent: Agent, wire: Wire) -> None:
     """Consul's test harnesses wait for this before they start."""
-    answer = await wire("GET", "/v1/catalog/nodes")
-    assert answer.index >= 2
-    assert answer.headers["x-consul-knownleader"] == "true"
-    assert list(answer.json[0]) == [
+    response = await wire("GET", "/v1/catalog/nodes")
+    assert response.index >= 2
+    assert response.headers["x-consul-knownleader"] == "true"
+    assert list(response.json[0]) == [
         "ID", "Node", "Address", "Datacenter", "TaggedAddresses", "Meta", "CreateIndex",
         "ModifyIndex",
     ]  # fmt: skip
@@ -66,10 +66,10 @@ async def test_the_servers_are_nodes_of_the_catalog(agent: Agent, wire: Wire) ->
 
 
 async def test_service_lifecycle(agent: Agent) -> None:
-    answer = await agent.register(
+    response = await agent.register(
         "life", ID="l/1", Port=80, Tags=["a"], Check={"TTL": LONG}, enable_tag_override=True
     )
-    assert (answer.status, answer.body) == (200, b"")
+    assert (response.status, response.body) == (200, b"")
     assert (await agent.get("/v1/agent/services"))["l/1"]["EnableTagOverride"] is True
     check = (await agent.get("/v1/agent/checks"))["service:l/1"]
     assert (check["Status"], check["Type"], check["Definition"]) == ("critical", "ttl", {})
@@ -114,8 +114,8 @@ async def test_invalid_registration_is_rejected(
     agent: Agent, wire: Wire, path: str, body: str, status: int, text: str
 ) -> None:
     before = (await wire("GET", "/v1/catalog/services")).index
-    answer = await agent.put(f"/v1/agent/{path}", body)
-    assert (answer.status, answer.text) == (status, text)
+    response = await agent.put(f"/v1/agent/{path}", body)
+    assert (response.status, response.text) == (status, text)
     assert (await wire("GET", "/v1/catalog/services")).index == before
 
 
@@ -143,8 +143,8 @@ async def test_agent_service_health_is_reported_by_status_code(agent: Agent, wir
     await agent.register("coded", ID="h1", Check={"TTL": LONG, "Status": "passing"})
     for report, status in (("pass", 200), ("warn", 429), ("fail", 503)):
         await agent.put(f"/v1/agent/check/{report}/service:h1")
-        answer = await wire("GET", "/v1/agent/health/service/id/h1")
-        assert answer.status == status
+        response = await wire("GET", "/v1/agent/health/service/id/h1")
+        assert response.status == status
         assert (await wire("GET", "/v1/agent/health/service/name/coded")).status == status
     assert (await wire("GET", "/v1/agent/health/service/id/none")).status == 404
 
@@ -162,8 +162,8 @@ async def test_session_is_invalidated_when_its_check_fails(agent: Agent, wire: W
     [pair] = await agent.get("/v1/kv/bound/lock")
     assert "Session" not in pair
     assert pair["ModifyIndex"] == check["ModifyIndex"]
-    refused = await agent.put("/v1/session/create", body)
-    assert (refused.status, refused.text) == (500, "Check 'service:b1' is in critical state")
+    rejected = await agent.put("/v1/session/create", body)
+    assert (rejected.status, rejected.text) == (500, "Check 'service:b1' is in critical state")
     await wire("DELETE", "/v1/kv/bound/lock")
 
 
@@ -183,23 +183,23 @@ async def test_a_service_wakes_for_its_own_changes_only(
     done, _ = await asyncio.wait([waiting], timeout=0.2)
     assert not done
     await agent.put("/v1/agent/check/warn/service:w1")
-    answer = await asyncio.wait_for(waiting, 10)
-    assert answer.index > index
-    assert answer.json[0]["Checks"][-1]["Status"] == "warning"
+    response = await asyncio.wait_for(waiting, 10)
+    assert response.index > index
+    assert response.json[0]["Checks"][-1]["Status"] == "warning"
     await other.close()
 
 
 async def test_a_missing_service_wakes_when_it_is_registered(
     agent: Agent, wire: Wire, node: Target
 ) -> None:
-    answer = await wire("GET", "/v1/catalog/service/fresh")
+    response = await wire("GET", "/v1/catalog/service/fresh")
     other = Wire(node.host, node.port)
-    path = f"/v1/catalog/service/fresh?index={answer.index}&wait=20s"
+    path = f"/v1/catalog/service/fresh?index={response.index}&wait=20s"
     waiting = asyncio.ensure_future(other("GET", path))
     await asyncio.sleep(0)
     await agent.register("fresh", ID="f1")
-    answer = await asyncio.wait_for(waiting, 10)
-    assert [found["ServiceID"] for found in answer.json] == ["f1"]
+    response = await asyncio.wait_for(waiting, 10)
+    assert [found["ServiceID"] for found in response.json] == ["f1"]
     await other.close()
 
 
@@ -234,6 +234,6 @@ async def test_filter_expressions_select_items(agent: Agent) -> None:
 async def test_invalid_filter_is_rejected(wire: Wire, agent: Agent, path: str) -> None:
     await agent.register("any")
     for expression in ("x+=", "None+==+x"):
-        answer = await wire("GET", f"{path}?filter={expression}")
-        assert answer.status == 400
-        assert "expression evaluator" in answer.text or "is not valid" in answer.text
+        response = await wire("GET", f"{path}?filter={expression}")
+        assert response.status == 400
+        assert "expression evaluator" in response.text or "is not valid" in response.text

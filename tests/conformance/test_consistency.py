@@ -29,9 +29,9 @@ from tests.http.fake_replica import FakeReplica
 async def test_consistency_modes(kv: Kv, query: str, effective: str) -> None:
     await kv.put("a", "1")
     await kv.entry("a")  # ensures that a follower has applied the write, so a stale read finds it
-    answer = await kv.get("a", query)
-    assert answer.status == 200
-    assert answer.headers["x-consul-effective-consistency"] == effective
+    response = await kv.get("a", query)
+    assert response.status == 200
+    assert response.headers["x-consul-effective-consistency"] == effective
 
 
 @pytest.mark.parametrize(
@@ -64,8 +64,8 @@ async def test_consistency_modes(kv: Kv, query: str, effective: str) -> None:
 @pytest.mark.parametrize("method", ["GET", "PUT", "DELETE"])
 async def test_bad_options_are_400(kv: Kv, method: str, query: str, text: str) -> None:
     """The options are validated on writes too, and nothing is stored."""
-    answer = await kv.wire(method, kv.path("a", query), b"1" if method == "PUT" else b"")
-    assert (answer.status, answer.text) == (400, text)
+    response = await kv.wire(method, kv.path("a", query), b"1" if method == "PUT" else b"")
+    assert (response.status, response.text) == (400, text)
     assert (await kv.get("a")).status == 404
 
 
@@ -97,18 +97,18 @@ async def test_stale_read_works_without_a_leader_and_reports_it(kv: Kv, fake: Fa
     await kv.put("a", "1")
     fake.read_error = errors.NoLeader()
     fake.stale_view = ReadView(False, 11385)
-    answer = await kv.get("a", "stale")
-    assert answer.status == 200
-    assert answer.headers["x-consul-knownleader"] == "false"
-    assert answer.headers["x-consul-lastcontact"] == "11385"
+    response = await kv.get("a", "stale")
+    assert response.status == 200
+    assert response.headers["x-consul-knownleader"] == "false"
+    assert response.headers["x-consul-lastcontact"] == "11385"
 
 
 async def test_max_stale_falls_back_to_the_leader(kv: Kv, fake: FakeReplica) -> None:
     await kv.put("a", "1")
     fake.stale_view = ReadView(True, 6000)
     assert (await kv.get("a", "max_stale=10s")).headers["x-consul-lastcontact"] == "6000"
-    answer = await kv.get("a", "max_stale=5s")
-    assert answer.headers["x-consul-effective-consistency"] == "leader"
+    response = await kv.get("a", "max_stale=5s")
+    assert response.headers["x-consul-effective-consistency"] == "leader"
     assert fake.reads[-2:] == [Consistency.STALE, Consistency.DEFAULT]
 
 
@@ -116,9 +116,9 @@ async def test_max_stale_falls_back_to_the_leader(kv: Kv, fake: FakeReplica) -> 
 async def test_no_leader_is_500_with_retry_after(kv: Kv, fake: FakeReplica, method: str) -> None:
     """The status is 500, because Patroni treats 503 as a hard failure."""
     fake.read_error = fake.write_error = errors.NoLeader()
-    answer = await kv.wire(method, kv.path("a"), b"1" if method == "PUT" else b"")
-    assert (answer.status, answer.text) == (500, "No cluster leader")
-    assert int(answer.headers["retry-after"]) >= 1
+    response = await kv.wire(method, kv.path("a"), b"1" if method == "PUT" else b"")
+    assert (response.status, response.text) == (500, "No cluster leader")
+    assert int(response.headers["retry-after"]) >= 1
 
 
 @pytest.mark.parametrize(
@@ -134,11 +134,11 @@ async def test_unknown_outcome_is_not_reported_as_a_failure(
 ) -> None:
     """See RC-58."""
     fake.write_error = error
-    answer = await kv.put("a", "1")
-    assert answer.status == 500
-    assert answer.text.startswith(starts)
-    assert "outcome of this write is unknown" in answer.text
-    assert "retry-after" not in answer.headers
+    response = await kv.put("a", "1")
+    assert response.status == 500
+    assert response.text.startswith(starts)
+    assert "outcome of this write is unknown" in response.text
+    assert "retry-after" not in response.headers
     own = await kv.wire("PUT", f"/kv/{kv.prefix}a", b"1")
     assert own.status == 504
     assert "outcome of this write is unknown" in own.text
@@ -147,10 +147,10 @@ async def test_unknown_outcome_is_not_reported_as_a_failure(
 async def test_overload_is_500_under_v1_and_429_elsewhere(kv: Kv, fake: FakeReplica) -> None:
     """429 and 503 make Consul's clients drop their locks."""
     fake.write_error = errors.Overloaded("the proposal queue is full")
-    answer = await kv.put("a", "1")
-    assert answer.status == 500
-    assert "nothing was stored" in answer.text
-    assert "retry-after" in answer.headers
+    response = await kv.put("a", "1")
+    assert response.status == 500
+    assert "nothing was stored" in response.text
+    assert "retry-after" in response.headers
     own = await kv.wire("PUT", f"/kv/{kv.prefix}a", b"1")
     assert (own.status, own.headers["retry-after"]) == (429, "1")
 
@@ -163,11 +163,11 @@ async def test_errors_have_no_rpc_prefix(kv: Kv, fake: FakeReplica) -> None:
 async def test_status_needs_no_leader(wire: Wire, fake: FakeReplica) -> None:
     fake.read_error = errors.NoLeader()
     fake.state = fake.state._replace(leader_id=None, leader_name="", leader_address="")
-    answer = await wire("GET", "/v1/status/leader")
-    assert (answer.status, answer.text) == (200, '""')
+    response = await wire("GET", "/v1/status/leader")
+    assert (response.status, response.text) == (200, '""')
     assert len((await wire("GET", "/v1/status/peers")).json) == 2
     assert (await wire("GET", "/v1/agent/self")).status == 200
     assert (await wire("GET", "/v1/agent/members")).status == 200
-    answer = await wire("GET", "/v1/operator/raft/configuration")
-    assert (answer.status, answer.text) == (500, "No cluster leader")
+    response = await wire("GET", "/v1/operator/raft/configuration")
+    assert (response.status, response.text) == (500, "No cluster leader")
     assert (await wire("GET", "/v1/operator/raft/configuration?stale")).status == 200

@@ -25,10 +25,10 @@ async def test_a_flag_is_set_by_presence(kv: Kv, flag: str) -> None:
 
 @pytest.mark.parametrize("path", ["/v1/kv/none", "/v1/status/leader", "/v1/catalog/nodes"])
 async def test_header_line_limit_is_the_same_on_every_route(wire: Wire, path: str) -> None:
-    for count, refused in ((150, False), (1_100, True)):
+    for count, rejected in ((150, False), (1_100, True)):
         headers = {f"X-{number}": "1" for number in range(count)}
-        answer = await wire("GET", path, headers=headers)
-        assert (answer.status == 431) is refused, answer
+        response = await wire("GET", path, headers=headers)
+        assert (response.status == 431) is rejected, response
 
 
 async def test_unknown_parameters_are_ignored_and_the_first_duplicate_wins(kv: Kv) -> None:
@@ -44,15 +44,15 @@ async def test_own_datacenter_is_accepted(kv: Kv, dc: str) -> None:
 
 @pytest.mark.parametrize("method", ["GET", "PUT", "DELETE"])
 async def test_a_foreign_datacenter_is_500(kv: Kv, method: str) -> None:
-    answer = await kv.wire(method, kv.path("a", "dc=dc2"), b"1" if method == "PUT" else b"")
-    assert (answer.status, answer.text) == (500, "No path to datacenter")
+    response = await kv.wire(method, kv.path("a", "dc=dc2"), b"1" if method == "PUT" else b"")
+    assert (response.status, response.text) == (500, "No path to datacenter")
     assert (await kv.get("a")).status == 404
 
 
 async def test_namespaces_are_rejected(kv: Kv) -> None:
-    answer = await kv.get("a", "ns=default")
-    assert answer.status == 400
-    assert answer.text == (
+    response = await kv.get("a", "ns=default")
+    assert response.status == 400
+    assert response.text == (
         'Bad request: Invalid query parameter: "ns" - Namespaces are a Consul Enterprise feature'
     )
     assert (await kv.get("a", "ns=")).status == 404
@@ -75,8 +75,8 @@ async def test_json_is_compact_and_pretty_indents_by_four(kv: Kv) -> None:
     )
     assert (await kv.put("a", "x", "pretty")).body == b"true\n"
     assert (await kv.delete("a", "pretty&cas=1")).body == b"false\n"
-    for answer in (compact, pretty):
-        assert answer.headers["content-type"] == "application/json"
+    for response in (compact, pretty):
+        assert response.headers["content-type"] == "application/json"
 
 
 @pytest.mark.parametrize(
@@ -99,8 +99,8 @@ async def test_json_is_compact_and_pretty_indents_by_four(kv: Kv) -> None:
 )
 async def test_key_names_are_escaped_as_go_does(kv: Kv, key: str, shown: str) -> None:
     assert (await kv.put(key, "1")).body == b"true"
-    answer = await kv.get(key)
-    assert f'"Key":"{kv.prefix}{shown}"' in answer.text
+    response = await kv.get(key)
+    assert f'"Key":"{kv.prefix}{shown}"' in response.text
     assert (await kv.get("", "keys")).text == f'["{kv.prefix}{shown}"]'
 
 
@@ -113,48 +113,48 @@ async def test_invalid_utf8_key_is_stored_and_shown_with_replacement_characters(
 
 
 async def test_errors_are_plain_text_without_newline(wire: Wire) -> None:
-    answer = await wire("GET", "/v1/kv/")
-    assert (answer.status, answer.text) == (400, "Missing key name")
-    assert answer.headers["content-type"] == "text/plain; charset=utf-8"
+    response = await wire("GET", "/v1/kv/")
+    assert (response.status, response.text) == (400, "Missing key name")
+    assert response.headers["content-type"] == "text/plain; charset=utf-8"
 
 
 async def test_only_reads_have_the_query_headers(kv: Kv) -> None:
     """A 404 has them too. Go clients parse LastContact as an integer."""
     written = await kv.put("a", "1")
     deleted = await kv.delete("b")
-    for answer in (written, deleted):
-        assert not QUERY_HEADERS & set(answer.headers)
-        assert int(answer.headers["x-kvnode-index"]) > 0
+    for response in (written, deleted):
+        assert not QUERY_HEADERS & set(response.headers)
+        assert int(response.headers["x-kvnode-index"]) > 0
     missing = await kv.get("missing")
-    for answer in (await kv.get("a"), await kv.get("", "keys"), missing):
-        assert set(answer.headers) >= QUERY_HEADERS
-        assert int(answer.headers["x-consul-lastcontact"]) >= 0
-        assert answer.headers["x-consul-knownleader"] == "true"
-        assert answer.headers["x-consul-effective-consistency"] == "leader"
-        assert answer.index >= 1
+    for response in (await kv.get("a"), await kv.get("", "keys"), missing):
+        assert set(response.headers) >= QUERY_HEADERS
+        assert int(response.headers["x-consul-lastcontact"]) >= 0
+        assert response.headers["x-consul-knownleader"] == "true"
+        assert response.headers["x-consul-effective-consistency"] == "leader"
+        assert response.index >= 1
     assert (missing.status, missing.body) == (404, b"")
     assert "content-type" not in missing.headers
 
 
 async def test_errors_carry_no_query_headers(kv: Kv) -> None:
     """The only error status with query headers is 404."""
-    answer = await kv.get("a", "index=x")
-    assert answer.status == 400
-    assert not QUERY_HEADERS & set(answer.headers)
+    response = await kv.get("a", "index=x")
+    assert response.status == 400
+    assert not QUERY_HEADERS & set(response.headers)
 
 
 @pytest.mark.parametrize(
     "target", ["/v1/kv/x", "/v1/status/leader", "/pods", "/nothing", "/", "/kv"]
 )
 async def test_every_response_names_the_node(wire: Wire, target: str) -> None:
-    answer = await wire("GET", target)
-    assert answer.headers["x-kvnode-node"].startswith("kvnode-")
+    response = await wire("GET", target)
+    assert response.headers["x-kvnode-node"].startswith("kvnode-")
 
 
 async def test_v1_responses_have_vary_and_acl_policy_headers(kv: Kv) -> None:
-    for answer in (await kv.put("a", "1"), await kv.get("a"), await kv.get("a", "index=x")):
-        assert answer.headers["vary"] == "Accept-Encoding"
-        assert answer.headers["x-consul-default-acl-policy"] == "allow"
+    for response in (await kv.put("a", "1"), await kv.get("a"), await kv.get("a", "index=x")):
+        assert response.headers["vary"] == "Accept-Encoding"
+        assert response.headers["x-consul-default-acl-policy"] == "allow"
 
 
 @pytest.mark.parametrize(
@@ -162,8 +162,8 @@ async def test_v1_responses_have_vary_and_acl_policy_headers(kv: Kv) -> None:
     [{"X-Consul-Token": "t"}, {"Authorization": "Bearer t"}, {"Authorization": "bearer t u"}],
 )
 async def test_tokens_are_ignored_when_acls_are_disabled(kv: Kv, headers: dict[str, str]) -> None:
-    answer = await kv.wire("PUT", kv.path("a", "token=x"), b"1", headers)
-    assert answer.body == b"true"
+    response = await kv.wire("PUT", kv.path("a", "token=x"), b"1", headers)
+    assert response.body == b"true"
 
 
 @pytest.mark.parametrize(
@@ -187,6 +187,6 @@ async def test_half_closed_client_gets_its_response(
     head = f"{method} {target} HTTP/1.1\r\nHost: h\r\nContent-Length: {len(body)}\r\n\r\n"
     writer.write(head.encode() + body)
     writer.write_eof()
-    answer = await asyncio.wait_for(read_wire_response(reader), 10)
-    assert answer.status in (200, 404)
+    response = await asyncio.wait_for(read_wire_response(reader), 10)
+    assert response.status in (200, 404)
     assert await asyncio.wait_for(reader.read(), 10) == b""

@@ -88,7 +88,7 @@ async def test_random_filters_get_the_same_responses(consul: Wire, ours: Wire, s
         for wire in wires:
             assert (await wire("PUT", "/v1/catalog/register", json.dumps(members))).status == 200
     chance = random.Random(seed)
-    told = selected = 0
+    reported = selected = 0
     for _ in range(600):
         path = chance.choice(list(SELECTORS))
         expression = expressions(chance, path)
@@ -100,7 +100,7 @@ async def test_random_filters_get_the_same_responses(consul: Wire, ours: Wire, s
             assert mine.status == 200, (expression, mine.text)
             assert names(mine) == names(theirs), expression
         else:
-            told += 1
+            reported += 1
             assert (mine.status, mine.text) == (400, theirs.text), expression
-    assert min(told, selected) > 50
+    assert min(reported, selected) > 50
     await wires[0].close()

@@ -109,8 +109,8 @@ async def test_another_request_with_the_same_key_is_422(
         ("PUT", "/v1/session/create", ""),
         ("PUT", "/v1/txn", '[{"KV":{"Verb":"set","Key":"a"}}]'),
     ]:
-        answer = await send(kv.wire, key, method, target, body)
-        assert (answer.status, answer.text) == (422, text), (method, target)
+        response = await send(kv.wire, key, method, target, body)
+        assert (response.status, response.text) == (422, text), (method, target)
     plain = await send(kv.wire, key, "PUT", f"/kv/{kv.prefix}a", "9")
     assert (plain.status, plain.text) == (422, text + "\n")
     assert (await kv.get("a", "raw")).body == b"1"
@@ -118,8 +118,8 @@ async def test_another_request_with_the_same_key_is_422(
 
 @pytest.mark.parametrize("bad", ["x" * 256, "a\tb", "é"])
 async def test_a_bad_key_is_400(kv: Kv, bad: str) -> None:
-    answer = await send(kv.wire, bad, "PUT", kv.path("a"), "1")
-    assert answer.status == 400
+    response = await send(kv.wire, bad, "PUT", kv.path("a"), "1")
+    assert response.status == 400
     assert (await kv.get("a")).status == 404
 
 

@@ -42,17 +42,17 @@ async def test_binary_values_round_trip(kv: Kv, value: bytes) -> None:
 
 async def test_raw_value_cannot_execute_in_a_browser(kv: Kv) -> None:
     await kv.put("a", "<script>")
-    answer = await kv.get("a", "raw")
-    assert answer.headers["content-type"] == "text/plain"
-    assert answer.headers["x-content-type-options"] == "nosniff"
-    assert answer.headers["content-security-policy"] == "sandbox"
+    response = await kv.get("a", "raw")
+    assert response.headers["content-type"] == "text/plain"
+    assert response.headers["x-content-type-options"] == "nosniff"
+    assert response.headers["content-security-policy"] == "sandbox"
 
 
 async def test_recurse_lists_in_byte_order_and_wins_over_raw(kv: Kv) -> None:
     for key in ("b", "a/x", "a", "B", "ç"):
         await kv.put(key, key)
-    answer = await kv.get("", "recurse&raw")
-    names = [entry["Key"][len(kv.prefix) :] for entry in answer.json]
+    response = await kv.get("", "recurse&raw")
+    names = [entry["Key"][len(kv.prefix) :] for entry in response.json]
     assert names == ["B", "a", "a/x", "b", "ç"]
     assert (await kv.get("none", "recurse")).status == 404
 
@@ -89,9 +89,9 @@ async def test_separator_truncates_key_names(
 async def test_empty_prefix_result_is_404_with_the_table_index(kv: Kv) -> None:
     written = await kv.put("other", "1")
     for query in ("keys", "recurse"):
-        answer = await kv.get("none/", query)
-        assert (answer.status, answer.body) == (404, b"")
-        assert answer.index >= int(written.headers["x-kvnode-index"])
+        response = await kv.get("none/", query)
+        assert (response.status, response.body) == (404, b"")
+        assert response.index >= int(written.headers["x-kvnode-index"])
 
 
 async def test_the_empty_prefix_of_an_empty_store(wire: Wire, fake: FakeReplica) -> None:
@@ -135,9 +135,9 @@ async def test_changed_value_or_flags_advance_modify_index(kv: Kv, value: str, q
 async def test_an_identical_write_keeps_modify_index(kv: Kv, query: str) -> None:
     await kv.put("a", "1", "flags=4")
     before = await kv.entry("a")
-    answer = await kv.put("a", "1", query.format(index=before["ModifyIndex"]))
-    assert answer.body == b"true"
-    assert answer.headers["x-kvnode-index"] == str(before["ModifyIndex"])
+    response = await kv.put("a", "1", query.format(index=before["ModifyIndex"]))
+    assert response.body == b"true"
+    assert response.headers["x-kvnode-index"] == str(before["ModifyIndex"])
     assert await kv.entry("a") == before
 
 
@@ -172,8 +172,8 @@ async def test_index_never_decreases_after_deletes(kv: Kv) -> None:
     assert (await kv.get("p/", "recurse")).index == deleted > before
     assert (await kv.get("p/a")).index >= deleted
     tree = int((await kv.delete("p/", "recurse")).headers["x-kvnode-index"])
-    answer = await kv.get("p/", "recurse")
-    assert (answer.status, answer.index) == (404, tree)
+    response = await kv.get("p/", "recurse")
+    assert (response.status, response.index) == (404, tree)
 
 
 async def test_deleting_a_missing_key_changes_nothing(kv: Kv) -> None:
@@ -205,8 +205,8 @@ async def test_put_with_cas_requires_a_matching_index(kv: Kv) -> None:
     index = (await kv.entry("a"))["ModifyIndex"]
     assert (await kv.put("a", "2", f"cas={index - 1}")).body == b"false"
     assert (await kv.put("a", "2", f"cas={index + 1}")).body == b"false"
-    refused = await kv.put("a", "2", f"cas={index + 1}")
-    assert (refused.status, refused.headers["content-type"]) == (200, "application/json")
+    rejected = await kv.put("a", "2", f"cas={index + 1}")
+    assert (rejected.status, rejected.headers["content-type"]) == (200, "application/json")
     assert (await kv.put("a", "2", f"cas={index}&flags=3")).body == b"true"
     entry = await kv.entry("a")
     assert (entry["Value"], entry["Flags"]) == ("Mg==", 3)
@@ -232,13 +232,13 @@ async def test_unparsable_cas_and_flags_are_500_with_gos_message(
     kv: Kv, name: str, value: str, reason: str
 ) -> None:
     """The status is intentionally 500, as in Consul."""
-    answer = await kv.put("a", "1", f"{name}={value}")
-    assert answer.status == 500
-    assert answer.text.startswith("strconv.ParseUint: parsing ")
-    assert answer.text.endswith(f": {reason}")
+    response = await kv.put("a", "1", f"{name}={value}")
+    assert response.status == 500
+    assert response.text.startswith("strconv.ParseUint: parsing ")
+    assert response.text.endswith(f": {reason}")
     assert (await kv.get("a")).status == 404
     if value == "abc":
-        assert answer.text == 'strconv.ParseUint: parsing "abc": invalid syntax'
+        assert response.text == 'strconv.ParseUint: parsing "abc": invalid syntax'
 
 
 @pytest.mark.parametrize(
@@ -254,8 +254,8 @@ async def test_unparsable_cas_and_flags_are_500_with_gos_message(
 )
 async def test_conflicting_flags_show_the_query_sorted(kv: Kv, query: str, shown: str) -> None:
     """As in Consul, the message ends with a newline."""
-    answer = await kv.put("a", "1", query)
-    assert (answer.status, answer.text) == (400, f"Conflicting flags: {shown}\n")
+    response = await kv.put("a", "1", query)
+    assert (response.status, response.text) == (400, f"Conflicting flags: {shown}\n")
 
 
 @pytest.mark.parametrize(
@@ -268,8 +268,8 @@ async def test_conflicting_flags_show_the_query_sorted(kv: Kv, query: str, shown
 )
 async def test_acquire_with_an_invalid_session_fails(kv: Kv, session: str, text: str) -> None:
     """Patroni tests ``startswith("invalid session")``."""
-    answer = await kv.put("a", "1", f"acquire={session}")
-    assert (answer.status, answer.text) == (500, text)
+    response = await kv.put("a", "1", f"acquire={session}")
+    assert (response.status, response.text) == (500, text)
     assert (await kv.get("a")).status == 404
 
 
@@ -277,16 +277,16 @@ async def test_release_of_an_unlocked_key_returns_false(kv: Kv) -> None:
     """Any string is accepted as the session ID, and nothing changes."""
     await kv.put("a", "1")
     for session in (SESSION, "any text"):
-        answer = await kv.put("a", "2", f"release={session.replace(' ', '%20')}")
-        assert (answer.status, answer.body) == (200, b"false")
+        response = await kv.put("a", "2", f"release={session.replace(' ', '%20')}")
+        assert (response.status, response.body) == (200, b"false")
     assert (await kv.put("a", "2", "release=")).text == "missing session"
     assert (await kv.entry("a"))["Value"] == "MQ=="
 
 
 @pytest.mark.parametrize("query", ["", "cas=0", "flags=1", "acquire=x", "cas=1&release=2"])
 async def test_put_without_a_key_is_400(wire: Wire, query: str) -> None:
-    answer = await wire("PUT", f"/v1/kv/?{query}", b"x")
-    assert (answer.status, answer.text) == (400, "Missing key name")
+    response = await wire("PUT", f"/v1/kv/?{query}", b"x")
+    assert (response.status, response.text) == (400, "Missing key name")
 
 
 # --- DELETE ---------------------------------------------------------------------
@@ -312,13 +312,13 @@ async def test_delete_recurse_deletes_the_prefix(kv: Kv) -> None:
 
 
 async def test_invalid_deletes_are_rejected(kv: Kv) -> None:
-    answer = await kv.delete("a", "recurse&cas=0")
-    assert (answer.status, answer.text) == (400, "Conflicting flags: cas=0&recurse=\n")
-    answer = await kv.wire("DELETE", "/v1/kv/")
-    assert (answer.status, answer.text) == (400, "Missing key name")
-    answer = await kv.delete("a", "cas=x")
-    assert answer.status == 500
-    assert answer.text == 'strconv.ParseUint: parsing "x": invalid syntax'
+    response = await kv.delete("a", "recurse&cas=0")
+    assert (response.status, response.text) == (400, "Conflicting flags: cas=0&recurse=\n")
+    response = await kv.wire("DELETE", "/v1/kv/")
+    assert (response.status, response.text) == (400, "Missing key name")
+    response = await kv.delete("a", "cas=x")
+    assert response.status == 500
+    assert response.text == 'strconv.ParseUint: parsing "x": invalid syntax'
 
 
 async def test_delete_recurse_without_a_key_deletes_everything(

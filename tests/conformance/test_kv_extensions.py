@@ -27,13 +27,13 @@ async def walk(kv: Kv, query: str) -> list[Any]:
     found: list[Any] = []
     after = ""
     while True:
-        answer = await kv.get("", query + after)
-        assert answer.status == 200, answer
-        found += answer.json
-        if "x-kvnode-next-after" not in answer.headers:
+        response = await kv.get("", query + after)
+        assert response.status == 200, response
+        found += response.json
+        if "x-kvnode-next-after" not in response.headers:
             return found
-        assert answer.json
-        after = "&after=" + answer.headers["x-kvnode-next-after"]
+        assert response.json
+        after = "&after=" + response.headers["x-kvnode-next-after"]
 
 
 async def test_pages_of_keys_and_of_entries_add_up(kv: Kv) -> None:
@@ -49,22 +49,22 @@ async def test_pages_of_keys_and_of_entries_add_up(kv: Kv) -> None:
 async def test_pagination_continues_after_a_very_long_key(kv: Kv) -> None:
     """Percent-encoded, the key has 12,000 bytes, but clients limit a header line to 8,190."""
     names = await fill(kv, "é" * 2000 + "1", "é" * 2000 + "2", "é" * 2000 + "3")
-    answer = await kv.get("", "keys&limit=1")
-    assert len(answer.headers["x-kvnode-next-after"]) < 8_000
+    response = await kv.get("", "keys&limit=1")
+    assert len(response.headers["x-kvnode-next-after"]) < 8_000
     assert await walk(kv, "keys&limit=1") == names
     assert await walk(kv, "keys&limit=1&reverse") == names[::-1]
-    refused = await kv.get("", "keys&limit=1&after=%00base64:x")
-    assert (refused.status, "X-Kvnode-Next-After" in refused.text) == (400, True)
+    rejected = await kv.get("", "keys&limit=1&after=%00base64:x")
+    assert (rejected.status, "X-Kvnode-Next-After" in rejected.text) == (400, True)
 
 
 async def test_page_has_the_next_cursor_and_index_headers(kv: Kv) -> None:
     names = await fill(kv, "a", "b", "c")
-    answer = await kv.get("", "keys&limit=2")
-    assert answer.json == names[:2]
-    assert unquote_to_bytes(answer.headers["x-kvnode-next-after"]).decode() == names[1]
+    response = await kv.get("", "keys&limit=2")
+    assert response.json == names[:2]
+    assert unquote_to_bytes(response.headers["x-kvnode-next-after"]).decode() == names[1]
     whole = await kv.get("", "keys")
-    assert answer.index >= whole.index
-    assert answer.headers["x-consul-knownleader"] == "true"
+    assert response.index >= whole.index
+    assert response.headers["x-consul-knownleader"] == "true"
     last = await kv.get("", f"keys&limit=2&after={names[1]}")
     assert last.json == names[2:]
     assert "x-kvnode-next-after" not in last.headers
@@ -73,8 +73,8 @@ async def test_page_has_the_next_cursor_and_index_headers(kv: Kv) -> None:
 async def test_page_after_the_last_key_is_empty(kv: Kv) -> None:
     names = await fill(kv, "a")
     for shape in ("keys", "recurse"):
-        answer = await kv.get("", f"{shape}&after={names[0]}")
-        assert (answer.status, answer.json) == (200, [])
+        response = await kv.get("", f"{shape}&after={names[0]}")
+        assert (response.status, response.json) == (200, [])
     assert (await kv.get("none", "recurse&limit=5")).json == []
 
 
@@ -100,14 +100,14 @@ async def test_count_of_all_keys_matches_the_list(kv: Kv) -> None:
 
 async def test_pretty_pages(kv: Kv) -> None:
     names = await fill(kv, "a", "b")
-    answer = await kv.get("", "keys&limit=1&pretty")
-    assert answer.text == f'[\n    "{names[0]}"\n]\n'
+    response = await kv.get("", "keys&limit=1&pretty")
+    assert response.text == f'[\n    "{names[0]}"\n]\n'
 
 
 @pytest.mark.parametrize("limit", ["0", "-1", "x", "", "1e3", "9" * 30])
 async def test_a_bad_limit_is_400(kv: Kv, limit: str) -> None:
-    answer = await kv.get("", f"keys&limit={limit}")
-    assert (answer.status, answer.text) == (400, "Invalid limit: must be a positive integer")
+    response = await kv.get("", f"keys&limit={limit}")
+    assert (response.status, response.text) == (400, "Invalid limit: must be a positive integer")
 
 
 async def test_pagination_parameters_are_ignored_for_a_single_key(kv: Kv) -> None:
@@ -117,8 +117,8 @@ async def test_pagination_parameters_are_ignored_for_a_single_key(kv: Kv) -> Non
 
 async def test_plain_route_supports_pagination(kv: Kv) -> None:
     names = await fill(kv, "a", "b")
-    answer = await kv.wire("GET", f"/kv/{kv.prefix}?keys&limit=1&reverse")
-    assert (answer.json, answer.headers["x-kvnode-next-after"]) == ([names[1]], names[1])
+    response = await kv.wire("GET", f"/kv/{kv.prefix}?keys&limit=1&reverse")
+    assert (response.json, response.headers["x-kvnode-next-after"]) == ([names[1]], names[1])
     assert (await kv.wire("GET", f"/kv/{kv.prefix}?keys&count")).text == "2\n"
 
 
@@ -134,8 +134,8 @@ async def test_page_supports_blocking_queries(kv: Kv) -> None:
     await asyncio.sleep(0.1)
     assert not waiting.done()
     await kv.put("b", "1")
-    answer: WireResponse = await asyncio.wait_for(waiting, 5)
-    assert answer.json == [kv.prefix + "a", kv.prefix + "b"]
+    response: WireResponse = await asyncio.wait_for(waiting, 5)
+    assert response.json == [kv.prefix + "a", kv.prefix + "b"]
 
 
 async def other(kv: Kv) -> Kv:
@@ -165,11 +165,11 @@ async def test_key_expires_after_its_ttl(kv: Kv) -> None:
         if first.status == 404:
             assert loop.time() - began >= 1.0, "the key expired too early"
             continue
-        answer = await kv.get(key, f"index={first.index}&wait=10s")
+        response = await kv.get(key, f"index={first.index}&wait=10s")
         took = loop.time() - began
-        assert answer.status == 404, "the expiry wakes a blocking query"
+        assert response.status == 404, "the expiry wakes a blocking query"
         assert took >= 1.0
-        assert answer.index > first.index
+        assert response.index > first.index
         if took < 3.0:
             return
     raise AssertionError("it lived too long each time")
@@ -178,11 +178,11 @@ async def test_key_expires_after_its_ttl(kv: Kv) -> None:
 async def test_ttl_is_reported_on_request(kv: Kv) -> None:
     await kv.put("a", "1", "ttl=1h30m")
     await kv.put("b", "1")
-    answer = await kv.get("a", "ttl")
-    entry = answer.json[0]
+    response = await kv.get("a", "ttl")
+    entry = response.json[0]
     assert (entry["TTL"], entry["TTLIndex"]) == ("1h30m0s", entry["ModifyIndex"])
-    assert answer.headers["x-kvnode-ttl"] == "1h30m0s"
-    assert answer.index == entry["ModifyIndex"]
+    assert response.headers["x-kvnode-ttl"] == "1h30m0s"
+    assert response.index == entry["ModifyIndex"]
     assert "TTL" not in await kv.entry("a"), "the TTL is shown only with ?ttl"
     assert "TTL" not in (await kv.get("b", "ttl")).json[0]
     listed = (await kv.get("", "recurse&ttl")).json
@@ -204,8 +204,8 @@ async def test_rewriting_a_key_renews_or_removes_its_ttl(kv: Kv) -> None:
     assert await kv.entry("renewed") == before, "a renewal changes nothing else"
     await kv.put("last", "1", "ttl=2s")
     index = (await kv.get("last")).index
-    answer = await kv.get("last", f"index={index}&wait=10s")
-    assert answer.status == 404, "this TTL, and so the earlier ones, must have run out"
+    response = await kv.get("last", f"index={index}&wait=10s")
+    assert response.status == 404, "this TTL, and so the earlier ones, must have run out"
     assert not await gone(kv, "renewed")
     assert "TTL" not in (await kv.get("ended", "ttl")).json[0]
 
@@ -228,8 +228,8 @@ async def test_ttl_combines_with_flags_and_cas(kv: Kv) -> None:
     ],
 )
 async def test_invalid_ttl_is_400_and_stores_nothing(kv: Kv, ttl: str, text: str) -> None:
-    answer = await kv.put("a", "1", f"ttl={ttl}")
-    assert (answer.status, answer.text) == (400, text)
+    response = await kv.put("a", "1", f"ttl={ttl}")
+    assert (response.status, response.text) == (400, text)
     assert await gone(kv, "a")
 
 
@@ -257,8 +257,8 @@ async def test_lock_combines_with_ttl(kv: Kv, sessions: Sessions) -> None:
 
 async def test_extended_locks_report_consuls_session_errors(kv: Kv) -> None:
     none = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"
-    answer = await kv.put("a", "", f"acquire={none}&keep")
-    assert (answer.status, answer.text) == (500, f'invalid session "{none}"')
+    response = await kv.put("a", "", f"acquire={none}&keep")
+    assert (response.status, response.text) == (500, f'invalid session "{none}"')
     assert (await kv.put("a", "", "acquire=&keep")).text == "missing session"
     assert (await kv.put("a", "", "acquire=x&keep")).status == 500
     plain = await kv.wire("PUT", f"/kv/{kv.prefix}a?acquire={none}&keep")
@@ -281,31 +281,31 @@ async def test_extended_locks_report_consuls_session_errors(kv: Kv) -> None:
     ],
 )
 async def test_conflicting_parameters_are_rejected(kv: Kv, query: str) -> None:
-    answer = await kv.put("a", "", query)
-    assert answer.status == 400
-    assert answer.text.startswith("Conflicting flags: ")
-    assert answer.text.endswith("\n")
+    response = await kv.put("a", "", query)
+    assert response.status == 400
+    assert response.text.startswith("Conflicting flags: ")
+    assert response.text.endswith("\n")
 
 
 async def test_keep_needs_a_lock_and_no_body(kv: Kv) -> None:
     assert "?acquire or ?release" in (await kv.put("a", "", "keep")).text
-    answer = await kv.put("a", "x", "acquire=x&keep")
-    assert (answer.status, "no body" in answer.text) == (400, True)
+    response = await kv.put("a", "x", "acquire=x&keep")
+    assert (response.status, "no body" in response.text) == (400, True)
 
 
 async def test_cas_still_conflicts_with_acquire(kv: Kv) -> None:
-    answer = await kv.put("a", "1", "cas=0&acquire=x")
-    assert (answer.status, answer.text) == (400, "Conflicting flags: acquire=x&cas=0\n")
+    response = await kv.put("a", "1", "cas=0&acquire=x")
+    assert (response.status, response.text) == (400, "Conflicting flags: acquire=x&cas=0\n")
 
 
 # --- counters
 
 
 async def test_add_changes_the_number_and_returns_it(kv: Kv) -> None:
-    answer = await kv.put("n", "", "add=5")
-    assert (answer.status, answer.body) == (200, b"5")
-    assert answer.headers["content-type"] == "application/json"
-    assert int(answer.headers["x-kvnode-index"]) == (await kv.entry("n"))["ModifyIndex"]
+    response = await kv.put("n", "", "add=5")
+    assert (response.status, response.body) == (200, b"5")
+    assert response.headers["content-type"] == "application/json"
+    assert int(response.headers["x-kvnode-index"]) == (await kv.entry("n"))["ModifyIndex"]
     assert (await kv.put("n", "", "add=-7")).body == b"-2"
     assert (await kv.put("n", "", "add=+2")).body == b"0"
     assert (await kv.put("n", "", "add=1&pretty")).body == b"1\n"
@@ -323,8 +323,8 @@ async def test_add_supports_cas(kv: Kv) -> None:
 @pytest.mark.parametrize("value", ["", "one", "1.5", "0x1"])
 async def test_add_to_a_non_numeric_value_is_409(kv: Kv, value: str) -> None:
     await kv.put("n", value)
-    answer = await kv.put("n", "", "add=1")
-    assert (answer.status, answer.text) == (
+    response = await kv.put("n", "", "add=1")
+    assert (response.status, response.text) == (
         409,
         "not changed: the key's value is not a decimal number that fits in 64 bits",
     )
@@ -333,8 +333,8 @@ async def test_add_to_a_non_numeric_value_is_409(kv: Kv, value: str) -> None:
 
 async def test_a_counter_does_not_wrap_around(kv: Kv) -> None:
     await kv.put("n", str(2**63 - 1))
-    answer = await kv.put("n", "", "add=1")
-    assert (answer.status, "range" in answer.text) == (409, True)
+    response = await kv.put("n", "", "add=1")
+    assert (response.status, "range" in response.text) == (409, True)
 
 
 @pytest.mark.parametrize("delta", ["", "x", "1.0", "9223372036854775808", "--1", "0x5"])
@@ -360,11 +360,15 @@ async def test_concurrent_adds_are_atomic(kv: Kv) -> None:
 
 async def test_a_prefix_is_copied(kv: Kv) -> None:
     await fill(kv, "a/1", "a/2", "b")
-    answer = await kv.put("c/", "", f"copy={kv.prefix}a/&recurse")
-    assert (answer.status, answer.body, answer.headers["x-kvnode-count"]) == (200, b"true", "2")
+    response = await kv.put("c/", "", f"copy={kv.prefix}a/&recurse")
+    assert (response.status, response.body, response.headers["x-kvnode-count"]) == (
+        200,
+        b"true",
+        "2",
+    )
     entries = (await kv.get("c/", "recurse")).json
     assert [entry["Key"] for entry in entries] == [kv.prefix + "c/1", kv.prefix + "c/2"]
-    index = int(answer.headers["x-kvnode-index"])
+    index = int(response.headers["x-kvnode-index"])
     assert {entry["ModifyIndex"] for entry in entries} == {index}, "the copy is atomic"
     assert len((await kv.get("a/", "keys")).json) == 2
 
@@ -384,8 +388,8 @@ async def test_one_key_is_renamed(kv: Kv) -> None:
 
 async def test_copy_replaces_keys_only_with_overwrite(kv: Kv) -> None:
     await fill(kv, "a/1", "a/2", "c/2")
-    answer = await kv.put("c/", "", f"copy={kv.prefix}a/&recurse")
-    assert (answer.status, answer.text) == (
+    response = await kv.put("c/", "", f"copy={kv.prefix}a/&recurse")
+    assert (response.status, response.text) == (
         409,
         f'nothing was changed: the key "{kv.prefix}c/2" exists; ?overwrite replaces it',
     )
@@ -403,8 +407,8 @@ async def test_copy_of_one_key_supports_cas(kv: Kv) -> None:
 async def test_a_locked_key_is_not_moved(kv: Kv, sessions: Sessions) -> None:
     session = await sessions.create()
     await kv.put("a/1", "me", f"acquire={session}")
-    answer = await kv.put("b/", "", f"move={kv.prefix}a/&recurse")
-    assert (answer.status, "a session holds" in answer.text) == (409, True)
+    response = await kv.put("b/", "", f"move={kv.prefix}a/&recurse")
+    assert (response.status, "a session holds" in response.text) == (409, True)
     assert (await kv.entry("a/1"))["Session"] == session
 
 
@@ -427,7 +431,7 @@ async def test_copy_of_too_many_keys_names_the_setting(kv: Kv) -> None:
             for n in range(100)
         ]
         assert (await kv.wire("PUT", "/v1/txn", json.dumps(ops))).status == 200
-    answer = await kv.put("b/", "", f"move={kv.prefix}a/&recurse")
-    assert (answer.status, "copy_keys_max" in answer.text) == (413, True)
+    response = await kv.put("b/", "", f"move={kv.prefix}a/&recurse")
+    assert (response.status, "copy_keys_max" in response.text) == (413, True)
     assert (await kv.get("", "keys&count")).body == b"5100"
     await kv.delete("a/", "recurse")

@@ -47,9 +47,9 @@ async def test_an_error_names_its_setting(case: str, fast_path: bool) -> None:
         for number in range(10):
             await wire("PUT", f"/v1/kv/many/{number}", "x" * 90)
         method, target, body = CASES[case]
-        answer = await wire(method, target, body)
-        assert answer.status in (400, 413, 414), answer
-        assert name in answer.text
+        response = await wire(method, target, body)
+        assert response.status in (400, 413, 414), response
+        assert name in response.text
     finally:
         await wire.close()
         await server.close()

@@ -24,10 +24,10 @@ async def release(kv: Kv, key: str, session: str, value: str = "v", more: str = 
 
 async def test_acquire_creates_and_locks_a_missing_key(kv: Kv, sessions: Sessions) -> None:
     session = await sessions.create()
-    answer = await acquire(kv, "a", session, "v", "&flags=7")
-    assert (answer.status, answer.body) == (200, b"true")
-    assert answer.headers["content-type"] == "application/json"
-    assert "x-consul-index" not in answer.headers
+    response = await acquire(kv, "a", session, "v", "&flags=7")
+    assert (response.status, response.body) == (200, b"true")
+    assert response.headers["content-type"] == "application/json"
+    assert "x-consul-index" not in response.headers
     entry = await kv.entry("a")
     assert list(entry) == [
         "LockIndex",
@@ -39,7 +39,7 @@ async def test_acquire_creates_and_locks_a_missing_key(kv: Kv, sessions: Session
         "ModifyIndex",
     ]
     assert (entry["LockIndex"], entry["Flags"], entry["Session"]) == (1, 7, session)
-    assert entry["CreateIndex"] == entry["ModifyIndex"] == int(answer.headers["x-kvnode-index"])
+    assert entry["CreateIndex"] == entry["ModifyIndex"] == int(response.headers["x-kvnode-index"])
 
 
 async def test_acquire_of_a_free_key_keeps_its_create_index(kv: Kv, sessions: Sessions) -> None:
@@ -73,8 +73,8 @@ async def test_acquire_by_another_session_is_false_and_changes_nothing(
     holder, other = await sessions.create(), await sessions.create()
     await acquire(kv, "a", holder, "1")
     before = await kv.entry("a")
-    answer = await acquire(kv, "a", other, "2")
-    assert (answer.status, answer.body) == (200, b"false")
+    response = await acquire(kv, "a", other, "2")
+    assert (response.status, response.body) == (200, b"false")
     assert await kv.entry("a") == before
 
 
@@ -97,16 +97,16 @@ async def test_acquire_by_another_session_is_false_and_changes_nothing(
 )
 async def test_acquire_with_an_invalid_session_fails(kv: Kv, session: str, text: str) -> None:
     """Patroni tests ``startswith("invalid session")``."""
-    answer = await acquire(kv, "a", session)
-    assert (answer.status, answer.text) == (500, text)
+    response = await acquire(kv, "a", session)
+    assert (response.status, response.text) == (500, text)
     assert (await kv.get("a")).status == 404
 
 
 async def test_acquire_with_a_destroyed_session_fails(kv: Kv, sessions: Sessions) -> None:
     session = await sessions.create()
     await sessions.destroy(session)
-    answer = await acquire(kv, "a", session)
-    assert (answer.status, answer.text) == (500, f'invalid session "{session}"')
+    response = await acquire(kv, "a", session)
+    assert (response.status, response.text) == (500, f'invalid session "{session}"')
 
 
 async def test_session_id_is_case_insensitive(kv: Kv, sessions: Sessions) -> None:
@@ -143,8 +143,8 @@ async def test_release_by_a_session_that_is_not_the_holder_is_false(
     before = await kv.entry("a")
     for key in ("a", "free", "missing"):
         for session in (other, NOBODY, "any%20text"):
-            answer = await release(kv, key, session, "2")
-            assert (answer.status, answer.body) == (200, b"false"), (key, session)
+            response = await release(kv, key, session, "2")
+            assert (response.status, response.body) == (200, b"false"), (key, session)
     assert await kv.entry("a") == before
     assert (await kv.get("missing")).status == 404
     assert (await release(kv, "a", "")).text == "missing session"
@@ -225,15 +225,15 @@ async def test_destroy_starts_the_lock_delay(kv: Kv, sessions: Sessions, behavio
         await acquire(kv, key, holder, "1")
         began = time.monotonic()
         await sessions.destroy(holder)
-        refused = 0
-        while (answer := await acquire(kv, key, other, "2")).body == b"false":
-            assert answer.status == 200
+        rejected = 0
+        while (response := await acquire(kv, key, other, "2")).body == b"false":
+            assert response.status == 200
             assert time.monotonic() - began < 10
-            refused += 1
-        assert (answer.status, answer.body) == (200, b"true")
+            rejected += 1
+        assert (response.status, response.body) == (200, b"true")
         assert time.monotonic() - began >= 0.6
         assert (await kv.entry(key))["Session"] == other
-        if refused:
+        if rejected:
             return
     raise AssertionError("the lock was never refused")
 
@@ -267,9 +267,9 @@ async def test_release_wakes_a_blocking_query(kv: Kv, sessions: Sessions) -> Non
     await acquire(kv, "a", session)
     index = (await kv.get("a")).index
     await sessions.destroy(session)
-    answer = await kv.get("a", f"index={index}&wait=10s")
-    assert answer.index > index
-    assert "Session" not in answer.json[0]
+    response = await kv.get("a", f"index={index}&wait=10s")
+    assert response.index > index
+    assert "Session" not in response.json[0]
 
 
 # --- the plain route, /kv
@@ -281,14 +281,14 @@ async def test_the_plain_route_locks_and_releases(kv: Kv, sessions: Sessions) ->
     path = f"/kv/{kv.prefix}a"
     locked = await kv.wire("PUT", f"{path}?acquire={holder}", "v")
     assert (locked.status, locked.body) == (200, b"locked\n")
-    refused = await kv.wire("POST", f"{path}?acquire={other}", "w")
-    assert refused.status == 409
-    assert refused.text.startswith("not locked: ")
+    rejected = await kv.wire("POST", f"{path}?acquire={other}", "w")
+    assert rejected.status == 409
+    assert rejected.text.startswith("not locked: ")
     for session in (other, "x"):
-        refused = await kv.wire("PUT", f"{path}?release={session}", "w")
-        assert (refused.status, refused.text.split(":")[0]) == (409, "not released")
+        rejected = await kv.wire("PUT", f"{path}?release={session}", "w")
+        assert (rejected.status, rejected.text.split(":")[0]) == (409, "not released")
     released = await kv.wire("PUT", f"{path}?release={holder}", "w")
     assert (released.status, released.body) == (200, b"released\n")
     for session in ("", "x", NOBODY):
-        answer = await kv.wire("PUT", f"{path}?acquire={session}", "v")
-        assert answer.status == 400, session
+        response = await kv.wire("PUT", f"{path}?acquire={session}", "v")
+        assert response.status == 400, session

@@ -62,19 +62,19 @@ class LockSide(Side):
         return self.sessions[number] if number < len(self.sessions) else NOBODY
 
     async def ask(self, method: str, target: str, body: bytes) -> tuple[WireResponse, object]:
-        answer = await self.wire(
+        response = await self.wire(
             method, self.concrete(target), self.concrete(body.decode()).encode()
         )
-        headers = {n: v for n, v in answer.headers.items() if n in COMPARED}
-        if answer.status == 500:  # Consul reports no known leader
+        headers = {n: v for n, v in response.headers.items() if n in COMPARED}
+        if response.status == 500:  # Consul reports no known leader
             headers = {n: v for n, v in headers.items() if not n.startswith("x-consul-")}
-        text = answer.body
-        if target.startswith("/v1/session/create") and answer.status == 200:
-            self.sessions.append(answer.json["ID"])
-        if answer.status == 200 and target.startswith(("/v1/session/list", "/v1/session/node")):
+        text = response.body
+        if target.startswith("/v1/session/create") and response.status == 200:
+            self.sessions.append(response.json["ID"])
+        if response.status == 200 and target.startswith(("/v1/session/list", "/v1/session/node")):
             # Sessions are sorted by their random IDs, so compare them in order of creation.
-            assert answer.json == sorted(answer.json, key=lambda found: str(found["ID"]))
-            born = sorted(answer.json, key=lambda found: int(found["CreateIndex"]))
+            assert response.json == sorted(response.json, key=lambda found: str(found["ID"]))
+            born = sorted(response.json, key=lambda found: int(found["CreateIndex"]))
             text = json.dumps(born, separators=(",", ":")).encode()
         if "x-consul-index" in headers:
             headers["x-consul-index"] = str(self.rename(int(headers["x-consul-index"])))
@@ -82,7 +82,7 @@ class LockSide(Side):
         # The index may be that of the rolled-back entry itself, which kvnode does not assign.
         text = re.sub(rb"modify index \d+ != \d+", b"modify index", text)
         text = UUID.sub(lambda match: self.name(match[0]), text)
-        return answer, (answer.status, headers, text)
+        return response, (response.status, headers, text)
 
     def name(self, session: bytes) -> bytes:
         session = session.lower()
@@ -92,8 +92,8 @@ class LockSide(Side):
 
     async def look(self) -> None:
         """Read the current indexes of the keys."""
-        answer = await self.wire("GET", "/v1/kv/?recurse")
-        self.current = {e["Key"]: e["ModifyIndex"] for e in answer.json} if answer.body else {}
+        response = await self.wire("GET", "/v1/kv/?recurse")
+        self.current = {e["Key"]: e["ModifyIndex"] for e in response.json} if response.body else {}
 
 
 def wanted_difference(target: str, body: str, theirs: WireResponse, mine: WireResponse) -> bool:

@@ -141,18 +141,20 @@ def bounded(case: Any) -> Any:
 
 
 def judge(operation: Any, case: Any, answer: Any) -> None:
-    status, said = answer.status_code, answer.content.decode(errors="replace")
+    status, messages = answer.status_code, answer.content.decode(errors="replace")
     if status >= 500:
         assert operation.path.startswith("/v1/"), (
-            f"{status} on one of kvnode's own routes: {said!r}"
+            f"{status} on one of kvnode's own routes: {messages!r}"
         )
         assert status == 500
-        assert CONSULS.fullmatch(said), f"500 with a message that Consul does not have: {said!r}"
+        assert CONSULS.fullmatch(messages), (
+            f"500 with a message that Consul does not have: {messages!r}"
+        )
     described = operation.definition.raw["responses"]
     # A mutated method or path may select a different operation.
     if status in {301, 307, 405} or (status == 404 and not case.path_parameters):
         return
-    assert str(status) in described, f"{status} is not described: {said[:200]!r}"
+    assert str(status) in described, f"{status} is not described: {messages[:200]!r}"
     if status == 200 and answer.headers.get("Content-Type", "").startswith("application/json"):
         from schemathesis import checks
 
@@ -182,9 +184,9 @@ def test_operation_matches_its_description(node: str, schema: Any, name: str) ->
     @given(case=cases)
     def run(case: Any) -> None:
         with requests.Session() as session:
-            answer = bounded(case).call(
+            response = bounded(case).call(
                 base_url=node, session=session, timeout=30, allow_redirects=False
             )
-        judge(operation, case, answer)
+        judge(operation, case, response)
 
     run()

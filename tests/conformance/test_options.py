@@ -25,8 +25,8 @@ async def test_members_are_filtered(wire: Wire) -> None:
     found = await wire("GET", f"/v1/agent/members?filter=Name+==+{name}+and+Tags.role+==+consul")
     assert [member["Name"] for member in found.json] == [name]
     assert (await wire("GET", "/v1/agent/members?filter=Status+==+9")).json == []
-    refused = await wire("GET", "/v1/agent/members?filter=Port+==+x")
-    assert (refused.status, 'selector "Port"' in refused.text) == (400, True)
+    rejected = await wire("GET", "/v1/agent/members?filter=Port+==+x")
+    assert (rejected.status, 'selector "Port"' in rejected.text) == (400, True)
 
 
 @pytest.mark.parametrize(
@@ -44,8 +44,8 @@ async def test_accept_header_selects_the_metrics_format(
     wire: Wire, accepted: str, kind: str
 ) -> None:
     """Since Consul 1.7.2, a scraper does not need ``?format``."""
-    answer = await wire("GET", "/v1/agent/metrics", headers={"Accept": accepted})
-    assert answer.headers["content-type"] == kind
+    response = await wire("GET", "/v1/agent/metrics", headers={"Accept": accepted})
+    assert response.headers["content-type"] == kind
 
 
 @pytest.mark.parametrize(
@@ -61,13 +61,13 @@ async def test_accept_header_selects_the_metrics_format(
 )
 async def test_namespaces_and_partitions_are_rejected(wire: Wire, method: str, path: str) -> None:
     """Ignoring the parameter could read or overwrite another team's data."""
-    answer = await wire(method, path, headers={"X-Consul-Namespace": "team"})
-    assert (answer.status, answer.text) == (
+    response = await wire(method, path, headers={"X-Consul-Namespace": "team"})
+    assert (response.status, response.text) == (
         400,
         'Bad request: Invalid header: "X-Consul-Namespace" - Namespaces are a Consul Enterprise feature',
     )
-    answer = await wire(method, f"{path}?ns=team")
-    assert (answer.status, 'parameter: "ns"' in answer.text) == (400, True)
+    response = await wire(method, f"{path}?ns=team")
+    assert (response.status, 'parameter: "ns"' in response.text) == (400, True)
 
 
 @pytest.mark.parametrize("path", ["self", "members", "services", "checks", "metrics", "host"])
@@ -80,11 +80,11 @@ async def test_agent_routes_ignore_the_datacenter(wire: Wire, path: str) -> None
 async def test_cached_reads_work_without_a_leader(wire: Wire, fake: FakeReplica, path: str) -> None:
     fake.read_error = NoLeader("nobody leads")
     assert (await wire("GET", f"/v1/{path}")).status == 500
-    answer = await wire("GET", f"/v1/{path}?cached")
-    assert answer.status == 200
-    assert answer.headers["x-cache"] == "HIT"
-    assert answer.headers["age"].isdigit()
-    assert answer.headers["x-consul-effective-consistency"] == "stale"
+    response = await wire("GET", f"/v1/{path}?cached")
+    assert response.status == 200
+    assert response.headers["x-cache"] == "HIT"
+    assert response.headers["age"].isdigit()
+    assert response.headers["x-consul-effective-consistency"] == "stale"
     assert (await wire("GET", f"/v1/{path}?cached&consistent")).status == 400
 
 
@@ -103,8 +103,8 @@ async def test_cached_reads_work_without_a_leader(wire: Wire, fake: FakeReplica,
 async def test_peer_parameter_selects_nothing(wire: Wire, path: str, nothing: object) -> None:
     """Kvnode has no cluster peering, so no entry is imported."""
     assert (await wire("GET", f"/v1/{path}")).json
-    answer = await wire("GET", f"/v1/{path}?peer=other")
-    assert (answer.status, answer.json) == (200, nothing)
+    response = await wire("GET", f"/v1/{path}?peer=other")
+    assert (response.status, response.json) == (200, nothing)
 
 
 async def test_agent_service_supports_hash_based_blocking(wire: Wire, node: Target) -> None:
@@ -121,8 +121,8 @@ async def test_agent_service_supports_hash_based_blocking(wire: Wire, node: Targ
     done, _ = await asyncio.wait([waiting], timeout=0.2)
     assert not done
     await wire("PUT", "/v1/agent/service/register", '{"Name":"hashed","Port":1}')
-    answer = await asyncio.wait_for(waiting, 10)
-    assert answer.json["Port"] == 1
+    response = await asyncio.wait_for(waiting, 10)
+    assert response.json["Port"] == 1
     for name in ("hashed", "unrelated"):
         await wire("PUT", f"/v1/agent/service/deregister/{name}")
     await other.close()
@@ -132,14 +132,14 @@ async def test_service_health_is_available_as_plain_text(wire: Wire) -> None:
     """Load balancers select it with the Accept header or with ``?format=text``."""
     await wire("PUT", "/v1/agent/service/register", '{"Name":"told"}')
     for path, accepted in (("told?format=text", "*/*"), ("told", "text/plain")):
-        answer = await wire(
+        response = await wire(
             "GET", f"/v1/agent/health/service/name/{path}", headers={"Accept": accepted}
         )
-        assert (answer.status, answer.text) == (200, "passing")
+        assert (response.status, response.text) == (200, "passing")
     await wire("PUT", "/v1/agent/service/deregister/told")
 
 
 async def test_wan_join_is_rejected(wire: Wire) -> None:
     """Servers of another datacenter must not become members of this cluster."""
-    answer = await wire("PUT", "/v1/agent/join/127.0.0.1:1?wan=1")
-    assert (answer.status, answer.text) == (500, "WAN Federation is disabled")
+    response = await wire("PUT", "/v1/agent/join/127.0.0.1:1?wan=1")
+    assert (response.status, response.text) == (500, "WAN Federation is disabled")

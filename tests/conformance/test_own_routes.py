@@ -20,11 +20,11 @@ from tests.http.fake_replica import ME, OTHER, FakeReplica
 @pytest.mark.parametrize("method", ["PUT", "POST"])
 async def test_plain_route_stores_and_returns_the_raw_body(kv: Kv, method: str) -> None:
     path = f"/kv/{kv.prefix}greeting"
-    answer = await kv.wire(method, path, b"hello")
-    assert (answer.status, answer.text) == (200, "stored\n")
+    response = await kv.wire(method, path, b"hello")
+    assert (response.status, response.text) == (200, "stored\n")
     read = await kv.wire("GET", path)
     assert (read.status, read.body) == (200, b"hello")
-    assert read.headers["x-kvnode-index"] == answer.headers["x-kvnode-index"]
+    assert read.headers["x-kvnode-index"] == response.headers["x-kvnode-index"]
     deleted = await kv.wire("DELETE", path)
     assert (deleted.status, deleted.text) == (200, "deleted\n")
     missing = await kv.wire("GET", path)
@@ -33,8 +33,8 @@ async def test_plain_route_stores_and_returns_the_raw_body(kv: Kv, method: str) 
 
 async def test_both_routes_share_the_keys(kv: Kv) -> None:
     await kv.put("a", "1", "flags=7")
-    answer = await kv.wire("GET", f"/kv/{kv.prefix}a")
-    assert (answer.body, answer.headers["x-kvnode-flags"]) == (b"1", "7")
+    response = await kv.wire("GET", f"/kv/{kv.prefix}a")
+    assert (response.body, response.headers["x-kvnode-flags"]) == (b"1", "7")
     await kv.wire("PUT", f"/kv/{kv.prefix}a?flags=9", b"2")
     assert (await kv.entry("a"))["Flags"] == 9
     await kv.wire("PUT", f"/kv/{kv.prefix}a", b"2")
@@ -44,19 +44,19 @@ async def test_both_routes_share_the_keys(kv: Kv) -> None:
 async def test_plain_listing(kv: Kv) -> None:
     for key in ("a", "b/c", "b/d"):
         await kv.put(key, "1")
-    answer = await kv.wire("GET", f"/kv/{kv.prefix}?keys")
-    assert answer.json == [kv.prefix + key for key in ("a", "b/c", "b/d")]
-    answer = await kv.wire("GET", f"/kv/{kv.prefix}?keys&separator=/")
-    assert answer.json == [kv.prefix + key for key in ("a", "b/")]
-    answer = await kv.wire("GET", f"/kv/{kv.prefix}none?keys")
-    assert (answer.status, answer.json) == (200, [])
+    response = await kv.wire("GET", f"/kv/{kv.prefix}?keys")
+    assert response.json == [kv.prefix + key for key in ("a", "b/c", "b/d")]
+    response = await kv.wire("GET", f"/kv/{kv.prefix}?keys&separator=/")
+    assert response.json == [kv.prefix + key for key in ("a", "b/")]
+    response = await kv.wire("GET", f"/kv/{kv.prefix}none?keys")
+    assert (response.status, response.json) == (200, [])
 
 
 async def test_plain_cas_is_a_409_when_it_fails(kv: Kv) -> None:
     path = f"/kv/{kv.prefix}a"
     index = (await kv.wire("PUT", f"{path}?cas=0", b"1")).headers["x-kvnode-index"]
-    refused = await kv.wire("PUT", f"{path}?cas=0", b"2")
-    assert (refused.status, refused.text) == (409, "not changed: the key's index is not 0\n")
+    rejected = await kv.wire("PUT", f"{path}?cas=0", b"2")
+    assert (rejected.status, rejected.text) == (409, "not changed: the key's index is not 0\n")
     assert (await kv.wire("DELETE", f"{path}?cas=1")).status == 409
     assert (await kv.wire("PUT", f"{path}?cas={index}", b"2")).status == 200
 
@@ -84,16 +84,16 @@ async def test_invalid_plain_requests_are_4xx(
     wire: Wire, method: str, target: str, status: int
 ) -> None:
     """Unlike ``/v1``, the plain route never returns 500 for invalid input."""
-    answer = await wire(method, target, b"x" if method == "PUT" else b"")
-    assert answer.status == status
+    response = await wire(method, target, b"x" if method == "PUT" else b"")
+    assert response.status == status
 
 
 async def test_plain_without_a_leader_is_503(kv: Kv, fake: FakeReplica) -> None:
     fake.read_error = fake.write_error = errors.NoLeader()
     for method in ("GET", "PUT", "DELETE"):
-        answer = await kv.wire(method, f"/kv/{kv.prefix}a", b"1" if method == "PUT" else b"")
-        assert (answer.status, answer.headers["retry-after"]) == (503, "1")
-        assert answer.text == "No cluster leader\n"
+        response = await kv.wire(method, f"/kv/{kv.prefix}a", b"1" if method == "PUT" else b"")
+        assert (response.status, response.headers["retry-after"]) == (503, "1")
+        assert response.text == "No cluster leader\n"
 
 
 # --- health ---------------------------------------------------------------------------------
@@ -101,9 +101,9 @@ async def test_plain_without_a_leader_is_503(kv: Kv, fake: FakeReplica) -> None:
 
 @pytest.mark.parametrize("probe", ["live", "ready", "startup"])
 async def test_a_healthy_node_passes(wire: Wire, probe: str) -> None:
-    answer = await wire("GET", f"/health/{probe}")
-    assert answer.status == 200
-    assert "FAIL" not in answer.text
+    response = await wire("GET", f"/health/{probe}")
+    assert response.status == 200
+    assert "FAIL" not in response.text
 
 
 @pytest.mark.parametrize(
@@ -123,12 +123,12 @@ async def test_ready_names_the_check_that_failed(
     wire: Wire, fake: FakeReplica, change: dict[str, object], status: int, failed: str
 ) -> None:
     fake.state = fake.state._replace(**change)  # type: ignore[arg-type]
-    answer = await wire("GET", "/health/ready")
-    assert answer.status == status
-    first = answer.text.splitlines()[0]
+    response = await wire("GET", "/health/ready")
+    assert response.status == status
+    first = response.text.splitlines()[0]
     assert first == (f"not ready: {failed}" if failed else "ready")
     as_from_etcd = await wire("GET", "/health")
-    assert (as_from_etcd.status, as_from_etcd.text) == (answer.status, answer.text)
+    assert (as_from_etcd.status, as_from_etcd.text) == (response.status, response.text)
 
 
 async def test_liveness_does_not_depend_on_a_leader(wire: Wire, fake: FakeReplica) -> None:
@@ -137,9 +137,9 @@ async def test_liveness_does_not_depend_on_a_leader(wire: Wire, fake: FakeReplic
     assert (await wire("GET", "/health/live")).status == 200
     assert (await wire("GET", "/health/startup")).status == 200
     fake.state = fake.state._replace(state="starting", reason="replaying entry 7 of 9")
-    answer = await wire("GET", "/health/startup")
-    assert (answer.status, answer.text.splitlines()[0]) == (503, "not started: started")
-    assert "replaying entry 7 of 9" in answer.text
+    response = await wire("GET", "/health/startup")
+    assert (response.status, response.text.splitlines()[0]) == (503, "not started: started")
+    assert "replaying entry 7 of 9" in response.text
 
 
 # --- pods -----------------------------------------------------------------------------------
@@ -170,9 +170,9 @@ async def test_pods_is_a_table_for_curl_and_json_by_accept(wire: Wire, fake: Fak
         pod("", reachable=False, error="refused", address="10.0.0.3:8300"),
         pod("kvnode-0", role="leader"),
     ]
-    answer = await wire("GET", "/pods", headers={"Accept": "*/*"})
-    lines = answer.text.splitlines()
-    assert answer.headers["content-type"] == "text/plain; charset=utf-8"
+    response = await wire("GET", "/pods", headers={"Accept": "*/*"})
+    lines = response.text.splitlines()
+    assert response.headers["content-type"] == "text/plain; charset=utf-8"
     assert lines[0].split() == [
         "NAME",
         "ADDRESS",
@@ -188,8 +188,8 @@ async def test_pods_is_a_table_for_curl_and_json_by_accept(wire: Wire, fake: Fak
     assert lines[2].split()[5] == "2"
     assert "unreachable: refused" in lines[3]
     assert lines[4] == "2 of 3 pods reachable; data equal at index 40"
-    answer = await wire("GET", "/pods", headers={"Accept": "application/json"})
-    assert [row["name"] for row in answer.json] == ["kvnode-0", "kvnode-1", ""]
+    response = await wire("GET", "/pods", headers={"Accept": "application/json"})
+    assert [row["name"] for row in response.json] == ["kvnode-0", "kvnode-1", ""]
 
 
 async def test_pods_reports_diverged_data(wire: Wire, fake: FakeReplica) -> None:
@@ -210,8 +210,8 @@ async def test_leader_and_peers_agree_with_self(wire: Wire) -> None:
 
 
 async def test_status_carries_no_query_headers(wire: Wire) -> None:
-    answer = await wire("GET", "/v1/status/leader")
-    assert "x-consul-index" not in answer.headers
+    response = await wire("GET", "/v1/status/leader")
+    assert "x-consul-index" not in response.headers
 
 
 async def test_agent_self_has_the_fields_that_clients_read(wire: Wire) -> None:
@@ -279,23 +279,26 @@ async def test_raft_configuration(wire: Wire, fake: FakeReplica) -> None:
 
 async def test_remove_peer(wire: Wire, fake: FakeReplica) -> None:
     path = "/v1/operator/raft/peer"
-    answer = await wire("DELETE", path)
-    assert answer.status == 400
-    assert answer.text.startswith("Must specify either ?id with the server's ID or ?address")
-    answer = await wire("DELETE", f"{path}?id=a&address=b")
-    assert (answer.status, answer.text) == (400, "Must specify only one of ?id or ?address")
-    answer = await wire("DELETE", f"{path}?id=x")
-    assert (answer.status, answer.text) == (500, 'id "x" was not found in the Raft configuration')
-    answer = await wire("DELETE", f"{path}?address=x:1")
-    assert answer.text == 'address "x:1" was not found in the Raft configuration'
+    response = await wire("DELETE", path)
+    assert response.status == 400
+    assert response.text.startswith("Must specify either ?id with the server's ID or ?address")
+    response = await wire("DELETE", f"{path}?id=a&address=b")
+    assert (response.status, response.text) == (400, "Must specify only one of ?id or ?address")
+    response = await wire("DELETE", f"{path}?id=x")
+    assert (response.status, response.text) == (
+        500,
+        'id "x" was not found in the Raft configuration',
+    )
+    response = await wire("DELETE", f"{path}?address=x:1")
+    assert response.text == 'address "x:1" was not found in the Raft configuration'
     assert fake.removed == []
     for query in (f"id={OTHER}", "address=10.0.0.2:8300"):
-        answer = await wire("DELETE", f"{path}?{query}")
-        assert (answer.status, answer.body) == (200, b"")
+        response = await wire("DELETE", f"{path}?{query}")
+        assert (response.status, response.body) == (200, b"")
     assert fake.removed == [OTHER, OTHER]
     fake.admin_error = errors.MembershipRefused("two voters would not be a quorum")
-    answer = await wire("DELETE", f"{path}?id={OTHER}")
-    assert (answer.status, answer.text) == (500, "two voters would not be a quorum")
+    response = await wire("DELETE", f"{path}?id={OTHER}")
+    assert (response.status, response.text) == (500, "two voters would not be a quorum")
 
 
 async def test_transfer_leader(wire: Wire, fake: FakeReplica) -> None:
@@ -325,15 +328,15 @@ async def test_agent_metrics_has_consuls_format(wire: Wire) -> None:
     document = (await wire("GET", "/v1/agent/metrics")).json
     assert list(document) == ["Timestamp", "Gauges", "Points", "Counters", "Samples"]
     assert any(gauge["Name"] == "kvnode_raft_term" for gauge in document["Gauges"])
-    answer = await wire("GET", "/v1/agent/metrics?format=prometheus")
-    assert answer.headers["content-type"].startswith("text/plain; version=0.0.4")
-    assert "# TYPE kvnode_raft_term gauge" in answer.text
+    response = await wire("GET", "/v1/agent/metrics?format=prometheus")
+    assert response.headers["content-type"].startswith("text/plain; version=0.0.4")
+    assert "# TYPE kvnode_raft_term gauge" in response.text
 
 
 async def test_openapi_names_every_route(wire: Wire) -> None:
-    answer = await wire("GET", "/openapi.json")
-    assert answer.headers["content-type"] == "application/json"
-    document = json.loads(answer.body)
+    response = await wire("GET", "/openapi.json")
+    assert response.headers["content-type"] == "application/json"
+    document = json.loads(response.body)
     assert document["openapi"].startswith("3.")
     assert {"/v1/kv/{key}", "/kv/{key}", "/pods", "/health/ready"} <= set(document["paths"])
 

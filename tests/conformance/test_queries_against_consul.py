@@ -73,10 +73,10 @@ class Side:
     async def ask(self, method: str, target: str, body: str) -> tuple[int, object]:
         for number, known in enumerate(self.ids):
             target = target.replace(f"#{number}#", known)
-        answer = await self.wire(method, target, body)
-        if method == "POST" and answer.status == 200:
-            self.ids.append(answer.json["ID"])
-        return answer.status, self._seen(answer)
+        response = await self.wire(method, target, body)
+        if method == "POST" and response.status == 200:
+            self.ids.append(response.json["ID"])
+        return response.status, self._seen(response)
 
     def _seen(self, answer: WireResponse) -> object:
         text = answer.text
@@ -119,9 +119,9 @@ def request(chance: random.Random, made: int) -> tuple[str, str, str]:
         case 5:
             return "GET", f"/v1/query/{quote(chance.choice([*ASKED, known]))}/explain", ""
         case _:
-            asked = chance.choice([*ASKED, *ASKED, known])
+            requested = chance.choice([*ASKED, *ASKED, known])
             option = chance.choice(["", "", "", "?near=n2", "?limit=x", "?limit=9", "?limit=-1"])
-            return "GET", f"/v1/query/{quote(asked, safe='#')}/execute{option}", ""
+            return "GET", f"/v1/query/{quote(requested, safe='#')}/execute{option}", ""
 
 
 BAD_PATTERNS = ["(", "^(", "a)", "[a", "*", "a**", "(?P<n", "(?z)", "x{2,1}", "x{1001}", "\\", "[b-a]", "\\8",
@@ -130,15 +130,15 @@ BAD_PATTERNS = ["(", "^(", "a)", "[a", "*", "a**", "(?P<n", "(?z)", "x{2,1}", "x
 
 async def test_invalid_pattern_gets_consuls_error_message(consul: Wire, ours: Wire) -> None:
     await synchronised(consul)
-    answers: list[dict[str, str]] = []
+    responses: list[dict[str, str]] = []
     for wire in (consul, ours):
-        answers.append({})
+        responses.append({})
         for pattern in BAD_PATTERNS:
             template = {"Type": "name_prefix_match", "Regexp": pattern}
             query = {"Name": "", "Service": {"Service": "web"}, "Template": template}
-            answers[-1][pattern] = (await wire("POST", "/v1/query", json.dumps(query))).text
+            responses[-1][pattern] = (await wire("POST", "/v1/query", json.dumps(query))).text
     await consul.close()
-    assert answers[1] == answers[0]
+    assert responses[1] == responses[0]
 
 
 async def test_random_queries_get_the_same_responses(consul: Wire, ours: Wire) -> None:
@@ -150,10 +150,10 @@ async def test_random_queries_get_the_same_responses(consul: Wire, ours: Wire) -
     chance = random.Random(seed := fresh_seed())
     differing = []
     for _ in range(STEPS):
-        asked = request(chance, len(sides[0].ids))
-        theirs, mine = [await side.ask(*asked) for side in sides]
+        requested = request(chance, len(sides[0].ids))
+        theirs, mine = [await side.ask(*requested) for side in sides]
         if theirs != mine:
-            differing.append(json.dumps((asked, theirs, mine)))
+            differing.append(json.dumps((requested, theirs, mine)))
         assert len(sides[0].ids) == len(sides[1].ids), (seed, differing[-1])
     await consul.close()
     assert not differing[:5], seed

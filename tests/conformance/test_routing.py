@@ -32,20 +32,20 @@ from tests.conformance.wire import Kv, Wire
 )
 async def test_get_of_an_unclean_path_is_301(wire: Wire, target: str, location: str) -> None:
     """GET gets 301, as in Consul."""
-    answer = await wire("GET", target)
-    assert (answer.status, answer.headers["location"]) == (301, location)
+    response = await wire("GET", target)
+    assert (response.status, response.headers["location"]) == (301, location)
     shown = location.replace("&", "&amp;")
-    assert answer.text == f'<a href="{shown}">Moved Permanently</a>.\n\n'
+    assert response.text == f'<a href="{shown}">Moved Permanently</a>.\n\n'
 
 
 @pytest.mark.parametrize("method", ["PUT", "POST", "DELETE"])
 async def test_write_to_an_unclean_path_is_307(wire: Wire, kv: Kv, method: str) -> None:
     """A 301 would make clients drop the body and store an empty value."""
-    answer = await wire(
+    response = await wire(
         method, f"/v1/kv/{kv.prefix}a//b?flags=1", b"x" if method != "DELETE" else b""
     )
-    assert answer.status == 307
-    assert answer.headers["location"] == f"/v1/kv/{kv.prefix}a/b?flags=1"
+    assert response.status == 307
+    assert response.headers["location"] == f"/v1/kv/{kv.prefix}a/b?flags=1"
     assert (await kv.get("", "keys")).status == 404
 
 
@@ -65,18 +65,18 @@ async def test_non_printable_path_is_400_with_empty_body(
     wire: Wire, kv: Kv, method: str, bad: str
 ) -> None:
     """This includes U+0085, U+2028 and the no-break space, as in Go's ``unicode.IsPrint``."""
-    answer = await wire(method, f"/v1/kv/{kv.prefix}a{bad}b", b"x" if method == "PUT" else b"")
-    assert (answer.status, answer.body) == (400, b"")
+    response = await wire(method, f"/v1/kv/{kv.prefix}a{bad}b", b"x" if method == "PUT" else b"")
+    assert (response.status, response.body) == (400, b"")
     assert (await kv.get("", "keys")).status == 404
 
 
 @pytest.mark.parametrize("method", ["GET", "PUT"])
 async def test_invalid_path_error_gives_a_reason(wire: Wire, method: str) -> None:
     """Under ``/v1`` the body must be Consul's, so the reason is in a header."""
-    refused = await wire(method, "/v1/kv/a%C2%A0b")
-    assert "no-break space" in refused.headers["x-kvnode-reason"]
-    refused = await wire(method, "/kv/a%C2%A0b")
-    assert (refused.status, "no-break space" in refused.text) == (400, True)
+    rejected = await wire(method, "/v1/kv/a%C2%A0b")
+    assert "no-break space" in rejected.headers["x-kvnode-reason"]
+    rejected = await wire(method, "/kv/a%C2%A0b")
+    assert (rejected.status, "no-break space" in rejected.text) == (400, True)
     moved = await wire(method, "/v1/kv/a//b")
     assert "empty, . or .. segments" in moved.headers["x-kvnode-reason"]
     moved = await wire(method, "/kv/a//b")
@@ -86,8 +86,8 @@ async def test_invalid_path_error_gives_a_reason(wire: Wire, method: str) -> Non
 
 @pytest.mark.parametrize("bad", ["%zz", "%", "%1", "a%2"])
 async def test_malformed_escape_is_400(wire: Wire, bad: str) -> None:
-    answer = await wire("GET", f"/v1/kv/{bad}")
-    assert answer.status == 400
+    response = await wire("GET", f"/v1/kv/{bad}")
+    assert response.status == 400
 
 
 @pytest.mark.parametrize(
@@ -103,41 +103,41 @@ async def test_malformed_escape_is_400(wire: Wire, bad: str) -> None:
 )
 async def test_options_and_405_name_the_methods(wire: Wire, target: str, allow: str) -> None:
     """``Allow`` lists OPTIONS first and has no spaces. POST works on keys but is not listed."""
-    answer = await wire("OPTIONS", target)
-    assert (answer.status, answer.body, answer.headers["allow"]) == (200, b"", allow)
-    answer = await wire("PATCH", target)
-    assert (answer.status, answer.headers["allow"]) == (405, allow)
-    assert answer.text.rstrip("\n") == "method PATCH not allowed"
+    response = await wire("OPTIONS", target)
+    assert (response.status, response.body, response.headers["allow"]) == (200, b"", allow)
+    response = await wire("PATCH", target)
+    assert (response.status, response.headers["allow"]) == (405, allow)
+    assert response.text.rstrip("\n") == "method PATCH not allowed"
 
 
 @pytest.mark.parametrize("target", ["/v1/kv/a", "/v1/status/leader", "/v1/agent/self"])
 async def test_head_is_405_on_v1(wire: Wire, target: str) -> None:
-    answer = await wire("HEAD", target)
-    assert (answer.status, answer.headers["allow"].split(",")[0]) == (405, "OPTIONS")
+    response = await wire("HEAD", target)
+    assert (response.status, response.headers["allow"].split(",")[0]) == (405, "OPTIONS")
 
 
 async def test_head_works_on_own_routes(wire: Wire, kv: Kv) -> None:
     await kv.put("a", "hello")
-    answer = await wire("HEAD", f"/kv/{kv.prefix}a")
-    assert (answer.status, answer.headers["content-length"], answer.body) == (200, "5", b"")
+    response = await wire("HEAD", f"/kv/{kv.prefix}a")
+    assert (response.status, response.headers["content-length"], response.body) == (200, "5", b"")
     assert (await wire("HEAD", f"/kv/{kv.prefix}b")).status == 404
 
 
 async def test_post_is_put(kv: Kv) -> None:
-    answer = await kv.wire("POST", kv.path("a", "flags=3"), b"v")
-    assert (answer.status, answer.body) == (200, b"true")
+    response = await kv.wire("POST", kv.path("a", "flags=3"), b"v")
+    assert (response.status, response.body) == (200, b"true")
     entry = await kv.entry("a")
     assert (entry["Value"], entry["Flags"]) == ("dg==", 3)
 
 
 async def test_unknown_paths_are_404(wire: Wire) -> None:
     """The messages are those of Consul 1.10 and later."""
-    answer = await wire("GET", "/v1/nothing")
-    assert answer.status == 404
-    assert answer.text == "Invalid URL path: not a recognized HTTP API endpoint\n"
-    answer = await wire("GET", "/nothing")
-    assert answer.status == 404
-    assert answer.text.startswith("Invalid URL path: if attempting to use the HTTP API")
+    response = await wire("GET", "/v1/nothing")
+    assert response.status == 404
+    assert response.text == "Invalid URL path: not a recognized HTTP API endpoint\n"
+    response = await wire("GET", "/nothing")
+    assert response.status == 404
+    assert response.text.startswith("Invalid URL path: if attempting to use the HTTP API")
 
 
 async def test_a_trailing_slash_matters(wire: Wire) -> None:
@@ -147,5 +147,5 @@ async def test_a_trailing_slash_matters(wire: Wire) -> None:
 async def test_absolute_target_is_the_same_path(wire: Wire, kv: Kv) -> None:
     """RFC 9112 §3.2.2: a server must accept the absolute form."""
     await kv.put("a", "1")
-    answer = await wire("GET", f"http://example:80{kv.path('a')}")
-    assert answer.status == 200
+    response = await wire("GET", f"http://example:80{kv.path('a')}")
+    assert response.status == 200

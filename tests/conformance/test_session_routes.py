@@ -31,8 +31,8 @@ MEMBERS = [
 
 async def described(sessions: Sessions, **members: Any) -> dict[str, Any]:
     session = await sessions.create(**members)
-    answer = await sessions.info(session)
-    (found,) = answer.json
+    response = await sessions.info(session)
+    (found,) = response.json
     assert found["ID"] == session
     return dict(found)
 
@@ -45,13 +45,13 @@ async def create(wire: Wire, body: str | bytes, query: str = "") -> WireResponse
 
 
 async def test_a_session_without_a_body_has_the_defaults(wire: Wire, sessions: Sessions) -> None:
-    answer = await create(wire, "")
-    assert answer.status == 200
-    assert answer.headers["content-type"] == "application/json"
+    response = await create(wire, "")
+    assert response.status == 200
+    assert response.headers["content-type"] == "application/json"
     assert not [
-        name for name in answer.headers if name in ("x-consul-index", "x-consul-knownleader")
+        name for name in response.headers if name in ("x-consul-index", "x-consul-knownleader")
     ]
-    session = answer.json["ID"]
+    session = response.json["ID"]
     sessions.made.append(session)
     assert re.fullmatch(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", session)
     (found,) = (await sessions.info(session)).json
@@ -59,7 +59,7 @@ async def test_a_session_without_a_body_has_the_defaults(wire: Wire, sessions: S
     assert found == {
         "ID": session,
         "Name": "",
-        "Node": answer.headers["x-kvnode-node"],
+        "Node": response.headers["x-kvnode-node"],
         "LockDelay": 15_000_000_000,
         "Behavior": "release",
         "TTL": "",
@@ -123,9 +123,9 @@ async def test_checks_and_node_checks_are_combined(
 async def test_name_may_contain_any_character(sessions: Sessions) -> None:
     """The name is escaped as in Go's JSON."""
     session = await sessions.create(Name='<&>"ç\u2028')
-    answer = await sessions.info(session)
-    assert answer.json[0]["Name"] == '<&>"ç\u2028'
-    assert b'"Name":"\\u003c\\u0026\\u003e\\"\xc3\xa7\\u2028"' in answer.body
+    response = await sessions.info(session)
+    assert response.json[0]["Name"] == '<&>"ç\u2028'
+    assert b'"Name":"\\u003c\\u0026\\u003e\\"\xc3\xa7\\u2028"' in response.body
 
 
 @pytest.mark.parametrize(
@@ -145,9 +145,9 @@ async def test_name_may_contain_any_character(sessions: Sessions) -> None:
 )
 async def test_lenient_bodies_are_accepted(wire: Wire, sessions: Sessions, body: str) -> None:
     """Data after the JSON document is ignored."""
-    answer = await create(wire, body)
-    assert answer.status == 200, answer
-    sessions.made.append(answer.json["ID"])
+    response = await create(wire, body)
+    assert response.status == 200, response
+    sessions.made.append(response.json["ID"])
 
 
 @pytest.mark.parametrize(
@@ -174,9 +174,9 @@ async def test_lenient_bodies_are_accepted(wire: Wire, sessions: Sessions, body:
     ids=lambda value: value[:30],
 )
 async def test_malformed_bodies_are_rejected(wire: Wire, body: str, reason: str) -> None:
-    answer = await create(wire, body)
-    assert answer.status == 400
-    assert answer.text.startswith(f"Request decode failed: {reason}")
+    response = await create(wire, body)
+    assert response.status == 400
+    assert response.text.startswith(f"Request decode failed: {reason}")
 
 
 BOUNDS = f"must be between [{TTL_MIN_MS}ms=24h0m0s]"
@@ -204,8 +204,8 @@ async def test_invalid_sessions_are_rejected(
 ) -> None:
     """As in Consul, the status is 500, and clients match on the message."""
     before = (await wire("GET", "/v1/session/list")).index
-    answer = await wire("PUT", "/v1/session/create", json.dumps(members))
-    assert (answer.status, answer.text) == (500, text)
+    response = await wire("PUT", "/v1/session/create", json.dumps(members))
+    assert (response.status, response.text) == (500, text)
     assert (await wire("GET", "/v1/session/list")).index == before
 
 
@@ -215,8 +215,8 @@ async def test_session_of_an_unreachable_node_needs_empty_checks(
     """An unreachable node has a critical ``serfHealth`` check."""
     node = {"Node": "kvnode-1", "Address": "10.0.0.2", "Check": {"CheckID": "serfHealth"}}
     await wire("PUT", "/v1/catalog/register", json.dumps(node))
-    answer = await create(wire, '{"Node":"kvnode-1"}')
-    assert (answer.status, answer.text) == (500, "Check 'serfHealth' is in critical state")
+    response = await create(wire, '{"Node":"kvnode-1"}')
+    assert (response.status, response.text) == (500, "Check 'serfHealth' is in critical state")
     assert (await described(sessions, Node="kvnode-1", Checks=[]))["Node"] == "kvnode-1"
 
 
@@ -237,9 +237,9 @@ async def test_a_chunked_body_is_read(node: Target, sessions: Sessions) -> None:
 
 
 async def test_pretty_indents_session_responses(wire: Wire, sessions: Sessions) -> None:
-    answer = await create(wire, "", "?pretty")
-    sessions.made.append(answer.json["ID"])
-    assert answer.text == f'{{\n    "ID": "{answer.json["ID"]}"\n}}\n'
+    response = await create(wire, "", "?pretty")
+    sessions.made.append(response.json["ID"])
+    assert response.text == f'{{\n    "ID": "{response.json["ID"]}"\n}}\n'
     info = await sessions.info(sessions.made[-1], "pretty")
     assert info.text.startswith('[\n    {\n        "ID": ')
     assert info.text.endswith("\n    }\n]\n")
@@ -271,9 +271,9 @@ async def test_malformed_session_ids_are_rejected(
     wire: Wire, action: str, session: str, status: int, text: str
 ) -> None:
     method = "GET" if action == "info" else "PUT"
-    answer = await wire(method, f"/v1/session/{action}/{session}")
-    assert (answer.status, answer.text) == (status, text)
-    assert "x-consul-index" not in answer.headers
+    response = await wire(method, f"/v1/session/{action}/{session}")
+    assert (response.status, response.text) == (status, text)
+    assert "x-consul-index" not in response.headers
 
 
 async def test_unknown_sessions(sessions: Sessions) -> None:
@@ -289,10 +289,10 @@ async def test_unknown_sessions(sessions: Sessions) -> None:
 async def test_destroy_ends_a_session(sessions: Sessions) -> None:
     session = await sessions.create()
     assert await sessions.lives(session)
-    answer = await sessions.destroy(session.upper())
-    assert (answer.status, answer.text) == (200, "true")
-    assert answer.headers["content-type"] == "application/json"
-    assert "x-consul-index" not in answer.headers
+    response = await sessions.destroy(session.upper())
+    assert (response.status, response.text) == (200, "true")
+    assert response.headers["content-type"] == "application/json"
+    assert "x-consul-index" not in response.headers
     assert not await sessions.lives(session)
     assert (await sessions.renew(session)).status == 404
 
@@ -300,20 +300,20 @@ async def test_destroy_ends_a_session(sessions: Sessions) -> None:
 async def test_renew_returns_the_session(sessions: Sessions) -> None:
     """Clients read the TTL from it and adjust their renewal interval."""
     session = await sessions.create(TTL="10s", Name="n")
-    answer = await sessions.renew(session)
-    assert answer.status == 200
-    assert "x-consul-index" not in answer.headers
-    assert answer.json == (await sessions.info(session)).json
-    assert list(answer.json[0]) == MEMBERS
+    response = await sessions.renew(session)
+    assert response.status == 200
+    assert "x-consul-index" not in response.headers
+    assert response.json == (await sessions.info(session)).json
+    assert list(response.json[0]) == MEMBERS
 
 
 async def test_lists_are_ordered_by_id(wire: Wire, sessions: Sessions) -> None:
     made = [await sessions.create(Name=str(number)) for number in range(5)]
     node = (await wire("GET", "/v1/agent/self")).json["Config"]["NodeName"]
     for path in ("/v1/session/list", f"/v1/session/node/{node}"):
-        answer = await wire("GET", path)
-        assert answer.status == 200
-        listed = [found["ID"] for found in answer.json]
+        response = await wire("GET", path)
+        assert response.status == 200
+        listed = [found["ID"] for found in response.json]
         assert [who for who in listed if who in made] == sorted(made)
         assert listed == sorted(listed)
     nobody = await wire("GET", "/v1/session/node/nobody")
@@ -328,11 +328,11 @@ async def test_reads_carry_the_sessions_index(kv: Kv, sessions: Sessions) -> Non
     await kv.put("a", "1")
     for path in (f"info/{session}", f"info/{NOBODY}", "list", "node/nobody"):
         for query in ("", "?consistent", "?stale"):
-            answer = await kv.wire("GET", f"/v1/session/{path}{query}")
-            assert answer.index == made
-            assert answer.headers["x-consul-knownleader"] == "true"
-            assert int(answer.headers["x-consul-lastcontact"]) >= 0
-            assert answer.headers["x-consul-effective-consistency"] == (query[1:] or "leader")
+            response = await kv.wire("GET", f"/v1/session/{path}{query}")
+            assert response.index == made
+            assert response.headers["x-consul-knownleader"] == "true"
+            assert int(response.headers["x-consul-lastcontact"]) >= 0
+            assert response.headers["x-consul-effective-consistency"] == (query[1:] or "leader")
     await sessions.destroy(session)
     assert (await sessions.info(session)).index > made
 
@@ -359,8 +359,8 @@ async def test_agent_self_reports_the_minimum_ttl(wire: Wire) -> None:
     ],
 )
 async def test_other_methods_are_405(wire: Wire, method: str, path: str, allow: str) -> None:
-    answer = await wire(method, f"/v1/session/{path}")
-    assert (answer.status, answer.headers["allow"]) == (405, allow)
+    response = await wire(method, f"/v1/session/{path}")
+    assert (response.status, response.headers["allow"]) == (405, allow)
 
 
 async def test_trailing_slashes_are_handled_as_in_consul(wire: Wire) -> None:
@@ -388,17 +388,17 @@ async def test_invalid_options_are_rejected(
     wire: Wire, sessions: Sessions, query: str, status: int, text: str
 ) -> None:
     for path in ("list", f"info/{NOBODY}", "node/n"):
-        answer = await wire("GET", f"/v1/session/{path}?{query}")
-        assert (answer.status, answer.text) == (status, text)
+        response = await wire("GET", f"/v1/session/{path}?{query}")
+        assert (response.status, response.text) == (status, text)
     reading = query.startswith(("stale", "index", "wait"))
     for path in ("create", f"destroy/{NOBODY}"):
-        answer = await wire("PUT", f"/v1/session/{path}?{query}")
+        response = await wire("PUT", f"/v1/session/{path}?{query}")
         if reading:
-            assert answer.status == 200, "a write ignores this option"
+            assert response.status == 200, "a write ignores this option"
             if path == "create":
-                sessions.made.append(answer.json["ID"])
+                sessions.made.append(response.json["ID"])
         else:
-            assert (answer.status, answer.text) == (status, text)
+            assert (response.status, response.text) == (status, text)
 
 
 # --- blocking reads
@@ -435,16 +435,16 @@ async def test_info_wakes_when_its_session_is_destroyed(node: Target, sessions: 
     await settle(sessions)
     assert not parked.done(), "creating another session must not wake the query"
     await sessions.destroy(session)
-    answer = await asyncio.wait_for(parked, 10)
-    assert (answer.text, answer.index > index) == ("[]", True)
+    response = await asyncio.wait_for(parked, 10)
+    assert (response.text, response.index > index) == ("[]", True)
     await other.close()
 
 
 async def test_blocking_read_returns_on_timeout(sessions: Sessions) -> None:
     session = await sessions.create()
     index = (await sessions.info(session)).index
-    answer = await sessions.info(session, f"index={index}&wait=100ms")
-    assert (answer.json[0]["ID"], answer.index) == (session, index)
+    response = await sessions.info(session, f"index={index}&wait=100ms")
+    assert (response.json[0]["ID"], response.index) == (session, index)
 
 
 # --- TTL
@@ -453,7 +453,7 @@ async def test_blocking_read_returns_on_timeout(sessions: Sessions) -> None:
 @pytest.mark.slow
 async def test_session_expires_between_ttl_and_twice_ttl(kv: Kv, sessions: Sessions) -> None:
     """The session expires within (TTL, 2 TTL + 1 s], and the lock-delay starts then."""
-    timely = refused = False
+    timely = rejected = False
     for number in range(3):  # retry if the machine stalls
         key = f"a{number}"
         began = time.monotonic()
@@ -465,29 +465,29 @@ async def test_session_expires_between_ttl_and_twice_ttl(kv: Kv, sessions: Sessi
             assert time.monotonic() - began > 0.5, "the session expired too early"
             continue
         index = int(locked.headers["x-kvnode-index"])
-        answer = await kv.get(key, f"index={index}&wait=10s")
+        response = await kv.get(key, f"index={index}&wait=10s")
         took = time.monotonic() - began
-        refused |= await acquire_after(kv, key, other, began + 0.5 + 2.0)
-        assert "Session" not in answer.json[0]
+        rejected |= await acquire_after(kv, key, other, began + 0.5 + 2.0)
+        assert "Session" not in response.json[0]
         assert took > 0.5
         assert not await sessions.lives(session)
         assert (await sessions.renew(session)).status == 404
         timely |= took <= 2.0
-        if timely and refused:
+        if timely and rejected:
             return
     raise AssertionError("it ended late each time, or without a lock-delay")
 
 
 async def acquire_after(kv: Kv, key: str, session: str, due: float) -> bool:
     """Retry until the lock is acquired, which must not be before ``due``. Return whether a try failed."""
-    refused = False
+    rejected = False
     while True:
-        answer = await kv.put(key, "w", f"acquire={session}")
-        if (answer.status, answer.body) == (200, b"true"):
+        response = await kv.put(key, "w", f"acquire={session}")
+        if (response.status, response.body) == (200, b"true"):
             assert time.monotonic() >= due, "acquired during the lock-delay"
-            return refused
-        assert (answer.status, answer.body) == (200, b"false")
-        refused = True
+            return rejected
+        assert (response.status, response.body) == (200, b"false")
+        rejected = True
         assert time.monotonic() < due + 10
         await asyncio.sleep(0.01)
 

@@ -211,27 +211,27 @@ async def test_consul_cli_saves_inspects_and_restores(ours: Wire, tmp_path: Path
     before = await content(ours)
     address = f"-http-addr=http://{ours.host}:{ours.port}"
     file = tmp_path / "backup.snap"
-    code, said = await run("snapshot", "save", address, str(file))
-    assert (code, "Saved and verified snapshot to index" in said) == (0, True), said
-    code, said = await run("snapshot", "inspect", str(file))
-    assert code == 0, said
-    assert said.split()[:2][0] == "ID"
+    code, messages = await run("snapshot", "save", address, str(file))
+    assert (code, "Saved and verified snapshot to index" in messages) == (0, True), messages
+    code, messages = await run("snapshot", "inspect", str(file))
+    assert code == 0, messages
+    assert messages.split()[:2][0] == "ID"
     await ours("DELETE", "/v1/kv/?recurse")
-    code, said = await run("snapshot", "restore", address, str(file))
-    assert (code, said.strip()) == (0, "Restored snapshot")
+    code, messages = await run("snapshot", "restore", address, str(file))
+    assert (code, messages.strip()) == (0, "Restored snapshot")
     assert await content(ours) == before
-    code, said = await run("snapshot", "save", "-stale", address, str(file))
-    assert code == 0, said
+    code, messages = await run("snapshot", "save", "-stale", address, str(file))
+    assert code == 0, messages
     file.write_bytes(file.read_bytes()[:-20])
-    code, said = await run("snapshot", "restore", address, str(file))
+    code, messages = await run("snapshot", "restore", address, str(file))
     assert code == 1
-    assert "Unexpected response code: 500 (failed to" in said
+    assert "Unexpected response code: 500 (failed to" in messages
     assert await content(ours) == before
 
 
 async def test_invalid_archives_get_the_same_errors(theirs: Wire, ours: Wire) -> None:
     good = (await theirs("GET", PATH)).body
     for body in (b"", b"hello, this is no archive", good[: len(good) // 2], good[:20]):
-        told = await theirs("PUT", PATH, body)
+        reported = await theirs("PUT", PATH, body)
         mine = await ours("PUT", PATH, body)
-        assert (mine.status, mine.text) == (told.status, told.text)
+        assert (mine.status, mine.text) == (reported.status, reported.text)

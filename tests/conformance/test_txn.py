@@ -36,17 +36,17 @@ class Txn:
         return await self.kv.wire("PUT", f"/v1/txn{query}", json.dumps(ops))
 
     async def ok(self, *ops: Any) -> list[dict[str, Any]]:
-        answer = await self(*ops)
-        assert answer.status == 200, answer
-        assert answer.json["Errors"] is None
-        return [result["KV"] for result in answer.json["Results"]]
+        response = await self(*ops)
+        assert response.status == 200, response
+        assert response.json["Errors"] is None
+        return [result["KV"] for result in response.json["Results"]]
 
     async def failed(self, *ops: Any) -> list[tuple[int, str]]:
-        answer = await self(*ops)
-        assert answer.status == 409, answer
-        assert answer.headers["content-type"] == "application/json"
-        assert answer.json["Results"] is None
-        return [(e["OpIndex"], e["What"].replace(self.prefix, "")) for e in answer.json["Errors"]]
+        response = await self(*ops)
+        assert response.status == 409, response
+        assert response.headers["content-type"] == "application/json"
+        assert response.json["Results"] is None
+        return [(e["OpIndex"], e["What"].replace(self.prefix, "")) for e in response.json["Errors"]]
 
     def names(self, results: list[dict[str, Any]]) -> list[tuple[str, Any]]:
         return [(r["Key"].removeprefix(self.prefix), r["Value"]) for r in results]
@@ -62,14 +62,14 @@ def txn(kv: Kv) -> Txn:
 
 async def test_write_transaction_has_consuls_exact_response(txn: Txn) -> None:
     """A write has none of the query headers."""
-    answer = await txn(txn.op("set", "a", "1", Flags=7))
-    index = int(answer.headers["x-kvnode-index"])
-    assert (answer.status, answer.headers["content-type"]) == (200, "application/json")
-    assert answer.text == (
+    response = await txn(txn.op("set", "a", "1", Flags=7))
+    index = int(response.headers["x-kvnode-index"])
+    assert (response.status, response.headers["content-type"]) == (200, "application/json")
+    assert response.text == (
         f'{{"Results":[{{"KV":{{"LockIndex":0,"Key":"{txn.prefix}a","Flags":7,"Value":null,'
         f'"CreateIndex":{index},"ModifyIndex":{index}}}}}],"Errors":null}}'
     )
-    assert "x-consul-knownleader" not in answer.headers
+    assert "x-consul-knownleader" not in response.headers
     assert (await txn.kv.entry("a"))["Value"] == "MQ=="
 
 
@@ -115,14 +115,14 @@ async def test_deletions_return_nothing(txn: Txn) -> None:
     for key in ("a", "b/x", "b/y", "c"):
         await txn.kv.put(key, key)
     index = (await txn.kv.entry("c"))["ModifyIndex"]
-    answer = await txn(
+    response = await txn(
         txn.op("delete", "a"),
         txn.op("delete", "missing"),
         txn.op("delete-tree", "b/"),
         txn.op("delete-cas", "c", Index=index),
         txn.op("delete-cas", "missing", Index=5),
     )
-    assert answer.text == '{"Results":[],"Errors":null}'
+    assert response.text == '{"Results":[],"Errors":null}'
     assert (await txn.kv.get("", "recurse")).status == 404
 
 
@@ -259,26 +259,26 @@ async def test_empty_keys_are_reported_without_other_failures(txn: Txn) -> None:
 async def test_the_whole_tree_may_be_deleted(wire: Wire, fake: FakeReplica) -> None:
     """``delete-tree`` is the only verb that needs no key."""
     await wire("PUT", "/v1/kv/a", "1")
-    answer = await wire("PUT", "/v1/txn", '[{"KV":{"Verb":"delete-tree","Key":""}}]')
-    assert (answer.status, fake.store.count()) == (200, 0)
+    response = await wire("PUT", "/v1/txn", '[{"KV":{"Verb":"delete-tree","Key":""}}]')
+    assert (response.status, fake.store.count()) == (200, 0)
 
 
 async def test_catalog_operations_combine_with_key_operations(txn: Txn) -> None:
     """``test_catalog_against_consul`` covers more cases."""
     node, name = {"Node": "txn-1", "Address": "10.0.0.1"}, {"Node": "txn-1"}
     service, check = {"Service": "web", "Port": 80}, {"CheckID": "c", "ServiceID": "web"}
-    answer = await txn(
+    response = await txn(
         {"Node": {"Verb": "set", "Node": node}},
         {"Service": {"Verb": "set", "Node": "txn-1", "Service": service}},
         txn.op("set", "a", "1"),
         {"Check": {"Verb": "set", "Check": name | check}},
     )
-    assert [list(result) for result in answer.json["Results"]] == [
+    assert [list(result) for result in response.json["Results"]] == [
         ["Node"], ["Service"], ["KV"], ["Check"],
     ]  # fmt: skip
-    assert answer.json["Results"][3]["Check"]["ServiceName"] == "web"
-    answer = await txn({"Service": {"Verb": "get", "Node": "txn-1", "Service": {"ID": "web"}}})
-    assert answer.json["Results"][0]["Service"]["Port"] == 80
+    assert response.json["Results"][3]["Check"]["ServiceName"] == "web"
+    response = await txn({"Service": {"Verb": "get", "Node": "txn-1", "Service": {"ID": "web"}}})
+    assert response.json["Results"][0]["Service"]["Port"] == 80
     failures = await txn.failed(
         {"Node": {"Verb": "get", "Node": {"Node": "none"}}},
         {"Service": {"Verb": "cas", "Node": "txn-1", "Service": service}},
@@ -296,8 +296,8 @@ async def test_catalog_operations_combine_with_key_operations(txn: Txn) -> None:
     assert await txn.failed(txn.op("get", "none"), {"service": {"Verb": "set"}}) == [
         (1, "Must provide service name")
     ]
-    answer = await txn({"Node": {"Verb": "delete", "Node": name}})
-    assert answer.json == {"Results": [], "Errors": None}
+    response = await txn({"Node": {"Verb": "delete", "Node": name}})
+    assert response.json == {"Results": [], "Errors": None}
 
 
 # --- read-only transactions
@@ -306,38 +306,38 @@ async def test_catalog_operations_combine_with_key_operations(txn: Txn) -> None:
 @pytest.mark.parametrize("query", ["", "?consistent", "?stale"])
 async def test_read_only_transaction_has_query_metadata(txn: Txn, query: str) -> None:
     await txn.kv.put("a", "1")
-    answer = await txn(txn.op("get", "a"), query=query)
-    while answer.status == 409 and query == "?stale":
-        answer = await txn(txn.op("get", "a"), query=query)
+    response = await txn(txn.op("get", "a"), query=query)
+    while response.status == 409 and query == "?stale":
+        response = await txn(txn.op("get", "a"), query=query)
     (entry,) = (await txn.kv.get("a")).json
     got = json.dumps(entry, separators=(",", ":"))
     expected = f'{{"Results":[{{"KV":{got}}}],"Errors":null,{TAIL}'
     if query != "?stale":
-        assert answer.text == expected
-        assert answer.headers["x-consul-lastcontact"] == "0"
-    assert answer.text.startswith(expected[:-100])
-    assert list(answer.json)[2:] == ["Index", "LastContact", "KnownLeader", "ConsistencyLevel"]
-    assert answer.headers["x-consul-knownleader"] == "true"
-    assert "x-consul-index" not in answer.headers
+        assert response.text == expected
+        assert response.headers["x-consul-lastcontact"] == "0"
+    assert response.text.startswith(expected[:-100])
+    assert list(response.json)[2:] == ["Index", "LastContact", "KnownLeader", "ConsistencyLevel"]
+    assert response.headers["x-consul-knownleader"] == "true"
+    assert "x-consul-index" not in response.headers
 
 
 async def test_failed_read_only_transaction_has_query_metadata(txn: Txn) -> None:
-    answer = await txn(txn.op("get", "none"))
-    assert answer.status == 409
-    assert answer.text == (
+    response = await txn(txn.op("get", "none"))
+    assert response.status == 409
+    assert response.text == (
         '{"Results":null,"Errors":[{"OpIndex":0,"What":"key \\"'
         + txn.prefix
         + 'none\\" doesn\'t exist"}],'
         + TAIL
     )
-    assert answer.headers["x-consul-knownleader"] == "true"
+    assert response.headers["x-consul-knownleader"] == "true"
 
 
 @pytest.mark.parametrize("body", ["[]", "null", "[{}]", '[{"KV":null}]', "[null]", '[{"X":{}}]'])
 async def test_empty_transaction_is_a_read(wire: Wire, body: str) -> None:
-    answer = await wire("PUT", "/v1/txn", body)
-    assert answer.status == 200
-    assert answer.text == '{"Results":[],"Errors":null,' + TAIL
+    response = await wire("PUT", "/v1/txn", body)
+    assert response.status == 200
+    assert response.text == '{"Results":[],"Errors":null,' + TAIL
 
 
 async def test_read_only_transaction_is_not_proposed(txn: Txn, fake: FakeReplica) -> None:
@@ -357,15 +357,15 @@ async def test_read_only_transaction_is_not_proposed(txn: Txn, fake: FakeReplica
     ],
 )
 async def test_invalid_options_are_rejected(txn: Txn, query: str, status: int, text: str) -> None:
-    answer = await txn(txn.op("get-tree", "a"), query=f"?{query}")
-    assert (answer.status, answer.text) == (status, text)
+    response = await txn(txn.op("get-tree", "a"), query=f"?{query}")
+    assert (response.status, response.text) == (status, text)
     written = await txn(txn.op("set", "a"), query=f"?{query}")
     assert written.status == (500 if status == 500 else 200), "a write ignores read options"
 
 
 async def test_pretty_indents_the_response(txn: Txn) -> None:
-    answer = await txn(txn.op("delete", "a"), query="?pretty")
-    assert answer.text == '{\n    "Results": [],\n    "Errors": null\n}\n'
+    response = await txn(txn.op("delete", "a"), query="?pretty")
+    assert response.text == '{\n    "Results": [],\n    "Errors": null\n}\n'
 
 
 # --- malformed and oversized requests
@@ -418,15 +418,15 @@ async def test_pretty_indents_the_response(txn: Txn) -> None:
     ids=lambda value: value[:40],
 )
 async def test_malformed_bodies_are_rejected(wire: Wire, body: str, reason: str) -> None:
-    answer = await wire("PUT", "/v1/txn", body)
-    assert answer.status == 400
-    assert answer.text.startswith(f"Failed to parse body: {reason}")
+    response = await wire("PUT", "/v1/txn", body)
+    assert response.status == 400
+    assert response.text.startswith(f"Failed to parse body: {reason}")
 
 
 async def test_irrelevant_fields_are_ignored(txn: Txn) -> None:
     """Version 0.1.0 ignored them too, and existing clients send them."""
-    answer = await txn({"X": 1} | txn.op("set", "a", "1", Extra=1))
-    assert answer.status == 200
+    response = await txn({"X": 1} | txn.op("set", "a", "1", Extra=1))
+    assert response.status == 200
     assert (await txn.kv.entry("a"))["Value"] == "MQ=="
 
 
@@ -437,8 +437,8 @@ async def test_bom_and_utf16_are_accepted_but_other_encodings_are_not(txn: Txn) 
         assert (await txn.kv.wire("PUT", "/v1/txn", body.encode(encoding))).status == 200
         assert (await txn.kv.entry("ä"))["Value"] == "MQ=="
         await txn.kv.delete("ä")
-    refused = await txn.kv.wire("PUT", "/v1/txn", body.encode("cp1252"))
-    assert (refused.status, "Failed to parse body: invalid UTF-8 at byte" in refused.text) == (
+    rejected = await txn.kv.wire("PUT", "/v1/txn", body.encode("cp1252"))
+    assert (rejected.status, "Failed to parse body: invalid UTF-8 at byte" in rejected.text) == (
         400,
         True,
     )
@@ -454,8 +454,8 @@ async def test_field_names_are_case_insensitive(txn: Txn) -> None:
         "unknown": {},
     }
     body = json.dumps([{"kv": members}]) + " trailing"
-    answer = await txn.kv.wire("PUT", "/v1/txn", body)
-    assert answer.status == 200, answer
+    response = await txn.kv.wire("PUT", "/v1/txn", body)
+    assert response.status == 200, response
     entry = await txn.kv.entry("a")
     assert (entry["Value"], entry["Flags"]) == ("MQ==", 2**64 - 1)
 
@@ -463,8 +463,8 @@ async def test_field_names_are_case_insensitive(txn: Txn) -> None:
 async def test_more_than_128_operations_are_rejected(txn: Txn) -> None:
     """Vault relies on a limit of 128."""
     assert (await txn(*[txn.op("get-or-empty", "a")] * 128)).status == 200
-    answer = await txn(*[txn.op("get-or-empty", "a")] * 129)
-    assert (answer.status, answer.text) == (
+    response = await txn(*[txn.op("get-or-empty", "a")] * 129)
+    assert (response.status, response.text) == (
         413,
         "Transaction contains too many operations (129 > 128). The setting is txn_ops_max.",
     )
@@ -478,20 +478,20 @@ async def test_oversized_body_is_rejected(wire: Wire, txn: Txn, chunked: bool) -
         reader, writer = await wire.connect()
         writer.write(b"PUT /v1/txn HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n")
         writer.write(b"%x\r\n%b\r\n0\r\n\r\n" % (length, body))
-        answer = await read_wire_response(reader)
+        response = await read_wire_response(reader)
     else:
-        answer = await wire("PUT", "/v1/txn", body)
-    assert answer.status == 413
+        response = await wire("PUT", "/v1/txn", body)
+    assert response.status == 413
     shown = "" if chunked else f"({length} bytes)"
-    assert answer.text.startswith(f"Request body{shown} too large, max size: 524288 bytes. See ")
+    assert response.text.startswith(f"Request body{shown} too large, max size: 524288 bytes. See ")
     assert (await txn.kv.get("a")).status == 404
 
 
 @pytest.mark.parametrize("verb", ["set", "get", "delete-tree"])
 async def test_key_with_a_leading_slash_is_rejected(wire: Wire, verb: str) -> None:
-    answer = await wire("PUT", "/v1/txn", json.dumps([{"KV": {"Verb": verb, "Key": "/a"}}]))
-    assert answer.status == 400
-    assert answer.text.startswith(
+    response = await wire("PUT", "/v1/txn", json.dumps([{"KV": {"Verb": verb, "Key": "/a"}}]))
+    assert response.status == 400
+    assert response.text.startswith(
         "Invalid key in transaction: invalid key name, must not begin with"
     )
 
@@ -504,14 +504,14 @@ async def test_unusual_keys_are_accepted(txn: Txn) -> None:
 
 
 async def test_overlong_key_is_rejected(txn: Txn) -> None:
-    answer = await txn(txn.op("set", "x" * 5000))
-    assert answer.status == 400
-    assert answer.text.startswith("Key is too long (")
+    response = await txn(txn.op("set", "x" * 5000))
+    assert response.status == 400
+    assert response.text.startswith("Key is too long (")
 
 
 async def test_other_methods_are_405(wire: Wire) -> None:
-    answer = await wire("POST", "/v1/txn", "[]")
-    assert (answer.status, answer.headers["allow"]) == (405, "OPTIONS,PUT")
+    response = await wire("POST", "/v1/txn", "[]")
+    assert (response.status, response.headers["allow"]) == (405, "OPTIONS,PUT")
 
 
 # --- no leader, unknown outcomes
@@ -520,9 +520,9 @@ async def test_other_methods_are_405(wire: Wire) -> None:
 async def test_only_a_stale_read_works_without_a_leader(txn: Txn, fake: FakeReplica) -> None:
     fake.write_error = fake.read_error = NoLeader()
     for op in (txn.op("set", "a"), txn.op("get-or-empty", "a"), txn.op("nope", "a")):
-        answer = await txn(op)
-        assert (answer.status, answer.text) == (500, "No cluster leader")
-        assert answer.headers["retry-after"] == "1"
+        response = await txn(op)
+        assert (response.status, response.text) == (500, "No cluster leader")
+        assert response.headers["retry-after"] == "1"
     stale = await txn(txn.op("get-or-empty", "a"), query="?stale")
     assert stale.status == 200
 
@@ -530,6 +530,6 @@ async def test_only_a_stale_read_works_without_a_leader(txn: Txn, fake: FakeRepl
 async def test_unknown_outcome_is_reported(txn: Txn, fake: FakeReplica) -> None:
     """See RC-58."""
     fake.write_error = LeadershipLost()
-    answer = await txn(txn.op("set", "a"))
-    assert answer.status == 500
-    assert answer.text.startswith("leadership lost while committing log: the outcome")
+    response = await txn(txn.op("set", "a"))
+    assert response.status == 500
+    assert response.text.startswith("leadership lost while committing log: the outcome")

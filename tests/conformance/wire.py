@@ -100,11 +100,11 @@ class Wire:
             self._streams = await self.connect()
         reader, writer = self._streams
         writer.write(message)
-        answer = await read_wire_response(reader, head_only=method == "HEAD")
-        if answer.headers.get("connection") == "close":
+        response = await read_wire_response(reader, head_only=method == "HEAD")
+        if response.headers.get("connection") == "close":
             writer.close()
             self._streams = None
-        return answer
+        return response
 
     async def close(self) -> None:
         self._streams = None
@@ -135,9 +135,9 @@ class Kv:
         return await self.wire("DELETE", self.path(key, query))
 
     async def entry(self, key: str) -> dict[str, Any]:
-        answer = await self.get(key)
-        assert answer.status == 200, answer
-        (entry,) = answer.json
+        response = await self.get(key)
+        assert response.status == 200, response
+        (entry,) = response.json
         return dict(entry)
 
 
@@ -149,10 +149,10 @@ class Sessions:
         self.made: list[str] = []
 
     async def create(self, **members: Any) -> str:
-        answer = await self.wire("PUT", "/v1/session/create", json.dumps(members))
-        assert answer.status == 200, answer
-        assert list(answer.json) == ["ID"]
-        self.made.append(answer.json["ID"])
+        response = await self.wire("PUT", "/v1/session/create", json.dumps(members))
+        assert response.status == 200, response
+        assert list(response.json) == ["ID"]
+        self.made.append(response.json["ID"])
         return self.made[-1]
 
     async def renew(self, session: str) -> WireResponse:
@@ -165,9 +165,9 @@ class Sessions:
         return await self.wire("GET", f"/v1/session/info/{session}" + (query and f"?{query}"))
 
     async def lives(self, session: str) -> bool:
-        answer = await self.info(session)
-        assert answer.status == 200, answer
-        return answer.json != []
+        response = await self.info(session)
+        assert response.status == 200, response
+        return response.json != []
 
     async def destroy_all(self) -> None:
         for session in self.made:

@@ -165,8 +165,8 @@ class Server:
     async def role(self, session: aiohttp.ClientSession) -> str:
         """Return ``primary``, ``<role>/<state>``, or the name of the connection error."""
         try:
-            async with session.get(f"http://127.0.0.1:{self.api_port}/patroni") as answer:
-                facts = await answer.json()
+            async with session.get(f"http://127.0.0.1:{self.api_port}/patroni") as response:
+                facts = await response.json()
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             return type(error).__name__
         if facts.get("state") != "running":
@@ -180,8 +180,8 @@ class Server:
 
     async def cluster(self, session: aiohttp.ClientSession) -> dict[str, Any]:
         """Return Patroni's view of the cluster."""
-        async with session.get(f"http://127.0.0.1:{self.api_port}/cluster") as answer:
-            return dict(await answer.json())
+        async with session.get(f"http://127.0.0.1:{self.api_port}/cluster") as response:
+            return dict(await response.json())
 
     def ask(self, statement: str, arguments: tuple[object, ...] = ()) -> list[tuple[Any, ...]]:
         """Run one SQL statement and return its rows."""

@@ -79,8 +79,8 @@ class Trio:
         """Send a request and return the response's status and body."""
         request = urllib.request.Request(node.url + path, data=body, method=method)
         try:
-            with urllib.request.urlopen(request, timeout=15) as answer:
-                return answer.status, answer.read()
+            with urllib.request.urlopen(request, timeout=15) as response:
+                return response.status, response.read()
         except urllib.error.HTTPError as error:
             with error:
                 return error.code, error.read()

@@ -160,9 +160,9 @@ def _wait(ports: list[int]) -> str:
     """Wait until all nodes agree on the leader, and return its address."""
     deadline = time.monotonic() + PATIENCE_S
     while time.monotonic() < deadline:
-        said = {_leader(port) for port in ports}
-        if len(said) == 1 and "" not in said:
-            return said.pop()
+        leaders = {_leader(port) for port in ports}
+        if len(leaders) == 1 and "" not in leaders:
+            return leaders.pop()
         time.sleep(0.05)
     raise AssertionError(f"no leader within {PATIENCE_S} s")
 
@@ -171,8 +171,8 @@ def _leader(port: int) -> str:
     try:
         with closing(
             requests.get(f"http://127.0.0.1:{port}/v1/status/leader", timeout=2)
-        ) as answer:
-            return str(answer.json()) if answer.status_code == 200 else ""
+        ) as response:
+            return str(response.json()) if response.status_code == 200 else ""
     except (requests.RequestException, ValueError):
         return ""
 

@@ -61,8 +61,8 @@ def test_kv_put_get_delete(consul: Program) -> None:
 
 def test_kv_cas(consul: Program) -> None:
     consul("kv", "put", "cas/a", "1")
-    refused = consul("kv", "put", "-cas", "-modify-index=1", "cas/a", "2", code=1)
-    assert "Did not write to cas/a" in refused
+    rejected = consul("kv", "put", "-cas", "-modify-index=1", "cas/a", "2", code=1)
+    assert "Did not write to cas/a" in rejected
     index = re.search(r"ModifyIndex\s+(\d+)", consul("kv", "get", "-detailed", "cas/a"))
     assert index is not None
     consul("kv", "put", "-cas", f"-modify-index={index[1]}", "cas/a", "2")

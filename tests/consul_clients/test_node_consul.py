@@ -25,10 +25,10 @@ def test_node_consul_calls_succeed(trio: Trio, place: str) -> None:
         pytest.skip("needs Node.js (package nodejs)")
     if not MODULES.is_dir():
         pytest.skip("npm's consul is not installed: run scripts/fetch_clients.py")
-    asked = trio.leader if place == "leader" else trio.followers[0]
-    trio.ask(asked, "DELETE", "/v1/kv/npm/?recurse")
+    target = trio.leader if place == "leader" else trio.followers[0]
+    trio.ask(target, "DELETE", "/v1/kv/npm/?recurse")
     done = subprocess.run(
-        [node, str(SCRIPT), asked.host, str(asked.http_port)],
+        [node, str(SCRIPT), target.host, str(target.http_port)],
         env={**os.environ, "NODE_PATH": str(MODULES)}, capture_output=True, text=True,
         timeout=100, check=False,
     )  # fmt: skip

@@ -80,8 +80,8 @@ async def lead(made: Cluster, node: Node) -> None:
         for member in await made.members(node):
             if member["Node"] == node.name and not member["Leader"]:
                 route = f"{node.url}/v1/operator/raft/transfer-leader?id={member['ID']}"
-                async with made.session.post(route) as answer:
-                    await answer.read()  # may be rejected while the node lags; it is retried
+                async with made.session.post(route) as response:
+                    await response.read()  # may be rejected while the node lags; it is retried
         return await made.leader() is node
 
     await made.until(leads, f"{node.name} leads")

@@ -200,9 +200,9 @@ async def test_corruption_found_by_a_read_stops_the_node_and_is_recorded(tmp_pat
                 return bool(victim.events("damaged_data_set_aside"))
             for key, value in list(writers.acknowledged.items())[:400]:
                 try:
-                    async with made.session.get(f"{victim.url}/v1/kv/{key}?raw&stale") as answer:
-                        body = await answer.text()
-                        assert answer.status == 500 or body == value, (key, answer.status, body)
+                    async with made.session.get(f"{victim.url}/v1/kv/{key}?raw&stale") as response:
+                        body = await response.text()
+                        assert response.status == 500 or body == value, (key, response.status, body)
                 except (aiohttp.ClientError, OSError):
                     break
             return bool(victim.events("damaged_data_set_aside"))
@@ -278,12 +278,12 @@ async def test_random_corruption_never_returns_a_wrong_value(tmp_path: Path) -> 
         await made.leader()
         await made.ready()
         writers = await written(made)
-        for turn, place in enumerate(rng.sample(PLACES, 5)):
+        for iteration, place in enumerate(rng.sample(PLACES, 5)):
             leader = await made.leader()
             victim = rng.choice([node for node in made.nodes if node is not leader])
             aside = victim.data / "set-aside-damaged"
             if aside.exists():
-                aside.rename(victim.directory / f"kept-{turn}")
+                aside.rename(victim.directory / f"kept-{iteration}")
             victim.kill()
             found = [p for p in victim.data.glob(place) if p.stat().st_size]
             if not found:
@@ -308,8 +308,8 @@ async def read_whole(made: Cluster, node: Node) -> dict[str, bytes]:
         return (node.data / "set-aside-damaged").exists()
 
     try:
-        async with made.session.get(f"{node.url}/v1/health/state/any?stale") as answer:
-            assert answer.status == 200, await answer.text()
+        async with made.session.get(f"{node.url}/v1/health/state/any?stale") as response:
+            assert response.status == 200, await response.text()
         return await made.dump(node, "w/")
     except (aiohttp.ClientError, AssertionError) as met:
         await made.until(set_aside, f"healed after {met!r}")

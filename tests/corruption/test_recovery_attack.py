@@ -68,8 +68,10 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
         node = Node("kvnode-0", root / "kvnode-0", *free_ports(2), [*FLAGS], module=module)
         async with running([node]) as made:
             await made.leader()
-            for turn in range(0, KEYS, 30):
-                await asyncio.gather(*(put(made, node, n) for n in range(turn, turn + 30)))
+            for iteration in range(0, KEYS, 30):
+                await asyncio.gather(
+                    *(put(made, node, n) for n in range(iteration, iteration + 30))
+                )
                 await asyncio.sleep(0.05)
             await asyncio.sleep(1.5)  # Compaction runs once per second.
             for number in range(KEYS, KEYS + 60):
@@ -82,8 +84,8 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
     async def put(made, node, number: int) -> None:
         url = f"{node.url}/v1/kv/k{number}"
-        async with made.session.put(url, data=value_of(number)) as answer:
-            assert await answer.text() == "true"
+        async with made.session.put(url, data=value_of(number)) as response:
+            assert await response.text() == "true"
 
     path = asyncio.run(fill())
     assert len(list((path / "raft").glob("*.seg"))) >= 1

@@ -188,9 +188,9 @@ def test_missing_milestone_is_detected(tmp_path: Path) -> None:
 
 def test_milestones_are_pruned_and_hidden_from_scans(tmp_path: Path) -> None:
     engine = RocksEngineFactory(tmp_path / "state", SMALL).open_current()
-    for turn in range(80):
-        engine.write([(b"k%d" % turn, b"x" * 17_000)])
-    rows = [(b"k%d" % turn, b"x" * 17_000) for turn in range(80)]
+    for iteration in range(80):
+        engine.write([(b"k%d" % iteration, b"x" * 17_000)])
+    rows = [(b"k%d" % iteration, b"x" * 17_000) for iteration in range(80)]
     assert list(engine.scan(b"", None)) == sorted(rows)
     assert list(engine.scan(b"", None, reverse=True)) == sorted(rows, reverse=True)
     snapshot = engine.snapshot()
@@ -206,10 +206,10 @@ def test_milestones_are_pruned_and_hidden_from_scans(tmp_path: Path) -> None:
 
 def test_every_start_adds_a_milestone(tmp_path: Path) -> None:
     """Opening flushes the replayed writes, so a hole could appear before any later write."""
-    for turn in range(1, 4):
+    for iteration in range(1, 4):
         engine = RocksEngineFactory(tmp_path / "state", SMALL).open_current()
-        engine.write([(b"k", b"%d" % turn)])
-        assert milestones.Milestones.read(engine._db, engine.path) == turn
+        engine.write([(b"k", b"%d" % iteration)])
+        assert milestones.Milestones.read(engine._db, engine.path) == iteration
         engine.close()
 
 
@@ -246,18 +246,18 @@ def test_corruption_found_by_any_reader_is_reported_to_the_node(
     crashed: Path, tmp_path: Path
 ) -> None:
     """Corruption found by a request or a snapshot thread must stop the node too (RC-71)."""
-    heard: list[CorruptLog] = []
-    engine = opened_where_keys_are_damaged(crashed, tmp_path, heard)
+    received: list[CorruptLog] = []
+    engine = opened_where_keys_are_damaged(crashed, tmp_path, received)
     store = Store(engine)
     with pytest.raises(CorruptLog):
         list_pairs(store)
-    assert len(heard) == 1
+    assert len(received) == 1
     dump = store.dump()
     with pytest.raises(CorruptLog):
         list(dump)
     dump.close()
-    assert len(heard) == 2
+    assert len(received) == 2
     engine.close()
     with pytest.raises(InvariantBroken):
         engine.get(b"k")
-    assert len(heard) == 2, "a bug was reported as corruption"
+    assert len(received) == 2, "a bug was reported as corruption"

@@ -88,8 +88,8 @@ class Cluster:
         return {peer["name"]: peer["voter"] for peer in yaml.safe_load(text)}
 
     def leader(self) -> int:
-        asked = next(iter(self.pods.values()))
-        text = asked.execute("kvnode", "operator", "raft", "list-peers", "--output", "json")
+        requested = next(iter(self.pods.values()))
+        text = requested.execute("kvnode", "operator", "raft", "list-peers", "--output", "json")
         name = next(peer["name"] for peer in yaml.safe_load(text) if peer["leader"])
         return int(name.rpartition("-")[2])
 

@@ -65,8 +65,8 @@ def test_the_base_can_be_replaced() -> None:
 def test_lock_file_satisfies_pyproject() -> None:
     """The image must use dependency versions that the project supports."""
     versions = locked(LOCK)
-    asked = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
-    for text in asked:
+    dependencies = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
+    for text in dependencies:
         requirement = Requirement(text)
         assert requirement.name in versions, f"{requirement.name} is not locked"
         assert requirement.specifier.contains(versions[requirement.name]), text

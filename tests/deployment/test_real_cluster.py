@@ -1,7 +1,7 @@
 """Test the chart's life cycle and the example manifests on a real control plane.
 
 Set KVNODE_TEST_KUBECONFIG to a kubeconfig file and KVNODE_TEST_IMAGE to an image that the cluster can
-use, such as ``registry.example/kvnode:0.1.0``. Alternatively, KVNODE_TEST_KUBERNETES=1 (set by ``make
+use, such as ``catalog.example/kvnode:0.1.0``. Alternatively, KVNODE_TEST_KUBERNETES=1 (set by ``make
 test-kubernetes``) starts a single-node Kubernetes. Each test has its own namespace.
 """
 

@@ -576,23 +576,23 @@ while True:
 @pytest.mark.slow
 def test_killed_process_loses_no_acknowledged_entry(tmp_path: Path) -> None:
     """A real process gets SIGKILL at an arbitrary point, twice in a row."""
-    said = 0
+    acknowledged = 0
     for life in range(1, 3):
         process = subprocess.Popen(
             [sys.executable, "-c", WRITER, str(tmp_path)], stdout=subprocess.PIPE
         )
         assert process.stdout is not None
         for _ in range(100 * life):
-            said = int(process.stdout.readline())
+            acknowledged = int(process.stdout.readline())
         process.kill()
         rest, _ = process.communicate()
-        said = int(([str(said), *rest.decode().split("\n")[:-1]])[-1])
+        acknowledged = int(([str(acknowledged), *rest.decode().split("\n")[:-1]])[-1])
         core, found = open_journal(OsFileSystem(), f"{tmp_path}/raft", fresh=False)
         core.close()
-        assert said <= len(found.entries) <= said + 1
+        assert acknowledged <= len(found.entries) <= acknowledged + 1
         assert all(e.data == b"%d" % e.index * 50 for e in found.entries)
         assert found.hard_state == HardState(Term(life), NodeId("me"))
-        said = len(found.entries)
+        acknowledged = len(found.entries)
 
 
 async def test_exception_in_a_callback_stops_the_node(

@@ -94,7 +94,7 @@ async def test_close_finishes_queued_jobs_and_rejects_new_ones() -> None:
     async with asyncio.timeout(10):
         found = [await results.get() for _ in range(22)]
     values = [value for value, error in found if error is None]
-    refused = [error for _, error in found if error is not None]
+    rejected = [error for _, error in found if error is not None]
     assert 1 in values
     assert len(values) in (3, 4)  # the first job may still have counted as queued
-    assert all(isinstance(e, Overloaded) and e.took_effect == "no" for e in refused)
+    assert all(isinstance(e, Overloaded) and e.took_effect == "no" for e in rejected)

@@ -273,14 +273,14 @@ class Shell:
         self.replica._ticking = True  # No time passes, so only the bytes determine what is stored.
         settings = replace(SETTINGS, fast_path=fast_path)
         self.server = HttpServer(HttpContext(replica=self.replica, settings=settings))
-        self.hub = self.server._hub
-        self.hub.start()
+        self.fast_server = self.server._fast_server
+        self.fast_server.start()
 
     async def talk(self, parts: list[bytes], *, waits_for_majority: bool = False) -> Exchange:
         """Deliver the fragments and EOF, and return the responses and stored commands."""
         self.replica.commands.clear()
         socket = Socket()
-        first = socket.protocol = self.hub.make_connection()
+        first = socket.protocol = self.fast_server.make_connection()
         socket.protocol.connection_made(socket)
         for part in parts:
             if waits_for_majority or not socket.reading:
@@ -308,7 +308,7 @@ class Shell:
             idle, before = idle + 1 if now == before else 0, now
 
     def close(self) -> None:
-        self.hub.close()
+        self.fast_server.close()
 
 
 def split_responses(data: bytes) -> list[tuple[int, bytes]]:
@@ -368,19 +368,19 @@ def run_connections(seed: int, cases: int) -> None:
             )
             shown = f"{data[:1500]!r}"
             assert agree(whole, patient), f"waiting changed what is stored: {shown}"
-            for told in (whole, split, other, patient):
-                check(told, shown, bodiless=b"HEAD" in data)
+            for reported in (whole, split, other, patient):
+                check(reported, shown, bodiless=b"HEAD" in data)
             stored += len(whole.stored)
             lean_only += whole.is_lean
             assert agree(whole, split), f"fragmentation changed what is stored: {shown}"
             assert agree(whole, other), f"fast path and aiohttp differ on {shown}"
             for shell in (lean, full):
-                gate = shell.server.gate
+                admission_control = shell.server.admission_control
                 left = (
-                    gate.connections,
-                    gate.requests,
-                    gate.body_bytes,
-                    len(shell.hub.connections),
+                    admission_control.connections,
+                    admission_control.requests,
+                    admission_control.body_bytes,
+                    len(shell.fast_server.connections),
                 )
                 assert left == (0, 0, 0, 0), f"{left} left behind by {shown}"
             assert failures.found == [], f"{failures.found} from {shown}"
@@ -404,7 +404,7 @@ def agree(one: Exchange, other: Exchange) -> bool:
     the same fragment as invalid data. The fast path must match exactly, except for oversized headers:
     it may hand the connection to aiohttp before it knows their size.
     """
-    fewer, more = sorted((one, other), key=lambda told: len(told.stored))
+    fewer, more = sorted((one, other), key=lambda reported: len(reported.stored))
     if fewer.stored == more.stored:
         return True
     status = last_status(fewer.answer)

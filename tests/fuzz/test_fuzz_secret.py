@@ -111,10 +111,10 @@ class Watcher:
 
 
 def end(*, dialed: bool) -> tuple[PeerConnection, Watcher, Pipe]:
-    hub, pipe = Watcher(SECRETS), Pipe()
-    connection = PeerConnection(hub, Lane.BULK if dialed else None, "b" if dialed else "")
+    owner, pipe = Watcher(SECRETS), Pipe()
+    connection = PeerConnection(owner, Lane.BULK if dialed else None, "b" if dialed else "")
     connection.connection_made(pipe)  # type: ignore[arg-type]
-    return connection, hub, pipe
+    return connection, owner, pipe
 
 
 def sent(pipe: Pipe) -> list[tuple[Any, ...]]:
@@ -147,7 +147,7 @@ def inner() -> tuple[bytes, ...]:
 
 
 def stranger_case(rng: random.Random, *, dialed: bool) -> None:
-    connection, hub, pipe = end(dialed=dialed)
+    connection, owner, pipe = end(dialed=dialed)
     corpus = (
         *inner(),
         pack_frame(challenge_frame(rng.randbytes(32))),
@@ -171,7 +171,7 @@ def stranger_case(rng: random.Random, *, dialed: bool) -> None:
             assert len(connection._decoder._kept) <= framing.STRANGER_BYTES_MAX + 4 + 64
             if pipe.closed:
                 break
-        assert hub.through == [], "unauthenticated input was processed"
+        assert owner.through == [], "unauthenticated input was processed"
         assert connection.peer is None
         if pipe.closed:
             return

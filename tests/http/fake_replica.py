@@ -84,8 +84,8 @@ class FakeReplica:
         self.left: list[str] = []
         self.joined: list[str] = []
         self.store.listeners[SessionChange] = self._on_session
-        self.registry_watches = Watches(100_000, 0)
-        self.store.listeners[IndexChange] = lambda index, name: self.registry_watches.changed(
+        self.catalog_watches = Watches(100_000, 0)
+        self.store.listeners[IndexChange] = lambda index, name: self.catalog_watches.changed(
             index, name, not name
         )
         self.delays = LockDelays(self.store, time.monotonic)
@@ -194,7 +194,7 @@ class FakeReplica:
             self._complete(lambda: done(None, excess))
             return
         if isinstance(command, (KvLock, KvPut, Idempotent, Txn)):
-            verdict = self.delays.judge(command)
+            verdict = self.delays.check(command)
             if isinstance(verdict, Result):
                 self._complete(lambda: done(verdict, None))
                 return
@@ -215,7 +215,7 @@ class FakeReplica:
             result = self.store.apply_batch([(index, command)])[0]
         self.watches.wake(self.store.data_index)
         self.session_watches.wake()
-        self.registry_watches.wake()
+        self.catalog_watches.wake()
         self.event_watches.wake()
         done(result, None)
 

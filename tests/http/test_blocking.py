@@ -33,7 +33,7 @@ def fake() -> FakeReplica:
 @pytest.fixture(params=[True, False], ids=["fast", "aiohttp"])
 async def server(request: pytest.FixtureRequest, fake: FakeReplica) -> AsyncIterator[HttpServer]:
     # An unlimited budget, so that the number of watchers per iteration does not depend on the machine.
-    settings = HttpSettings(node_name="n", fast_path=request.param, list_turn_s=1e9)
+    settings = HttpSettings(node_name="n", fast_path=request.param, list_budget_s=1e9)
     made = HttpServer(HttpContext(replica=fake, settings=settings))
     await made.start("127.0.0.1", 0)
     yield made
@@ -61,13 +61,13 @@ async def until(condition) -> None:
 
 async def park(server: HttpServer, index: int, count: int = 1, path: str = "a?") -> list[tuple]:
     streams = []
-    before = server.gate.parked
+    before = server.admission_control.parked
     for _ in range(count):
         reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
         head = f"GET /v1/kv/{path}index={index}&wait=60s HTTP/1.1\r\nHost: x\r\n\r\n"
         writer.write(head.encode())
         streams.append((reader, writer))
-    await until(lambda: server.gate.parked == before + count)
+    await until(lambda: server.admission_control.parked == before + count)
     return streams
 
 
@@ -79,14 +79,14 @@ async def close(streams) -> None:
 async def test_a_hundred_watchers_share_one_read_when_they_wake(server, fake):
     index = await put(fake, b"a", b"1")
     streams = await park(server, index, 100)
-    assert server.gate.requests == 0, "a parked query does not count as a request"
+    assert server.admission_control.requests == 0, "a parked query does not count as a request"
     fake.reads.clear()
     await put(fake, b"a", b"2")
     for reader, _ in streams:
         assert (await read_wire_response(reader)).json[0]["Value"] == "Mg=="
     assert fake.reads == [Consistency.DEFAULT]
-    assert server.gate.parked == fake.watches.count == 0
-    await until(lambda: server.gate.requests == 0)
+    assert server.admission_control.parked == fake.watches.count == 0
+    await until(lambda: server.admission_control.requests == 0)
     await close(streams)
 
 
@@ -100,9 +100,9 @@ async def test_disconnected_client_leaves_nothing_behind(server, fake, how):
             writer.close()
         else:
             writer.write_eof()
-    await until(lambda: server.gate.parked == 0)
+    await until(lambda: server.admission_control.parked == 0)
     assert fake.watches.count == 0
-    await until(lambda: server.gate.requests == 0)
+    await until(lambda: server.admission_control.requests == 0)
     await close(streams)
 
 
@@ -122,10 +122,10 @@ async def test_too_many_watchers_are_rejected(server, fake):
     index = await put(fake, b"a", b"1")
     streams = await park(server, index)
     wire = Wire("127.0.0.1", server.port)
-    answer = await wire("GET", f"/v1/kv/a?index={index}&wait=60s")
-    assert answer.status == 500
-    assert "retry-after" in answer.headers
-    assert server.gate.requests == 0
+    response = await wire("GET", f"/v1/kv/a?index={index}&wait=60s")
+    assert response.status == 500
+    assert "retry-after" in response.headers
+    assert server.admission_control.requests == 0
     await wire.close()
     await close(streams)
 
@@ -137,8 +137,8 @@ async def test_a_failing_read_after_the_wake_is_an_error(server, fake):
     ((reader, writer),) = await park(server, index)
     fake.read_error = NoLeader("No cluster leader")
     await put(fake, b"a", b"2")
-    answer = await read_wire_response(reader)
-    assert (answer.status, answer.text) == (500, "No cluster leader")
+    response = await read_wire_response(reader)
+    assert (response.status, response.text) == (500, "No cluster leader")
     writer.close()
 
 
@@ -149,14 +149,14 @@ async def test_watchers_of_one_list_share_one_response(server, fake, monkeypatch
     monkeypatch.setattr(Store, "view", lambda store: views.append(1) or real(store))
     streams = await park(server, index, 50, path="a/?recurse&")
     await put(fake, b"a/2", b"2")
-    answers = [await read_wire_response(reader) for reader, _ in streams]
-    assert [item["Key"] for item in answers[0].json] == ["a/1", "a/2"]
-    assert {answer.body for answer in answers} == {answers[0].body}
+    responses = [await read_wire_response(reader) for reader, _ in streams]
+    assert [item["Key"] for item in responses[0].json] == ["a/1", "a/2"]
+    assert {response.body for response in responses} == {responses[0].body}
     assert len(views) == 1
     await put(fake, b"a/1", b"3")
     wire = Wire("127.0.0.1", server.port)
-    answer = await wire("GET", "/v1/kv/a/?recurse")
-    assert answer.json[0]["Value"] == "Mw==", "a write invalidates the cache"
+    response = await wire("GET", "/v1/kv/a/?recurse")
+    assert response.json[0]["Value"] == "Mw==", "a write invalidates the cache"
     await wire.close()
     await close(streams)
 
@@ -187,46 +187,46 @@ async def test_watchers_of_one_service_share_one_response(server, fake, monkeypa
 async def test_woken_queries_are_served_in_order_across_iterations(fake):
     """RC-69. With a budget of 0, one watcher is served per iteration."""
     loop = asyncio.get_running_loop()
-    gate = AdmissionControl(connections_max=1, requests_max=99, bytes_max=1)
+    admission_control = AdmissionControl(connections_max=1, requests_max=99, bytes_max=1)
     blocking = BlockingQueryManager(
-        fake, gate, ListBuilder(HttpSettings(node_name="n")), turn_s=0.0
+        fake, admission_control, ListBuilder(HttpSettings(node_name="n")), budget_s=0.0
     )
     index = await put(fake, b"a", b"0")
-    turn = 0
-    answered: list[tuple[int, int, int]] = []
+    iteration = 0
+    responded: list[tuple[int, int, int]] = []
 
     def count() -> None:
-        nonlocal turn
-        turn += 1
-        if len(answered) < 20:
+        nonlocal iteration
+        iteration += 1
+        if len(responded) < 20:
             loop.call_soon(count)
 
-    def ask(number: int, known: int) -> None:
+    def send(number: int, known: int) -> None:
         def done(view, error):
             assert error is None
-            answered.append((number, turn, fake.store.kv_index()))
+            responded.append((number, iteration, fake.store.kv_index()))
             if number == 3:
                 fake.write(KvSet(b"a", b"again"), lambda _result, _error: None)
 
         def has_changed(*_: object) -> bool:
             return fake.store.kv_index() > known
 
-        blocking._gate.enter()
+        blocking._admission_control.enter()
         options = NO_OPTIONS._replace(index=known, wait_s=60.0)
         blocking.start(options, WatchCondition(KEYS, b"a", False, has_changed), done)
 
     for number in range(10):
-        ask(number, index)
+        send(number, index)
     await until(lambda: fake.watches.count == 10)
     count()
     newer = await put(fake, b"a", b"1")
     for number in range(10, 20):
-        ask(number, index)  # these need not wait, but still queue behind the woken ones
-    await until(lambda: len(answered) == 20)
-    assert [number for number, _, _ in answered] == list(range(20))
-    assert len({at for _, at, _ in answered}) == 20
-    assert answered[0][2] == newer
-    assert answered[-1][2] > newer, "each response reflects its own iteration"
+        send(number, index)  # these need not wait, but still queue behind the woken ones
+    await until(lambda: len(responded) == 20)
+    assert [number for number, _, _ in responded] == list(range(20))
+    assert len({at for _, at, _ in responded}) == 20
+    assert responded[0][2] == newer
+    assert responded[-1][2] > newer, "each response reflects its own iteration"
 
 
 async def test_isolation_fails_linearizable_queries_and_returns_stale_ones(server, fake):
@@ -242,7 +242,7 @@ async def test_isolation_fails_linearizable_queries_and_returns_stale_ones(serve
     fake.stale_view = ReadView(False, 3000)
     fake.isolation.update(True)
     assert b"X-Consul-KnownLeader: false" in await stale[0].readuntil(b"\r\n\r\n")
-    assert server.gate.parked == fake.watches.count == 0
+    assert server.admission_control.parked == fake.watches.count == 0
     await close([default, stale])
 
 
@@ -254,5 +254,5 @@ async def test_query_keeps_waiting_if_a_leader_returns_in_time(server, fake):
     await until(lambda: fake.watches.count == 1)
     await put(fake, b"a", b"2")
     assert (await read_wire_response(streams[0][0])).json[0]["Value"] == "Mg=="
-    assert server.gate.parked == fake.watches.count == 0
+    assert server.admission_control.parked == fake.watches.count == 0
     await close(streams)

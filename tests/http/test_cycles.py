@@ -64,13 +64,13 @@ async def node(start: Start, request: pytest.FixtureRequest) -> Node:
 async def test_reads_writes_and_errors_create_no_cycles(node: Node) -> None:
     paths = [*LISTS, "/v1/kv/none", "/v1/health/service/s", "/v1/event/list", "/nothing"]
     paths += ["/v1/agent/services", "/v1/agent/service/s"]
-    asked = [("PUT", path, json.dumps(body).encode()) for path, body in BODIES.items()]
-    asked += [("GET", path, None) for path in paths]
+    requested = [("PUT", path, json.dumps(body).encode()) for path, body in BODIES.items()]
+    requested += [("GET", path, None) for path in paths]
     with no_cycles():
-        for method, path, body in asked:
+        for method, path, body in requested:
             for shown in (SHOWN, b""):
                 await talk(node, request(method, path, body, shown))
-        await until(lambda: not node.server.gate.connections)
+        await until(lambda: not node.server.admission_control.connections)
 
 
 @pytest.mark.parametrize("path", LISTS)
@@ -87,10 +87,15 @@ async def test_blocking_queries_create_no_cycles(
         await (
             read_wire_response(reader)
             if waits_for_majority
-            else until(lambda: node.server.gate.parked)
+            else until(lambda: node.server.admission_control.parked)
         )
         writer.close()
-        await until(lambda: not node.server.gate.connections and not node.server.gate.parked)
+        await until(
+            lambda: (
+                not node.server.admission_control.connections
+                and not node.server.admission_control.parked
+            )
+        )
 
 
 @pytest.mark.usefixtures("hurried")
@@ -103,4 +108,6 @@ async def test_change_feed_creates_no_cycles(node: Node) -> None:
             await talk(node, request("PUT", f"/v1/kv/{number}", b"", SHOWN))
             await asyncio.wait_for(reader.readuntil(b"event: set"), 10)
         writer.close()
-        await until(lambda: not node.server.gate.connections and not node.replica.watches.count)
+        await until(
+            lambda: not node.server.admission_control.connections and not node.replica.watches.count
+        )

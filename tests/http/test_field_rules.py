@@ -58,7 +58,7 @@ DOCUMENTED: dict[str, tuple[FieldRules, str]] = {
 @pytest.mark.parametrize("body", DOCUMENTED)
 def test_each_documented_field_is_in_exactly_one_list(body: str) -> None:
     rules, documented = DOCUMENTED[body]
-    lists: tuple[Any, ...] = (rules.done, rules.ignored, rules.refused)
+    lists: tuple[Any, ...] = (rules.implemented, rules.ignored, rules.rejected)
     for name in documented.split():
         assert sum(normalize_name(name) in each for each in lists) == 1, name
     assert all(rules.ignored.values())

@@ -57,6 +57,6 @@ def test_no_control_or_format_character_gets_through(raw: bytes) -> None:
 
 @pytest.mark.parametrize("query", [b"a=\r\nX: y", b"\xff\x00", b'"<>'])
 def test_query_cannot_inject_headers_into_a_redirect(query: bytes) -> None:
-    answer = redirect("PUT", b"/a", query)
-    assert len(header_pairs(answer.head)) == 1
-    assert answer.head.isascii()
+    response = redirect("PUT", b"/a", query)
+    assert len(header_pairs(response.head)) == 1
+    assert response.head.isascii()

@@ -20,30 +20,30 @@ from tests.http.fake_replica import FakeReplica
 
 async def write(end: Callable[[], Response]) -> tuple[list[Response], list[int]]:
     """Build a write's response in five steps. Return the responses and the iteration of each step."""
-    settings = HttpSettings(node_name="n", list_turn_s=0.0)
+    settings = HttpSettings(node_name="n", list_budget_s=0.0)
     runner = Runner(FakeReplica(), None, None, settings)  # type: ignore[arg-type]
     sent: list[Response] = []
-    turns: list[int] = []
-    turn = 0
+    iterations: list[int] = []
+    iteration = 0
 
-    def answer(_result: Result) -> Steps[Response]:
+    def respond(_result: Result) -> Steps[Response]:
         for _ in range(5):
-            turns.append(turn)
+            iterations.append(iteration)
             yield
         return end()
 
-    runner.start(Write(KvSet(b"k", b""), answer), sent.append)
-    while turn < 20:
+    runner.start(Write(KvSet(b"k", b""), respond), sent.append)
+    while iteration < 20:
         await asyncio.sleep(0)
-        turn += 1
-    return sent, turns
+        iteration += 1
+    return sent, iterations
 
 
 async def test_large_response_is_built_in_steps_and_sent_once() -> None:
     response = Response(200)
-    sent, turns = await write(lambda: response)
+    sent, iterations = await write(lambda: response)
     assert sent == [response]
-    assert turns == [0, 0, 1, 2, 3]
+    assert iterations == [0, 0, 1, 2, 3]
 
 
 async def test_exception_in_a_step_becomes_an_error_response() -> None:
@@ -57,11 +57,11 @@ async def test_exception_in_a_step_becomes_an_error_response() -> None:
 async def test_committed_write_whose_response_does_not_fit_is_not_reported_as_failed(start) -> None:
     """The response buffer is full, but "try again" would make the client write twice (RC-58)."""
     node = await start()
-    gate = node.server.gate
-    gate.response_bytes = gate.bytes_max
+    admission_control = node.server.admission_control
+    admission_control.response_bytes = admission_control.bytes_max
     operations = [{"KV": {"Verb": "set", "Key": f"{n:0400}", "Value": "MQ=="}} for n in range(30)]
     url = f"http://127.0.0.1:{node.server.port}/v1/txn"
     async with aiohttp.ClientSession() as session, session.put(url, json=operations) as response:
         assert (response.status, response.headers["X-Kvnode-Error"]) == (500, "outcome_unknown")
         assert "Retry-After" not in response.headers
-    gate.response_bytes = 0
+    admission_control.response_bytes = 0

@@ -123,7 +123,7 @@ async def test_rows_read_per_iteration_are_limited(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = await start(
-        list_turn_s=0.0,
+        list_budget_s=0.0,
         acl_enabled=True,
         acl_default_policy="deny",
         acl_initial_management=ROOT,
@@ -137,14 +137,14 @@ async def test_rows_read_per_iteration_are_limited(
         counted.watch(kind, monkeypatch)
     for path in PATHS:
         header = {"X-Consul-Token": ROOT}
-        answer = await measure(counted, lambda: node.wire("GET", path, headers=header))  # noqa: B023
-        assert answer.status == 200, path
-        assert json.loads(answer.body) is not None, path
+        response = await measure(counted, lambda: node.wire("GET", path, headers=header))  # noqa: B023
+        assert response.status == 200, path
+        assert json.loads(response.body) is not None, path
         assert counted.most <= ROWS_MAX, path
     # A token without permissions scans just as many rows.
     for path in ("/v1/catalog/nodes", "/v1/health/service/web", "/v1/session/list"):
-        answer = await measure(counted, lambda: node.wire("GET", path))  # noqa: B023
-        assert json.loads(answer.body) == [], path
+        response = await measure(counted, lambda: node.wire("GET", path))  # noqa: B023
+        assert json.loads(response.body) == [], path
         assert counted.most <= ROWS_MAX < counted.all, path
 
 
@@ -152,7 +152,7 @@ async def test_rows_read_per_iteration_are_limited(
 async def tree(start: Start, monkeypatch: pytest.MonkeyPatch) -> tuple[Any, Counted]:
     """A node with a tree whose recent changes are unknown, as after a restart, and one newer key."""
     monkeypatch.setattr(Watches, "changed_since", lambda *_: None)
-    node = await start(list_turn_s=0.0)
+    node = await start(list_budget_s=0.0)
     store = node.replica.store
     names = [*(b"tree/%03d" % number for number in range(ROWS)), b"other"]
     store.apply_batch(
@@ -170,8 +170,8 @@ async def test_watcher_with_an_old_index_returns_only_if_the_tree_changed(tree) 
     node, counted = tree
     index = node.replica.store.get(b"tree/%03d" % (ROWS - 1)).modify_index
     path = "/v1/kv/tree/?keys&wait=30s&index="
-    answer = await measure(counted, lambda: node.wire("GET", f"{path}{index - 1}"))
-    assert len(json.loads(answer.body)) == ROWS
+    response = await measure(counted, lambda: node.wire("GET", f"{path}{index - 1}"))
+    assert len(json.loads(response.body)) == ROWS
     assert counted.most <= ROWS_MAX
     node.replica.write(KvSet(b"other", b"again"), lambda *_: None)
     counted.begin()
@@ -181,7 +181,7 @@ async def test_watcher_with_an_old_index_returns_only_if_the_tree_changed(tree) 
         counted.end_turn()
     for _ in range(100):
         await asyncio.sleep(0)
-    assert (node.server.gate.parked, counted.most <= ROWS_MAX) == (1, True)
+    assert (node.server.admission_control.parked, counted.most <= ROWS_MAX) == (1, True)
     node.replica.write(KvSet(b"tree/new", b""), lambda *_: None)
     assert len(json.loads((await waiting).body)) == ROWS + 1
 
@@ -195,8 +195,8 @@ async def test_unproposed_transaction_scans_trees_in_slices(
 ) -> None:
     node, counted = tree
     body = json.dumps([{"KV": {"Verb": verb, "Key": "tree/"}} for verb in verbs]).encode()
-    answer = await measure(counted, lambda: node.wire("PUT", "/v1/txn", body))
-    assert (answer.status, len(json.loads(answer.body)["Results"] or ())) == (status, results)
+    response = await measure(counted, lambda: node.wire("PUT", "/v1/txn", body))
+    assert (response.status, len(json.loads(response.body)["Results"] or ())) == (status, results)
     assert counted.most <= ROWS_MAX < counted.all
 
 
@@ -219,8 +219,8 @@ async def test_health_of_many_instances_is_computed_in_slices(
     bodies = {"": whole, "?pretty": prettify(whole), "?format=text": worst.encode()}
     for query, body in bodies.items():
         for is_known in (False, True):
-            answer = await measure(counted, partial(node.wire, "GET", f"{path}name/web{query}"))
-            assert (answer.status, answer.body) == (status, body)
+            response = await measure(counted, partial(node.wire, "GET", f"{path}name/web{query}"))
+            assert (response.status, response.body) == (status, body)
             assert counted.most <= ROWS_MAX
             assert (counted.all < ROWS) == is_known
 
@@ -243,12 +243,12 @@ async def test_tree_results_are_encoded_in_slices(
         {"KV": {"Verb": verb, "Key": "none"}},
         {"KV": {"Verb": "get-tree", "Key": "tree/"}},
     ]
-    ask = partial(node.wire, "PUT", f"/v1/txn{query}", json.dumps(operations).encode())
-    answer = await measure(counted, ask)
+    send = partial(node.wire, "PUT", f"/v1/txn{query}", json.dumps(operations).encode())
+    response = await measure(counted, send)
     assert counted.most <= 10 < ROWS == counted.all
     entries = (await node.wire("GET", "/v1/kv/tree/?recurse")).json
-    assert (answer.status, answer.json["Results"]) == (200, [{"KV": each} for each in entries])
-    assert answer.body == (prettify(answer.body) if query else dump_json(answer.json))
+    assert (response.status, response.json["Results"]) == (200, [{"KV": each} for each in entries])
+    assert response.body == (prettify(response.body) if query else dump_json(response.json))
 
 
 async def test_long_and_short_transaction_responses_have_the_same_headers(tree) -> None:
@@ -256,9 +256,9 @@ async def test_long_and_short_transaction_responses_have_the_same_headers(tree) 
     heads = []
     for prefix in ("tree/00", "tree/"):
         operations = [{"KV": {"Verb": verb, "Key": prefix}} for verb in ("set", "get-tree")]
-        answer = await node.wire("PUT", "/v1/txn", json.dumps(operations).encode())
-        assert int(answer.headers["x-kvnode-index"]) == node.replica.store.applied_index
-        heads.append(list(answer.headers))
+        response = await node.wire("PUT", "/v1/txn", json.dumps(operations).encode())
+        assert int(response.headers["x-kvnode-index"]) == node.replica.store.applied_index
+        heads.append(list(response.headers))
     assert heads[0] == heads[1]
 
 
@@ -266,7 +266,7 @@ async def test_transactions_with_many_short_operations_are_parsed_in_separate_it
     start: Start,
 ) -> None:
     """The cost of parsing depends on the number of operations, and 64 of them fit in few bytes."""
-    node = await start(list_turn_s=0.0)
+    node = await start(list_budget_s=0.0)
     body = json.dumps([{"KV": {"Verb": "set", "Key": "k"}}] * 64).encode()
     request = b"PUT /v1/txn HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body)
     for _, writer in [await node.connect() for _ in range(8)]:
@@ -286,6 +286,6 @@ async def test_node_is_found_by_id_in_slices(tree) -> None:
         list(enumerate([Register(one.name, one) for one in nodes], store.applied_index + 1))
     )
     body = json.dumps([{"Node": {"Verb": "get", "Node": {"Node": "x", "ID": uuid(77)}}}]).encode()
-    answer = await measure(counted, lambda: node.wire("PUT", "/v1/txn", body))
-    assert answer.json["Results"][0]["Node"]["Node"] == "n77"
+    response = await measure(counted, lambda: node.wire("PUT", "/v1/txn", body))
+    assert response.json["Results"][0]["Node"]["Node"] == "n77"
     assert counted.most <= ROWS_MAX < counted.all

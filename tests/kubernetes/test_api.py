@@ -131,9 +131,9 @@ async def test_missing_statefulset_is_distinguished_from_an_error(
 
 
 async def test_missing_permission_names_the_required_role(server: api_server.ApiServer) -> None:
-    said = await failure(settings_for(server))
-    assert 'cannot get resource "statefulsets"' in said
-    assert "Role with `get` on statefulsets, resourceNames [kvnode]" in said
+    message = await failure(settings_for(server))
+    assert 'cannot get resource "statefulsets"' in message
+    assert "Role with `get` on statefulsets, resourceNames [kvnode]" in message
 
 
 @pytest.mark.parametrize("status", [429, 500, 503, 302])
@@ -147,9 +147,9 @@ async def test_server_error_is_reported_as_retryable(
 async def test_slow_api_server_times_out(server: api_server.ApiServer) -> None:
     settings = settings_for(server, GET)
     server.delay_s = 0.5
-    said = await failure(settings, 0.1)
-    assert "did not respond within 0.1 s" in said
-    assert "NetworkPolicy" in said
+    message = await failure(settings, 0.1)
+    assert "did not respond within 0.1 s" in message
+    assert "NetworkPolicy" in message
 
 
 async def test_unreachable_api_server_is_reported(server: api_server.ApiServer) -> None:
@@ -178,8 +178,8 @@ async def test_server_with_another_ca_does_not_receive_the_token(
     settings = settings_for(server, GET)
     other = foreign_ca(tmp_path)
     put(settings, "ca.crt", other)
-    said = await failure(settings)
-    assert "is not the API server" in said
+    message = await failure(settings)
+    assert "is not the API server" in message
     assert server.requests == []
 
 
@@ -187,13 +187,13 @@ async def test_server_with_another_ca_does_not_receive_the_token(
 async def test_missing_service_account_is_reported(server: api_server.ApiServer, name: str) -> None:
     settings = settings_for(server, GET)
     put(settings, name, None)
-    said = await failure(settings)
-    assert f"{settings.kubernetes_credentials}/{name}" in said
-    assert "automountServiceAccountToken: true" in said
+    message = await failure(settings)
+    assert f"{settings.kubernetes_credentials}/{name}" in message
+    assert "automountServiceAccountToken: true" in message
 
 
 async def test_malformed_and_oversized_responses_are_errors() -> None:
-    answers = [
+    responses = [
         b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\n[[[[",
         b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}",
         b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nnull",
@@ -204,7 +204,7 @@ async def test_malformed_and_oversized_responses_are_errors() -> None:
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
-        writer.write(answers.pop(0))
+        writer.write(responses.pop(0))
         writer.close()
 
     listening = await asyncio.start_server(serve, "127.0.0.1", 0, limit=1 << 16)
@@ -215,7 +215,7 @@ async def test_malformed_and_oversized_responses_are_errors() -> None:
         kubernetes_namespace="x",
     )
     async with listening:
-        while answers:
+        while responses:
             await failure(settings)
 
 
@@ -247,8 +247,8 @@ async def test_labelling_without_permission_names_the_permission(
 async def test_close_completes_pending_callbacks(server: api_server.ApiServer) -> None:
     server.delay_s = 5.0
     api = ApiServer(settings_for(server, GET), timeout_s=30.0)
-    answers: list[object] = []
-    api.request_scale(lambda value, error: answers.append((value, str(error))))
+    responses: list[object] = []
+    api.request_scale(lambda value, error: responses.append((value, str(error))))
     await asyncio.sleep(0)
     await api.close()
-    assert answers == [(None, "this node is stopping")]
+    assert responses == [(None, "this node is stopping")]

@@ -78,8 +78,8 @@ async def test_tokens_are_created_once_and_missing_ones_are_added(
     assert await job.ensure_tokens("kv-peers", ["management"]) == "Secret kv-peers: made"
     made = server.secret("kv-peers")
     assert str(uuid.UUID(made["management"].decode())) == made["management"].decode()
-    said = await job.ensure_tokens("kv-peers", ["management", "jobs"])
-    assert said == "Secret kv-peers: kept, with jobs added"
+    results = await job.ensure_tokens("kv-peers", ["management", "jobs"])
+    assert results == "Secret kv-peers: kept, with jobs added"
     assert await job.ensure_tokens("kv-peers", ["management", "jobs"]) == "Secret kv-peers: kept"
     assert server.secret("kv-peers").keys() == {"management", "jobs"}
     assert server.secret("kv-peers")["management"] == made["management"]
@@ -88,10 +88,10 @@ async def test_tokens_are_created_once_and_missing_ones_are_added(
 async def test_concurrent_jobs_agree_on_the_secret(server: api_server.ApiServer) -> None:
     """The second Job uses the Secret that the first one created."""
     server.delay_s = 0.02
-    said = await asyncio.gather(
+    results = await asyncio.gather(
         *(secrets(server).ensure_peer_secret("kv-peers", "secret") for _ in range(5))
     )
-    assert sorted(said) == ["Secret kv-peers: kept"] * 4 + ["Secret kv-peers: made"]
+    assert sorted(results) == ["Secret kv-peers: kept"] * 4 + ["Secret kv-peers: made"]
 
 
 async def test_two_jobs_that_add_the_same_token_agree(server: api_server.ApiServer) -> None:
@@ -99,8 +99,8 @@ async def test_two_jobs_that_add_the_same_token_agree(server: api_server.ApiServ
     await secrets(server).ensure_tokens("kv-peers", ["management"])
     server.delay_s = 0.02
     jobs = (secrets(server).ensure_tokens("kv-peers", ["management", "jobs"]) for _ in range(4))
-    said = await asyncio.gather(*jobs)
-    assert sorted(said) == [
+    results = await asyncio.gather(*jobs)
+    assert sorted(results) == [
         *["Secret kv-peers: kept"] * 3,
         "Secret kv-peers: kept, with jobs added",
     ]
@@ -194,15 +194,15 @@ async def test_command_works_with_the_arguments_of_the_chart(server: api_server.
 
     async def run() -> tuple[int | None, str]:
         process = await asyncio.create_subprocess_exec(*words, stderr=asyncio.subprocess.PIPE)
-        _, said = await process.communicate()
-        return process.returncode, said.decode()
+        _, results = await process.communicate()
+        return process.returncode, results.decode()
 
-    code, said = await run()
-    assert (code, said.splitlines()) == (0, ["Secret kv-peers: made", "Secret kv-tls: made"])
-    code, said = await run()
+    code, results = await run()
+    assert (code, results.splitlines()) == (0, ["Secret kv-peers: made", "Secret kv-tls: made"])
+    code, results = await run()
     assert code == 0
-    assert "Secret kv-peers: kept" in said
+    assert "Secret kv-peers: kept" in results
     await server.stop()
-    code, said = await run()
+    code, results = await run()
     assert code == 1
-    assert "cannot be reached" in said
+    assert "cannot be reached" in results

@@ -110,20 +110,20 @@ async def test_rejected_service_does_not_block_others(monkeypatch: pytest.Monkey
     replica = FakeReplica()
     write = replica.write
 
-    def judge(command: Any, done: Any) -> None:
+    def check(command: Any, done: Any) -> None:
         if isinstance(command, Register) and command.service and command.service.name == "bad":
             done(None, BadRequest("it cannot be stored"))
         else:
             write(command, done)
 
-    monkeypatch.setattr(replica, "write", judge)
+    monkeypatch.setattr(replica, "write", check)
     bad, good = (service(name, externalIPs=["192.0.2.1"]) for name in ("bad", "good"))
     good["metadata"]["annotations"] |= {SYNC + "name": "Good", SYNC + "meta-external-k8s-ns": "x"}
     api: Any = Lists(bad, good)
 
     async def until(*names: str) -> None:
         async with asyncio.timeout(10):
-            while [one.name for one in replica.store.registry().services(NODE)] != [*names]:  # noqa: ASYNC110
+            while [one.name for one in replica.store.catalog().services(NODE)] != [*names]:  # noqa: ASYNC110
                 await asyncio.sleep(0.005)
 
     async with background(KubernetesServices(api, replica).run(), "copies"):
@@ -164,8 +164,8 @@ async def test_node_syncs_services_and_keeps_them_during_an_api_outage(
 
             async def found(name: str) -> set[str]:
                 url = f"{node.url}/v1/health/service/{name}?passing"
-                async with cluster.session.get(url) as answer:
-                    return {entry["Service"]["Address"] for entry in await answer.json()}
+                async with cluster.session.get(url) as response:
+                    return {entry["Service"]["Address"] for entry in await response.json()}
 
             async def is_(name: str, *wanted: str) -> bool:
                 return await found(name) == set(wanted)
@@ -175,9 +175,9 @@ async def test_node_syncs_services_and_keeps_them_during_an_api_outage(
             await cluster.until(lambda: is_("db", "192.0.2.7"), "db is copied")
             api.fault = 500
             del api.objects["services", "db"]
-            asked = len(api.requests)
+            requested = len(api.requests)
             await cluster.until(
-                lambda: asyncio.sleep(0, len(api.requests) > asked), "it asks again"
+                lambda: asyncio.sleep(0, len(api.requests) > requested), "it asks again"
             )
             assert await is_("db", "192.0.2.7")
             api.fault = 0

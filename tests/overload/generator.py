@@ -105,13 +105,13 @@ class Load:
             host, port = targets[number % len(targets)]
             clients.append(await self._connect(loop, host, int(port)))
         began = last = time.monotonic()
-        owed, turn, sequence = 0.0, 0, 0
+        owed, iteration, sequence = 0.0, 0, 0
         while (now := time.monotonic()) < began + options.seconds:
             owed += (now - last) * options.rate if options.rate else len(clients)
             last = now
             free = [c for c in clients if c.transport and len(c.under_way) < options.depth]
-            turn = (turn + 1) % max(1, len(free))
-            for client in free[turn:] + free[:turn]:
+            iteration = (iteration + 1) % max(1, len(free))
+            for client in free[iteration:] + free[:iteration]:
                 if owed < 1:
                     break
                 owed -= 1

@@ -47,24 +47,24 @@ async def test_unread_responses_are_limited_and_evicted(start: Start, fast_path:
     bound = 4_000_000
     node = await start(fast_path=fast_path, pending_bytes_max=bound)
     await store_value(node)
-    gate = node.server.gate
+    admission_control = node.server.admission_control
     clients = [silent(node, get("/v1/kv/big?raw") * 16) for _ in range(40)]
     most = 0
 
     def watched() -> bool:
         nonlocal most
-        most = max(most, gate.response_bytes)
-        return gate.rejected > 0 and 2 * gate.response_bytes <= bound
+        most = max(most, admission_control.response_bytes)
+        return admission_control.rejected > 0 and 2 * admission_control.response_bytes <= bound
 
     await until(watched)
     assert most <= bound + 2 * len(VALUE), most
     # A client that reads is eventually served, because the slowest ones are disconnected.
-    answer = await node.wire("GET", "/v1/kv/big?raw")
-    assert answer.status == 200
-    assert answer.body == VALUE
+    response = await node.wire("GET", "/v1/kv/big?raw")
+    assert response.status == 200
+    assert response.body == VALUE
     for client in clients:
         client.close()
-    await until(lambda: gate.response_bytes == 0)
+    await until(lambda: admission_control.response_bytes == 0)
 
 
 @pytest.mark.parametrize("fast_path", [True, False])
@@ -74,14 +74,14 @@ async def test_read_is_rejected_with_retry_after_when_response_buffers_are_full(
     """The status is 500 under /v1 and 429 on kvnode's own routes. Responses are never truncated."""
     node = await start(fast_path=fast_path, pending_bytes_max=600_000)
     await store_value(node)
-    node.server.gate.response_bytes = 300_000
-    refused = await node.wire("GET", "/v1/kv/big?raw")
-    assert (refused.status, refused.headers["retry-after"]) == (500, "1")
-    refused = await node.wire("GET", "/kv/big")
-    assert (refused.status, refused.headers["retry-after"]) == (429, "1")
+    node.server.admission_control.response_bytes = 300_000
+    rejected = await node.wire("GET", "/v1/kv/big?raw")
+    assert (rejected.status, rejected.headers["retry-after"]) == (500, "1")
+    rejected = await node.wire("GET", "/kv/big")
+    assert (rejected.status, rejected.headers["retry-after"]) == (429, "1")
     assert (await node.wire("PUT", "/v1/kv/small", body=b"1")).body == b"true"
     assert (await node.wire("GET", "/v1/kv/small?raw")).body == b"1"
-    node.server.gate.response_bytes = 0
+    node.server.admission_control.response_bytes = 0
     assert (await node.wire("GET", "/v1/kv/big?raw")).body == VALUE
 
 
@@ -104,15 +104,15 @@ async def test_slow_headers_time_out_in_the_aiohttp_server(
             await asyncio.sleep(0.05)
 
     task = asyncio.create_task(drip())
-    answer = await asyncio.wait_for(reader.read(), 10)
-    assert answer.startswith(b"HTTP/1.1 408 "), answer
+    response = await asyncio.wait_for(reader.read(), 10)
+    assert response.startswith(b"HTTP/1.1 408 "), response
     if patient:
         for _ in range(5):
             await asyncio.sleep(0.05)
             assert not writer.is_closing()
         writer.close()
     task.cancel()
-    await until(lambda: node.server.gate.connections == 0)
+    await until(lambda: node.server.admission_control.connections == 0)
 
 
 @pytest.mark.slow
@@ -135,28 +135,28 @@ async def test_oversized_headers_are_rejected_in_the_aiohttp_server(start: Start
     reader, writer = await node.connect()
     writer.write(b"GET /v1/status/leader HTTP/1.1\r\nHost: x\r\n")
     writer.write((b"X-A: " + b"v" * 900 + b"\r\n") * 8)
-    answer = await asyncio.wait_for(reader.readuntil(b"\r\n"), 5)
-    assert answer.startswith((b"HTTP/1.1 431 ", b"HTTP/1.1 400 ")), answer
+    response = await asyncio.wait_for(reader.readuntil(b"\r\n"), 5)
+    assert response.startswith((b"HTTP/1.1 431 ", b"HTTP/1.1 400 ")), response
 
 
 @pytest.mark.parametrize(
     ("bound", "refused"), [(3, 3), (1000, 1000), (20_000, REJECTED_CONNECTIONS_MAX)]
 )
 def test_number_of_connections_awaiting_rejection_is_limited(bound: int, refused: int) -> None:
-    gate = AdmissionControl(connections_max=bound, requests_max=1, bytes_max=1)
-    gate.connections = bound
-    assert gate.check_connection_limit() is None
-    gate.connections = bound + refused
-    assert gate.check_connection_limit() is not None
-    assert not gate.is_crowded
-    gate.connections += 1
-    assert gate.is_crowded
+    admission_control = AdmissionControl(connections_max=bound, requests_max=1, bytes_max=1)
+    admission_control.connections = bound
+    assert admission_control.check_connection_limit() is None
+    admission_control.connections = bound + refused
+    assert admission_control.check_connection_limit() is not None
+    assert not admission_control.is_crowded
+    admission_control.connections += 1
+    assert admission_control.is_crowded
 
 
 async def test_connections_over_the_rejection_limit_are_closed_immediately(start: Start) -> None:
     node = await start(http_connections_max=2)
     crowd = [await node.connect() for _ in range(4)]
-    await until(lambda: node.server.gate.connections == 4)
+    await until(lambda: node.server.admission_control.connections == 4)
     reader, writer = await node.connect()
     with suppress(ConnectionError):
         # This is shorter than the timeout for a silent connection that awaits its rejection.
@@ -170,15 +170,15 @@ async def test_probes_succeed_at_the_connection_limit(start: Start) -> None:
     """Killing a pod because it is busy would increase the load on the others."""
     node = await start(http_connections_max=3)
     taken = [await node.connect() for _ in range(3)]
-    await until(lambda: node.server.gate.connections >= 3)
-    refused = await node.wire("GET", "/v1/kv/a")
-    assert refused.status == 500
+    await until(lambda: node.server.admission_control.connections >= 3)
+    rejected = await node.wire("GET", "/v1/kv/a")
+    assert rejected.status == 500
     for path in ("/health", "/health/live", "/health/ready", "/metrics"):
         reader, writer = await node.connect()
         writer.write(get(path) + get("/v1/status/leader"))
-        answer = await asyncio.wait_for(reader.read(), 5)
-        assert answer.startswith(b"HTTP/1.1 200 "), answer
-        assert answer.count(b"HTTP/1.1 ") == 1, "only the probe may be served"
+        response = await asyncio.wait_for(reader.read(), 5)
+        assert response.startswith(b"HTTP/1.1 200 "), response
+        assert response.count(b"HTTP/1.1 ") == 1, "only the probe may be served"
     for _, writer in taken:
         writer.close()
 
@@ -191,7 +191,7 @@ async def test_probes_succeed_at_the_request_limit(start: Start) -> None:
         _, writer = await node.connect()
         writer.write(get("/v1/kv/a"))
         held.append(writer)
-    await until(lambda: node.server.gate.requests >= 2)
+    await until(lambda: node.server.admission_control.requests >= 2)
     assert (await node.wire("GET", "/v1/kv/a")).status == 500
     assert (await node.wire("GET", "/health/live")).status == 200
     assert (await node.wire("GET", "/metrics")).status == 200

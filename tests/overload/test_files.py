@@ -21,8 +21,8 @@ def test_part_of_the_file_limit_is_reserved_for_the_node(limit: int) -> None:
     bounds = file_bounds(limit)
     assert bounds.clients >= 1
     if limit >= 256:
-        refused = min(bounds.clients, REJECTED_CONNECTIONS_MAX)
-        others = bounds.clients + refused + bounds.peers + 2 * bounds.handshakes
+        rejected = min(bounds.clients, REJECTED_CONNECTIONS_MAX)
+        others = bounds.clients + rejected + bounds.peers + 2 * bounds.handshakes
         assert others <= limit - min(limit // 2, 1024)
 
 

@@ -38,9 +38,9 @@ async def fill(made: Cluster, node: Node, prefix: str, count: int, **op: str) ->
 
 async def ask(made: Cluster, node: Node, method: str, path: str, body: Any = None) -> Any:
     limit = aiohttp.ClientTimeout(total=60)
-    async with made.session.request(method, node.url + path, json=body, timeout=limit) as answer:
-        assert answer.status == 200, await answer.text()
-        return await answer.json()
+    async with made.session.request(method, node.url + path, json=body, timeout=limit) as response:
+        assert response.status == 200, await response.text()
+        return await response.json()
 
 
 async def test_deleting_100_000_keys_causes_no_election(tmp_path: Path) -> None:

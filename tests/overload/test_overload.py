@@ -139,8 +139,8 @@ async def generate(
 
 
 async def names(made: Cluster, node: Node, prefix: str) -> set[str]:
-    async with made.session.get(f"{node.url}/v1/kv/{prefix}/?keys") as answer:
-        return set(await answer.json()) if answer.status == 200 else set()
+    async with made.session.get(f"{node.url}/v1/kv/{prefix}/?keys") as response:
+        return set(await response.json()) if response.status == 200 else set()
 
 
 async def back_to_normal(made: Cluster, seconds: float = 10.0) -> float:
@@ -151,8 +151,8 @@ async def back_to_normal(made: Cluster, seconds: float = 10.0) -> float:
         assert time.monotonic() - began < seconds, "it did not recover"
         quick = True
         for node in made.nodes:
-            asked = time.monotonic()
-            quick &= await made.put(node, "recovered", "1") and time.monotonic() - asked < 0.5
+            sent_at = time.monotonic()
+            quick &= await made.put(node, "recovered", "1") and time.monotonic() - sent_at < 0.5
         row = row + 1 if quick else 0
     return time.monotonic() - began
 
@@ -167,7 +167,7 @@ async def test_cluster_survives_tenfold_load_for_a_minute(tmp_path: Path) -> Non
         rate = usual["per_second"]
         assert rate > 100, usual
         async with watched(made):
-            report, (acknowledged, refused, unknown) = await generate(
+            report, (acknowledged, rejected, unknown) = await generate(
                 tmp_path, made.nodes, seconds=60, connections=600, depth=4, rate=10 * rate
             )
         recovered_s = await back_to_normal(made)
@@ -181,7 +181,7 @@ async def test_cluster_survives_tenfold_load_for_a_minute(tmp_path: Path) -> Non
             stored = await names(made, node, "load")
             lost = set(acknowledged) - stored
             assert not lost, f"{len(lost)} acknowledged writes are not on {node.name}"
-            wrong = set(refused) & stored
+            wrong = set(rejected) & stored
             assert not wrong, f"{len(wrong)} rejected writes were stored"
             assert stored <= set(acknowledged) | set(unknown)
 
@@ -434,34 +434,34 @@ async def test_leader_without_quorum_rejects_writes_before_memory_fills(tmp_path
         for node in followers:
             node.signal(signal.SIGSTOP)
         try:
-            answers = await asyncio.gather(*(burst(made, leader, n) for n in range(400)))
+            responses = await asyncio.gather(*(burst(made, leader, n) for n in range(400)))
             health = await probe(leader, "/health/live")
             most = rss_mib(leader)
         finally:
             for node in followers:
                 node.signal(signal.SIGCONT)
         outcomes = {}
-        for _, status, retry in answers:
+        for _, status, retry in responses:
             kind = f"{status}{'+retry' if retry else ''}"
             outcomes[kind] = outcomes.get(kind, 0) + 1
         print(json.dumps({"outcomes": outcomes, "leader_mib": [at_rest, most]}))
         assert health == 200
-        assert not any(status == 200 for _, status, _ in answers), (
+        assert not any(status == 200 for _, status, _ in responses), (
             "a write succeeded without a quorum"
         )
-        assert all(status == 500 for _, status, _ in answers)
-        assert sum(retry for _, _, retry in answers) > 100, "too few immediate rejections"
+        assert all(status == 500 for _, status, _ in responses)
+        assert sum(retry for _, _, retry in responses) > 100, "too few immediate rejections"
         assert most < at_rest + 200
         await made.leader()
         await back_to_normal(made, 20.0)
         for node in made.nodes:
             stored = await names(made, node, "burst")
-            wrong = {key for key, _, retry in answers if retry} & stored
+            wrong = {key for key, _, retry in responses if retry} & stored
             assert not wrong, f"{len(wrong)} writes were stored although they were rejected"
 
 
 async def burst(made: Cluster, node: Node, number: int) -> tuple[str, int, bool]:
     key = f"burst/{number}"
-    async with made.session.put(f"{node.url}/v1/kv/{key}", data=b"x" * 100_000) as answer:
-        await answer.read()
-        return key, answer.status, "Retry-After" in answer.headers
+    async with made.session.put(f"{node.url}/v1/kv/{key}", data=b"x" * 100_000) as response:
+        await response.read()
+        return key, response.status, "Retry-After" in response.headers

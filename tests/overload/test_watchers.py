@@ -43,8 +43,8 @@ async def test_thousands_of_watchers_see_the_last_change_without_disrupting_the_
                 for number in range(WRITES):
                     assert await made.put(leader, f"w/{number % KEYS:03}", str(number))
                     await asyncio.sleep(max(0.0, began + number / A_SECOND - time.monotonic()))
-                async with made.session.get(f"{leader.url}/v1/kv/w/?recurse") as answer:
-                    newest = int(answer.headers["X-Consul-Index"])
+                async with made.session.get(f"{leader.url}/v1/kv/w/?recurse") as response:
+                    newest = int(response.headers["X-Consul-Index"])
                 out, _ = await process.communicate(b"%d\n" % newest)
         finally:
             if process.returncode is None:

@@ -134,10 +134,10 @@ def test_hint_below_the_base_triggers_a_snapshot_immediately() -> None:
     leader.core.progress[nid(3)].next_index = Index(20)
     leader.core.progress[nid(3)].probe_sent = False
     cluster.pump(leader)
-    asked = []
-    cluster.on_send = lambda m: asked.append(m) if m.to == nid(3) else None  # type: ignore[func-returns-value]
+    requested = []
+    cluster.on_send = lambda m: requested.append(m) if m.to == nid(3) else None  # type: ignore[func-returns-value]
     cluster.settle()
-    kinds = [type(m).__name__ for m in asked if isinstance(m, AppendEntries | InstallSnapshot)]
+    kinds = [type(m).__name__ for m in requested if isinstance(m, AppendEntries | InstallSnapshot)]
     assert kinds[0] == "InstallSnapshot"
     assert cluster.raw(3).log.last_index == leader.raw.log.last_index
 

@@ -30,7 +30,7 @@ def start(voters: int = 3) -> Cluster:
 def request_lease(cluster: Cluster, now_us: int, promise_ms: int = PROMISE_MS) -> None:
     """Request a lease at the leader's next heartbeat, and leave the messages in flight."""
     cluster.tick([1])
-    cluster[1].raw.ask_for_lease(now_us, promise_ms)
+    cluster[1].raw.request_lease(now_us, promise_ms)
     cluster.pump(cluster[1])
 
 
@@ -205,7 +205,7 @@ def test_no_lease_before_the_terms_first_commit() -> None:
     while successor.raw.role is not Role.LEADER:
         cluster.deliver(cluster.network.pop(0))
     cluster.network = []  # this also drops the term's no-op
-    successor.raw.ask_for_lease(1000, PROMISE_MS)
+    successor.raw.request_lease(1000, PROMISE_MS)
     for message in successor.handle():
         if isinstance(message, Lease) and message.to == nid(3):
             cluster[3].raw.step(message)

@@ -91,9 +91,9 @@ class Properties:
             assert entry.index <= node.disk.last_index, "applied before saved (RC-10)"
             assert self.committed[entry.index] == entry, "state machine safety"
         for state in ready.reads:
-            for asked in state.reads:
-                assert isinstance(asked, int)
-                assert state.index >= asked, f"a read at {state.index} missed {asked}"
+            for read_index in state.reads:
+                assert isinstance(read_index, int)
+                assert state.index >= read_index, f"a read at {state.index} missed {read_index}"
                 self.reads_served += 1
 
     # -- node state --------------------------------------------------------------------------------

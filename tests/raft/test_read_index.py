@@ -186,13 +186,13 @@ def test_silent_quorum_delays_a_read_by_at_most_one_heartbeat(voters: int, *, pa
     leader = cluster.elect(1)
     leader.raw.read_index("before")
     cluster.settle()
-    asked = leader.core.read_quorum - {leader.id}
-    assert len(asked) == voters // 2
+    requested = leader.core.read_quorum - {leader.id}
+    assert len(requested) == voters // 2
     if paused:
-        for node in asked:
+        for node in requested:
             cluster[node].up = False
     else:
-        cluster.isolate(*asked)
+        cluster.isolate(*requested)
     for number in range(10):
         leader.raw.read_index(number)
         cluster.settle()

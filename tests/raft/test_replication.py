@@ -274,8 +274,8 @@ def behind_the_base(**config: int) -> Cluster:
     cluster.compact(1, 5)
     leader = cluster[1]
     leader.raw.report_unreachable(nid(3))
-    (asked,) = sent_by(leader, AppendEntries, to=3)
-    assert (asked.prev, asked.entries) == (lid(5, 1), ())
+    (requested,) = sent_by(leader, AppendEntries, to=3)
+    assert (requested.prev, requested.entries) == (lid(5, 1), ())
     leader.raw.step(reject(3, 1, prev=5, hint=1))
     return cluster
 
@@ -330,8 +330,8 @@ def test_failed_snapshot_is_retried_only_after_a_heartbeat_response() -> None:
     leader.raw.tick()
     leader.handle()
     leader.raw.step(HeartbeatReply(nid(3), nid(1), Term(1), 0))
-    (asked,) = sent_by(leader, AppendEntries, to=3)
-    leader.raw.step(reject(3, 1, prev=asked.prev.index, hint=1))
+    (requested,) = sent_by(leader, AppendEntries, to=3)
+    leader.raw.step(reject(3, 1, prev=requested.prev.index, hint=1))
     assert sent_by(leader, InstallSnapshot)
 
 

@@ -84,9 +84,9 @@ def founded(count: int, **settings: object) -> Cluster:
 
 
 def written(cluster: Cluster, machine: Machine, *keys: bytes) -> None:
-    answers = [machine.write(key, b"v" + key) for key in keys]
-    cluster.until(lambda: all(a.calls for a in answers))
-    assert all(a.error is None for a in answers), [a.error for a in answers]
+    responses = [machine.write(key, b"v" + key) for key in keys]
+    cluster.until(lambda: all(a.calls for a in responses))
+    assert all(a.error is None for a in responses), [a.error for a in responses]
 
 
 def leader(cluster: Cluster) -> Machine:
@@ -246,10 +246,10 @@ def test_old_leader_with_a_longer_log_rejoins_as_a_follower() -> None:
     assert old.replica.raft.log.last_index > new.replica.raft.log.last_index
     cluster.network.heal()
     cluster.until(lambda: converged(cluster, b"shared", b"kept"))
-    cluster.until(lambda: all(answer.calls for answer in lost))
+    cluster.until(lambda: all(response.calls for response in lost))
     assert old.replica.raft.log.last == new.replica.raft.log.last
     assert all(old.replica.store.get(b"lost%d" % number) is None for number in range(50))
-    assert all(answer.error is not None for answer in lost), "a lost write was acknowledged"
+    assert all(response.error is not None for response in lost), "a lost write was acknowledged"
 
 
 def test_write_completes_once_and_never_with_another_entrys_result() -> None:
@@ -284,10 +284,10 @@ def test_half_of_the_voters_is_not_a_majority(count: int, lost: int, goes_on: bo
     written(cluster, cluster.machines[0], b"before")
     for machine in cluster.machines[count - lost :]:
         machine.kill()
-    answer = cluster.machines[0].write(b"after")
+    response = cluster.machines[0].write(b"after")
     cluster.run(60.0)
-    assert answer.calls == 1
-    assert (answer.error is None) == goes_on
+    assert response.calls == 1
+    assert (response.error is None) == goes_on
     if not goes_on:
         assert cluster.leader() is None, "a leader exists without a majority"
         for machine in cluster.machines[: count - lost]:
@@ -309,11 +309,11 @@ def test_oversized_value_is_rejected_before_it_is_logged() -> None:
     cluster = founded(3)
     last = cluster.machines[0].replica.raft.log.last_index
     follower = cluster.machines[1]
-    answer = Completion()
+    response = Completion()
     too_large = b"x" * (cluster.settings.command_bytes_max + 1)
-    follower.replica.write(KvSet(b"k", too_large), answer)
-    cluster.until(lambda: answer.calls)
-    assert answer.error is not None
+    follower.replica.write(KvSet(b"k", too_large), response)
+    cluster.until(lambda: response.calls)
+    assert response.error is not None
     assert cluster.machines[0].replica.raft.log.last_index == last, "an entry was appended"
     written(cluster, follower, b"small")
 

@@ -375,14 +375,14 @@ class Machine:
         return self.ask(KvSet(key, value))
 
     def ask(self, command: Command) -> Completion:
-        answers = Completion()
-        self.replica.write(command, answers)
-        return answers
+        responses = Completion()
+        self.replica.write(command, responses)
+        return responses
 
     def read(self) -> Completion:
-        answers = Completion()
-        self.replica.read(Consistency.CONSISTENT, answers)
-        return answers
+        responses = Completion()
+        self.replica.read(Consistency.CONSISTENT, responses)
+        return responses
 
 
 class Completion:
@@ -471,10 +471,10 @@ class Cluster:
 
     def ask(self, machine: Machine, command: Command) -> Any:
         """Write a command through a machine, and return the value of its result."""
-        answers = machine.ask(command)
-        self.until(lambda: answers.calls)
-        assert answers.error is None, answers.error
-        return answers.value.value
+        responses = machine.ask(command)
+        self.until(lambda: responses.calls)
+        assert responses.error is None, responses.error
+        return responses.value.value
 
     def hand_over(self, number: int) -> Machine:
         """Make another machine the leader, and return it."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvnode.errors import DiskNearlyFull
-from kvnode.replica.membership.step_down import ASK_S
+from kvnode.replica.membership.step_down import POLL_INTERVAL_S
 from kvnode.store.commands.catalog import Register, UpdateCheck
 from kvnode.store.commands.kv import KvDelete
 from kvnode.store.encoding.catalog import Check, CheckDefinition, Node
@@ -38,7 +38,7 @@ def test_full_follower_accepts_no_entries_and_catches_up_once_there_is_space() -
     end = full.replica.raft.log.last_index
     for number in range(20):
         kept = leader.write(b"%d" % number)
-        cluster.until(lambda answers=kept: answers.calls)  # type: ignore[misc]
+        cluster.until(lambda responses=kept: responses.calls)  # type: ignore[misc]
         assert kept.error is None
     cluster.run(5.0)
     assert full.replica.raft.log.last_index == end
@@ -65,12 +65,12 @@ def test_full_leader_transfers_leadership_to_a_voter_with_free_space() -> None:
     leader, short, roomy = (cluster.led_by(0), *cluster.machines[1:])
     for machine in (leader, short):
         machine.replica.write_refusal = FULL
-    cluster.until(lambda: roomy.replica.is_leader, 3 * ASK_S)
+    cluster.until(lambda: roomy.replica.is_leader, 3 * POLL_INTERVAL_S)
     term = roomy.replica.raft.term
     kept = roomy.write(b"k")
     cluster.until(lambda: kept.calls)
     assert kept.error is None
-    cluster.run(10 * ASK_S)
+    cluster.run(10 * POLL_INTERVAL_S)
     assert roomy.replica.raft.term == term, "leadership does not move again"
 
 
@@ -80,17 +80,17 @@ def test_full_leader_stays_if_no_voter_has_free_space() -> None:
     term = leader.replica.raft.term
     for machine in cluster.machines:
         machine.replica.write_refusal = FULL
-    cluster.run(5 * ASK_S)
+    cluster.run(5 * POLL_INTERVAL_S)
     assert leader.replica.is_leader
     deleted = leader.ask(KvDelete(b"k"))
     cluster.until(lambda: deleted.calls)
     assert deleted.error is None
     for machine in cluster.machines:
         fill(machine)
-    refused = leader.ask(KvDelete(b"k"))
-    cluster.run(5 * ASK_S)
-    assert isinstance(refused.error, DiskNearlyFull)
-    assert refused.effect == "no"
+    rejected = leader.ask(KvDelete(b"k"))
+    cluster.run(5 * POLL_INTERVAL_S)
+    assert isinstance(rejected.error, DiskNearlyFull)
+    assert rejected.effect == "no"
     assert leader.replica.raft.term == term
     for machine in cluster.machines:
         free_space(machine)
@@ -110,9 +110,9 @@ def test_full_leader_appends_no_entries_of_its_own() -> None:
     end = leader.replica.raft.log.last_index
     report = UpdateCheck("n", "c", "ttl", "passing", "")
     for _ in range(10):
-        refused = leader.ask(report)
+        rejected = leader.ask(report)
         cluster.run(0.5)
-        assert isinstance(refused.error, DiskNearlyFull)
+        assert isinstance(rejected.error, DiskNearlyFull)
     assert leader.replica.raft.log.last_index == end
     for machine in cluster.machines:
         free_space(machine)
@@ -131,7 +131,7 @@ def test_leadership_is_not_transferred_to_a_lagging_or_0_1_0_voter() -> None:
     kept = leader.write(b"k")
     cluster.until(lambda: kept.calls)
     leader.replica.write_refusal = FULL
-    cluster.run(5 * ASK_S)
+    cluster.run(5 * POLL_INTERVAL_S)
     assert leader.replica.is_leader
     behind.replica.is_volume_full = False
-    cluster.until(lambda: behind.replica.is_leader, 3 * ASK_S)
+    cluster.until(lambda: behind.replica.is_leader, 3 * POLL_INTERVAL_S)

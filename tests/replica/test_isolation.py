@@ -9,10 +9,10 @@ from tests.replica.harness import Cluster, Completion, Machine
 
 
 def stale_view(cluster: Cluster, machine: Machine) -> ReadView:
-    answers = Completion()
-    machine.replica.read(Consistency.STALE, answers)
-    cluster.until(lambda: answers.calls)
-    return answers.value
+    responses = Completion()
+    machine.replica.read(Consistency.STALE, responses)
+    cluster.until(lambda: responses.calls)
+    return responses.value
 
 
 def notifications(machine: Machine) -> list[None]:

@@ -66,18 +66,18 @@ def test_read_replica_serves_stale_reads_locally_and_forwards_the_rest() -> None
     reader.replica.read(Consistency.STALE, stale)
     cluster.until(lambda: stale.calls)
     assert stale.error is None
-    refused = reader.read()
-    cluster.until(lambda: refused.calls)
-    assert refused.error is not None
+    rejected = reader.read()
+    cluster.until(lambda: rejected.calls)
+    assert rejected.error is not None
     assert leader.replica.is_leader
 
 
 def stale(cluster: Cluster, machine: Machine) -> tuple[float, int]:
     """Return the age in seconds that a stale read reports, and the index that it sees."""
-    answer = Completion()
-    machine.replica.read(Consistency.STALE, answer)
-    cluster.until(lambda: answer.calls)
-    return answer.value.last_contact_ms / 1000, machine.replica.store.applied_index
+    response = Completion()
+    machine.replica.read(Consistency.STALE, response)
+    cluster.until(lambda: response.calls)
+    return response.value.last_contact_ms / 1000, machine.replica.store.applied_index
 
 
 def test_data_is_no_older_than_a_stale_read_reports() -> None:
@@ -104,11 +104,11 @@ def test_requests_do_not_wait_for_the_periodic_replication() -> None:
         leader.write(b"others")
         cluster.run(0.02)
         began = cluster.world.now
-        answer = reader.write(b"k") if number % 2 else reader.read()
-        cluster.until(lambda answer=answer: answer.calls)  # type: ignore[misc]
-        assert answer.error is None
+        response = reader.write(b"k") if number % 2 else reader.read()
+        cluster.until(lambda response=response: response.calls)  # type: ignore[misc]
+        assert response.error is None
         if number % 2:  # the client can read its own write there
-            while stale(cluster, reader)[1] < answer.value.index:
+            while stale(cluster, reader)[1] < response.value.index:
                 cluster.run(0.001)
         assert cluster.world.now - began < 0.03
 
@@ -123,10 +123,10 @@ def test_read_replica_stays_healthy_under_write_load() -> None:
         cluster.run(0.01)
         raft = leader.replica.raft
         lacking = max(lacking, raft.log.commit_index - raft.match_index(reader.record.node_id))
-        assert leader.replica.autopilot.judge().healthy
+        assert leader.replica.autopilot.evaluate().healthy
     assert lacking > 500
     cluster.isolate(reader)
-    cluster.until(lambda: not leader.replica.autopilot.judge().healthy, 1.0)
+    cluster.until(lambda: not leader.replica.autopilot.evaluate().healthy, 1.0)
 
 
 def test_read_replica_counts_in_no_quorum_and_never_becomes_leader() -> None:
@@ -139,10 +139,10 @@ def test_read_replica_counts_in_no_quorum_and_never_becomes_leader() -> None:
     assert cluster.leader() is None
     assert reader.replica.raft.term == leader.replica.raft.term
     assert reader.events("became_pre_candidate") == []
-    refused = Completion()
-    reader.replica.transfer_leadership(NodeId("read-0"), refused)
-    cluster.until(lambda: refused.calls)
-    assert refused.error is not None
+    rejected = Completion()
+    reader.replica.transfer_leadership(NodeId("read-0"), rejected)
+    cluster.until(lambda: rejected.calls)
+    assert rejected.error is not None
 
 
 def test_role_survives_a_restart_of_all_nodes() -> None:

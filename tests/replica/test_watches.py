@@ -130,13 +130,13 @@ def test_exactly_the_affected_watchers_are_called(watched, cancelled, changes):
 
 
 def test_watcher_receives_the_index_of_the_latest_change():
-    watches, heard = Watches(100, 0), []
-    watches.watch(b"a", is_prefix=True, callback=heard.append)
+    watches, received = Watches(100, 0), []
+    watches.watch(b"a", is_prefix=True, callback=received.append)
     watches.changed(7, b"a1", False)
     watches.changed(8, b"a2", False)
     watches.changed(9, b"b", False)
     watches.wake(99)
-    assert heard == [8]
+    assert received == [8]
 
 
 def test_changed_since_covers_only_recent_changes():
@@ -167,14 +167,14 @@ def test_memory_for_recent_changes_is_limited_for_long_keys():
 
 def test_change_is_recorded_once_regardless_of_the_number_of_watchers():
     """RC-69: otherwise the cost of each key in a batch would grow with the number of watchers."""
-    watches, heard = Watches(100, 0), []
+    watches, received = Watches(100, 0), []
     for _ in range(100):
-        watches.watch(b"a/", is_prefix=True, callback=heard.append)
+        watches.watch(b"a/", is_prefix=True, callback=received.append)
     for index in range(1, 4):
         watches.changed(index, b"a/%d" % index, False)
     assert len(watches._hit) == 1
     watches.wake(3)
-    assert heard == [3] * 100
+    assert received == [3] * 100
 
 
 def test_watcher_registered_after_a_change_is_not_woken_by_it():

@@ -10,24 +10,24 @@ from kvnode.scheduling.budget import TimeBudget, WorkQueue
 from tests.loops import Loop
 
 
-async def begin(count: int, turn_s: float) -> list[tuple[int, int]]:
+async def begin(count: int, budget_s: float) -> list[tuple[int, int]]:
     """Start ``count`` requests together. Return (request, iteration) pairs in the order in which they
     ran.
     """
-    share = TimeBudget(turn_s)
-    turn = 0
+    share = TimeBudget(budget_s)
+    iteration = 0
     began: list[tuple[int, int]] = []
 
     async def request(number: int) -> None:
         await share.wait()
-        began.append((number, turn))
+        began.append((number, iteration))
 
     async with asyncio.TaskGroup() as group:
         for number in range(count):
             group.create_task(request(number))
         while len(began) < count:
             await asyncio.sleep(0)
-            turn += 1
+            iteration += 1
     return began
 
 
@@ -35,12 +35,12 @@ async def test_one_waiter_starts_per_iteration_with_a_budget_of_zero() -> None:
     """Waiters start in arrival order; otherwise some could starve."""
     began = await begin(20, 0.0)
     assert [number for number, _ in began] == list(range(20))
-    assert len({turn for _, turn in began}) == 20
+    assert len({iteration for _, iteration in began}) == 20
 
 
 async def test_many_waiters_start_in_one_iteration_while_there_is_time() -> None:
     """Short work is not slowed down."""
-    assert len({turn for _, turn in await begin(20, 60.0)}) == 1
+    assert len({iteration for _, iteration in await begin(20, 60.0)}) == 1
 
 
 def test_minimum_number_of_items_starts_even_if_the_budget_is_overdrawn() -> None:
@@ -65,7 +65,7 @@ def use_up(share: TimeBudget, loop: Loop) -> float:
 
 def test_budgets_of_one_loop_overlap_and_none_is_starved() -> None:
     loop, other = Loop(), Loop()
-    shares = [TimeBudget(turn_s, loop) for turn_s in (3.0, 4.0, 3.0, 3.0)]
+    shares = [TimeBudget(budget_s, loop) for budget_s in (3.0, 4.0, 3.0, 3.0)]
     for _turn in range(2):
         assert [use_up(share, loop) for share in shares] == [3.0, 1.0, 0.5, 0.5]
         loop.turn()

@@ -135,8 +135,8 @@ class Bench:
         elif entry.kind == EntryKind.MEMBERSHIP:
             membership = self.invariants.membership
             assert membership is not None, "the invariant checker records it first"
-            for told in self.on_membership:
-                told(membership)
+            for callback in self.on_membership:
+                callback(membership)
 
     def _restored(self, index: int, command: RestoreFinish) -> Result:
         fresh = MemoryEngine()

@@ -37,6 +37,7 @@ SEAMS = ("errors", "ports", "raft.types", "raft.messages")
 _IMPORT = re.compile(rb"^(\s*(?:from|import) )kvnode\b", re.MULTILINE)
 
 _RENAMED = {
+    "founding_ruled_out": "no_bootstrap_reason",
     "expect": "bootstrap_expect",
     "grave_age_s": "tombstone_age_s",
     "grave_interval_s": "tombstone_interval_s",
@@ -139,12 +140,12 @@ def _released_replica() -> type[Any]:
                 super().write(command, done)
                 return
 
-            def answered(result: Any, error: Any) -> None:
+            def on_response(result: Any, error: Any) -> None:
                 if result is not None:
                     result = codec.decode_result(over_the_wire(old_codec.encode_result(result)))
                 done(result, error)
 
-            super().write(old_codec.decode(codec.encode(command)), answered)
+            super().write(old_codec.decode(codec.encode(command)), on_response)
 
         def read(self, consistency: Consistency, done: Done[ReadView]) -> None:
             super().read(old_facade.Consistency(consistency.value), done)

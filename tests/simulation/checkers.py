@@ -192,7 +192,7 @@ class Invariants:
         """Check that an outgoing message is backed by the sender's durable state."""
         node = message.sender
         disk = self.disk(node)
-        said = message.term
+        sent_term = message.term
         match message:
             case Heartbeat() | AppendEntries() | InstallSnapshot():
                 self._leads(node, message.term)
@@ -203,13 +203,13 @@ class Invariants:
             case VoteReply() if message.granted:
                 self._must_have_voted(disk, node, message.term, message.to)
             case PreVote():
-                said = Term(message.term - 1)
+                sent_term = Term(message.term - 1)
             case PreVoteReply() if message.granted:
-                said = Term(0)
+                sent_term = Term(0)
             case _:
                 pass
-        if said > disk.term:
-            raise Violation(f"{node} sent term {said}, disk has {disk.term}: {message!r:.200}")
+        if sent_term > disk.term:
+            raise Violation(f"{node} sent term {sent_term}, disk has {disk.term}: {message!r:.200}")
 
     def _must_have_voted(self, disk: DurableLog, node: NodeId, term: int, whom: NodeId) -> None:
         if disk.term == term and disk.vote != whom:

@@ -183,13 +183,13 @@ class Simulation:
         assert node.clock is not None
         clock, rng = node.clock, node.rng
 
-        def answer() -> None:
+        def respond() -> None:
             if self.faults_on and rng.random() < 0.15:
                 done(None, ApiServerFailed("injected failure"))
             else:
                 done(Scale("kv", self.nemesis.replicas, 0), None)
 
-        clock.call_later(rng.choice((0.001, 0.01, 0.3, 3.0)) * rng.random(), answer)
+        clock.call_later(rng.choice((0.001, 0.01, 0.3, 3.0)) * rng.random(), respond)
 
     # -- the run ------------------------------------------------------------------------------
 

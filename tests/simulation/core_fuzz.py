@@ -181,11 +181,11 @@ class CoreFuzz:
             self.invariants.observe(node.id, node.raw)
             for state in ready.reads:
                 for read in state.reads:
-                    asked = read
-                    assert isinstance(asked, int)
+                    requested = read
+                    assert isinstance(requested, int)
                     self.answered_reads += 1
-                    if state.index < asked:
-                        raise Violation(f"{node.id}: a read at {state.index} missed {asked}")
+                    if state.index < requested:
+                        raise Violation(f"{node.id}: a read at {state.index} missed {requested}")
             if ready.committed:
                 applied = ready.committed[-1].index
                 if self.rng.random() < 0.5:

@@ -117,9 +117,9 @@ _real_delete_key = kv.delete_key
 
 def _deletes_quietly(batch: Any, index: int, command: KvDelete) -> Result:
     """Do not notify watchers when a key is deleted (RC-65)."""
-    told = len(batch.changes)
+    reported = len(batch.changes)
     result = _real_delete_key(batch, index, command)
-    del batch.changes[told:]
+    del batch.changes[reported:]
     return result
 
 
@@ -148,9 +148,9 @@ def _permits_for_ever(batch: Batch, index: int, command: Permitted) -> Result | 
     return HANDLERS[type(command.command)](batch, index, command.command)
 
 
-def _finds_any_state(self: ResponseCache, moment: DataVersion, question: Any) -> Any:
+def _finds_any_state(self: ResponseCache, data_version: DataVersion, question: Any) -> Any:
     """Serve a cached response that was built from an older state (RC-35)."""
-    return self._responses.get((moment.viewer, question))
+    return self._responses.get((data_version.viewer, question))
 
 
 def _forgets_the_rest(

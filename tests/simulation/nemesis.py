@@ -449,17 +449,17 @@ class Nemesis:
         node = max(
             (n for n in self.sim.up() if n.node_id in membership.voters), key=lambda n: n.ordinal
         )
-        asked = self.rng.choice(self.sim.up()).replica
+        replica = self.rng.choice(self.sim.up()).replica
         target = node.node_id
-        assert asked is not None
+        assert replica is not None
         assert target is not None
         self.removing.add(node.name)
 
-        def answered(_value: Any, error: KvnodeError | None) -> None:
+        def on_response(_value: Any, error: KvnodeError | None) -> None:
             self.sim.trace(f"removal of {target}: {error or 'done'}")
             self.removing.discard(node.name)
 
-        asked.remove_member(target, answered)
+        replica.remove_member(target, on_response)
 
     def _fault_grow(self) -> None:
         """Scale up: start a stopped machine, possibly on a stale volume (RC-51)."""

@@ -260,8 +260,8 @@ class Connection:
 
     def _lost_dialler(self, reason: str) -> None:
         self.dialler.boots.leave(self.listener_hello)
-        asked, self.asked = self.asked, {}
-        for done, timer in asked.values():
+        requested, self.asked = self.asked, {}
+        for done, timer in requested.values():
             timer.cancel()
             done(None, PeerUnreachable(reason, took_effect="unknown"))
         for callback in self.on_lost:
@@ -291,12 +291,12 @@ class Connection:
             found[0](None, Timeout("the peer did not answer in time", took_effect="unknown"))
 
     def _serve(self, number: int, method: str, payload: Any) -> None:
-        answered = False
+        responded = False
 
-        def answer(value: Any, error: KvnodeError | None) -> None:
-            nonlocal answered
-            assert not answered, f"{method} got two responses"
-            answered = True
+        def respond(value: Any, error: KvnodeError | None) -> None:
+            nonlocal responded
+            assert not responded, f"{method} got two responses"
+            responded = True
             packed = None
             if error is None:
                 try:
@@ -312,8 +312,8 @@ class Connection:
             self.dialler_hello,
             method,
             payload,
-            lambda value: answer(value, None),
-            lambda error: answer(None, error),
+            lambda value: respond(value, None),
+            lambda error: respond(None, error),
         )
 
     def _answered(self, number: int, value: Any, error: tuple[Any, ...]) -> None:
@@ -443,7 +443,7 @@ class SimTransport:
     def _reintroduced(self, connection: Connection, hello: Hello) -> None:
         """Validate an updated ``Hello``. Runs in the receiver's process."""
         there = connection.other(self)
-        refusal = check_peer(
+        rejection = check_peer(
             there.hello,
             hello,
             lane=connection.lane,
@@ -451,8 +451,8 @@ class SimTransport:
             removed=there.is_removed(hello.node_id),
             rolled_back=there.is_rolled_back(hello),
         )
-        if refusal is not None:
-            there.refuse(connection, refusal[0])
+        if rejection is not None:
+            there.refuse(connection, rejection[0])
             return
         if connection.dialler is self:
             connection.dialler_hello = hello
@@ -556,12 +556,14 @@ class SimTransport:
                 finish(None, error)
                 return
 
-            def answered(value: Any, problem: KvnodeError | None) -> None:
+            def on_response(value: Any, problem: KvnodeError | None) -> None:
                 there = connection.listener_hello
                 connection.abort("answered")
                 finish((there, value) if problem is None else None, problem)
 
-            connection.request(method, payload, max(0.001, deadline - self.clock.time()), answered)
+            connection.request(
+                method, payload, max(0.001, deadline - self.clock.time()), on_response
+            )
 
         deadline = self.clock.time() + timeout_s
         self.clock.call_later(
@@ -667,7 +669,7 @@ class SimTransport:
             if there.stopped or not both_ways():
                 return
             greeting = Greeting(self._hello, lane, expected)
-            refusal = check_expected_node(there.hello, greeting) or check_peer(
+            rejection = check_expected_node(there.hello, greeting) or check_peer(
                 there.hello,
                 self._hello,
                 lane=lane,
@@ -675,17 +677,17 @@ class SimTransport:
                 removed=there.is_removed(self._hello.node_id),
                 rolled_back=there.is_rolled_back(self._hello),
             )
-            refusal = refusal or there.boots.enter(self._hello)
-            if refusal is not None:
+            rejection = rejection or there.boots.enter(self._hello)
+            if rejection is not None:
                 cluster = there.hello.cluster_id
-                back(lambda: refused(refusal[0], cluster))
+                back(lambda: rejected(rejection[0], cluster))
                 return
             connection = Connection(network, self, there, lane)
             connection.listener_hello = there.hello
             there.greeted(self._hello, inbound=True)
             back(lambda: at_dialler(connection))
 
-        def refused(reason: RejectReason, cluster: str) -> None:
+        def rejected(reason: RejectReason, cluster: str) -> None:
             self.refused(reason, cluster)
             finish(None, PeerUnreachable(f"refused: {reason.value}", took_effect="no"))
 
@@ -698,7 +700,7 @@ class SimTransport:
                 connection.abort("the greeting was lost")
                 return
             theirs = connection.listener_hello
-            refusal = check_peer(
+            rejection = check_peer(
                 self._hello,
                 theirs,
                 lane=lane,
@@ -706,10 +708,10 @@ class SimTransport:
                 removed=self.is_removed(theirs.node_id),
                 rolled_back=self.is_rolled_back(theirs),
             )
-            refusal = refusal or self.boots.enter(theirs)
-            if refusal is not None:
-                self.refuse(connection, refusal[0])
-                finish(None, PeerUnreachable(f"refused: {refusal[0].value}", took_effect="no"))
+            rejection = rejection or self.boots.enter(theirs)
+            if rejection is not None:
+                self.refuse(connection, rejection[0])
+                finish(None, PeerUnreachable(f"refused: {rejection[0].value}", took_effect="no"))
                 return
             self.greeted(theirs, inbound=False)
             finish(connection, None)

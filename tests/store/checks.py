@@ -120,7 +120,7 @@ class _Audit:
         self._once: dict[bytes, int] = {}
         self._once_order: dict[bytes, int] = {}
         self._once_count = (0, 0)
-        self._registry = CatalogAudit(meta)
+        self._catalog = CatalogAudit(meta)
 
     def row(self, raw: bytes, record: bytes) -> None:
         if raw <= self._last:
@@ -172,7 +172,7 @@ class _Audit:
             index, ordered = decode_order_key(raw)
             self._once_order[ordered] = index
         elif table in _REGISTRY:
-            self._registry.row(raw, record)
+            self._catalog.row(raw, record)
         elif table == RESTORE:
             self._restore[raw] = record
         elif table != ACL:  # ACL rows are opaque, so only their mark is checked
@@ -198,7 +198,7 @@ class _Audit:
     def _session(self, raw: bytes, record: bytes) -> None:
         session = decode_session(raw, record)
         self._sessions.add(session.session_id)
-        self._registry.session(session)
+        self._catalog.session(session)
         if not 0 < session.create_index <= session.modify_index <= self.meta.session_index:
             self.problems.append(
                 f"session {session.session_id} was created at {session.create_index}, the last one "
@@ -287,7 +287,7 @@ class _Audit:
         for session_id, key in sorted(self._locked):
             if session_id not in self._sessions:
                 self.problems.append(f"key {key!r} is held by {session_id}, which does not exist")
-        self.problems += self._registry.problems()
+        self.problems += self._catalog.problems()
         if self._digest & DIGEST_MASK != meta.digest:
             self.problems.append(
                 f"the rows add up to {self._digest & DIGEST_MASK:032x}, not {meta.digest:032x}"

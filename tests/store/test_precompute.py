@@ -72,11 +72,11 @@ def test_precomputation_writes_the_same_bytes_despite_intervening_entries(
     for seed in range(40):
         log = entries(seed, 250)
         expected, expected_heard, expected_results = apply_without_pauses(log, random.Random(seed))
-        store, heard = listening(MemoryEngine())
+        store, received = listening(MemoryEngine())
         results = apply_precomputed(store, log, random.Random(seed))
         assert results == expected_results
         assert rows(store) == rows(expected)
-        assert {repr(change) for change in heard} == {repr(change) for change in expected_heard}
+        assert {repr(change) for change in received} == {repr(change) for change in expected_heard}
         assert check(store) == []
     assert used_commands.count(True) > 15
     assert used.count(True) > 50

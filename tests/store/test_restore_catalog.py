@@ -40,9 +40,9 @@ def test_a_member_that_joined_during_the_restore_is_not_overwritten(node: Node) 
     store = with_member()
     records = (node, Service(node.name, "s", "s"), Check(node.name, "c", "c"))
     apply(store, pieces([header_row(HIGH), *map(catalog_row, records)]), MemoryEngine)
-    registry = store.registry()
-    assert [one.address for one in registry.nodes()] == ["h"]
-    assert [one.service_id for one in registry.services()] == ["own"]
+    catalog = store.catalog()
+    assert [one.address for one in catalog.nodes()] == ["h"]
+    assert [one.service_id for one in catalog.services()] == ["own"]
     assert check(store) == []
 
 
@@ -56,9 +56,9 @@ def test_staged_rows_only_add_to_a_member() -> None:
         Check("member", "of-own", "", service_id="own"),
     )
     apply(store, pieces([header_row(HIGH), *map(catalog_row, records)]), MemoryEngine)
-    registry = store.registry()
-    assert [(one.service_id, one.port) for one in registry.services()] == [("new", 0), ("own", 0)]
-    assert [one.check_id for one in registry.checks()] == ["of-new", "serfHealth"]
+    catalog = store.catalog()
+    assert [(one.service_id, one.port) for one in catalog.services()] == [("new", 0), ("own", 0)]
+    assert [one.check_id for one in catalog.checks()] == ["of-new", "serfHealth"]
     assert check(store) == []
 
 

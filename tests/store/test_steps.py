@@ -27,10 +27,10 @@ Entries = list[tuple[int, Command | None]]
 
 def listening(engine: Engine) -> tuple[Store, list[object]]:
     store = Store(engine)
-    heard: list[object] = []
+    received: list[object] = []
     for kind in (KeyChange, SessionChange, IndexChange, TtlChange, CheckChange):
-        store.listeners[kind] = lambda *what: heard.append(what)
-    return store, heard
+        store.listeners[kind] = lambda *what: received.append(what)
+    return store, received
 
 
 def rows(store: Store) -> list[tuple[bytes, bytes]]:
@@ -40,11 +40,11 @@ def rows(store: Store) -> list[tuple[bytes, bytes]]:
 def apply_without_pauses(
     log: Entries, sizes: random.Random
 ) -> tuple[Store, list[object], list[Result]]:
-    store, heard = listening(MemoryEngine())
+    store, received = listening(MemoryEngine())
     results: list[Result] = []
     while len(results) < len(log):
         results += store.apply_batch(log[len(results) :][: sizes.choice((1, 2, 30))])
-    return store, heard, results
+    return store, received, results
 
 
 def test_finish_also_runs_worker_jobs() -> None:
@@ -68,11 +68,11 @@ def test_pauses_do_not_affect_the_stored_bytes(seed: int, monkeypatch: pytest.Mo
     monkeypatch.setattr(kv, "HISTORY_PRECHECK_KEYS", seed % 2 * 300_000)
     monkeypatch.setattr(kv, "EMPTIED_KEYS_MIN", 1)
     sizes = random.Random(seed)
-    store, heard = listening(MemoryEngine())
+    store, received = listening(MemoryEngine())
     results: list[Result] = []
     while len(results) < len(log):
         batch = log[len(results) :][: sizes.choice((1, 2, 30))]
-        before, told, digest = rows(store), len(heard), store.digest
+        before, reported, digest = rows(store), len(received), store.digest
         outcome: list[list[Result]] = []
 
         def work(batch: Entries = batch, outcome: list[list[Result]] = outcome) -> Steps[None]:
@@ -80,14 +80,14 @@ def test_pauses_do_not_affect_the_stored_bytes(seed: int, monkeypatch: pytest.Mo
 
         for job in work():
             if store.applied_index < batch[0][0]:
-                assert (rows(store), len(heard), store.digest) == (before, told, digest)
+                assert (rows(store), len(received), store.digest) == (before, reported, digest)
             if job is not None:
                 job()
         assert store.applied_index == batch[-1][0]
         results += outcome[0]
     assert results == expected_results
     assert rows(store) == rows(expected)
-    assert heard == expected_heard
+    assert received == expected_heard
     assert check(store) == []
 
 

@@ -213,14 +213,14 @@ def test_engine_failure_leaves_the_store_unchanged() -> None:
     engine = RecordingEngine()
     store = Store(engine)
     store.apply_batch([(1, KvSet(b"a", b"1"))])
-    heard: list[object] = []
-    store.listeners[KeyChange] = lambda *change: heard.append(change)
+    received: list[object] = []
+    store.listeners[KeyChange] = lambda *change: received.append(change)
     engine.refuse = True
     before = state(store)
     with pytest.raises(DiskFailed):
         store.apply_batch([(2, KvSet(b"a", b"2"))])
     assert state(store) == before
-    assert heard == []
+    assert received == []
 
 
 # --- digest, RC-74
@@ -302,12 +302,12 @@ def test_digest_at_covers_a_limited_number_of_indexes() -> None:
 def test_listeners_are_notified_in_order_after_the_batch_is_written() -> None:
     engine = RecordingEngine()
     store = Store(engine)
-    heard: list[tuple[int, bytes, bool]] = []
+    received: list[tuple[int, bytes, bool]] = []
 
     def listen(index: int, key: bytes, tree: bool) -> None:
         assert len(engine.batches) == 1, "notified before the write"
         assert store.applied_index == 8
-        heard.append((index, key, tree))
+        received.append((index, key, tree))
 
     store.listeners[KeyChange] = listen
     store.apply_batch(
@@ -322,7 +322,7 @@ def test_listeners_are_notified_in_order_after_the_batch_is_written() -> None:
             (8, KvDeleteTree(b"t/")),
         ]
     )
-    assert heard == [(1, b"a", False), (5, b"a", False), (7, b"t/x", False), (8, b"t/", True)]
+    assert received == [(1, b"a", False), (5, b"a", False), (7, b"t/x", False), (8, b"t/", True)]
 
 
 # --- opening
@@ -383,8 +383,8 @@ def test_replace_switches_to_the_loaded_state_and_notifies_listeners(
     ahead.apply_batch([(i, KvSet(b"%d" % i, b"")) for i in range(1, 10)])
     store = Store(new_engine())
     store.apply_batch([(1, KvSet(b"old", b""))])
-    heard: list[object] = []
-    store.listeners[KeyChange] = lambda *change: heard.append(change)
+    received: list[object] = []
+    store.listeners[KeyChange] = lambda *change: received.append(change)
     fresh = new_engine()
     dump = ahead.dump()
     load(fresh, dump)
@@ -392,7 +392,7 @@ def test_replace_switches_to_the_loaded_state_and_notifies_listeners(
     old = store.replace(fresh)
     old.close()
     assert state(store) == state(ahead)
-    assert heard == [(9, b"", True)]
+    assert received == [(9, b"", True)]
     assert store.digest_at(1) is None
     assert store.digest_at(9) == ahead.digest
     assert store.apply_batch([(10, KvSet(b"x", b""))]) == [Result(True, 10, 10)]

@@ -91,10 +91,10 @@ def test_burst_of_connections_is_accepted_in_few_iterations(waiting_max: int) ->
         listener = PlainListener(lambda: made.append(Echo()) or made[-1], waiting_max)
         await listener.start("127.0.0.1", 0, 256)
         clients = [socket.create_connection(("127.0.0.1", listener.port)) for _ in range(200)]
-        turns = 0
+        iterations = 0
         while len(made) < len(clients):
             await asyncio.sleep(0)
-            turns += 1
+            iterations += 1
             assert len(listener._waiting) <= waiting_max
         listener.close()
         await listener.wait_closed()
@@ -105,6 +105,6 @@ def test_burst_of_connections_is_accepted_in_few_iterations(waiting_max: int) ->
             client.close()
         for each in made:
             each.write.__self__.close()
-        return turns
+        return iterations
 
     assert pytest.importorskip("uvloop").run(connect()) < (20 if waiting_max == 256 else 150)

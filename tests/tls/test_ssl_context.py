@@ -110,12 +110,12 @@ def made(request: pytest.FixtureRequest, tmp_path: Path) -> CertificateFiles:
 async def serving(made: CertificateFiles) -> AsyncIterator[int]:
     """Respond to every HTTPS request with ``true``."""
 
-    async def answer(_request: web.BaseRequest) -> web.Response:
+    async def respond(_request: web.BaseRequest) -> web.Response:
         return web.Response(text="true", headers={"X-Kvnode-Node": "n"})
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(made.cert, made.key)
-    runner = web.ServerRunner(web.Server(answer), shutdown_timeout=0.1)
+    runner = web.ServerRunner(web.Server(respond), shutdown_timeout=0.1)
     await runner.setup()
     site = web.TCPSite(runner, "127.0.0.1", 0, ssl_context=context)
     await site.start()

@@ -56,18 +56,18 @@ async def serve(
 ) -> AsyncIterator[tuple[int, list[HandshakeRejection]]]:
     """Serve one application. Yield the port and the list of rejected connections."""
     contexts = build(TlsFiles(cert=files.cert, key=files.key, ca=files.ca, verify_clients=verify))
-    refused: list[HandshakeRejection] = []
+    rejected: list[HandshakeRejection] = []
     listener = TlsListener(
         lambda: contexts.http,
         lambda: application,
-        refused.append,
+        rejected.append,
         plain_response=lambda: b"",
         shutdown_timeout_s=shutdown_timeout_s,
     )
     await listener.start("127.0.0.1", 0)
     try:
         async with asyncio.timeout(20):
-            yield listener.port, refused
+            yield listener.port, rejected
     finally:
         listener.close()
         await listener.wait_closed()
@@ -197,10 +197,10 @@ def test_rejected_client_receives_a_tls_alert(run: Run, files: Files, tmp_path) 
     async def scenario() -> None:
         context = trusting(files)
         context.load_cert_chain(other.cert, other.key)
-        async with serve(files, Application(), verify=True) as (port, refused):
+        async with serve(files, Application(), verify=True) as (port, rejected):
             with pytest.raises(ssl.SSLError, match=r"(?i)unknown ca"):
                 async with HalfOpen(port, context) as client:
                     await client.read()
-            assert len(refused) == 1
+            assert len(rejected) == 1
 
     run(scenario())

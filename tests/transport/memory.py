@@ -159,11 +159,11 @@ class MemoryTransport:
         if target is not None and self.network.is_cut(self._hello.node_id, target.hello.node_id):
             target = None
 
-        def answered(value: Any, error: KvnodeError | None) -> None:
+        def on_response(value: Any, error: KvnodeError | None) -> None:
             assert target is not None or error is not None, "a response needs a target"
             done(None if error or target is None else (target.hello, value), error)
 
-        self._request(target, Lane.ASK, method, payload, timeout_s, answered)
+        self._request(target, Lane.ASK, method, payload, timeout_s, on_response)
 
     def send_snapshot(
         self,
@@ -213,7 +213,7 @@ class MemoryTransport:
             self.network.later(back, pack_frame((framing.FAILURE, *encode_error(error))))
             return
 
-        def answer(_: int, value: Any, error: KvnodeError | None) -> None:
+        def respond(_: int, value: Any, error: KvnodeError | None) -> None:
             if error is None:
                 answer_frame = pack_frame((framing.ANSWER, value))
             else:
@@ -221,7 +221,7 @@ class MemoryTransport:
             self.network.later(back, answer_frame)
 
         _, method, payload = unpack_frame(frame[HEADER_BYTES:])
-        responder = Responder(0, answer)
+        responder = Responder(0, respond)
         assert self.handler is not None, "started"
         self.handler.on_request(sender, method, payload, responder.reply, responder.fail)
 
@@ -229,7 +229,7 @@ class MemoryTransport:
         """Return whether the sender is accepted, and report a changed ``Hello`` to the driver."""
         if not self._up or self.network.is_cut(sender.node_id, self._hello.node_id):
             return False
-        refusal = check_peer(
+        rejection = check_peer(
             self._hello,
             sender,
             lane=lane,
@@ -237,8 +237,8 @@ class MemoryTransport:
             removed=self.is_removed(sender.node_id),
             rolled_back=self.is_rolled_back(sender),
         ) or self._boots.enter(sender)
-        if refusal is not None:
-            self._refuse(sender, refusal[0])
+        if rejection is not None:
+            self._refuse(sender, rejection[0])
             return False
         self._boots.leave(sender)
         if self._told.get(sender.node_id) != sender and sender.node_id != self._hello.node_id:
@@ -318,8 +318,8 @@ class MemoryTransport:
             timer.cancel()
             done(value, error)
 
-        def back(answer: bytes) -> None:
-            kind, *rest = unpack_frame(answer[HEADER_BYTES:])
+        def back(response: bytes) -> None:
+            kind, *rest = unpack_frame(response[HEADER_BYTES:])
             if kind == framing.ANSWER:
                 self._end(request_id, rest[0], None)
             else:

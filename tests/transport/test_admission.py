@@ -62,9 +62,9 @@ def test_only_the_newest_process_of_a_node_is_admitted():
     assert boots.enter(THEIRS) is None
     assert boots.enter(THEIRS._replace(boot=3, address="new:1")) is None
     assert boots.is_outdated(THEIRS)
-    refusal = boots.enter(THEIRS)
-    assert refusal is not None
-    assert refusal[0] is RejectReason.OLD_BOOT
+    rejection = boots.enter(THEIRS)
+    assert rejection is not None
+    assert rejection[0] is RejectReason.OLD_BOOT
 
 
 def test_same_boot_at_two_addresses_is_rejected_while_both_are_connected():
@@ -72,9 +72,9 @@ def test_same_boot_at_two_addresses_is_rejected_while_both_are_connected():
     boots = BootTracker()
     clone = THEIRS._replace(address="elsewhere:1")
     assert boots.enter(THEIRS) is None
-    refusal = boots.enter(clone)
-    assert refusal is not None
-    assert refusal[0] is RejectReason.DUPLICATE
+    rejection = boots.enter(clone)
+    assert rejection is not None
+    assert rejection[0] is RejectReason.DUPLICATE
     boots.leave(THEIRS)
     assert boots.enter(clone) is None
     boots.update(clone._replace(address="third:1"))

@@ -85,9 +85,9 @@ def test_invalid_own_hello_is_a_local_error(changes):
 
 
 def test_refused_frames_round_trip():
-    for refusal in RejectReason:
-        refused = parse_refused(over_the_wire(refused_frame(refusal, "why", OURS)))
-        assert refused == (refusal, "why", "c")
+    for rejection in RejectReason:
+        rejected = parse_refused(over_the_wire(refused_frame(rejection, "why", OURS)))
+        assert rejected == (rejection, "why", "c")
     assert parse_refused((framing.REFUSED, "invented later", "why", "c")).refusal is None
     with pytest.raises(RemoteProtocolError):
         parse_refused((framing.REFUSED, 1, "why", "c"))

@@ -197,11 +197,11 @@ async def test_requests_resume_once_the_peer_reads_its_responses(net):
     connection = next(iter(a._connections))
     assert connection.write_buffer_size() <= 3 * MIB
     writer.transport.resume_reading()
-    answers = 0
+    responses = 0
     async with asyncio.timeout(10):
-        while answers < 200:
+        while responses < 200:
             size = int.from_bytes(await reader.readexactly(HEADER_BYTES), "big")
-            answers += unpack_frame(await reader.readexactly(size))[0] == framing.ANSWER
+            responses += unpack_frame(await reader.readexactly(size))[0] == framing.ANSWER
     assert served == list(range(200))
     writer.close()
 
@@ -215,11 +215,11 @@ async def test_silent_peer_is_detected_within_seconds_with_the_default_settings(
     async with StalledBulkPeer(net.hello("b")) as peer:
         a.set_peers({"b": (peer.hello.address,)})
         await net.until(lambda: a.connected() == {"b": True})
-        turns = []
+        iterations = []
         fast = a._peers["b"].fast.connection
         check_alive = fast.check_alive
-        fast.check_alive = lambda: (turns.append(1), check_alive())
+        fast.check_alive = lambda: (iterations.append(1), check_alive())
         peer.silent = True
         await net.until(lambda: a.connected() == {"b": False}, 60.0)
-        assert len(turns) <= settings.silent_pings_max + 2
+        assert len(iterations) <= settings.silent_pings_max + 2
         a.set_peers({})

@@ -168,8 +168,8 @@ def test_request_to_an_address_returns_the_nodes_hello(world):
         a.request_address(address, "m", None, 1.0, lambda v, e: got.append((v, e)))
     assert got == []
     world.time.run()
-    answers = {value[0].node_id for value, _ in got if value is not None}
-    assert answers == {"a", "b"}
+    responses = {value[0].node_id for value, _ in got if value is not None}
+    assert responses == {"a", "b"}
     (error,) = [error for _, error in got if error is not None]
     assert isinstance(error, PeerUnreachable)
     assert b.handler.events == [("hello", "a", "")]
@@ -178,10 +178,10 @@ def test_request_to_an_address_returns_the_nodes_hello(world):
 def test_clusters_do_not_mix(world):
     a, b = world.pair("one", "two")
     a.send("b", [Heartbeat("a", "b", 1, 0, 1)])
-    refused = world.ask(a, "b")
+    rejected = world.ask(a, "b")
     world.time.run()
     assert b.handler.events == []
-    assert refused[0][1].took_effect == "no"
+    assert rejected[0][1].took_effect == "no"
 
 
 def test_node_without_a_cluster_receives_only_from_the_cluster_it_accepts(world):

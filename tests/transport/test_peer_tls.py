@@ -182,9 +182,9 @@ async def test_client_certificate_of_the_same_ca_is_rejected(net, node_files, tm
     )
     writer.write(pack_frame(hello_frame(net.hello("b", address="127.0.0.1:9"), Lane.BULK)))
     length = int.from_bytes(await reader.readexactly(4), "big")
-    refused = parse_refused(framing.unpack_frame(await reader.readexactly(length)))
-    assert refused.refusal is not None
-    assert refused.refusal.value == "certificate"
+    rejected = parse_refused(framing.unpack_frame(await reader.readexactly(length)))
+    assert rejected.refusal is not None
+    assert rejected.refusal.value == "certificate"
     assert not a.recorder.hellos
     writer.close()
     with contextlib.suppress(OSError):

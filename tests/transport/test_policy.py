@@ -171,8 +171,8 @@ async def test_older_process_of_the_same_node_is_rejected(net, raw):
     assert (await new.greet(net.hello("b", boot=2)))[0] == framing.HELLO
     assert await old.read() is None, "the old one's connection is closed"
     again = await raw(a.port)
-    refusal = await again.greet(net.hello("b", boot=1))
-    assert refusal[:2] == (framing.REFUSED, "old boot")
+    rejection = await again.greet(net.hello("b", boot=1))
+    assert rejection[:2] == (framing.REFUSED, "old boot")
 
 
 async def test_one_identity_at_two_addresses_is_reported(net, raw):
@@ -181,8 +181,8 @@ async def test_one_identity_at_two_addresses_is_reported(net, raw):
     first, second = await raw(a.port), await raw(a.port)
     await first.greet(net.hello("b", address="here:1"))
     with capture_logs() as logs:
-        refusal = await second.greet(net.hello("b", address="there:1"))
-    assert refusal[:2] == (framing.REFUSED, "duplicate")
+        rejection = await second.greet(net.hello("b", address="there:1"))
+    assert rejection[:2] == (framing.REFUSED, "duplicate")
     assert a.metrics.identity_conflicts == 1
     assert [entry["event"] for entry in logs] == ["identity_conflict_seen"]
 
@@ -200,8 +200,8 @@ async def test_own_node_id_at_another_address_is_reported(net):
 async def test_dialer_that_expects_another_node_is_rejected(net, raw):
     a = await net.start("a")
     peer = await raw(a.port)
-    refusal = await peer.greet(net.hello("b"), expected="x")
-    assert refusal[:2] == (framing.REFUSED, "identity")
+    rejection = await peer.greet(net.hello("b"), expected="x")
+    assert rejection[:2] == (framing.REFUSED, "identity")
 
 
 @pytest.mark.parametrize(
@@ -389,13 +389,13 @@ async def test_cluster_id_set_during_a_dial_is_announced_immediately(net):
     """Otherwise the peer would ignore this node's Raft messages for the life of the connection."""
     a = await net.start("a", "")
     announced = []
-    answer = asyncio.Event()
+    response = asyncio.Event()
 
     async def serve(reader, writer):
         peer = RawPeer(reader, writer)
         lane = Lane((frame := await peer.read())[2])
         announced.append((lane, frame[5]))
-        await answer.wait()
+        await response.wait()
         writer.write(pack_frame(hello_frame(net.hello("b", "c"), lane)))
         frame = await peer.read()
         announced.append((lane, frame[5]))
@@ -405,7 +405,7 @@ async def test_cluster_id_set_during_a_dial_is_announced_immediately(net):
     a.set_peers({"b": (f"127.0.0.1:{server.sockets[0].getsockname()[1]}",)})
     await net.until(lambda: len(announced) == 2)
     a.hello = a.hello._replace(cluster_id="c")
-    answer.set()
+    response.set()
     await net.until(lambda: len(announced) >= 4)
     assert set(announced[:2]) == {(Lane.FAST, ""), (Lane.BULK, "")}
     assert set(announced[2:4]) == {(Lane.FAST, "c"), (Lane.BULK, "c")}

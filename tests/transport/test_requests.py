@@ -10,59 +10,59 @@ def recording():
 
 
 def test_response_completes_its_request_once():
-    asked = OutgoingRequests()
+    requested = OutgoingRequests()
     got, done = recording()
-    number = asked.add(10.0, done)
-    asked.answer(number, "yes", None)
-    asked.answer(number, "again", None)
-    asked.answer("nonsense", "x", None)
+    number = requested.add(10.0, done)
+    requested.complete(number, "yes", None)
+    requested.complete(number, "again", None)
+    requested.complete("nonsense", "x", None)
     assert got == [("yes", None)]
-    assert len(asked) == 0
+    assert len(requested) == 0
 
 
 def test_only_overdue_requests_expire():
-    asked = OutgoingRequests()
+    requested = OutgoingRequests()
     early, done_early = recording()
     late, done_late = recording()
-    asked.add(20.0, done_late)
-    asked.add(10.0, done_early)
-    assert asked.expire(9.9) == 0
-    assert asked.expire(10.0) == 1
+    requested.add(20.0, done_late)
+    requested.add(10.0, done_early)
+    assert requested.expire(9.9) == 0
+    assert requested.expire(10.0) == 1
     assert isinstance(early[0][1], Timeout)
     assert early[0][1].took_effect == "unknown"
     assert late == []
-    assert asked.expire(20.0) == 1
-    assert asked.expire(1e9) == 0
+    assert requested.expire(20.0) == 1
+    assert requested.expire(1e9) == 0
 
 
 def test_lost_connection_reports_which_requests_may_have_arrived():
     """RC-58: the outcome is unknown only for requests that were written to the socket."""
-    asked = OutgoingRequests()
+    requested = OutgoingRequests()
     got, done = recording()
-    asked.add(10.0, done)
-    asked.mark_written()
-    asked.add(10.0, done)
-    asked.fail_on_disconnect("gone")
+    requested.add(10.0, done)
+    requested.mark_written()
+    requested.add(10.0, done)
+    requested.fail_on_disconnect("gone")
     assert [error.took_effect for _, error in got] == ["unknown", "no"]
     assert all(isinstance(error, PeerUnreachable) for _, error in got)
 
 
 def test_callback_can_add_a_request():
     """Retries are sent from inside callbacks."""
-    asked = OutgoingRequests()
+    requested = OutgoingRequests()
     got, done = recording()
-    asked.add(1.0, lambda v, e: asked.add(5.0, done))
-    asked.add(1.0, lambda v, e: asked.add(5.0, done))
-    assert asked.expire(1.0) == 2
-    assert len(asked) == 2
-    assert asked.expire(5.0) == 2
+    requested.add(1.0, lambda v, e: requested.add(5.0, done))
+    requested.add(1.0, lambda v, e: requested.add(5.0, done))
+    assert requested.expire(1.0) == 2
+    assert len(requested) == 2
+    assert requested.expire(5.0) == 2
     assert len(got) == 2
 
 
 def test_responder_responds_exactly_once():
     sent = []
-    answer = Responder(3, lambda *args: sent.append(args))
-    answer.fail(error := NoLeader())
+    complete = Responder(3, lambda *args: sent.append(args))
+    complete.fail(error := NoLeader())
     with pytest.raises(LocalProtocolError):
-        answer.reply(1)
+        complete.reply(1)
     assert sent == [(3, None, error)]

@@ -186,9 +186,9 @@ async def test_nodes_with_different_secrets_do_not_connect(net, ours, theirs, hi
     assert a.connected() == {"b": False}
     assert not a.recorder.hellos
     assert not b.recorder.hellos, "the peer's HELLO must not be processed"
-    refused = [entry for entry in logs if entry["event"] == "peer_secret_refused"]
-    assert len(refused) == 1
-    assert hint in refused[0]["why"]
+    rejected = [entry for entry in logs if entry["event"] == "peer_secret_refused"]
+    assert len(rejected) == 1
+    assert hint in rejected[0]["why"]
     assert ONE not in str(logs)
     assert TWO not in str(logs)
 
@@ -295,7 +295,7 @@ async def test_old_version_gets_a_readable_rejection(net):
     reader, writer = await asyncio.open_connection("127.0.0.1", a.port)
     writer.write(pack_frame(hello_frame(net.hello("b"), Lane.BULK)))
     length = int.from_bytes(await reader.readexactly(4), "big")
-    refused = parse_refused(unpack_frame(await reader.readexactly(length)))
-    assert refused.refusal is RejectReason.SECRET
-    assert "--peer-secret-file" in refused.text
+    rejected = parse_refused(unpack_frame(await reader.readexactly(length)))
+    assert rejected.refusal is RejectReason.SECRET
+    assert "--peer-secret-file" in rejected.text
     writer.close()

@@ -290,8 +290,8 @@ async def test_protocol_violation_by_the_receiver_fails_the_stream(net, answers)
             writer.write(pack_frame(hello_frame(hello, lane)))
             if lane is Lane.SNAPSHOT:
                 await reader.readexactly(HEADER_BYTES)  # the stream begins
-                for answer in answers:
-                    writer.write(pack_frame(answer))
+                for response in answers:
+                    writer.write(pack_frame(response))
             await reader.read()
         except (asyncio.IncompleteReadError, ConnectionError):
             pass

@@ -118,8 +118,8 @@ async def test_requests_of_one_iteration_share_one_write(net):
             real(data)
 
     inner, connection._transport = connection._transport, Spy()
-    answers = await asyncio.gather(*(net.ask(a, "b", "m", n) for n in range(100)))
-    assert [value for (_, value), _ in answers] == list(range(100))
+    responses = await asyncio.gather(*(net.ask(a, "b", "m", n) for n in range(100)))
+    assert [value for (_, value), _ in responses] == list(range(100))
     assert len([size for size in writes if size > 100]) == 1
 
 
@@ -297,10 +297,10 @@ async def test_close_fails_all_pending_requests(net):
     a, b = await net.pair()
     b.recorder.hold = True
     future = net.ask(a, "b")
-    asked = net.ask_address(a, b.address, timeout_s=30)
+    requested = net.ask_address(a, b.address, timeout_s=30)
     await net.until(lambda: len(b.recorder.held) == 2)
     await a.close()
-    for waiting in (future, asked):
+    for waiting in (future, requested):
         _, error = await waiting
         assert isinstance(error, PeerUnreachable)
         assert error.took_effect == "unknown"
@@ -341,7 +341,7 @@ async def test_request_to_an_address_returns_the_peers_error(net):
 
 async def test_number_of_requests_to_addresses_is_limited(net):
     """RC-67: each request uses its own socket."""
-    settings = net.quick.__class__(asks_max=2)
+    settings = net.quick.__class__(address_requests_max=2)
     a, b = await net.start("a", settings=settings), await net.start("b")
     b.recorder.hold = True
     futures = [net.ask_address(a, b.address) for _ in range(3)]

@@ -70,8 +70,10 @@ class Tab:
             match event["method"]:
                 case "Page.javascriptDialogOpening":
                     self.dialogs.put_nowait(parameters["message"] or "leave?")
-                    answered = self.call("Page.handleJavaScriptDialog", accept=self.accepts_dialogs)
-                    self._dialog_tasks.add(asyncio.create_task(answered))
+                    responded = self.call(
+                        "Page.handleJavaScriptDialog", accept=self.accepts_dialogs
+                    )
+                    self._dialog_tasks.add(asyncio.create_task(responded))
                 case "Runtime.exceptionThrown":
                     self.problems.append(str(parameters["exceptionDetails"]))
                 case "Runtime.consoleAPICalled" if parameters["type"] in ("error", "warning"):

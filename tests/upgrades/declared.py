@@ -44,8 +44,8 @@ def http(tree: Path) -> Iterator[str]:
             for content in operation.get("requestBody", {}).get("content", {}).values():
                 for member in _members(content.get("schema", {}), api):
                     yield f"{name} body {member}"
-            for answer in operation.get("responses", {}).values():
-                for content in answer.get("content", {}).values():
+            for response in operation.get("responses", {}).values():
+                for content in response.get("content", {}).values():
                     for member in _members(content.get("schema", {}), api):
                         yield f"{name} answers {member}"
 

@@ -112,11 +112,11 @@ def declared(version: str = "") -> dict[str, list[str]]:
     """Return the declared interface of a released version, or by default of the current one."""
     tree = released.tree(version) if version else released.ROOT
     program = Path(__file__).with_name("declared.py")
-    answer = subprocess.run(
+    response = subprocess.run(
         [sys.executable, program, tree], env=_environment(version), capture_output=True, check=False
     )
-    assert answer.returncode == 0, answer.stderr.decode()
-    return dict(json.loads(answer.stdout))
+    assert response.returncode == 0, response.stderr.decode()
+    return dict(json.loads(response.stdout))
 
 
 def _environment(version: str) -> dict[str, str]:
@@ -131,7 +131,7 @@ async def seen(version: str = "", commands: str | None = None) -> dict[str, list
     the CLI.
     """
     record = Record.load(VOLUME)
-    answers: set[str] = set()
+    responses: set[str] = set()
     metrics: set[str] = set()
     with tempfile.TemporaryDirectory() as folder:
         unpack(VOLUME, Path(folder))
@@ -141,29 +141,31 @@ async def seen(version: str = "", commands: str | None = None) -> dict[str, list
             await made.ready()
             chosen = version if commands is None else commands
             exits = await asyncio.to_thread(_exits, leader.url, Path(folder), chosen)
-            asked = [each.target for each in record.exchanges if each.method == "GET"]
-            for target in (*asked, *GETS):
-                answers.update(await _response_fields(made, target))
+            requested = [each.target for each in record.exchanges if each.method == "GET"]
+            for target in (*requested, *GETS):
+                responses.update(await _response_fields(made, target))
             metrics.update(await _metrics(made))
-    return {"answers": sorted(answers), "metrics": sorted(metrics), "exits": exits}
+    return {"answers": sorted(responses), "metrics": sorted(metrics), "exits": exits}
 
 
 def _exits(url: str, folder: Path, version: str) -> list[str]:
     environment = _environment(version) | {"KVNODE_HTTP_ADDR": url}
     command = [sys.executable, "-c", _RUN_EACH, json.dumps(COMMANDS)]
-    answer = subprocess.run(command, env=environment, cwd=folder, capture_output=True, check=False)
-    assert answer.returncode == 0, answer.stderr.decode()
-    return sorted(set(answer.stdout.decode().splitlines()))
+    response = subprocess.run(
+        command, env=environment, cwd=folder, capture_output=True, check=False
+    )
+    assert response.returncode == 0, response.stderr.decode()
+    return sorted(set(response.stdout.decode().splitlines()))
 
 
 async def _response_fields(made: Cluster, target: str) -> set[str]:
     """Return the JSON response fields seen on any node, such as ``GET /v1/event/list [].ID str``."""
     found = set()
     for node in made.nodes:
-        async with made.session.get(node.url + target) as answer:
-            if answer.content_type == "application/json":
+        async with made.session.get(node.url + target) as response:
+            if response.content_type == "application/json":
                 name = re.sub(r"[0-9a-f]{8}-[0-9a-f-]{27}", "ID", target)
-                found |= {f"GET {name} {member}" for member in _members(await answer.json())}
+                found |= {f"GET {name} {member}" for member in _members(await response.json())}
     return found
 
 
@@ -183,8 +185,8 @@ async def _metrics(made: Cluster) -> set[str]:
     """Return the names, types and labels of all metrics."""
     found = set()
     for node in made.nodes:
-        async with made.session.get(f"{node.url}/metrics") as answer:
-            for line in (await answer.text()).splitlines():
+        async with made.session.get(f"{node.url}/metrics") as response:
+            for line in (await response.text()).splitlines():
                 if line.startswith("# TYPE"):
                     found.add(line.removeprefix("# TYPE "))
                 elif not line.startswith("#"):

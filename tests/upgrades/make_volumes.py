@@ -100,9 +100,9 @@ async def make_snapshot(version: str) -> None:
             await made.ready()
             author = AUTHORS[version](made, leader)
             await author.write()
-            async with made.session.get(f"{leader.url}/v1/snapshot") as answer:
-                assert answer.status == 200
-                (FOLDER / f"{name}.snap").write_bytes(await answer.read())
+            async with made.session.get(f"{leader.url}/v1/snapshot") as response:
+                assert response.status == 200
+                (FOLDER / f"{name}.snap").write_bytes(await response.read())
             record.exchanges = [
                 exchange for exchange in author.exchanges if exchange.target in author.archived
             ]

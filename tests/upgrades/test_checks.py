@@ -17,8 +17,8 @@ HTTP_CHECK = {"HTTP": "http://127.0.0.1:1/", "Interval": "1h"}
 
 async def register(made: Cluster, node: Node, name: str, **members: Any) -> tuple[int, str]:
     url = f"{node.url}/v1/agent/check/register"
-    async with made.session.put(url, json={"Name": name, **HTTP_CHECK, **members}) as answer:
-        return answer.status, await answer.text()
+    async with made.session.put(url, json={"Name": name, **HTTP_CHECK, **members}) as response:
+        return response.status, await response.text()
 
 
 async def replace(made: Cluster, node: Node) -> None:
@@ -40,8 +40,8 @@ async def test_check_thresholds_require_all_members_to_be_upgraded(tmp_path: Pat
             assert status == 400, text
             assert "kvnode-0 runs kvnode 0.1.0" in text
             assert await register(made, node, "one", FailuresBeforeCritical=1) == (200, "")
-        async with made.session.get(f"{old.url}/v1/health/state/any") as answer:
-            assert sum(check["CheckID"] == "one" for check in await answer.json()) == len(others)
+        async with made.session.get(f"{old.url}/v1/health/state/any") as response:
+            assert sum(check["CheckID"] == "one" for check in await response.json()) == len(others)
         await replace(made, old)
 
         async def is_accepted() -> bool:

@@ -22,8 +22,8 @@ REJECTIONS = {
 
 
 async def ask(made: Cluster, node: Node, method: str, path: str) -> tuple[int, str]:
-    async with made.session.request(method, node.url + path) as answer:
-        return answer.status, await answer.text()
+    async with made.session.request(method, node.url + path) as response:
+        return response.status, await response.text()
 
 
 async def upgrade(made: Cluster, node: Node) -> dict[str, Any]:
@@ -88,8 +88,8 @@ async def test_level_rises_after_the_last_upgrade_and_old_nodes_are_then_rejecte
         first.start()
         assert first.process is not None
         assert first.process.wait(30) == 1
-        (said,) = first.events("node_cannot_start")
-        assert REJECTIONS[version] in said["error"]
+        (messages,) = first.events("node_cannot_start")
+        assert REJECTIONS[version] in messages["error"]
         assert (first.data / "identity.json").read_bytes() == before
 
         # With an empty volume, the old node keeps running but its join request is rejected.

@@ -25,9 +25,9 @@ from tests.upgrades.released import ambient, tree, versions
 @pytest.mark.parametrize("version", versions())
 def test_archived_release_reports_its_version(version: str) -> None:
     """The release is used even if the current package is installed and in the working directory."""
-    asked = "import kvnode; print(kvnode.__version__, kvnode.__file__)"
+    script = "import kvnode; print(kvnode.__version__, kvnode.__file__)"
     found = subprocess.run(
-        [sys.executable, "-c", asked],
+        [sys.executable, "-c", script],
         env=ambient(version),
         capture_output=True,
         text=True,

@@ -126,8 +126,8 @@ async def transfer(made: Cluster, target: Node) -> None:
             return True
         ids = {member["Node"]: member["ID"] for member in await made.members(leader)}
         route = f"{leader.url}/v1/operator/raft/transfer-leader?id={ids.get(target.name, '')}"
-        async with made.session.post(route) as answer:
-            await answer.read()
+        async with made.session.post(route) as response:
+            await response.read()
         return False
 
     await made.until(leads, f"{target.name} leads", 30.0)
@@ -157,8 +157,8 @@ async def test_new_feature_is_enabled_automatically_after_the_last_upgrade(tmp_p
             itself = {"HTTP": f"{node.url}/health/live", "Interval": "1h"}
             check = {"Name": "itself", **itself, "FailuresBeforeCritical": 3}
             url = f"{node.url}/v1/agent/check/register"
-            async with made.session.put(url, data=json.dumps(check)) as answer:
-                return answer.status, await answer.text()
+            async with made.session.put(url, data=json.dumps(check)) as response:
+                return response.status, await response.text()
 
         first, *others = made.nodes
         for node in others:
@@ -167,11 +167,11 @@ async def test_new_feature_is_enabled_automatically_after_the_last_upgrade(tmp_p
         for leader in made.nodes:
             await transfer(made, leader)
             for node in others:
-                status, said = await register(node)
-                assert status == 400, said
-                assert "kvnode-0 runs kvnode 0.1.0" in said
-                async with made.session.get(f"{node.url}/v1/agent/checks") as answer:
-                    assert await answer.json() == {}
+                status, messages = await register(node)
+                assert status == 400, messages
+                assert "kvnode-0 runs kvnode 0.1.0" in messages
+                async with made.session.get(f"{node.url}/v1/agent/checks") as response:
+                    assert await response.json() == {}
         first.flags.append("--finalize-after-s=3")
         await replace(made, first, CURRENT)
 

@@ -42,9 +42,9 @@ async def check_locks(made: Cluster, record: Record) -> None:
     sessions = {session["Name"]: session["ID"] for session in listed.body}
 
     async def put(target: str) -> object:
-        async with made.session.put(node.url + target) as answer:
-            assert answer.status == 200, (target, await answer.text())
-            return await answer.json()
+        async with made.session.put(node.url + target) as response:
+            assert response.status == 200, (target, await response.text())
+            return await response.json()
 
     for_ever, with_ttl = sessions["for ever"], sessions["with TTL"]
     assert await put(f"/v1/kv/locks/ttl?acquire={for_ever}&keep") is False
@@ -82,16 +82,16 @@ async def test_rollback_reads_a_volume_used_by_the_current_version(
         async with opened(tmp_path, record, version) as made:
             await check_responses(made, record)
     written: dict[str, bytes] = {}
-    for turn, version in enumerate((None, record.version, None, record.version, None)):
+    for iteration, version in enumerate((None, record.version, None, record.version, None)):
         async with opened(tmp_path, record, version) as made:
             leader = await made.leader()
             await made.ready()
             assert await made.dump(leader, "later/") == written
             for number in range(40):
-                key, value = f"later/{turn}/{number:02}", f"{version} {number}"
+                key, value = f"later/{iteration}/{number:02}", f"{version} {number}"
                 await made.write(made.nodes[number % len(made.nodes)], key, value)
                 written[key] = value.encode()
-            if turn % 2:
+            if iteration % 2:
                 for node in made.nodes:
                     node.signal(signal.SIGTERM)
                 for node in made.nodes:
@@ -113,6 +113,6 @@ async def test_snapshot_of_a_released_version_is_restored_completely(
         leader = await made.leader()
         await made.ready()
         archive = (FOLDER / f"{name}.snap").read_bytes()
-        async with made.session.put(f"{leader.url}/v1/snapshot", data=archive) as answer:
-            assert answer.status == 200, await answer.text()
+        async with made.session.put(f"{leader.url}/v1/snapshot", data=archive) as response:
+            assert response.status == 200, await response.text()
         await check_responses(made, record)

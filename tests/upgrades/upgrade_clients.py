@@ -30,11 +30,11 @@ class Everything:
         """Send requests until ``stop`` is set."""
         while not stop.is_set():
             what, method, target, body = self._next()
-            answer = await self._ask.try_once(method, target, body)
-            if answer is not None:
+            response = await self._ask.try_once(method, target, body)
+            if response is not None:
                 self.answered[what] += 1
                 if what == "session":
-                    self._session = json.loads(answer.body)["ID"]
+                    self._session = json.loads(response.body)["ID"]
             await asyncio.sleep(self._rng.uniform(0.0, 0.04))
         self._ask.close()
 
@@ -117,15 +117,15 @@ class Insistent:
         first = self.answered % len(self._made.nodes)
         for node in [*self._made.nodes[first:], *self._made.nodes[:first]]:
             try:
-                answer = await self._connection_to(node).request(
+                response = await self._connection_to(node).request(
                     method, target, body, timeout_s=_REQUEST_TIMEOUT_S
                 )
             except (NeverSent, NoAnswer) as error:
                 reasons.append(f"{node.name}: {error!r}")
                 continue
-            if answer.status == 200:
-                return answer.body
-            reasons.append(f"{node.name}: {answer.status} {answer.body[:200]!r}")
+            if response.status == 200:
+                return response.body
+            reasons.append(f"{node.name}: {response.status} {response.body[:200]!r}")
         self.refused_by_all.append(f"{method} {target}: {reasons}")
         return None
 

@@ -121,10 +121,12 @@ async def ask(made: Cluster, exchange: Exchange) -> Exchange:
         headers["X-Consul-Token"] = exchange.token
     async with made.session.request(
         exchange.method, node.url + exchange.target, data=exchange.sent.encode(), headers=headers
-    ) as answer:
-        body = await answer.read()
-        kept = {name: answer.headers[name] for name in KEPT_HEADERS if name in answer.headers}
-        return replace(exchange, status=answer.status, headers=kept, body=_readable(body, answer))
+    ) as response:
+        body = await response.read()
+        kept = {name: response.headers[name] for name in KEPT_HEADERS if name in response.headers}
+        return replace(
+            exchange, status=response.status, headers=kept, body=_readable(body, response)
+        )
 
 
 def _readable(body: bytes, answer: aiohttp.ClientResponse) -> Any:
@@ -154,11 +156,11 @@ class Author:
     ) -> Any:
         text = sent if isinstance(sent, str) else json.dumps(sent)
         question = Exchange(method, target, sent=text, idempotency_key=key, node=self._node.name)
-        answered = await ask(self._made, question)
-        assert answered.status == status, answered
+        responded = await ask(self._made, question)
+        assert responded.status == status, responded
         if key:
-            self.exchanges.append(answered)
-        return answered.body
+            self.exchanges.append(responded)
+        return responded.body
 
     async def write(self) -> None:
         await self._keys()

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from kvnode.cli.children.user_command import Program
 from kvnode.cli.connection import Cluster
 from kvnode.cli.key_watcher import KeyWatcher, WatchTarget, exit_on_sigterm
-from kvnode.cli.output import fail, say
+from kvnode.cli.output import fail, print_message
 from kvnode.client import KVPair
 
 Variables = Callable[[str, Sequence[KVPair]], dict[bytes, bytes]]
@@ -56,7 +56,7 @@ def run_watched(
                 try:
                     found = variables(prefix, await watcher.pairs(target))
                 except ValueError as error:
-                    say(f"kvnode: {error}; the command keeps its current environment")
+                    print_message(f"kvnode: {error}; the command keeps its current environment")
                     continue
                 if found == present:
                     continue
@@ -64,7 +64,7 @@ def run_watched(
                 if number is not None:
                     program.send(number)
                     continue
-                say("kvnode: the configuration has changed; restarting the command")
+                print_message("kvnode: the configuration has changed; restarting the command")
                 code = await program.stop()
                 if program.is_ending:
                     return code

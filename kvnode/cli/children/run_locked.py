@@ -12,7 +12,7 @@ from typing import Final
 
 from kvnode.cli.children.child import KILL_GRACE_S
 from kvnode.cli.children.user_command import Program, command_line
-from kvnode.cli.streams import say
+from kvnode.cli.streams import print_message
 from kvnode.client.client import KvnodeClient
 from kvnode.client.holding import CLEAN_UP_S
 from kvnode.client.locks import Held, Lease, Mutex, first_loss, make_lock
@@ -99,7 +99,7 @@ class _Run:
             if acquiring.done():
                 return acquiring.result()
             cause = "" if self.lease.session_id else ": no node could create a session"
-            say(f"kvnode: the lock was not acquired within {self.acquire_s:g} s{cause}")
+            print_message(f"kvnode: the lock was not acquired within {self.acquire_s:g} s{cause}")
             return False
         finally:
             await _cancel(acquiring, interruption)
@@ -113,7 +113,7 @@ class _Run:
         try:
             await asyncio.wait((waiting, lost), return_when=asyncio.FIRST_COMPLETED)
             if lost.done():
-                say(f"kvnode: {lost.result()}")
+                print_message(f"kvnode: {lost.result()}")
                 return False
             return waiting.result()
         finally:
@@ -126,7 +126,7 @@ class _Run:
             await program.start(self._environment(), self.lease.valid_until)
         except OSError as error:
             await self._release()
-            say(f"kvnode: {self.command[0]}: {error.strerror}")
+            print_message(f"kvnode: {self.command[0]}: {error.strerror}")
             return 127
         running = asyncio.create_task(program.ended())
         lost = asyncio.create_task(first_loss(self.lease.lost, self.held.lost))
@@ -134,7 +134,7 @@ class _Run:
             await asyncio.wait((running, lost), return_when=asyncio.FIRST_COMPLETED)
             if lost.done() or program.has_expired:
                 reason = lost.result() if lost.done() else "the session was not renewed in time"
-                say(f"kvnode: the lock is lost: {reason}; the command is terminated")
+                print_message(f"kvnode: the lock is lost: {reason}; the command is terminated")
                 return NOT_HELD
         finally:
             await program.stop()
@@ -160,7 +160,7 @@ class _Run:
             async with asyncio.timeout(CLEAN_UP_S):
                 await self.held.release()
         except (KvnodeError, TimeoutError) as error:
-            say(
+            print_message(
                 "kvnode: the lock was not released, and becomes free when its session expires: "
                 f"{error}"
             )
@@ -169,7 +169,7 @@ class _Run:
 
     def _log(self, text: str) -> None:
         if self.verbose:
-            say(text)
+            print_message(text)
 
 
 async def _cancel(*tasks: asyncio.Task[object]) -> None:

@@ -11,7 +11,7 @@ from typing import Final
 
 from kvnode.cli.children.child import KILL_GRACE_S, Child, Environment
 from kvnode.cli.children.child_guard import FORWARDED
-from kvnode.cli.streams import say
+from kvnode.cli.streams import print_message
 from kvnode.errors import BadRequest
 
 _TERMINATING_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT)
@@ -123,7 +123,7 @@ class Program:
         outcome = await self._child.wait()
         self.has_expired = outcome.expired
         if outcome.left_behind and not self.is_ending:
-            say("kvnode: the command has exited, so its background jobs were terminated")
+            print_message("kvnode: the command has exited, so its background jobs were terminated")
         return exit_code(outcome.returncode)
 
     async def stop(self) -> int:

@@ -13,7 +13,7 @@ import typer
 
 from kvnode.cli.connection import Cluster, request_object
 from kvnode.cli.inputs import open_seekable
-from kvnode.cli.output import Output, OutputOption, emit_json, fail, say
+from kvnode.cli.output import Output, OutputOption, emit_json, fail, print_message
 from kvnode.client import KvnodeClient
 from kvnode.errors import PermissionDenied
 from kvnode.text.decoding import decode_text, trim
@@ -64,7 +64,7 @@ def apply(
     async def apply_all(kv: KvnodeClient) -> list[dict[str, str]]:
         done = []
         async for kind, name, outcome in _apply(cluster, kv, document):
-            say(f"{kind} {name}: {outcome}")
+            print_message(f"{kind} {name}: {outcome}")
             done.append({"kind": kind, "name": name, "outcome": outcome})
         return done
 

@@ -16,7 +16,7 @@ from kvnode.cli.output import (
     emit_table,
     fail,
     finish,
-    say,
+    print_message,
 )
 from kvnode.client import KvnodeClient
 
@@ -130,6 +130,6 @@ def health(
             for server in sorted(found["Servers"].values(), key=lambda one: str(one["Name"]))
         ]
         emit_table((*columns, "health"), rows)
-        say(f"failure tolerance: {found['FailureTolerance']}")
+        print_message(f"failure tolerance: {found['FailureTolerance']}")
     if not found["Healthy"]:
         raise typer.Exit(1)

@@ -23,7 +23,7 @@ from kvnode.cli.output import (
     emit_json,
     emit_table,
     fail,
-    say,
+    print_message,
 )
 from kvnode.client.routes import base_url
 from kvnode.errors import BadRequest, PeerUnreachable
@@ -128,12 +128,14 @@ def bench(
         _print(document)
     if lost:
         for item in lost[:_LOST_WRITES_PRINTED_MAX]:
-            say(f"LOST {item.key}: write {item.acknowledged} was acknowledged, found {item.found}")
+            print_message(
+                f"LOST {item.key}: write {item.acknowledged} was acknowledged, found {item.found}"
+            )
         fail(f"{len(lost)} of {plan.keys} keys lost an acknowledged write")
     if unverified:
         fail(f"not verified: {unverified}")
     if verify:
-        say(f"verified: all {plan.keys} keys hold their acknowledged writes")
+        print_message(f"verified: all {plan.keys} keys hold their acknowledged writes")
     if not results.answered:
         fail(f"no request succeeded: {results.summarize_reasons()}")
 
@@ -187,7 +189,7 @@ def _loop_factory() -> Any:
 async def _phases(plan: BenchPlan, *, verify: bool, keep: bool, quiet: bool) -> BenchReport:
     load = Load(plan)
     if not quiet:
-        say(f"writing {plan.keys} keys under {plan.prefix} …")
+        print_message(f"writing {plan.keys} keys under {plan.prefix} …")
     await load.fill()
     task = asyncio.ensure_future(load.run())
     try:
@@ -235,7 +237,7 @@ async def _show(results: Results, task: asyncio.Future[None]) -> None:
 @contextlib.contextmanager
 def _line() -> Iterator[Any]:
     if not sys.stderr.isatty():
-        yield say
+        yield print_message
         return
     from rich.console import Console
     from rich.live import Live
@@ -270,11 +272,13 @@ def _print(document: dict[str, Any]) -> None:
     total = f"{document['requests']} responses in {document['seconds']:.1f} s"
     total += f", {document['per_second']:,.0f} per second"
     gap = document["longest_gap_ms"]
-    say(total + (f"; longest gap between two acknowledged writes {gap:.0f} ms" if gap else ""))
+    print_message(
+        total + (f"; longest gap between two acknowledged writes {gap:.0f} ms" if gap else "")
+    )
     nodes = ", ".join(f"{name} {count}" for name, count in document["nodes"].items())
     if nodes:
-        say(f"served by: {nodes}")
+        print_message(f"served by: {nodes}")
     if document["connections_lost"]:
-        say(f"connections lost: {document['connections_lost']}")
+        print_message(f"connections lost: {document['connections_lost']}")
     for reason, count in document["failures"].items():
-        say(f"{count} x {reason}")
+        print_message(f"{count} x {reason}")

@@ -20,7 +20,7 @@ from kvnode.cli.output import (
     fail,
     finish,
     preview_value,
-    say,
+    print_message,
 )
 from kvnode.client import Change, KvnodeClient, KVPair
 from kvnode.errors import NotNow
@@ -60,7 +60,7 @@ def history(
             ],
         )  # fmt: skip
         if not found.complete:
-            say(f"older revisions exist; --limit is {limit}")
+            print_message(f"older revisions exist; --limit is {limit}")
     if not found.revisions:
         fail(f"no history for {key}; the history starts at index {found.oldest_index}")
 
@@ -116,11 +116,11 @@ def changes(
         """Print each distinct error once per outage, and the end of the outage."""
         if error is None:
             if reported:
-                say("kvnode: the change feed is connected")
+                print_message("kvnode: the change feed is connected")
             reported.clear()
         elif str(error) not in reported and len(reported) < _REPORTS_MAX:
             reported.add(str(error))
-            say(f"kvnode: {error}; retrying")
+            print_message(f"kvnode: {error}; retrying")
 
     async def follow(client: KvnodeClient) -> None:
         number = 0

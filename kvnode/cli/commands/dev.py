@@ -32,7 +32,15 @@ from kvnode.cli.children.dev_cluster import (
 )
 from kvnode.cli.connection import token_from_environment
 from kvnode.cli.inputs import path
-from kvnode.cli.output import Output, OutputOption, emit_json, emit_table, fail, finish, say
+from kvnode.cli.output import (
+    Output,
+    OutputOption,
+    emit_json,
+    emit_table,
+    fail,
+    finish,
+    print_message,
+)
 from kvnode.client import ClientTls, KvnodeClient, RaftPeer
 from kvnode.errors import KvnodeError, PermissionDenied
 
@@ -121,7 +129,7 @@ def dev(
     existing = node_names_in(data_dir)
     count = nodes or len(existing) or 3
     if len(existing) > 2 * count:
-        say(
+        print_message(
             f"{data_dir} holds the data of {len(existing)} nodes; {count} of them cannot elect a "
             "leader"
         )
@@ -257,7 +265,7 @@ def _foreground(plan: DevClusterPlan, *, to_files: bool) -> int:
             announcer.append(asyncio.create_task(_announce(plan), name="announce"))
 
         try:
-            return await supervise(plan, say, ready, to_files=to_files)
+            return await supervise(plan, print_message, ready, to_files=to_files)
         finally:
             for task in announcer:
                 task.cancel()
@@ -267,7 +275,7 @@ def _foreground(plan: DevClusterPlan, *, to_files: bool) -> int:
             _check_ports(plan)
             return asyncio.run(run())
     except AlreadyRunning as error:
-        say(f"kvnode dev: {error}; stop it with kvnode dev stop")
+        print_message(f"kvnode dev: {error}; stop it with kvnode dev stop")
         return 1
 
 
@@ -298,7 +306,7 @@ def _detached(plan: DevClusterPlan) -> int:
     if state is not None:
         down = [name for name in state.names if down_file(plan.data_dir, name).exists()]
         again = f"; starting {', '.join(down)} again" if down else ""
-        say(f"already running on {plan.data_dir}{again}")
+        print_message(f"already running on {plan.data_dir}{again}")
         for name in down:
             down_file(plan.data_dir, name).unlink(missing_ok=True)
         wake(state)
@@ -330,13 +338,15 @@ def _detached(plan: DevClusterPlan) -> int:
         with suppress(ProcessLookupError):
             supervisor.terminate()
         supervisor.wait()
-        say(f"kvnode dev: no leader was elected; the logs are {plan.data_dir}/*.log")
+        print_message(f"kvnode dev: no leader was elected; the logs are {plan.data_dir}/*.log")
         for ordinal in range(plan.nodes):
-            say(_last_line(plan.data_dir / f"kvnode-{ordinal}.log"))
+            print_message(_last_line(plan.data_dir / f"kvnode-{ordinal}.log"))
         return 1
     supervisor.returncode = 0  # it outlives this process on purpose, so Popen must not warn
     _print_addresses(urls(plan), plan.data_dir, leader, plan.ca_file)
-    say(f"logs: {plan.data_dir}/*.log; to stop: kvnode dev stop --data-dir {plan.data_dir}")
+    print_message(
+        f"logs: {plan.data_dir}/*.log; to stop: kvnode dev stop --data-dir {plan.data_dir}"
+    )
     return 0
 
 
@@ -429,4 +439,4 @@ def _print_addresses(addresses: Sequence[str], data_dir: Path, leader: str, ca_f
     ]
     if ca_file:
         lines.append(f"  KVNODE_CACERT={ca_file} kvnode members --http-addr {first}")
-    say("\n".join(lines))
+    print_message("\n".join(lines))

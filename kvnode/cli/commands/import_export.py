@@ -13,7 +13,7 @@ from kvnode.cli.bulk import ImportPlan, plan, read_all, write_all
 from kvnode.cli.commands.kv import Stale, consistency
 from kvnode.cli.connection import Cluster
 from kvnode.cli.inputs import argument_bytes, file_bytes, path, reason
-from kvnode.cli.output import Output, OutputOption, emit, emit_json, fail, finish, say
+from kvnode.cli.output import Output, OutputOption, emit, emit_json, fail, finish, print_message
 from kvnode.formats import FileFormat, Item, read, write
 from kvnode.formats.folders import read_folder
 
@@ -49,7 +49,7 @@ def export(
     if form is FileFormat.consul:
         emit(write([Item(p.key, p.value, p.flags) for p in pairs], form))
         if renamed := sum("\ufffd" in pair.key for pair in pairs):
-            say(
+            print_message(
                 f"keys that are not valid UTF-8 were renamed in the JSON: {renamed}; see kvnode "
                 "snapshot save"
             )
@@ -63,7 +63,7 @@ def export(
     except ValueError as error:
         fail(str(error))
     if flagged := sum(pair.flags != 0 for pair in pairs):
-        say(f"this format omits flags, which {flagged} keys have")
+        print_message(f"this format omits flags, which {flagged} keys have")
 
 
 def import_(
@@ -123,7 +123,7 @@ def store(
     if dry_run:
         _show(planned, output)
         return
-    say(f"removing {len(planned.removed)} keys under {prefix}")
+    print_message(f"removing {len(planned.removed)} keys under {prefix}")
     cluster.ask(lambda kv: write_all(kv, planned.written, planned.removed))
     finish(
         output,
@@ -153,7 +153,7 @@ def _show(planned: ImportPlan, output: Output) -> None:
     signs = (("+", planned.added), ("~", planned.changed), ("-", planned.removed))
     rows = sorted((each.key, sign) for sign, group in signs for each in group)
     emit("".join(f"{sign} {key}\n" for key, sign in rows).encode(errors="surrogateescape"))
-    say(
+    print_message(
         f"would add {len(planned.added)} keys, change {len(planned.changed)}, "
         f"remove {len(planned.removed)}; {planned.same} unchanged"
     )

@@ -9,7 +9,7 @@ import typer
 
 from kvnode.cli.connection import Cluster, CommandTimeout
 from kvnode.cli.durations import duration_option
-from kvnode.cli.output import Output, OutputOption, emit_json, fail, finish, say
+from kvnode.cli.output import Output, OutputOption, emit_json, fail, finish, print_message
 from kvnode.config import SETTINGS, Config
 from kvnode.kubernetes import ApiServer
 
@@ -131,13 +131,13 @@ async def _ensure(
     done: list[str] = []
     if peers[0]:
         done.append(await secrets.ensure_peer_secret(*peers, is_optional=is_running))
-        say(done[-1])
+        print_message(done[-1])
     if tokens[0]:
         done.append(await secrets.ensure_tokens(*tokens))
-        say(done[-1])
+        print_message(done[-1])
     if request is not None:
         done.append(await secrets.ensure_certificate(request))
-        say(done[-1])
+        print_message(done[-1])
     return done
 
 

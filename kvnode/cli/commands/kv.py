@@ -21,7 +21,7 @@ from kvnode.cli.output import (
     emit_table,
     fail,
     finish,
-    say,
+    print_message,
 )
 from kvnode.cli.tree import draw
 from kvnode.client import KvnodeClient, KVPair, Page
@@ -248,7 +248,7 @@ def list_(
             else await kv.page(prefix, **part)
         )
         if page.next_after is not None:
-            say(f"more keys follow: --after {shlex.quote(page.next_after)}")
+            print_message(f"more keys follow: --after {shlex.quote(page.next_after)}")
         return page.items
 
     found = cluster.ask(read)
@@ -321,7 +321,7 @@ def _print_number(number: int | None, failure: str, output: Output) -> None:
     elif number is not None:
         emit(b"%d\n" % number)
     else:
-        say(f"kvnode: {failure}")
+        print_message(f"kvnode: {failure}")
     if number is None:
         raise typer.Exit(1)
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from kvnode.cli.inputs import path
-from kvnode.cli.output import Output, OutputOption, emit, emit_json, fail, say
+from kvnode.cli.output import Output, OutputOption, emit, emit_json, fail, print_message
 from kvnode.cli.streams import report
 from kvnode.errors import KvnodeError
 
@@ -64,13 +64,13 @@ def recover(
             if dry_run:
                 emit(f"{_describe(found)}\n".encode())
                 return
-            say(_describe(found))
+            print_message(_describe(found))
             if not yes:
                 _confirm(found.name)
             result = survivor.recover(bump_index)
     except KvnodeError as error:
         raise typer.Exit(report(error)) from None
-    say(_next_steps(found, result))
+    print_message(_next_steps(found, result))
     if is_json:
         emit_json({"survivor": found._asdict(), "recovered": result._asdict()})
 
@@ -108,7 +108,7 @@ def _names(names: tuple[str, ...]) -> str:
 
 def _confirm(name: str) -> None:
     """Exit unless the operator types the node's name."""
-    say(f"\nType the node's name ({name}) to recover it:")
+    print_message(f"\nType the node's name ({name}) to recover it:")
     typed = sys.stdin.readline() if sys.stdin is not None else ""
     if typed.strip() != name.strip():
         fail("the recovery was not confirmed, so nothing was changed; scripts can pass --yes")

@@ -17,7 +17,7 @@ from kvnode.cli.children.user_command import command_line, run_handler
 from kvnode.cli.connection import Cluster
 from kvnode.cli.inputs import path, reason
 from kvnode.cli.key_watcher import KeyWatcher, WatchTarget, exit_on_sigterm
-from kvnode.cli.output import emit, fail, say
+from kvnode.cli.output import emit, fail, print_message
 from kvnode.client import KVPair
 from kvnode.text.decoding import decode_text
 
@@ -65,13 +65,13 @@ async def _render(
             except (ValueError, OSError) as error:
                 if not (watch and watcher.has_read):
                     fail(reason(error))
-                say(f"kvnode: {reason(error)}; {output} is unchanged")
+                print_message(f"kvnode: {reason(error)}; {output} is unchanged")
                 is_new = False
             else:
                 if not output:
                     emit(text.encode())
             if is_new:
-                say(f"{output} has changed")
+                print_message(f"{output} has changed")
                 await _run(command, is_last=not watch)
             if not watch:
                 return
@@ -83,7 +83,7 @@ async def _run(command: str, *, is_last: bool) -> None:
         return
     code = await run_handler(command_line([command]), os.environ)
     if code:
-        say(f"kvnode: {command} exited with {code}")
+        print_message(f"kvnode: {command} exited with {code}")
         if is_last:
             raise typer.Exit(code)
 

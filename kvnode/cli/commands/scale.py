@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from kvnode.cli.output import say
+from kvnode.cli.output import print_message
 from kvnode.client import KvnodeClient, RaftPeer
 from kvnode.errors import BadRequest, NotNow
 from kvnode.ports import Scale
@@ -39,7 +39,7 @@ async def scale_down(
             # another.
             if loop.time() >= deadline:
                 raise
-            say(f"retrying: {error}")
+            print_message(f"retrying: {error}")
             await asyncio.sleep(_PAUSE_S)
             continue
         surplus = [peer for peer in peers if scale.is_surplus(peer.name)]
@@ -55,11 +55,11 @@ async def scale_down(
             # change is not committed yet, or the remaining voters do not currently form a quorum.
             if loop.time() >= deadline:
                 raise
-            say(f"cannot remove {highest.name} yet: {error}")
+            print_message(f"cannot remove {highest.name} yet: {error}")
             await asyncio.sleep(_PAUSE_S)
             continue
         removed.append(highest.name)
-        say(f"removed {highest.name} ({highest.node_id})")
+        print_message(f"removed {highest.name} ({highest.node_id})")
 
 
 def _only_statefulset(peers: tuple[RaftPeer, ...]) -> str:

@@ -29,8 +29,8 @@ from kvnode.cli.output import (
     emit_json,
     emit_table,
     fail,
+    print_message,
     progress,
-    say,
 )
 from kvnode.cli.streams import stop_output
 from kvnode.client.results import RestoreReport, Skipped
@@ -164,17 +164,17 @@ def save(
             _copy_out(part)
         elif remote:
             saved = remote.put(part)
-            say(f"Stored {saved}")
+            print_message(f"Stored {saved}")
         else:
             _rename_durably(part, path(file))
     _confirm(cluster)
     if remote:
         for old in remote.prune(saved, keep=keep, days=keep_days):
-            say(f"Deleted {old}")
+            print_message(f"Deleted {old}")
     if output is Output.json and file != "-":
         emit_json(_document(found))
     else:
-        say(f"Saved and verified snapshot to index {found.meta.index}")
+        print_message(f"Saved and verified snapshot to index {found.meta.index}")
 
 
 def _confirm(cluster: Cluster) -> None:
@@ -184,7 +184,7 @@ def _confirm(cluster: Cluster) -> None:
     except KvnodeError as error:
         if type(error) is BadRequest:
             return  # Consul and older releases do not have the route
-        say(
+        print_message(
             f"Warning: the snapshot was saved, but its time was not recorded for monitoring: {error}"
         )
 
@@ -237,11 +237,11 @@ def verify(
     """
     with _opened(file, timeout) as archive:
         found = _summarize_or_exit(archive, file)
-        say(
+        print_message(
             f"Valid: {found.loaded.keys} keys, {found.loaded.sessions} sessions, index {found.meta.index}"
         )
         for one in (*found.loaded.omissions, *found.loaded.acls.omissions):
-            say(f"a restore would have {Skipped(*one)}")
+            print_message(f"a restore would have {Skipped(*one)}")
         if restore:
             _try_restore(archive, timeout)
     if output is Output.json:
@@ -252,7 +252,7 @@ def _try_restore(archive: IO[bytes], timeout: float) -> None:
     from kvnode.cli.children.trial_restore import try_restore
 
     count = try_restore(archive, timeout)
-    say(f"Restored into a temporary cluster: all {count} keys match")
+    print_message(f"Restored into a temporary cluster: all {count} keys match")
 
 
 @app.command("restore")
@@ -334,19 +334,19 @@ _ACL_MESSAGES: Final = {
 
 
 def _print_report(report: RestoreReport, loaded: LoadedArchive) -> None:
-    say(f"Restored snapshot: {loaded.keys} keys, {loaded.sessions} sessions")
+    print_message(f"Restored snapshot: {loaded.keys} keys, {loaded.sessions} sessions")
     if report.acls in _ACL_MESSAGES:
-        say(_ACL_MESSAGES[report.acls])
+        print_message(_ACL_MESSAGES[report.acls])
     if internal := sorted(set(loaded.skipped) - {one.kind for one in loaded.omissions}):
-        say(f"Consul's internal records are not needed: {', '.join(internal)}")
+        print_message(f"Consul's internal records are not needed: {', '.join(internal)}")
     if loaded.released:
-        say(
+        print_message(
             f"warning: {loaded.released} locks were released, because the archive lacks their sessions"
         )
     for warning in report.warnings:
-        say(f"warning: {warning}")
+        print_message(f"warning: {warning}")
     for skipped in report.skipped:
-        say(str(skipped))
+        print_message(str(skipped))
 
 
 @contextmanager
@@ -358,7 +358,7 @@ def _opened(file: str, timeout: float) -> Iterator[IO[bytes]]:
         return
     remote = Archives(file, timeout)
     with tempfile.TemporaryFile() as copy:
-        say(f"Read {remote.get(copy)}")
+        print_message(f"Read {remote.get(copy)}")
         copy.seek(0)
         yield copy
 

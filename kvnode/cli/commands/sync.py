@@ -12,7 +12,7 @@ from kvnode.cli.commands.import_export import DryRun, Prune, folder_items, store
 from kvnode.cli.connection import Cluster
 from kvnode.cli.inputs import path, reason
 from kvnode.cli.key_watcher import KeyWatcher, WatchTarget, exit_on_sigterm
-from kvnode.cli.output import Output, OutputOption, fail, say
+from kvnode.cli.output import Output, OutputOption, fail, print_message
 from kvnode.formats import Item
 from kvnode.formats.folders import file_names, write_folder
 
@@ -79,11 +79,11 @@ async def _mirror(cluster: Cluster, prefix: str, folder: Path, *, once: bool) ->
             try:
                 files = file_names(items)
                 if write_folder(folder, files):
-                    say(f"{folder} has changed: {len(files)} files")
+                    print_message(f"{folder} has changed: {len(files)} files")
             except (ValueError, OSError) as error:
                 if once:
                     fail(reason(error))
-                say(f"kvnode: {reason(error)}; the directory is unchanged")
+                print_message(f"kvnode: {reason(error)}; the directory is unchanged")
             if once:
                 return
             await watcher.changed()

@@ -11,7 +11,15 @@ import typer
 from kvnode.cli.connection import Cluster
 from kvnode.cli.formatting import document
 from kvnode.cli.inputs import open_seekable
-from kvnode.cli.output import Output, OutputOption, emit_json, emit_table, fail, preview_value, say
+from kvnode.cli.output import (
+    Output,
+    OutputOption,
+    emit_json,
+    emit_table,
+    fail,
+    preview_value,
+    print_message,
+)
 from kvnode.client.results import parse_results
 from kvnode.client.transactions import Transaction
 from kvnode.errors import TransactionFailed
@@ -78,7 +86,7 @@ def txn(
     rows = [(pair.key, pair.modify_index, preview_value(pair.value)) for pair in pairs]
     if rows:
         emit_table(("key", "modify_index", "value"), rows)
-    say("done")
+    print_message("done")
 
 
 def _operations(text: str) -> bytes:

@@ -14,7 +14,7 @@ from kvnode.cli.output import (
     emit_table,
     fail,
     finish,
-    say,
+    print_message,
 )
 from kvnode.client import KvnodeClient
 from kvnode.errors import BadRequest
@@ -49,7 +49,7 @@ def status(
         for member in found["members"]
     ]
     emit_table(("name", "version", "level", "status", "role"), rows)
-    say(_summary(found))
+    print_message(_summary(found))
 
 
 def _summary(found: dict[str, Any]) -> str:

@@ -22,7 +22,7 @@ from kvnode.cli.output import (
     OutputOption,
     emit,
     fail,
-    say,
+    print_message,
 )
 from kvnode.client import KvnodeClient, KVPair
 
@@ -83,11 +83,11 @@ async def _show(
         except OSError as error:
             fail(f"{words[0]}: {error.strerror}", code=127)
         if code:
-            say(f"kvnode: {words[0]} exited with {code}")
+            print_message(f"kvnode: {words[0]} exited with {code}")
     elif output is Output.json:
         emit(json.dumps(shown, ensure_ascii=False).encode() + b"\n")
     elif pair is None:
-        say("the key does not exist")
+        print_message("the key does not exist")
     else:
         emit(pair.value if pair.value.endswith(b"\n") else pair.value + b"\n")
 

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from kvnode.cli.fast_start.request import Failure, FastRequest, FastResponse, Target
 from kvnode.cli.formatting import as_json, deleted, document, no_such_key
-from kvnode.cli.streams import report, say, write
+from kvnode.cli.streams import print_message, report, write
 from kvnode.errors import KvnodeError, RemoteProtocolError
 
 if TYPE_CHECKING:
@@ -82,7 +82,7 @@ def _get(target: Target, arguments: list[str], options: Mapping[str, str]) -> in
 
 
 def _missing(key: str) -> int:
-    say(f"kvnode: {no_such_key(key)}")
+    print_message(f"kvnode: {no_such_key(key)}")
     return 1
 
 
@@ -214,7 +214,7 @@ def _send(request: FastRequest) -> FastResponse:
 def _finish(options: Mapping[str, str], success: bool, done: str, failure: str) -> int:
     if _in_json(options):
         return _write_json({"success": success}) or int(not success)
-    say(done if success else f"kvnode: {failure}")
+    print_message(done if success else f"kvnode: {failure}")
     return int(not success)
 
 

@@ -13,7 +13,7 @@ import time
 from multidict import CIMultiDict
 
 from kvnode.cli.fast_start.request import CONNECT_S, Failure, FastRequest, FastResponse
-from kvnode.cli.streams import say
+from kvnode.cli.streams import print_message
 from kvnode.client.requester import Requester
 from kvnode.client.routes import Outgoing, Reply
 from kvnode.errors import KvnodeError, PeerUnreachable, Timeout
@@ -31,7 +31,7 @@ def continue_with_client(request: FastRequest, first: FastResponse | Failure) ->
         and b"No cluster leader" in first.body
         and sys.stderr.isatty()
     ):
-        say(f"kvnode: No cluster leader; retrying for up to {left_s:.0f} s")
+        print_message(f"kvnode: No cluster leader; retrying for up to {left_s:.0f} s")
 
     async def send() -> Reply:
         requester = _Requester(request, first)

@@ -72,7 +72,7 @@ class Body:
         self._text = BytesIO()
         """The output so far. Joining all items at the end would be one long step."""
 
-    def has_room(self, item: bytes) -> bool:
+    def fits(self, item: bytes) -> bool:
         """Return whether another item fits. The first item always does."""
         return not self.size or self.size + len(item) + 1 <= self._bytes_max
 
@@ -138,8 +138,8 @@ class Document:
     read: Callable[[View], tuple[int, Items]] = field(compare=False)
     """Starts reading from a view, and returns the index of the read and the items."""
     pretty: bool = False
-    moment: Callable[[ReadableStore], DataVersion] = field(
-        default=attrgetter("moment"), compare=False
+    data_version: Callable[[ReadableStore], DataVersion] = field(
+        default=attrgetter("data_version"), compare=False
     )
     """Returns the version of the rows that the document depends on."""
 

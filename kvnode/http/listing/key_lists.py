@@ -40,9 +40,9 @@ class KeyListQuery(NamedTuple):
     counted: bool = False
     """Whether to return only the number of names on the page."""
 
-    def moment(self, store: ReadableStore) -> DataVersion:
+    def data_version(self, store: ReadableStore) -> DataVersion:
         """Return the version of the whole store, because any write may change a list of keys."""
-        return store.moment
+        return store.data_version
 
     def begin(self, view: View, bytes_max: int) -> tuple[Body, Steps[int]]:
         """Return an empty body and the steps that fill it."""
@@ -82,7 +82,7 @@ class KeyListQuery(NamedTuple):
             count += 1
             if not self.counted:
                 item = encode(raw, record)
-                if not body.has_room(item):
+                if not body.fits(item):
                     return False
                 body.add(item)
             return True
@@ -99,9 +99,9 @@ class PrefixIndexQuery(NamedTuple):
 
     prefix: bytes
 
-    def moment(self, store: ReadableStore) -> DataVersion:
+    def data_version(self, store: ReadableStore) -> DataVersion:
         """Return the version of the whole store."""
-        return store.moment
+        return store.data_version
 
     def begin(self, view: View, bytes_max: int) -> tuple[Body, Steps[int]]:
         """Return an unused body and the steps that find the index."""

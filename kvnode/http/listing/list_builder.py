@@ -48,7 +48,7 @@ class ListResult(NamedTuple):
 class ListQuery(Protocol):
     """Describes what to read and how to encode it. Equal queries on the same state have equal responses."""
 
-    def moment(self, store: ReadableStore) -> DataVersion:
+    def data_version(self, store: ReadableStore) -> DataVersion:
         """Return the version of the rows that the query reads. Changes to other rows keep its response
         valid.
         """
@@ -79,8 +79,8 @@ class ListBuilder:
         """The long lists that continue in later iterations."""
         self._waiting: dict[tuple[str, ListQuery], _Waiting] = {}
         """Long lists that are waiting for a free slot, in order, keyed by viewer and query."""
-        self._share = TimeBudget(settings.list_turn_s, self._loop)
-        self._notify_budget = TimeBudget(settings.list_turn_s, self._loop)
+        self._budget = TimeBudget(settings.list_budget_s, self._loop)
+        self._notify_budget = TimeBudget(settings.list_budget_s, self._loop)
         self._late: deque[_Waiting] = deque()
         """Lists of any length that arrived after the iteration's time budget was used up."""
 
@@ -102,7 +102,7 @@ class ListBuilder:
             return
         find = find or (lambda: store)
         if not self._is_any_due():
-            if self._share.has_time():
+            if self._budget.has_time():
                 self._begin(_Job(store, wanted, self._settings, callbacks), find)
                 return
             self._loop.call_soon(self._begin_due)
@@ -112,7 +112,7 @@ class ListBuilder:
         """Attach the callbacks to an equal list that is cached, queued or running. Return whether one
         exists.
         """
-        version = wanted.moment(store)
+        version = wanted.data_version(store)
         result: ListResult | None = self._finished[version.rows].find(version, wanted)
         if result is not None:
             self._notify(deque(callbacks), result, None)
@@ -139,7 +139,7 @@ class ListBuilder:
     def _begin_due(self) -> None:
         """Start queued lists. A free slot goes to the list that has waited longest."""
         try:
-            while self._is_any_due() and self._share.has_time():
+            while self._is_any_due() and self._budget.has_time():
                 if self._waiting and self._has_free_slot():
                     find, query, callbacks = self._waiting.pop(next(iter(self._waiting)))
                 else:
@@ -158,20 +158,20 @@ class ListBuilder:
                 self._loop.call_soon(self._begin_due)
 
     def _begin(self, job: _Job, find: Callable[[], ReadableStore]) -> None:
-        if job.advance(self._settings.list_turn_s):
+        if job.advance(self._settings.list_budget_s):
             self._deliver(job)
         elif self._has_free_slot():
             self._active[job] = None
             self._loop.call_soon(
-                self._run_slice, job, TimeBudget(self._settings.list_turn_s, self._loop)
+                self._run_slice, job, TimeBudget(self._settings.list_budget_s, self._loop)
             )
         else:
             job.close()
             self._waiting[job.at.viewer, job.wanted] = (find, job.wanted, job.callbacks)
 
-    def _run_slice(self, job: _Job, share: TimeBudget) -> None:
-        if not job.advance(share.left_s()):
-            self._loop.call_soon(self._run_slice, job, share)
+    def _run_slice(self, job: _Job, budget: TimeBudget) -> None:
+        if not job.advance(budget.left_s()):
+            self._loop.call_soon(self._run_slice, job, budget)
             return
         if self._waiting and not self._is_any_due():
             self._loop.call_soon(self._begin_due)
@@ -204,7 +204,7 @@ class _Job:
     def __init__(
         self, store: ReadableStore, wanted: ListQuery, settings: HttpSettings, callbacks: list[Done]
     ) -> None:
-        self.at = wanted.moment(store)
+        self.at = wanted.data_version(store)
         self.view: View = store.view()
         self.wanted = wanted
         self.callbacks = callbacks
@@ -218,10 +218,10 @@ class _Job:
             raise
         self._steps = _grouped_steps(steps, self._body)
 
-    def advance(self, turn_s: float) -> bool:
-        """Run for about ``turn_s`` seconds. Return True if the list is complete or has failed."""
+    def advance(self, budget_s: float) -> bool:
+        """Run for about ``budget_s`` seconds. Return True if the list is complete or has failed."""
         try:
-            run_slice(self._steps, UNLIMITED, deadline(turn_s, perf_counter), 1)
+            run_slice(self._steps, UNLIMITED, deadline(budget_s, perf_counter), 1)
         except StopIteration as end:
             self._index = end.value
         except InvariantBroken:

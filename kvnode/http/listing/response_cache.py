@@ -26,14 +26,14 @@ class ResponseCache:
         self._index = -1
         self._responses: dict[Hashable, Any] = {}
 
-    def find(self, moment: DataVersion, question: Hashable) -> Any:
+    def find(self, data_version: DataVersion, question: Hashable) -> Any:
         """Return the cached response to ``question`` for this version and viewer, or None."""
-        index, viewer, _ = moment
+        index, viewer, _ = data_version
         return self._responses.get((viewer, question)) if index == self._index else None
 
-    def keep(self, moment: DataVersion, question: Hashable, response: Any, size: int) -> None:
+    def keep(self, data_version: DataVersion, question: Hashable, response: Any, size: int) -> None:
         """Cache a response, unless a newer version has been seen or the cache is full."""
-        index, viewer, _ = moment
+        index, viewer, _ = data_version
         if index > self._index:
             self._responses.clear()
             self._bytes = 0

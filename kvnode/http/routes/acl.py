@@ -210,7 +210,7 @@ class AclRoutes:
             now, built_in = datetime.now(UTC), self._access.built_in()
             others = [token for token in built_in if find(view, Token, token.row_id) is None]
             for token in chain(find_all(view, Token), others):
-                is_listed = _matches(token, *filters) and not token.is_over(now)
+                is_listed = _matches(token, *filters) and not token.has_expired(now)
                 yield token_json(view, token) if is_listed else None
 
         # Tokens expire without a change of the index, so a cached list is valid for one second only.
@@ -232,7 +232,7 @@ class AclRoutes:
         """Return a stored or built-in token, unless it has expired."""
         built_in = (token for token in self._access.built_in() if token.row_id == accessor)
         token = find(engine, Token, accessor) or next(built_in, None)
-        return None if token is None or token.is_over(datetime.now(UTC)) else token
+        return None if token is None or token.has_expired(datetime.now(UTC)) else token
 
     def create_token(self, request: Request) -> Read:
         """Create a token. Its secret is in the response, and is never shown again."""

@@ -81,7 +81,7 @@ class AclChange(NamedTuple):
         """Return a command that applies the change unless a row has changed after index ``as_of``."""
         return AclWrite(as_of, tuple(self.puts), tuple(self.removals))
 
-    def answer(self, result: Result) -> Response:
+    def build_response(self, result: Result) -> Response:
         """Build the response to the applied change."""
         document = self.document(result.index)
         return document if isinstance(document, Response) else json_response(document)
@@ -146,7 +146,7 @@ class AclRows:
             return self._read_index(self._replica.store.engine.get) > options.index
 
         # The prefix also matches the index of prepared queries, so a wake-up may be spurious.
-        watch = WatchCondition(CATALOG_WATCHES, ACL_INDEX.encode(), True, has_changed, patient=True)
+        watch = WatchCondition(CATALOG_WATCHES, ACL_INDEX.encode(), True, has_changed, recheck=True)
         return watch if options.index else None
 
     def change(self, plan: AclPlan) -> Read:
@@ -156,7 +156,7 @@ class AclRows:
             engine = self._replica.store.engine
             as_of = self._read_index(engine.get)
             change = plan(engine)
-            return Write(change.command(as_of), change.answer, anew=self.change(plan))
+            return Write(change.command(as_of), change.build_response, retry=self.change(plan))
 
         return Read(NO_OPTIONS, propose)
 
@@ -183,7 +183,7 @@ class AclRows:
             if change is not None:
                 result = await wait_for(partial(replica.write, change.command(as_of)))
                 if not isinstance(result.value, Refused):
-                    return change.answer(result)
+                    return change.build_response(result)
 
     async def change_after(self, job: Job, request: Request, plan: SlicedAclPlan) -> Response:
         """Run ``job`` in a thread to do the expensive part of the plan, then call ``change_in_slices``."""
@@ -247,7 +247,7 @@ def expired_token_rows(engine: Engine, now: datetime, near: str) -> list[tuple[s
         chain(find_all(engine, Token, near), find_all(engine, Token)), _EXPIRY_SCAN_TOKENS
     )
     return list(
-        dict.fromkeys([row for token in sample if token.is_over(now) for row in rows_of(token)])
+        dict.fromkeys([row for token in sample if token.has_expired(now) for row in rows_of(token)])
     )
 
 

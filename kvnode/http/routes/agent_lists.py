@@ -53,7 +53,7 @@ class AgentQuery(NamedTuple):
     name: str
     as_text: bool
     pretty: bool
-    wanted: Filter | None
+    matches: Filter | None
     """The filter expression, which is applied to each item of a list."""
 
 
@@ -67,7 +67,7 @@ def service_needs(
     """Require access to the service whose ID is in the path, so that a denied request gets 403 instead
     of 404.
     """
-    found = store.registry().service(node, request.rest.decode("utf-8", "surrogateescape"))
+    found = store.catalog().service(node, request.rest.decode("utf-8", "surrogateescape"))
     if found is not None:
         yield Permission("service", access, found.name.encode())
 
@@ -77,22 +77,22 @@ def name_needs(request: Request, _store: ReadableStore) -> Iterator[Permission]:
     yield Permission("service", Access.READ, request.rest)
 
 
-def services(asked: AgentQuery, view: View) -> Iterator[tuple[str, Any] | None]:
+def services(wanted: AgentQuery, view: View) -> Iterator[tuple[str, Any] | None]:
     """List this node's services."""
     found = {}
-    for service in view.registry().each_service(asked.node):
+    for service in view.catalog().each_service(wanted.node):
         if service is not None and _is_own(service):
             found[service.service_id] = service
         yield None
     for name, service in sorted(found.items()):
-        yield name, agent_service_json(service) | {"Datacenter": asked.datacenter}
+        yield name, agent_service_json(service) | {"Datacenter": wanted.datacenter}
 
 
-def checks(asked: AgentQuery, view: View) -> Iterator[tuple[str, Any] | None]:
+def checks(wanted: AgentQuery, view: View) -> Iterator[tuple[str, Any] | None]:
     """List this node's checks."""
     found = {}
     # Unlike in the catalog, reading a service's check here does not require access to the node.
-    for check in unfiltered_catalog(view).each_check(asked.node):
+    for check in unfiltered_catalog(view).each_check(wanted.node):
         if (
             check is not None
             and check.check_id != MEMBER_CHECK
@@ -104,20 +104,20 @@ def checks(asked: AgentQuery, view: View) -> Iterator[tuple[str, Any] | None]:
         yield name, agent_check_json(check)
 
 
-def service(asked: AgentQuery, registry: CatalogReader) -> Response:
+def service(wanted: AgentQuery, catalog: CatalogReader) -> Response:
     """Return one service with its content hash."""
-    service = registry.service(asked.node, asked.name)
+    service = catalog.service(wanted.node, wanted.name)
     if service is None or not _is_own(service):
-        raise ApiError(404, f"unknown service ID: {asked.name}")
+        raise ApiError(404, f"unknown service ID: {wanted.name}")
     document = agent_service_json(service)
     digest = service_digest(document)
     head = b"X-Consul-ContentHash: %b\r\n" % digest.encode()
     return json_response(document | {"ContentHash": digest}, head=head)
 
 
-def hash_differs(asked: AgentQuery, known: str, registry: CatalogReader) -> bool:
+def hash_differs(wanted: AgentQuery, known: str, catalog: CatalogReader) -> bool:
     """Whether the service is gone or its content hash differs from ``known``."""
-    service = registry.service(asked.node, asked.name)
+    service = catalog.service(wanted.node, wanted.name)
     return service is None or service_digest(agent_service_json(service)) != known
 
 
@@ -126,8 +126,8 @@ def service_digest(document: Any) -> str:
     return f"{zlib.crc32(dump_json(document)):08x}{zlib.adler32(dump_json(document)):08x}"
 
 
-def _node_checks(asked: AgentQuery, registry: CatalogReader) -> list[Check]:
-    return [check for check in registry.checks_of(asked.node, "") if check.check_id != MEMBER_CHECK]
+def _node_checks(wanted: AgentQuery, catalog: CatalogReader) -> list[Check]:
+    return [check for check in catalog.checks_of(wanted.node, "") if check.check_id != MEMBER_CHECK]
 
 
 def _worst(found: set[str]) -> str:
@@ -144,25 +144,25 @@ def _state(service: Service, checks: list[Check]) -> dict[str, Any]:
     }
 
 
-def health_of_id(asked: AgentQuery, registry: CatalogReader) -> Response:
+def health_of_id(wanted: AgentQuery, catalog: CatalogReader) -> Response:
     """Read the aggregated health of a local service by ID."""
-    if not asked.name:
+    if not wanted.name:
         raise ApiError(500, "Bad request: Missing serviceID")
-    service = registry.service(asked.node, asked.name)
+    service = catalog.service(wanted.node, wanted.name)
     if service is None:
         missing = dump_json({"AggregatedStatus": CRITICAL, "Service": None, "Checks": None})
-        return _health_response(asked, f"ServiceId {asked.name} not found", missing)
-    own = registry.checks_of(asked.node, service.service_id)
-    state = _state(service, own + _node_checks(asked, registry))
-    return _health_response(asked, state["AggregatedStatus"], dump_json(state))
+        return _health_response(wanted, f"ServiceId {wanted.name} not found", missing)
+    own = catalog.checks_of(wanted.node, service.service_id)
+    state = _state(service, own + _node_checks(wanted, catalog))
+    return _health_response(wanted, state["AggregatedStatus"], dump_json(state))
 
 
-def health_of_name(asked: AgentQuery, _registry: CatalogReader) -> Listing:
+def health_of_name(wanted: AgentQuery, _catalog: CatalogReader) -> Listing:
     """Read the aggregated health of the local services with a name."""
-    if not asked.name:
+    if not wanted.name:
         raise ApiError(500, "Bad request: Missing service Name")
     return Listing(
-        _HealthOfName(asked), lambda listed: _health_response(asked, listed.summary, listed.body)
+        _HealthOfName(wanted), lambda listed: _health_response(wanted, listed.summary, listed.body)
     )
 
 
@@ -171,23 +171,23 @@ class _HealthOfName(NamedTuple):
     status.
     """
 
-    asked: AgentQuery
+    wanted: AgentQuery
 
-    def moment(self, store: ReadableStore) -> DataVersion:
-        return store.moment
+    def data_version(self, store: ReadableStore) -> DataVersion:
+        return store.data_version
 
     def begin(self, view: View, _bytes_max: int) -> tuple[Body, Steps[int]]:
         """Ignore the size limit, because a load balancer would treat that error as a failed check."""
-        body = Body(sys.maxsize, PRETTY_ARRAY if self.asked.pretty else ARRAY, "")
-        return body, self._steps(view.registry(), body)
+        body = Body(sys.maxsize, PRETTY_ARRAY if self.wanted.pretty else ARRAY, "")
+        return body, self._steps(view.catalog(), body)
 
-    def _steps(self, registry: CatalogReader, body: Body) -> Steps[int]:
-        query = self.asked
-        of_node = _node_checks(query, registry)
+    def _steps(self, catalog: CatalogReader, body: Body) -> Steps[int]:
+        query = self.wanted
+        of_node = _node_checks(query, catalog)
         found: set[str] = set()
-        for service in registry.each_service_named(query.node, query.name):
+        for service in catalog.each_service_named(query.node, query.name):
             if service is not None:
-                own = registry.checks_of(query.node, service.service_id)
+                own = catalog.checks_of(query.node, service.service_id)
                 state = _state(service, own + of_node)
                 found.add(state["AggregatedStatus"])
                 if not query.as_text:
@@ -197,12 +197,12 @@ class _HealthOfName(NamedTuple):
         return 0
 
 
-def _health_response(asked: AgentQuery, reason: str, document: bytes) -> Response:
+def _health_response(wanted: AgentQuery, reason: str, document: bytes) -> Response:
     """Map the worst check status to an HTTP status for load balancers. Any other reason gives 404."""
     status = _STATUS.get(reason, 404)
     head = b"X-Consul-Reason: %b\r\n" % reason.encode("latin-1", "replace").translate(None, b"\r\n")
     if status in {429, 503}:
         head += error_head(ErrorCode.UNHEALTHY)
-    if asked.as_text:
+    if wanted.as_text:
         return Response(status, VARY + TEXT_TYPE + head, reason.encode())
     return Response(status, VARY + JSON_TYPE + head, document)

@@ -69,7 +69,7 @@ class CatalogQuery(NamedTuple):
     """The required node metadata."""
     near: bytes
     """The folded name of the node whose items are listed first; empty for the usual order."""
-    wanted: Filter | None
+    matches: Filter | None
     """The filter expression, which is applied to each item of the response."""
 
     def takes(self, node: Node | None) -> bool:
@@ -83,7 +83,7 @@ class CatalogRead(NamedTuple):
     path: str
     """The route's path. If it ends with a slash, a name follows it in the request."""
     summary: str
-    answer: Callable[[CatalogReader, CatalogQuery], Items]
+    select: Callable[[CatalogReader, CatalogQuery], Items]
     item: Field
     """The schema that filter expressions are evaluated against."""
     index_of: Callable[[CatalogReader, CatalogQuery], int]
@@ -101,180 +101,181 @@ class CatalogRead(NamedTuple):
 # -- the reads ------------------------------------------------------------------------------------
 
 
-def _nodes(registry: CatalogReader, asked: CatalogQuery) -> Items:
+def _nodes(catalog: CatalogReader, wanted: CatalogQuery) -> Items:
     return Items(
-        node_json(node, asked.datacenter) if node is not None and asked.takes(node) else None
-        for node in registry.each_node()
+        node_json(node, wanted.datacenter) if node is not None and wanted.takes(node) else None
+        for node in catalog.each_node()
     )
 
 
-def _services(registry: CatalogReader, asked: CatalogQuery) -> Items:
-    return Items(_names(registry, asked), named=True)
+def _services(catalog: CatalogReader, wanted: CatalogQuery) -> Items:
+    return Items(_names(catalog, wanted), named=True)
 
 
-def _names(registry: CatalogReader, asked: CatalogQuery) -> Iterator[tuple[str, list[str]] | None]:
+def _names(catalog: CatalogReader, wanted: CatalogQuery) -> Iterator[tuple[str, list[str]] | None]:
     """Yield each service name with its tags, after collecting all of them."""
     found: dict[str, dict[str, None]] = {}
     matching: dict[bytes, Node] = {}
-    for node in registry.each_node():
-        if node is not None and asked.takes(node):
+    for node in catalog.each_node():
+        if node is not None and wanted.takes(node):
             matching[fold(node.name)] = node
         yield None
-    for service in registry.each_service():
+    for service in catalog.each_service():
         yield None
         if service is None:
             continue
         its_node = matching.get(fold(service.node))
-        if its_node is None and asked.node_meta:
+        if its_node is None and wanted.node_meta:
             continue
         # A hidden node does not hide the names of its services. A filter sees it without any data.
         if its_node is None:
             its_node, service = Node("", "", ""), service._replace(node="")
         instance = Instance(its_node, service, ())
-        if asked.wanted is None or asked.wanted(instance_json(instance, asked.datacenter)):
+        if wanted.matches is None or wanted.matches(instance_json(instance, wanted.datacenter)):
             found.setdefault(service.name, {}).update(dict.fromkeys(service.tags))
     for name, tags in sorted(found.items()):
         yield name, list(tags)
 
 
 def _instances(
-    registry: CatalogReader,
-    asked: CatalogQuery,
+    catalog: CatalogReader,
+    wanted: CatalogQuery,
     encode: Callable[[Instance, str], Any],
     *,
     checks: bool,
 ) -> Items:
     def matches(instance: Instance) -> bool:
         return (
-            asked.takes(instance.node)
+            wanted.takes(instance.node)
             and (
-                not asked.tags or set(asked.tags) <= {tag.lower() for tag in instance.service.tags}
+                not wanted.tags
+                or set(wanted.tags) <= {tag.lower() for tag in instance.service.tags}
             )
-            and (not asked.passing or all(check.status == PASSING for check in instance.checks))
+            and (not wanted.passing or all(check.status == PASSING for check in instance.checks))
         )
 
     return Items(
-        encode(instance, asked.datacenter) if instance is not None and matches(instance) else None
-        for instance in registry.each_instance(asked.name, checks=checks)
+        encode(instance, wanted.datacenter) if instance is not None and matches(instance) else None
+        for instance in catalog.each_instance(wanted.name, checks=checks)
     )
 
 
-def _service(registry: CatalogReader, asked: CatalogQuery) -> Items:
-    return _instances(registry, asked, instance_json, checks=False)
+def _service(catalog: CatalogReader, wanted: CatalogQuery) -> Items:
+    return _instances(catalog, wanted, instance_json, checks=False)
 
 
-def _health_service(registry: CatalogReader, asked: CatalogQuery) -> Items:
-    return _instances(registry, asked, health_json, checks=True)
+def _health_service(catalog: CatalogReader, wanted: CatalogQuery) -> Items:
+    return _instances(catalog, wanted, health_json, checks=True)
 
 
-def _node(registry: CatalogReader, asked: CatalogQuery) -> Items:
-    node = registry.node(asked.name)
+def _node(catalog: CatalogReader, wanted: CatalogQuery) -> Items:
+    node = catalog.node(wanted.name)
     if node is None:
         return Items((), around=lambda _services: None)
-    node_document = node_json(node, asked.datacenter)
+    node_document = node_json(node, wanted.datacenter)
     services = (
         None if service is None else (service.service_id, service_json(service))
-        for service in registry.each_service(node.name)
+        for service in catalog.each_service(node.name)
     )
     return Items(
         services, named=True, around=lambda services: {"Node": node_document, "Services": services}
     )
 
 
-def _node_services(registry: CatalogReader, asked: CatalogQuery) -> Items:
-    node = registry.node(asked.name)
+def _node_services(catalog: CatalogReader, wanted: CatalogQuery) -> Items:
+    node = catalog.node(wanted.name)
     if node is None:
         return Items((), around=lambda _services: {"Node": None, "Services": None})
-    node_document = node_json(node, asked.datacenter)
+    node_document = node_json(node, wanted.datacenter)
     services = (
         None if service is None else service_json(service)
-        for service in registry.each_service(node.name)
+        for service in catalog.each_service(node.name)
     )
     return Items(
         services, around=lambda services: {"Node": node_document, "Services": services or None}
     )
 
 
-def _checks(registry: CatalogReader, asked: CatalogQuery, checks: Iterable[Check | None]) -> Items:
+def _checks(catalog: CatalogReader, wanted: CatalogQuery, checks: Iterable[Check | None]) -> Items:
     def matches(check: Check) -> bool:
-        return not asked.node_meta or asked.takes(registry.node(check.node))
+        return not wanted.node_meta or wanted.takes(catalog.node(check.node))
 
     return Items(
         check_json(check) if check is not None and matches(check) else None for check in checks
     )
 
 
-def _health_node(registry: CatalogReader, asked: CatalogQuery) -> Items:
-    found = registry.each_check(asked.name)
+def _health_node(catalog: CatalogReader, wanted: CatalogQuery) -> Items:
+    found = catalog.each_check(wanted.name)
     return Items(None if check is None else check_json(check) for check in found)
 
 
-def _health_checks(registry: CatalogReader, asked: CatalogQuery) -> Items:
-    return _checks(registry, asked, registry.each_check_of_service(asked.name))
+def _health_checks(catalog: CatalogReader, wanted: CatalogQuery) -> Items:
+    return _checks(catalog, wanted, catalog.each_check_of_service(wanted.name))
 
 
-def _health_state(registry: CatalogReader, asked: CatalogQuery) -> Items:
-    found = registry.each_check()
-    if asked.name != "any":
-        found = (check if check and check.status == asked.name else None for check in found)
-    return _checks(registry, asked, found)
+def _health_state(catalog: CatalogReader, wanted: CatalogQuery) -> Items:
+    found = catalog.each_check()
+    if wanted.name != "any":
+        found = (check if check and check.status == wanted.name else None for check in found)
+    return _checks(catalog, wanted, found)
 
 
-def _nothing(_registry: CatalogReader, _asked: CatalogQuery) -> Items:
+def _nothing(_catalog: CatalogReader, _wanted: CatalogQuery) -> Items:
     """Return no items, because kvnode has no service mesh."""
     return Items(())
 
 
 def _of(*tables: str) -> Callable[[CatalogReader, CatalogQuery], int]:
-    return lambda registry, _asked: registry.index(*tables)
+    return lambda catalog, _wanted: catalog.index(*tables)
 
 
 def _index_by_meta(*tables: str) -> Callable[[CatalogReader, CatalogQuery], int]:
     """Use the index of the last table, or of all tables if the request filters by node metadata."""
 
-    def index(registry: CatalogReader, asked: CatalogQuery) -> int:
-        return registry.index(*(tables if asked.node_meta else tables[-1:]))
+    def index(catalog: CatalogReader, wanted: CatalogQuery) -> int:
+        return catalog.index(*(tables if wanted.node_meta else tables[-1:]))
 
     return index
 
 
-def _service_index(registry: CatalogReader, asked: CatalogQuery) -> int:
-    return registry.service_index(asked.name)
+def _service_index(catalog: CatalogReader, wanted: CatalogQuery) -> int:
+    return catalog.service_index(wanted.name)
 
 
-def _health_index(registry: CatalogReader, asked: CatalogQuery) -> int:
-    return registry.service_index(asked.name, checks=True)
+def _health_index(catalog: CatalogReader, wanted: CatalogQuery) -> int:
+    return catalog.service_index(wanted.name, checks=True)
 
 
-def _absent_index(registry: CatalogReader, _asked: CatalogQuery) -> int:
+def _absent_index(catalog: CatalogReader, _wanted: CatalogQuery) -> int:
     """Return the index of a query for a service that does not exist."""
-    return registry.index(EXTINCTION_INDEX) or registry.index(NODE_INDEX, SERVICE_INDEX)
+    return catalog.index(EXTINCTION_INDEX) or catalog.index(NODE_INDEX, SERVICE_INDEX)
 
 
-def _node_index(registry: CatalogReader, asked: CatalogQuery) -> int:
-    if registry.node(asked.name) is None:
+def _node_index(catalog: CatalogReader, wanted: CatalogQuery) -> int:
+    if catalog.node(wanted.name) is None:
         return 0
-    return registry.index(NODE_INDEX, SERVICE_INDEX)
+    return catalog.index(NODE_INDEX, SERVICE_INDEX)
 
 
-def _checks_index(registry: CatalogReader, asked: CatalogQuery) -> int:
-    if not asked.node_meta:
-        return registry.index(CHECK_INDEX)
-    return registry.index(f"service.{asked.name}") or registry.index(
+def _checks_index(catalog: CatalogReader, wanted: CatalogQuery) -> int:
+    if not wanted.node_meta:
+        return catalog.index(CHECK_INDEX)
+    return catalog.index(f"service.{wanted.name}") or catalog.index(
         NODE_INDEX, SERVICE_INDEX, CHECK_INDEX
     )
 
 
 def _on(name: str) -> Callable[[CatalogQuery], bytes]:
     key = fold(name)
-    return lambda asked: b"" if asked.node_meta else key
+    return lambda wanted: b"" if wanted.node_meta else key
 
 
-def _on_service(asked: CatalogQuery) -> bytes:
-    return fold(f"service.{asked.name}")
+def _on_service(wanted: CatalogQuery) -> bytes:
+    return fold(f"service.{wanted.name}")
 
 
-def _on_any(_asked: CatalogQuery) -> bytes:
+def _on_any(_wanted: CatalogQuery) -> bytes:
     return b""
 
 
@@ -376,7 +377,7 @@ class CatalogRoutes:
             name, matches = _NO_SUCH_NAME, lambda _item: False
         if _is_cached(kind, options):
             options = options._replace(consistency=Consistency.STALE, effective=b"stale")
-        passing = options.first("passing") if kind.answer is _health_service else None
+        passing = options.first("passing") if kind.select is _health_service else None
         if passing and passing not in TRUE | FALSE:
             raise ApiError(400, "Invalid value for ?passing")
         near = (options.first("near") or "") if _NEAR in kind.parameters else ""
@@ -394,49 +395,51 @@ class CatalogRoutes:
         if options.index:
             key = kind.watch(query)
             has_changed = partial(self._has_changed, query, options.index)
-            watch = WatchCondition(CATALOG_WATCHES, key, not key, has_changed, patient=True)
+            watch = WatchCondition(CATALOG_WATCHES, key, not key, has_changed, recheck=True)
         return Read(options, partial(self._listing, query), watch)
 
     def _has_changed(
-        self, asked: CatalogQuery, index: int, store: ReadableStore, _: object
+        self, wanted: CatalogQuery, index: int, store: ReadableStore, _: object
     ) -> bool:
-        return self._index(asked, store) > index
+        return self._index(wanted, store) > index
 
-    def _index(self, asked: CatalogQuery, store: ReadableStore) -> int:
+    def _index(self, wanted: CatalogQuery, store: ReadableStore) -> int:
         """Return the read's index. It is computed once per store state and shared by all waiting
         queries.
         """
-        cache_key = (asked.kind.index_of, asked.name, asked.node_meta)
-        index: int | None = self._shared.find(store.moment, cache_key)
+        cache_key = (wanted.kind.index_of, wanted.name, wanted.node_meta)
+        index: int | None = self._shared.find(store.data_version, cache_key)
         if index is None:
-            index = asked.kind.index_of(store.registry(), asked)
-            self._shared.keep(store.moment, cache_key, index, 0)
+            index = wanted.kind.index_of(store.catalog(), wanted)
+            self._shared.keep(store.data_version, cache_key, index, 0)
         return index
 
     def _listing(
-        self, asked: CatalogQuery, _store: ReadableStore, view: ReadView, options: QueryOptions
+        self, wanted: CatalogQuery, _store: ReadableStore, view: ReadView, options: QueryOptions
     ) -> Listing:
         filtered = (options.first("filter"), options.first("peer"))
-        cache_key = (asked.kind.answer, asked[1:-1], filtered)
+        cache_key = (wanted.kind.select, wanted[1:-1], filtered)
         head = JSON_TYPE
-        if options.consistency is Consistency.STALE and _is_cached(asked.kind, options):
+        if options.consistency is Consistency.STALE and _is_cached(wanted.kind, options):
             head += b"X-Cache: HIT\r\nAge: %d\r\n" % (view.last_contact_ms // 1000)
         return Listing(
-            Document(cache_key, partial(_read, asked), options.pretty, _moment),
+            Document(cache_key, partial(_read, wanted), options.pretty, _version),
             lambda listed: ReadResult(listed.index, listed.body, head),
         )
 
 
-def _read(asked: CatalogQuery, view: View) -> tuple[int, Items]:
-    catalog = view.registry()
-    items = asked.kind.answer(catalog, asked)
-    if asked.near:  # two passes, so that a long list is still built in small steps
-        first = items.kept(lambda item: _node_of(item) == asked.near)
-        others = asked.kind.answer(catalog, asked).kept(lambda item: _node_of(item) != asked.near)
+def _read(wanted: CatalogQuery, view: View) -> tuple[int, Items]:
+    catalog = view.catalog()
+    items = wanted.kind.select(catalog, wanted)
+    if wanted.near:  # two passes, so that a long list is still built in small steps
+        first = items.kept(lambda item: _node_of(item) == wanted.near)
+        others = wanted.kind.select(catalog, wanted).kept(
+            lambda item: _node_of(item) != wanted.near
+        )
         items = items._replace(each=chain(first.each, others.each))
-    if asked.wanted is not None and asked.kind.answer is not _services:
-        items = items.kept(asked.wanted)
-    return asked.kind.index_of(catalog, asked), items
+    if wanted.matches is not None and wanted.kind.select is not _services:
+        items = items.kept(wanted.matches)
+    return wanted.kind.index_of(catalog, wanted), items
 
 
 def _node_of(item: dict[str, Any]) -> bytes:
@@ -445,7 +448,7 @@ def _node_of(item: dict[str, Any]) -> bytes:
     return fold(node if isinstance(node, str) else node["Node"])
 
 
-_moment: Final = attrgetter("registry_moment")
+_version: Final = attrgetter("catalog_version")
 
 
 def _is_cached(kind: CatalogRead, options: QueryOptions) -> bool:

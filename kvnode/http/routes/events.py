@@ -35,7 +35,7 @@ from kvnode.store.commands.cluster import EventFire, UserEvent
 from kvnode.store.readable import DataVersion, ReadableStore
 from kvnode.store.view import View
 
-STEPS_AT_ONCE: Final = 1000
+INLINE_STEPS_MAX: Final = 1000
 """The number of events, services and matches that are examined synchronously to check a watcher."""
 _STEP_COST: Final = 2000
 """The matching cost that counts as one step, in the unit of ``limits.MATCH_COST``."""
@@ -131,7 +131,7 @@ class EventRoutes:
 
         def has_changed(store: ReadableStore, _: object) -> bool:
             query = self._query(name, store)
-            index = query.index_at_once(store)
+            index = query.index_if_cheap(store)
             if index is None:
                 # Use the index of the last list. If there is none, respond now; the next query will
                 # block.
@@ -140,7 +140,7 @@ class EventRoutes:
 
         # Event indexes are not monotonic, so every change must be checked.
         watch = (
-            WatchCondition(EVENTS, b"", True, has_changed, patient=True) if options.index else None
+            WatchCondition(EVENTS, b"", True, has_changed, recheck=True) if options.index else None
         )
         return Read(options, read, watch)
 
@@ -161,9 +161,9 @@ class _EventQuery:
         """The ID of the newest event, whichever nodes it targets."""
         return self.events[-1].event_id if self.events else ""
 
-    def moment(self, store: ReadableStore) -> DataVersion:
+    def data_version(self, store: ReadableStore) -> DataVersion:
         fired = [event.fired_at for event in store.events()[-1:]]
-        return DataVersion(max([store.registry().newest_index(), *fired]), store.viewer, "events")
+        return DataVersion(max([store.catalog().newest_index(), *fired]), store.viewer, "events")
 
     def begin(self, view: View, _bytes_max: int) -> tuple[Body, Steps[int]]:
         body = Body(sys.maxsize, ARRAY, "")  # the number and size of events are already limited
@@ -179,14 +179,14 @@ class _EventQuery:
 
         return body, steps()
 
-    def index_at_once(self, store: ReadableStore) -> int | None:
+    def index_if_cheap(self, store: ReadableStore) -> int | None:
         """Return the index of the list, or None if computing it takes too many steps."""
         with closing(store.view()) as view:
             steps = _targeting(reversed(self.events), self.node, unfiltered_catalog(view))
             for number, event in enumerate(steps):
                 if event is not None:
                     return _index(event)
-                if number == STEPS_AT_ONCE:
+                if number == INLINE_STEPS_MAX:
                     return None
         return _NO_EVENT
 
@@ -218,7 +218,7 @@ def _document(parts: tuple[str, str, bytes, str, str, str], fired_at: int) -> di
 
 
 def _targeting(
-    events: Iterable[UserEvent], node: str, registry: CatalogReader
+    events: Iterable[UserEvent], node: str, catalog: CatalogReader
 ) -> Iterator[UserEvent | None]:
     """Yield the events whose filters match a node, and None at points where the work may pause."""
     services: dict[str, set[str]] | None = None
@@ -230,15 +230,15 @@ def _targeting(
         filters = (event.service_filter, event.tag_filter) if event.service_filter else ("", "")
         if filters not in matches:
             if services is None:
-                services = yield from _services(node, registry)
+                services = yield from _services(node, catalog)
             matches[filters] = yield from _any_matches(services, *filters)
         yield event if matches[filters] else None
 
 
-def _services(node: str, registry: CatalogReader) -> Steps[dict[str, set[str]]]:
+def _services(node: str, catalog: CatalogReader) -> Steps[dict[str, set[str]]]:
     """Return the names of a node's services, with their tags."""
     found: dict[str, set[str]] = {}
-    for service in registry.each_service(node):
+    for service in catalog.each_service(node):
         if service is not None:
             found.setdefault(service.name, set()).update(service.tags)
         yield
@@ -265,7 +265,7 @@ def _search(source: str, value: str) -> Steps[bool]:
     pattern = parse_pattern(source)
     found = bool(pattern(value))
     cost = pattern.size * _COMPILE_COST + pattern.cost(value)
-    for _ in range(min(cost // _STEP_COST, STEPS_AT_ONCE)):
+    for _ in range(min(cost // _STEP_COST, INLINE_STEPS_MAX)):
         yield
     return found
 

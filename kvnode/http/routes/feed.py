@@ -81,7 +81,7 @@ _CHUNK_BYTES: Final = 256 * 1024
 """The maximum size of one write to the socket."""
 _CACHED_PARTS_MAX: Final = 64
 """The number of encoded history parts that are cached for other feeds at the same position."""
-RESUMED_AT_ONCE: Final = 32
+RESUMES_PER_ITERATION: Final = 32
 """The number of feeds that resume per event-loop iteration."""
 _CONFIRM_S: Final = 1.0
 """Heartbeats within this interval share one leadership confirmation."""
@@ -96,12 +96,12 @@ class ResumePoint(NamedTuple):
     """The point at which a client resumes, parsed from an event ID."""
 
     index: int  # type: ignore[assignment]  # a field, not tuple.index
-    told: int
+    sent: int
     """The number of changes at this index that the client has received, or -1 for all."""
 
     def position(self) -> Position:
         """Return the position to read from, which precedes the index if some of its changes are unsent."""
-        return Position(self.index if self.told < 0 else self.index - 1, None)
+        return Position(self.index if self.sent < 0 else self.index - 1, None)
 
 
 class EncodedChange(NamedTuple):
@@ -114,7 +114,7 @@ class EncodedChange(NamedTuple):
 class HistoryPart(NamedTuple):
     """An encoded part of the history."""
 
-    told: tuple[EncodedChange, ...]
+    sent: tuple[EncodedChange, ...]
     position: Position
     complete: bool
     whole: bool
@@ -135,7 +135,7 @@ class Feeds:
         self._deferred: deque[tuple[asyncio.Future[bool], bool]] = deque()
         """The feeds that resumed after the time budget was used up. They go first."""
         self._is_resuming = False
-        self._share = TimeBudget(budget_table.FEED_S)
+        self._budget = TimeBudget(budget_table.FEED_S)
         self._confirming: asyncio.Future[bool] | None = None
         self._confirmed_s = float("-inf")
         self.parked: dict[Callable[[bool], None], None] = {}
@@ -191,7 +191,7 @@ class Feeds:
         self._woken.append((woken, beat))
         self._resume_soon()
 
-    async def wait_for_turn(self) -> None:
+    async def wait_for_budget(self) -> None:
         """Wait at the back of the queue of feeds, and then until the time budget allows more work."""
         woken: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         self.resume(woken, False)
@@ -200,7 +200,7 @@ class Feeds:
 
     async def wait_for_time(self) -> None:
         """Return immediately if the time budget allows, otherwise in a later event-loop iteration."""
-        while not self._share.has_time():
+        while not self._budget.has_time():
             woken: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
             self._deferred.append((woken, False))
             self._resume_soon()
@@ -213,7 +213,7 @@ class Feeds:
 
     def _resume(self) -> None:
         self._is_resuming = False
-        for _ in range(min(RESUMED_AT_ONCE, len(self._deferred) + len(self._woken))):
+        for _ in range(min(RESUMES_PER_ITERATION, len(self._deferred) + len(self._woken))):
             woken, beat = (self._deferred or self._woken).popleft()
             if not woken.done():
                 woken.set_result(beat)
@@ -324,7 +324,7 @@ class _Feed:
             self.position = Position(store.data_index, None)
             return
         self.position = point.position()
-        if point.told >= 0:
+        if point.sent >= 0:
             self._entry, self._entry_sent = point.index, 0
         if point.index <= store.data_index:
             check_known(store.meta, self.position.index)
@@ -362,7 +362,7 @@ class _Feed:
         else:
             yield self._notice(b"start", self._begins_with_id())
         beat = b""
-        await feeds.wait_for_turn()
+        await feeds.wait_for_budget()
         while True:
             part = self._read()
             if part is None:
@@ -375,7 +375,7 @@ class _Feed:
                 yield data
             self.position = part.position
             if not part.complete:
-                await feeds.wait_for_turn()
+                await feeds.wait_for_budget()
                 continue
             if not ready:
                 ready = True
@@ -386,7 +386,7 @@ class _Feed:
 
     def _begins_with_id(self) -> bool:
         """Whether the start event has an ID. It must not replace an ID from the middle of a log entry."""
-        return self._point is None or self._point.told < 0
+        return self._point is None or self._point.sent < 0
 
     def _read(self) -> HistoryPart | None:
         """Read the next changes, or return None if this node has not reached the feed's position."""
@@ -412,8 +412,8 @@ class _Feed:
         client.
         """
         point = self._point
-        skip = point.told if point is not None and point.told >= 0 else 0
-        changes = self._held + part.told
+        skip = point.sent if point is not None and point.sent >= 0 else 0
+        changes = self._held + part.sent
         is_open = bool(changes) and not part.whole and changes[-1].index == part.position.index
         self._held = changes[-1:] if is_open else ()
         for number, (index, event) in enumerate(changes[:-1] if is_open else changes, 1):
@@ -458,7 +458,7 @@ class _Feed:
                     events.clear()
                     size = 0
                     yield data
-                    await self._feeds.wait_for_turn()
+                    await self._feeds.wait_for_budget()
                     if time() > deadline:
                         raise NotNow(
                             f"the client did not read the initial state within {limit_s:g} s"
@@ -478,7 +478,7 @@ class _Feed:
         feeds = self._feeds
         if feeds.replica.store.data_index > self.position.index:
             # Entries were applied while the client was reading, and a new watcher would miss them.
-            await feeds.wait_for_turn()
+            await feeds.wait_for_budget()
             return b""
         watches = feeds.replica.watches
         loop = asyncio.get_running_loop()
@@ -509,7 +509,7 @@ class _Feed:
             await feeds.wait_for_time()
             return b""
         is_confirmed = await feeds.confirm()
-        await feeds.wait_for_turn()  # all feeds that waited for the confirmation wake together
+        await feeds.wait_for_budget()  # all feeds that waited for the confirmation wake together
         return b"up to date" if is_confirmed else _NO_LEADER
 
 

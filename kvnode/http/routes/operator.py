@@ -363,11 +363,11 @@ def _own_json(document: object) -> Response:
     return Response(200, JSON_TYPE, dump_json(document) + b"\n")
 
 
-def _read_health(request: Request, answer: Callable[[ClusterHealth], Response]) -> Read:
+def _read_health(request: Request, build_response: Callable[[ClusterHealth], Response]) -> Read:
     """Fetch the cluster's health from the leader. ``?stale`` is ignored, because only the leader tracks
     it.
     """
-    call = ReplicaCall(lambda replica, done: replica.health(done), answer)
+    call = ReplicaCall(lambda replica, done: replica.health(done), build_response)
     return Read(request.options.validated().fresh(), lambda *_: call)
 
 
@@ -430,17 +430,17 @@ def _last_index(member: MemberStatus, status: Status) -> int:
 
 
 def _count_usage(view: View) -> tuple[int, Items]:
-    registry = unfiltered_catalog(view)
+    catalog = unfiltered_catalog(view)
     connect = ("connect-native", "connect-proxy", "ingress-gateway", "mesh-gateway",
                "terminating-gateway", "api-gateway")  # fmt: skip
 
     def counts() -> Iterator[tuple[str, Any] | None]:
         nodes = 0
-        for node in registry.each_node():
+        for node in catalog.each_node():
             nodes += node is not None
             yield None
         names: Counter[str] = Counter()
-        for service in registry.each_service():
+        for service in catalog.each_service():
             if service is not None:
                 names[service.name] += 1
             yield None

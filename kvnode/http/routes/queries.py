@@ -189,7 +189,7 @@ class QueryRoutes:
         def each() -> Iterator[Any]:
             near: list[Instance] = []
             others: list[Instance] = []
-            for instance in view.registry().each_instance(selection.service, checks=True):
+            for instance in view.catalog().each_instance(selection.service, checks=True):
                 if instance is not None and selection.takes(instance):
                     (near if instance.node.name == first else others).append(instance)
                 yield None

@@ -121,20 +121,20 @@ class RegistrationRoutes:
     def _local(
         self,
         options: QueryOptions,
-        answer: Callable[[ReadableStore], Response | Write | Listing],
+        respond: Callable[[ReadableStore], Response | Write | Listing],
         watch: WatchCondition | None = None,
     ) -> Read:
         """Read the local state, without a leader, once it includes all writes through this node."""
         local = options._replace(consistency=Consistency.STALE, max_stale_ms=0)
-        return Read(local, partial(self._read_when_current, answer), watch)
+        return Read(local, partial(self._read_when_current, respond), watch)
 
     def _read_when_current(
-        self, answer: Callable[[ReadableStore], Response | Write | Listing],
+        self, respond: Callable[[ReadableStore], Response | Write | Listing],
         store: ReadableStore, _view: ReadView, options: QueryOptions,
     ) -> Response | Write | Read | Listing:  # fmt: skip
         if store.data_index < self._written and options.consistency is Consistency.STALE:
-            return Read(options.fresh(), partial(self._read_when_current, answer))
-        return answer(store)
+            return Read(options.fresh(), partial(self._read_when_current, respond))
+        return respond(store)
 
     def _list(
         self, path: str, document: DocumentBuilder, item: Field, parameter: Parameter
@@ -148,7 +148,7 @@ class RegistrationRoutes:
 
     def _read_document(self, document: DocumentBuilder, item: Field, request: Request) -> Read:
         query = self._parse(item, request)
-        return self._local(request.options, lambda store: document(query, store.registry()))
+        return self._local(request.options, lambda store: document(query, store.catalog()))
 
     def _long_list(self, path: str, members: FieldSource, item: Field) -> Route:
         """Declare a route that returns a JSON object with possibly thousands of fields."""
@@ -161,7 +161,7 @@ class RegistrationRoutes:
 
         def read(view: View) -> tuple[int, Items]:
             items = Items(members(query, view), named=True)
-            return 0, items if query.wanted is None else items.kept(query.wanted)
+            return 0, items if query.matches is None else items.kept(query.matches)
 
         listing = Listing(
             Document((members, options.first("filter")), read, options.pretty),
@@ -190,11 +190,11 @@ class RegistrationRoutes:
         if client_hash:
 
             def has_changed(store: ReadableStore, _: object) -> bool:
-                return agent_lists.hash_differs(query, client_hash, store.registry())
+                return agent_lists.hash_differs(query, client_hash, store.catalog())
 
-            watch = WatchCondition(CATALOG_WATCHES, b"", True, has_changed, patient=True)
+            watch = WatchCondition(CATALOG_WATCHES, b"", True, has_changed, recheck=True)
         return self._local(
-            options, lambda store: agent_lists.service(query, store.registry()), watch
+            options, lambda store: agent_lists.service(query, store.catalog()), watch
         )
 
     # -- writes ---------------------------------------------------------------------------------------

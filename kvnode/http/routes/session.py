@@ -204,8 +204,8 @@ def _list(request: Request, node: str) -> Read:
         )
         return view.meta.session_index, Items(items)
 
-    moment = attrgetter("sessions_moment")
-    listing = Listing(Document(("sessions", node), read, options.pretty, moment))
+    data_version = attrgetter("sessions_version")
+    listing = Listing(Document(("sessions", node), read, options.pretty, data_version))
     return Read(options, lambda *_: listing, _watch("", options))
 
 

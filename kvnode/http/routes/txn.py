@@ -329,9 +329,9 @@ class _Evaluation:
     def __hash__(self) -> int:
         return id(self)
 
-    def moment(self, store: ReadableStore) -> DataVersion:
+    def data_version(self, store: ReadableStore) -> DataVersion:
         """Return the store state that the result depends on."""
-        return store.moment
+        return store.data_version
 
     def begin(self, view: View, _bytes_max: int) -> tuple[Body, Steps[int]]:
         """Start the evaluation. ``txn_read_bytes_max`` applies instead of the size limit for lists."""

@@ -85,26 +85,26 @@ class AiohttpHandler:
         router: Router,
         runner: Runner,
         recorder: RequestCounters,
-        gate: AdmissionControl,
+        admission_control: AdmissionControl,
         clients: ClientLimits | None,
     ) -> None:
         self.settings = settings
         self._router = router
         self._runner = runner
         self._recorder = recorder
-        self._gate = gate
+        self._admission_control = admission_control
         self.clients = clients
         self._perimeter = Perimeter(settings)
         self._configured_headers = header_pairs(configured_head(settings.http_response_headers))
         self._loop = asyncio.get_running_loop()
-        self._streams = Streams(settings, gate)
-        self._uploads = Uploads(settings, gate)
-        self._share = TimeBudget(settings.list_turn_s)
+        self._streams = Streams(settings, admission_control)
+        self._uploads = Uploads(settings, admission_control)
+        self._budget = TimeBudget(settings.list_budget_s)
         self.endings = IoBatcher(self._loop, ENDINGS_MAX)
         """Closes connections in batches, because thousands of clients may disconnect at the same moment."""
         self.arrivals = IoBatcher(self._loop, ARRIVALS_MAX)
         """Starts requests in batches when many arrive at the same moment."""
-        self._arriving = TimeBudget(settings.list_turn_s)
+        self._arriving = TimeBudget(settings.list_budget_s)
         self.closing = False
         """True during shutdown, when every response closes its connection."""
 
@@ -122,7 +122,7 @@ class AiohttpHandler:
         settings = self.settings
         return _Server(
             self,
-            self._gate,
+            self._admission_control,
             access_log=None,
             keepalive_timeout=settings.idle_timeout_s,
             max_line_size=settings.url_bytes_max,
@@ -134,7 +134,7 @@ class AiohttpHandler:
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
         """Handle one request. Errors are returned as responses."""
         started = self._loop.time()
-        admission = self._gate
+        admission = self._admission_control
         close = self.closing
         method = request.method
         label = "overload"
@@ -207,7 +207,7 @@ class AiohttpHandler:
 
     async def _open(self, stream: Stream, *, v1: bool) -> Response | Stream:
         """Return the stream, or an overload error if it is endless and ``streams_max`` is reached."""
-        rejection = self._gate.check_stream_limit() if stream.endless else None
+        rejection = self._admission_control.check_stream_limit() if stream.endless else None
         if rejection is None:
             return stream
         await stream.chunks.aclose()
@@ -244,18 +244,18 @@ class AiohttpHandler:
         """
         if found.route.upload:
             # Authorize before the upload uses disk space.
-            await self._runner.judge(found.route, _to_request(request, found, b""))
+            await self._runner.authorize(found.route, _to_request(request, found, b""))
             async with self._uploads.receive(request) as upload:
                 handler.begin(waits=True)
                 return await self._run(request, found, b"", upload)
         body = await self._read_body(request, found)
-        self._gate.body_bytes += len(body)
+        self._admission_control.body_bytes += len(body)
         try:
             if len(body) > _LONG_BODY_BYTES:
-                await self._share.wait()
+                await self._budget.wait()
             return await self._run(request, found, body)
         finally:
-            self._gate.body_bytes -= len(body)
+            self._admission_control.body_bytes -= len(body)
 
     async def _run(
         self,
@@ -283,7 +283,7 @@ class AiohttpHandler:
         await send_continue(request)
         chunks: list[bytes] = []
         total = 0
-        admission = self._gate
+        admission = self._admission_control
         try:
             with translate_body_errors("stored"):
                 async with asyncio.timeout(settings.receive_timeout_s):
@@ -346,11 +346,15 @@ class AiohttpConnection(web.RequestHandler):
     """A client connection that the aiohttp server handles."""
 
     def __init__(
-        self, app: AiohttpHandler, gate: AdmissionControl, server: web.Server, **settings: Any
+        self,
+        app: AiohttpHandler,
+        admission_control: AdmissionControl,
+        server: web.Server,
+        **settings: Any,
     ) -> None:
         super().__init__(server, **settings)
         self._app = app
-        self._gate = gate
+        self._admission_control = admission_control
         self._limits = app.settings
         self.once = False
         """True if the connection exceeds a connection limit and may send only one request."""
@@ -425,7 +429,7 @@ class AiohttpConnection(web.RequestHandler):
             return False
         # so that connection_lost neither closes it nor releases its per-client count
         self.transport, self.client = None, ""
-        self._gate.connections += 1
+        self._admission_control.connections += 1
         self.connection_lost(None)
         return True
 
@@ -489,7 +493,7 @@ class AiohttpConnection(web.RequestHandler):
     def _release(self, exc: BaseException | None) -> None:
         if self._linger_timer is not None:
             self._linger_timer.cancel()
-        self._gate.clear_slow(self)
+        self._admission_control.clear_slow(self)
         super().connection_lost(exc)
 
     def _head_is_complete(self) -> None:
@@ -530,7 +534,7 @@ class AiohttpConnection(web.RequestHandler):
         if size <= LARGE_RESPONSE_BYTES:
             return await super().finish_response(request, resp, start_time)
         loop = asyncio.get_running_loop()
-        self._gate.mark_slow(self, loop.time(), self.cut)
+        self._admission_control.mark_slow(self, loop.time(), self.cut)
         try:
             async with asyncio.timeout(self._limits.write_timeout_s):
                 return await super().finish_response(request, resp, start_time)
@@ -538,8 +542,8 @@ class AiohttpConnection(web.RequestHandler):
             self.cut()
             return resp, True
         finally:
-            self._gate.clear_slow(self)
-            self._gate.response_bytes -= size
+            self._admission_control.clear_slow(self)
+            self._admission_control.response_bytes -= size
 
     def handle_error(
         self,
@@ -563,21 +567,25 @@ class _Server(web.Server):
     Each connection was counted when it started on the fast path.
     """
 
-    def __init__(self, app: AiohttpHandler, gate: AdmissionControl, **settings: Any) -> None:
+    def __init__(
+        self, app: AiohttpHandler, admission_control: AdmissionControl, **settings: Any
+    ) -> None:
         # A disconnect cancels the handler, which ends a blocking query.
         super().__init__(app.handle, handler_cancellation=True, **settings)
         self._app = app
-        self._gate = gate
+        self._admission_control = admission_control
         self._settings = settings
 
     def __call__(self) -> AiohttpConnection:
-        return AiohttpConnection(self._app, self._gate, self, loop=self._loop, **self._settings)
+        return AiohttpConnection(
+            self._app, self._admission_control, self, loop=self._loop, **self._settings
+        )
 
     def connection_lost(
         self, handler: web.RequestHandler, exc: BaseException | None = None
     ) -> None:
         super().connection_lost(handler, exc)
-        self._gate.connections -= 1
+        self._admission_control.connections -= 1
         assert isinstance(handler, AiohttpConnection), "made by this server"
         if handler.client and self._app.clients is not None:
             self._app.clients.disconnect(handler.client)

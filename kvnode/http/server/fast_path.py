@@ -83,7 +83,7 @@ class FastPathServer:
         router: Router,
         runner: Runner,
         recorder: RequestCounters,
-        gate: AdmissionControl,
+        admission_control: AdmissionControl,
         clients: ClientLimits | None,
         hand_over_to: Callable[[], AiohttpConnection],
     ) -> None:
@@ -94,7 +94,7 @@ class FastPathServer:
         self.router = router
         self.runner = runner
         self.recorder = recorder
-        self.gate = gate
+        self.admission_control = admission_control
         self.clients = clients
         self.hand_over_to = hand_over_to
         self.connections: set[FastPathConnection] = set()
@@ -126,7 +126,7 @@ class FastPathServer:
         for connection in self.connections:
             if connection.deadline <= now:
                 self.batches.add(connection.expire, connection.abort)
-        self.gate.relieve(now)
+        self.admission_control.relieve(now)
         self._sweeper = self._loop.call_later(_SWEEP_S, self._sweep)
 
     def encode(self, response: Response, *, last: bool, with_body: bool = True) -> bytes:
@@ -194,10 +194,10 @@ class FastPathExchange:
     def give_up(self) -> None:
         """Cancel a blocking query after a disconnect. Other operations run to completion."""
         if self.parked is not None and self.response is None:
-            server = self.connection.hub
+            server = self.connection.fast_server
             server.runner.cancel(self.parked)
-            server.gate.leave()
-            server.gate.body_bytes -= self.size
+            server.admission_control.leave()
+            server.admission_control.body_bytes -= self.size
 
     def respond_prettified(self, response: Response) -> None:
         """Accept the response to a ``?pretty`` request."""
@@ -207,8 +207,8 @@ class FastPathExchange:
         """Accept the response. This may be called after the client has disconnected."""
         assert self.response is None, "answered twice"
         connection = self.connection
-        server = connection.hub
-        admission = server.gate
+        server = connection.fast_server
+        admission = server.admission_control
         if len(response.body) > LARGE_RESPONSE_BYTES and not connection.is_lost:
             v1, write = self.label.startswith("/v1/"), self.method != "GET"
             response = errors.admit(response, admission, v1=v1, write=write)
@@ -258,12 +258,12 @@ class FastPathConnection(asyncio.Protocol):
         "_writing_paused",
         "client",
         "deadline",
-        "hub",
+        "fast_server",
         "is_lost",
     )
 
-    def __init__(self, hub: FastPathServer) -> None:
-        self.hub = hub
+    def __init__(self, fast_server: FastPathServer) -> None:
+        self.fast_server = fast_server
         self.deadline = _NEVER
         """The loop time after which ``expire`` is called."""
         self._received = b""
@@ -312,8 +312,8 @@ class FastPathConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Count the connection. If it exceeds a limit, its first request gets an error."""
         self.attach(cast("asyncio.Transport", transport))
-        server = self.hub
-        admission = server.gate
+        server = self.fast_server
+        admission = server.admission_control
         admission.connections += 1
         self._transport.set_write_buffer_limits(high=_WRITE_HIGH_BYTES)
         self._restricted = server.settings.clients_verified and not self._transport.get_extra_info(
@@ -334,8 +334,8 @@ class FastPathConnection(asyncio.Protocol):
     def attach(self, transport: asyncio.Transport) -> None:
         """Start waiting for requests on a transport."""
         self._transport = transport
-        self.hub.connections.add(self)
-        self.deadline = self.hub.time() + self.hub.settings.idle_timeout_s
+        self.fast_server.connections.add(self)
+        self.deadline = self.fast_server.time() + self.fast_server.settings.idle_timeout_s
 
     def connection_lost(self, exc: BaseException | None) -> None:
         """Release the connection. Writes in progress continue, and their responses are discarded."""
@@ -346,19 +346,21 @@ class FastPathConnection(asyncio.Protocol):
                 self._release(exchange.response)
             exchange.give_up()
         self._pending.clear()
-        self.hub.connections.discard(self)
-        self.hub.gate.connections -= 1
-        if self.client and self.hub.clients is not None:
-            self.hub.clients.disconnect(self.client)
-        self.hub.gate.clear_slow(self)
+        self.fast_server.connections.discard(self)
+        self.fast_server.admission_control.connections -= 1
+        if self.client and self.fast_server.clients is not None:
+            self.fast_server.clients.disconnect(self.client)
+        self.fast_server.admission_control.clear_slow(self)
         self._count_received(0)
         self._count_unsent(0)
 
     def data_received(self, data: bytes) -> None:
         """Process received bytes, or defer them to a batch if many connections are active."""
-        server = self.hub
+        server = self.fast_server
         server.polling.asked()
-        is_crowded = server.batches.is_worthwhile or server.gate.requests > _BATCH_THRESHOLD
+        is_crowded = (
+            server.batches.is_worthwhile or server.admission_control.requests > _BATCH_THRESHOLD
+        )
         if is_crowded and not self._received and is_batchable(data):
             self._received = data
             server.batches.add(self._read, self.abort)
@@ -398,28 +400,28 @@ class FastPathConnection(asyncio.Protocol):
         self._eof = True
         if self._pending and all(exchange.parked is not None for exchange in self._pending):
             # A client that half-closes during a blocking query has most likely gone, so close soon.
-            self.deadline = self.hub.time() + LINGER_S
+            self.deadline = self.fast_server.time() + LINGER_S
         if not (self._pending or self._writing_paused or self._leaving):
             # Closing takes 10 µs, and thousands of clients may disconnect at the same moment.
-            self.hub.batches.add(self.finish, self.abort)
+            self.fast_server.batches.add(self.finish, self.abort)
         return not self._leaving
 
     def pause_writing(self) -> None:
         """Apply backpressure: start no further requests while the client does not read."""
         self._writing_paused = True
-        now = self.hub.time()
-        self.deadline = now + self.hub.settings.write_timeout_s
-        self.hub.gate.mark_slow(self, now, self.abort)
+        now = self.fast_server.time()
+        self.deadline = now + self.fast_server.settings.write_timeout_s
+        self.fast_server.admission_control.mark_slow(self, now, self.abort)
         self._count_unsent(self._transport.get_write_buffer_size())
         self._pause_reading()
 
     def resume_writing(self) -> None:
         """Resume after the client has read its responses."""
         self._writing_paused = False
-        self.hub.gate.clear_slow(self)
+        self.fast_server.admission_control.clear_slow(self)
         self._count_unsent(0)
         if not self._leaving:
-            self._advance(self.hub.time())
+            self._advance(self.fast_server.time())
 
     # --- requests --------------------------------------------------------------------------
 
@@ -444,14 +446,14 @@ class FastPathConnection(asyncio.Protocol):
         if self._held or self._buffer:
             self._count_received(len(self._buffer))
         if not self._pending and not self.is_lost:
-            self._advance(self.hub.time(), consumed=True)
+            self._advance(self.fast_server.time(), consumed=True)
 
     def _start_request(self, data: bytes | bytearray, at: int, size: int) -> int:
         """Start the request at offset ``at`` and return its length, or return 0 if it cannot start here
         now.
         """
         pending = self._pending
-        settings = self.hub.settings
+        settings = self.fast_server.settings
         if self._last:
             return 0
         if self._writing_paused or len(pending) >= settings.pipeline_max:
@@ -488,7 +490,7 @@ class FastPathConnection(asyncio.Protocol):
         query = target.partition(b"?")[2]
         if query and query != b"stale" and query != b"consistent":
             route = "/v1/kv/" if target.startswith(kv.V1_PREFIX) else "/kv/"
-            if self.hub.router.query_error(method, route, query):
+            if self.fast_server.router.query_error(method, route, query):
                 return self._leave_to_aiohttp()
         if pending and (method != "GET" or self._write_in_progress):
             self._blocked = True
@@ -509,7 +511,7 @@ class FastPathConnection(asyncio.Protocol):
         start = bytes(data[at : at + _START_BYTES])
         if not any(start.startswith(known) or known.startswith(start) for known in _STARTS):
             return self._leave_to_aiohttp()
-        settings = self.hub.settings
+        settings = self.fast_server.settings
         line_end = data.find(b"\r\n", at)
         if line_end < 0:
             line_end = size - data.endswith(b"\r")
@@ -521,7 +523,7 @@ class FastPathConnection(asyncio.Protocol):
 
     def _admit_part(self, data: bytes | bytearray, at: int) -> int:
         """Wait for the rest of a request, unless too many bytes are buffered already (RC-67)."""
-        admission = self.hub.gate
+        admission = self.fast_server.admission_control
         if admission.body_bytes >= admission.bytes_max:
             overload = admission.refusal()
             if overload is not None and not self._pending:
@@ -545,9 +547,9 @@ class FastPathConnection(asyncio.Protocol):
         self, method: str, label: str, size: int, *, is_last: bool
     ) -> FastPathExchange:
         """Count a complete request and reserve its place in the response order."""
-        server = self.hub
-        server.gate.enter()
-        server.gate.body_bytes += size
+        server = self.fast_server
+        server.admission_control.enter()
+        server.admission_control.body_bytes += size
         exchange = FastPathExchange(self, method, label, size, server.time())
         self._pending.append(exchange)
         self._write_in_progress = method != "GET"
@@ -559,8 +561,8 @@ class FastPathConnection(asyncio.Protocol):
 
     def _begin(self, method: str, target: bytes, body: bytes, facts: ParsedHeaders) -> None:
         """Start a complete request."""
-        server = self.hub
-        admission = server.gate
+        server = self.fast_server
+        admission = server.admission_control
         overload = admission.refusal()
         v1 = target.startswith(kv.V1_PREFIX)
         label, is_last = "/v1/kv/" if v1 else "/kv/", facts.close or overload is not None
@@ -614,25 +616,27 @@ class FastPathConnection(asyncio.Protocol):
             self._release(response)
             last = self._last and not pending
             if len(response.body) > _COPIED_BYTES_MAX:
-                chunks.append(self.hub.encode(response, last=last, with_body=False))
+                chunks.append(self.fast_server.encode(response, last=last, with_body=False))
                 self._send()
                 self._transport.write(b"".join(chunks))
                 self._transport.write(response.body)
                 chunks = []
             else:
-                chunks.append(self.hub.encode(response, last=last))
+                chunks.append(self.fast_server.encode(response, last=last))
         if chunks:
             data = chunks[0] if len(chunks) == 1 else b"".join(chunks)
             size = len(self._outgoing) + len(data)
-            if size <= SMALL_BYTES and self.hub.batches.should_batch(self.hub.gate.requests):
+            if size <= SMALL_BYTES and self.fast_server.batches.should_batch(
+                self.fast_server.admission_control.requests
+            ):
                 if not self._outgoing:
-                    self.hub.batches.add(self._send, self.abort)
+                    self.fast_server.batches.add(self._send, self.abort)
                 self._outgoing += data
             else:
                 self._send()
                 self._transport.write(data)
-                if not self.hub.gate.requests:
-                    self.hub.polling.answered()
+                if not self.fast_server.admission_control.requests:
+                    self.fast_server.polling.answered()
         if self._writing_paused:
             self._count_unsent(self._transport.get_write_buffer_size())
         if not self._consuming:
@@ -672,10 +676,10 @@ class FastPathConnection(asyncio.Protocol):
         if not self._buffer:
             self._receiving = False
             if self._refusal is None:
-                self.deadline = now + self.hub.settings.idle_timeout_s
+                self.deadline = now + self.fast_server.settings.idle_timeout_s
         elif not self._receiving:
             self._receiving = True
-            self.deadline = now + self.hub.settings.receive_timeout_s
+            self.deadline = now + self.fast_server.settings.receive_timeout_s
 
     def _pause_reading(self) -> None:
         if not self._reading_paused and not self._leaving:
@@ -684,19 +688,19 @@ class FastPathConnection(asyncio.Protocol):
 
     def _count_received(self, size: int) -> None:
         """Report the size of the receive buffer to admission control."""
-        self.hub.gate.body_bytes += size - self._held
+        self.fast_server.admission_control.body_bytes += size - self._held
         self._held = size
 
     def _count_unsent(self, size: int) -> None:
         """Report the size of the write buffer to admission control."""
-        self.hub.gate.response_bytes += size - self._owed
+        self.fast_server.admission_control.response_bytes += size - self._owed
         self._owed = size
 
     def _release(self, response: Response) -> None:
         """Release the reservation of a large response that is being written or discarded."""
         size = len(response.body)
         if size > LARGE_RESPONSE_BYTES:
-            self.hub.gate.response_bytes -= size
+            self.fast_server.admission_control.response_bytes -= size
 
     # --- closing ---------------------------------------------------------------------------
 
@@ -710,7 +714,7 @@ class FastPathConnection(asyncio.Protocol):
         self._send()
         if self._writing_paused:
             return  # aiohttp would not know that writing is paused, so wait until the client reads
-        server = self.hub
+        server = self.fast_server
         data = bytes(self._buffer) + self._received
         self._buffer = bytearray()
         self._received = b""
@@ -742,8 +746,8 @@ class FastPathConnection(asyncio.Protocol):
         self._leaving = True
         self._send()
         transport = self._transport
-        transport.write(self.hub.encode(response, last=True))
-        self.deadline = self.hub.time() + LINGER_S
+        transport.write(self.fast_server.encode(response, last=True))
+        self.deadline = self.fast_server.time() + LINGER_S
         if transport.can_write_eof():
             transport.write_eof()
         else:
@@ -767,26 +771,26 @@ class FastPathConnection(asyncio.Protocol):
         """Close once the transport has written everything, or at the latest after the write timeout."""
         self._send()
         self._leaving = True
-        self.deadline = now + self.hub.settings.write_timeout_s
+        self.deadline = now + self.fast_server.settings.write_timeout_s
         self._transport.close()
 
     def expire(self) -> None:
         """Handle a deadline that had passed at the last sweep."""
-        if self._received or self.is_lost or self.deadline > self.hub.time():
+        if self._received or self.is_lost or self.deadline > self.fast_server.time():
             return  # the connection has been active or has closed since then
         if self._leaving or self._writing_paused:
             self.abort()
         elif self._receiving:
             self._reject(SLOW)
         else:
-            self._close_when_sent(self.hub.time())
+            self._close_when_sent(self.fast_server.time())
 
     def finish(self) -> None:
         """Accept no further requests, and close after the pending responses."""
         self._read()
         self._last = True
         if not (self._pending or self._leaving or self.is_lost):
-            self._close_when_sent(self.hub.time())
+            self._close_when_sent(self.fast_server.time())
 
     def abort(self) -> None:
         """Close the connection immediately, discarding buffered data."""

@@ -45,7 +45,7 @@ class IoBatcher:
     def __init__(self, loop: Scheduler, steps_max: int = STEPS_MAX) -> None:
         """Run at most ``steps_max`` steps per iteration."""
         self._loop = loop
-        self._share = TimeBudget(budget_table.IO_BATCH_S, loop)
+        self._budget = TimeBudget(budget_table.IO_BATCH_S, loop)
         self._steps_max = steps_max
         self._steps: deque[_Step] = deque()
         self.is_due = False
@@ -76,7 +76,7 @@ class IoBatcher:
         count = len(steps)
         self.is_worthwhile = count > _FEW
         try:
-            drain(steps, _run_step, self._share.has_time, min(count, self._steps_max), _STRIDE)
+            drain(steps, _run_step, self._budget.has_time, min(count, self._steps_max), _STRIDE)
         finally:  # a failed step must not strand the remaining ones
             self.is_due = bool(steps)
             if steps:

@@ -84,11 +84,11 @@ class ClientLimits:
         now = self._time()
         previous = max(now, self._full_at.pop((client, kind), now))
         full_at = previous + 1 / rate
-        is_over = full_at - now > max(_BURST_S, 1 / rate) + _ROUNDING_S
-        self._full_at[client, kind] = previous if is_over else full_at
+        is_exceeded = full_at - now > max(_BURST_S, 1 / rate) + _ROUNDING_S
+        self._full_at[client, kind] = previous if is_exceeded else full_at
         if len(self._full_at) > _CLIENTS_MAX:
             self._full_at.popitem(last=False)
-        if is_over:
+        if is_exceeded:
             self._exceeded(kind, client)
             if self._mode == "enforcing":
                 raise LimitExceeded(

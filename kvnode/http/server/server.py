@@ -82,7 +82,7 @@ class HttpServer:
         settings = context.settings
         self._settings = settings
         self.recorder = RequestCounters()
-        self.gate = AdmissionControl(
+        self.admission_control = AdmissionControl(
             connections_max=settings.http_connections_max,
             requests_max=settings.requests_max,
             bytes_max=settings.pending_bytes_max,
@@ -93,21 +93,31 @@ class HttpServer:
         loop = asyncio.get_running_loop()
         revocations = None if access is None else Revocations(context.replica, access.token, loop)
         self._blocking = BlockingQueryManager(
-            context.replica, self.gate, lists, turn_s=settings.list_turn_s, revocations=revocations
+            context.replica,
+            self.admission_control,
+            lists,
+            budget_s=settings.list_budget_s,
+            revocations=revocations,
         )
         self._replica, self._access = context.replica, access
         runner = Runner(context.replica, lists, self._blocking, settings, access, revocations)
-        self.registry = build_registry(context, self.recorder, self.gate)
+        self.registry = build_registry(context, self.recorder, self.admission_control)
         self.router = Router(build_routes(context, lists.shared, self.registry, access))
         self.clients = (
             ClientLimits(settings, self.recorder, access) if settings.limits_clients else None
         )
         self._app = AiohttpHandler(
-            settings, self.router, runner, self.recorder, self.gate, self.clients
+            settings, self.router, runner, self.recorder, self.admission_control, self.clients
         )
         self._web_server = self._app.build_server()
-        self._hub = FastPathServer(
-            settings, self.router, runner, self.recorder, self.gate, self.clients, self._web_server
+        self._fast_server = FastPathServer(
+            settings,
+            self.router,
+            runner,
+            self.recorder,
+            self.admission_control,
+            self.clients,
+            self._web_server,
         )
         self._server: PlainListener | TlsListener | None = None
         self._tls, self._tls_refused = context.tls, context.tls_refused
@@ -138,12 +148,12 @@ class HttpServer:
         self._server = await listen(
             host,
             port,
-            self._hub.make_connection,
+            self._fast_server.make_connection,
             self._tls,
             refused=self._tls_refused,
             handshakes_max=self._settings.handshakes_max,
         )
-        self._hub.start()
+        self._fast_server.start()
         if self._access is not None:
             self._access.freshness.start(asyncio.get_running_loop())
 
@@ -151,7 +161,7 @@ class HttpServer:
         """Start draining before a shutdown: keep serving, but close each connection after its next
         response.
         """
-        self._app.closing = self._hub.closing = True
+        self._app.closing = self._fast_server.closing = True
 
     async def close(self) -> None:
         """Stop listening, wait up to half of ``shutdown_s`` for requests in progress, then abort the
@@ -162,16 +172,16 @@ class HttpServer:
         if self._access is not None:
             self._access.freshness.stop()
         self._server.close()
-        if self._hub.closing and self._hub.connections:
+        if self._fast_server.closing and self._fast_server.connections:
             await asyncio.sleep(_IN_FLIGHT_GRACE_S)
         self._app.begin_close()
-        self._hub.begin_close()
+        self._fast_server.begin_close()
         self._blocking.close()
         self._web_server.pre_shutdown()
         deadline = asyncio.get_running_loop().time() + self._settings.shutdown_s / 2
-        await self.gate.wait_idle(self._settings.shutdown_s / 2)
+        await self.admission_control.wait_idle(self._settings.shutdown_s / 2)
         await self._wait_sent(deadline)
-        self._hub.close()
+        self._fast_server.close()
         if isinstance(self._server, TlsListener):
             await self._server.wait_closed()
         await self._web_server.shutdown(timeout=0.1)
@@ -191,4 +201,4 @@ class HttpServer:
     def _unsent_bytes(self) -> int:
         transports = [connection.transport for connection in self._web_server.connections]
         sizes = [one.get_write_buffer_size() for one in transports if one is not None]
-        return self.gate.response_bytes + self._hub.unsent_bytes + sum(sizes)
+        return self.admission_control.response_bytes + self._fast_server.unsent_bytes + sum(sizes)

@@ -29,9 +29,9 @@ _LOG = structlog.get_logger("kvnode.http")
 class Streams:
     """Sends streams, and ends the endless ones on shutdown."""
 
-    def __init__(self, settings: HttpSettings, gate: AdmissionControl) -> None:
+    def __init__(self, settings: HttpSettings, admission_control: AdmissionControl) -> None:
         self._settings = settings
-        self._gate = gate
+        self._admission_control = admission_control
         self._closing = False
         self._endless: set[asyncio.Timeout] = set()
 
@@ -83,7 +83,7 @@ class Streams:
             yield
             return
         scope = asyncio.timeout(0 if self._closing else None)
-        self._gate.begin_stream()
+        self._admission_control.begin_stream()
         try:
             async with scope:
                 self._endless.add(scope)
@@ -93,7 +93,7 @@ class Streams:
                 raise
         finally:
             self._endless.discard(scope)
-            self._gate.end_stream()
+            self._admission_control.end_stream()
 
     async def _write(
         self,
@@ -102,7 +102,7 @@ class Streams:
         chunk: bytes,
         cut: Callable[[], None],
     ) -> None:
-        admission = self._gate
+        admission = self._admission_control
         admission.response_bytes += len(chunk)
         admission.mark_slow(reply, asyncio.get_running_loop().time(), cut)
         try:

@@ -31,9 +31,9 @@ PIECE_BYTES = 1 << 20
 class Uploads:
     """Receives large request bodies, at most ``uploads_max`` at a time."""
 
-    def __init__(self, settings: HttpSettings, gate: AdmissionControl) -> None:
+    def __init__(self, settings: HttpSettings, admission_control: AdmissionControl) -> None:
         self._settings = settings
-        self._gate = gate
+        self._admission_control = admission_control
         self._open = 0
 
     @asynccontextmanager
@@ -66,7 +66,7 @@ class Uploads:
     async def _fill(self, request: web.BaseRequest, file: IO[bytes]) -> int:
         """Copy the body into ``file``, and return its size in bytes."""
         limit = self._settings.upload_bytes_max
-        admission = self._gate
+        admission = self._admission_control
         size = 0
         pieces: list[bytes] = []
         buffered = 0

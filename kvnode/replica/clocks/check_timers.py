@@ -23,9 +23,9 @@ RETRY_S: Final = 1.0
 """The delay before a failed expiry or deregistration is proposed again."""
 UNAPPLIED_S: Final = 0.1
 """The delay before a due check with an unapplied update is evaluated again."""
-WALK_AT_ONCE: Final = 200
+SCAN_BATCH_MAX: Final = 200
 """Checks scanned per tick after a leader change."""
-ENDS_AT_ONCE: Final = 200
+EXPIRY_BATCH_MAX: Final = 200
 """Maximum number of expiries per tick, and of deregistrations per tick."""
 DEREGISTER_MIN_S: Final = 60.0
 """A critical service stays registered for at least this long, whatever its definition says, as in
@@ -70,11 +70,11 @@ class CheckTimers:
         self._walk(None)
 
     def _walk(self, after: Check | None) -> None:
-        page = self._store.registry().checks_after(after, WALK_AT_ONCE)
+        page = self._store.catalog().checks_after(after, SCAN_BATCH_MAX)
         for check in page:
             if check.is_local and (check.definition.ttl_ns or check.definition.deregister_ns):
                 self._set(check, written=False)
-        self._walked = page[-1] if len(page) == WALK_AT_ONCE else None
+        self._walked = page[-1] if len(page) == SCAN_BATCH_MAX else None
 
     def stop(self) -> None:
         """Clear all deadlines."""
@@ -133,7 +133,7 @@ class CheckTimers:
         """Propose the expiries and deregistrations that are due."""
         if self._walked is not None:
             self._walk(self._walked)
-        for key in self._ttl.take_due(self._clock.now, ENDS_AT_ONCE):
+        for key in self._ttl.take_due(self._clock.now, EXPIRY_BATCH_MAX):
             if self._reported_at.get(key, 0) > self._notified_index():
                 # If the update succeeds, it will restart the TTL.
                 self._ttl.set(key, self._clock.now + UNAPPLIED_S)
@@ -143,7 +143,7 @@ class CheckTimers:
                 output = _expired_output(check.output)
                 command = UpdateCheck(check.node, check.check_id, check.type, CRITICAL, output)
                 self._end(self._ttl, key, command)
-        for key in self._critical.take_due(self._clock.now, ENDS_AT_ONCE):
+        for key in self._critical.take_due(self._clock.now, EXPIRY_BATCH_MAX):
             check = self._find(key)
             if check is not None and check.service_id:
                 deregister = Deregister(check.node, check.service_id, if_critical=check.check_id)
@@ -151,7 +151,7 @@ class CheckTimers:
 
     def _find(self, key: bytes) -> Check | None:
         node, _, check_id = key.decode("utf-8", "surrogateescape").partition("\0")
-        return self._store.registry().check(node, check_id)
+        return self._store.catalog().check(node, check_id)
 
     def _end(self, deadlines: Deadlines[bytes], key: bytes, command: Command) -> None:
         def done(succeeded: bool) -> None:

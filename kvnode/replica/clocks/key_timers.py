@@ -16,9 +16,9 @@ from kvnode.store.store import Store
 
 RETRY_S: Final = 1.0
 """The delay before a failed expiry is proposed again."""
-WALK_AT_ONCE: Final = 500
+SCAN_BATCH_MAX: Final = 500
 """Keys scanned per tick after a leader change."""
-EXPIRE_AT_ONCE: Final = 256
+EXPIRY_BATCH_MAX: Final = 256
 """Maximum number of keys expired per tick."""
 KEYS_PER_ENTRY: Final = 64
 """Maximum number of keys per expiry entry, so that the entry is quick to apply."""
@@ -83,7 +83,7 @@ class KeyTimers:
         """Propose the expiries that are due."""
         if self._walked is not None:
             self._walk(self._walked)
-        due = self._deadlines.take_due(self._clock.now, EXPIRE_AT_ONCE)
+        due = self._deadlines.take_due(self._clock.now, EXPIRY_BATCH_MAX)
         for at in range(0, len(due), KEYS_PER_ENTRY):
             self._expire(tuple([(key, self._since[key]) for key in due[at : at + KEYS_PER_ENTRY]]))
 
@@ -101,8 +101,8 @@ class KeyTimers:
                 self._deadlines.retry(key, self._clock.now + RETRY_S)
 
     def _walk(self, after: bytes) -> None:
-        page = self._store.ttls(after=after, limit=WALK_AT_ONCE)
+        page = self._store.ttls(after=after, limit=SCAN_BATCH_MAX)
         for key, since, ttl_ns in page:
             if key not in self._deadlines:
                 self._set(key, since, ttl_ns)
-        self._walked = page[-1][0] if len(page) == WALK_AT_ONCE else None
+        self._walked = page[-1][0] if len(page) == SCAN_BATCH_MAX else None

@@ -84,7 +84,7 @@ class LockDelays:
             return True  # the session has only just ended
         return self._time() - self._times[at] < delay_ns / 1e9
 
-    def judge(self, command: KvLock | Txn | KvPut | Idempotent) -> Result | Command:
+    def check(self, command: KvLock | Txn | KvPut | Idempotent) -> Result | Command:
         """Apply lock-delays to a command that may lock keys, before the leader proposes it.
 
         Returns:

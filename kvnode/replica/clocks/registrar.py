@@ -105,10 +105,10 @@ class Registrar:
         A client of a new cluster may create a session immediately, which requires its node.
         """
         self._has_changed = False
-        registry = self._node.store.registry()
+        catalog = self._node.store.catalog()
         for name, members in self._members().items():
-            if registry.node(name) is None:
-                self._propose(name, self._register(name, members, registry, PASSING))
+            if catalog.node(name) is None:
+                self._propose(name, self._register(name, members, catalog, PASSING))
 
     def run(self) -> None:
         """Reconcile the catalog with the membership, if a round is due."""
@@ -118,7 +118,7 @@ class Registrar:
         if step_s < ROUND_S:
             return
         self._round_at = self._clock.now
-        registry, named = self._node.store.registry(), self._members()
+        catalog, named = self._node.store.catalog(), self._members()
         self._contacts = {name: self._contacts.get(name, _Contact()) for name in named}
         is_reachable = self._node.raft.is_reachable
         for number, (name, members) in enumerate(named.items()):
@@ -126,18 +126,18 @@ class Registrar:
             contact.add(step_s, heard=any(is_reachable(member.node_id) for member in members))
             if contact.heard_s > SETTLED_S and not self._is_due(number, len(named)):
                 continue
-            command = self._register(name, members, registry, self._status(name, registry))
-            if not _is_registered(command, registry):
+            command = self._register(name, members, catalog, self._status(name, catalog))
+            if not _is_registered(command, catalog):
                 self._propose(name, command)
         if self._is_sweeping or self._rounds % SWEEP_ROUNDS == 0:
-            self._sweep(registry, named)
+            self._sweep(catalog, named)
         self._rounds += 1
 
-    def _sweep(self, registry: CatalogReader, named: dict[str, list[Member]]) -> None:
+    def _sweep(self, catalog: CatalogReader, named: dict[str, list[Member]]) -> None:
         """Scan the next page of catalog nodes, and deregister former members."""
-        page = registry.nodes_after(self._swept, SWEEP_PAGE_SIZE)
+        page = catalog.nodes_after(self._swept, SWEEP_PAGE_SIZE)
         former_members = [
-            node.name for node in page if node.name not in named and _is_member(node.name, registry)
+            node.name for node in page if node.name not in named and _is_member(node.name, catalog)
         ]
         for name in former_members:
             self._propose(name, Deregister(name, keeps_unbound=True))
@@ -167,8 +167,8 @@ class Registrar:
             named.setdefault(member.name, []).append(member)
         return named
 
-    def _status(self, name: str, registry: CatalogReader) -> str:
-        check = registry.check(name, MEMBER_CHECK)
+    def _status(self, name: str, catalog: CatalogReader) -> str:
+        check = catalog.check(name, MEMBER_CHECK)
         contact = self._contacts[name]
         if contact.silent_s >= self._node.settings.node_failure_s:
             return CRITICAL
@@ -177,11 +177,11 @@ class Registrar:
         return check.status
 
     def _register(
-        self, name: str, members: list[Member], registry: CatalogReader, status: str
+        self, name: str, members: list[Member], catalog: CatalogReader, status: str
     ) -> Register:
         member = self._preferred_member(members)
         host, port = self._address(member)
-        before = registry.node(name)
+        before = catalog.node(name)
         node = CatalogNode(
             member.node_id,
             name,
@@ -231,15 +231,15 @@ def _service_meta(*, voter: bool) -> tuple[tuple[str, str], ...]:
     return (("non_voter", "false" if voter else "true"), ("raft_version", "3"))
 
 
-def _is_registered(command: Register, registry: CatalogReader) -> bool:
+def _is_registered(command: Register, catalog: CatalogReader) -> bool:
     """Whether the catalog already contains everything that the command would register."""
     node, service, check = command.record, command.service, command.checks[0]
     assert node is not None
     assert service is not None
     return (
-        _same(registry.node(command.node), node)
-        and _same(registry.service(command.node, service.service_id), service)
-        and _same(registry.check(command.node, check.check_id), check)
+        _same(catalog.node(command.node), node)
+        and _same(catalog.service(command.node, service.service_id), service)
+        and _same(catalog.check(command.node, check.check_id), check)
     )
 
 
@@ -249,7 +249,7 @@ def _same(
     return found is not None and found._replace(create_index=0, modify_index=0) == wanted
 
 
-def _is_member(name: str, registry: CatalogReader) -> bool:
+def _is_member(name: str, catalog: CatalogReader) -> bool:
     """Whether a catalog node was registered as a member. Nodes registered by clients lack this check."""
-    check = registry.check(name, MEMBER_CHECK)
+    check = catalog.check(name, MEMBER_CHECK)
     return check is not None and check.is_local

@@ -20,9 +20,9 @@ NODE_CHECK: Final = "serfHealth"
 FACTOR: Final = 2
 RETRY_S: Final = 1.0
 """The delay before a failed expiry is proposed again."""
-WALK_AT_ONCE: Final = 200
-ENDS_AT_ONCE: Final = 200
-"""Maximum number of sessions expired per tick. ``WALK_AT_ONCE`` limits the sessions scanned per tick."""
+SCAN_BATCH_MAX: Final = 200
+EXPIRY_BATCH_MAX: Final = 200
+"""Maximum number of sessions expired per tick. ``SCAN_BATCH_MAX`` limits the sessions scanned per tick."""
 
 
 class SessionTimers:
@@ -98,7 +98,7 @@ class SessionTimers:
         """Propose the expiries that are due."""
         if self._walked is not None:
             self._walk(self._walked)
-        for session_id in self._deadlines.take_due(self._clock.now, ENDS_AT_ONCE):
+        for session_id in self._deadlines.take_due(self._clock.now, EXPIRY_BATCH_MAX):
             self._end(session_id)
 
     def _due(self, session: Session) -> float | None:
@@ -111,8 +111,8 @@ class SessionTimers:
         return NODE_CHECK in session.node_checks and not self._is_member(session.node)
 
     def _walk(self, after: str) -> None:
-        page = self._store.sessions(after=after, limit=WALK_AT_ONCE)
+        page = self._store.sessions(after=after, limit=SCAN_BATCH_MAX)
         for session in page:
             if session.session_id not in self._deadlines or self._is_orphan(session):
                 self.renew(session.session_id)
-        self._walked = page[-1].session_id if len(page) == WALK_AT_ONCE else None
+        self._walked = page[-1].session_id if len(page) == SCAN_BATCH_MAX else None

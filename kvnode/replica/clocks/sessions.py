@@ -94,7 +94,7 @@ class SessionManager:
         node = self._node
         return (
             name in self._names
-            or node.store.registry().node(name) is not None
+            or node.store.catalog().node(name) is not None
             or node.scheduler.time() < self._foreign_until
         )
 

@@ -24,7 +24,7 @@ from kvnode.replica.node import NodeContext
 
 CANDIDATES_MAX = 16
 KNOWN_MAX = 1024
-SEEN_LATELY_MAX = 16
+RECENTLY_SEEN_MAX = 16
 
 
 def host_label(address: str) -> str:
@@ -55,8 +55,8 @@ class AddressBook:
 
     def learn_address(self, node_id: NodeId, boot: int, address: str) -> bool:
         """Record an address relayed by another node, and return whether it is newer than the known one."""
-        heard, relayed = self._heard.get(node_id), self._relayed.get(node_id)
-        if (heard is not None and heard.boot >= boot) or (
+        direct, relayed = self._heard.get(node_id), self._relayed.get(node_id)
+        if (direct is not None and direct.boot >= boot) or (
             relayed is not None and relayed[0] >= boot
         ):
             return False
@@ -74,7 +74,7 @@ class AddressBook:
         membership.
         """
         hellos = (hello for hello in reversed(self._heard.values()) if hello.cluster_id)
-        last = islice(hellos, SEEN_LATELY_MAX)
+        last = islice(hellos, RECENTLY_SEEN_MAX)
         return frozenset(hello.node_id for hello in last if hello.cluster_id == cluster_id)
 
     def address(self, member: Member) -> str:

@@ -63,7 +63,7 @@ class Admission:
             forwarded = list(payload)
             if leader is not None and leader.level >= LEVELS["join_hop with a version"]:
                 forwarded = [*request.member, *request[1:]]
-            self._leadership.ask("join_hop", forwarded, done)
+            self._leadership.request("join_hop", forwarded, done)
 
     def serve_join_hop(self, _sender: Hello, payload: Any, done: Done[Any]) -> None:
         """Handle a join request forwarded by a follower."""

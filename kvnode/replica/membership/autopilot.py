@@ -114,10 +114,10 @@ class Autopilot:
 
     # -- requests -------------------------------------------------------------------------------------
 
-    def ask(self, done: Done[ClusterHealth]) -> None:
+    def query(self, done: Done[ClusterHealth]) -> None:
         """Get the cluster's health from the leader. Works on any node."""
         if self._node.is_leader:
-            self._node.scheduler.call_soon(done, self.judge(), None)
+            self._node.scheduler.call_soon(done, self.evaluate(), None)
             return
 
         def on_response(value: Any, error: KvnodeError | None) -> None:
@@ -129,13 +129,13 @@ class Autopilot:
             except RemoteProtocolError as failure:
                 done(None, failure)
 
-        self._leadership.ask("health", None, on_response)
+        self._leadership.request("health", None, on_response)
 
     def serve_health(self, _sender: Hello, _payload: Any, done: Done[Any]) -> None:
         """Handle a member's request for the cluster's health."""
-        done(encode_health(self.judge()), None)
+        done(encode_health(self.evaluate()), None)
 
-    def judge(self) -> ClusterHealth:
+    def evaluate(self) -> ClusterHealth:
         """Leader: return the health of all members, including this node."""
         now, parameters = self._node.scheduler.time(), autopilot_configuration(self._node)
         members = self._node.raft.membership.members

@@ -78,8 +78,8 @@ class Departure:
         self._drain: Drain = drain_nothing
         self._scale: Scale | None = None
         self._scale_at = 0.0
-        self._asking_scale = False
-        self._asking_removal = False
+        self._is_querying_scale = False
+        self._is_requesting_removal = False
         self._wait_max_s = 0.0
         self._waited_s = 0.0
         """Time spent waiting for the other voters to have a quorum."""
@@ -123,19 +123,19 @@ class Departure:
     # -- checking for a scale-down ------------------------------------------------------------------
 
     def _fetch_scale(self) -> None:
-        if not self._scaling.is_on or not self._node.cluster_id or self._asking_scale:
+        if not self._scaling.is_on or not self._node.cluster_id or self._is_querying_scale:
             return
-        self._asking_scale = True
+        self._is_querying_scale = True
 
         def on_scale(scale: Scale | None, _error: KvnodeError | None) -> None:
-            self._asking_scale = False
+            self._is_querying_scale = False
             self._scale, self._scale_at = scale, self._node.scheduler.time()
 
-        self._scaling.ask(on_scale)
+        self._scaling.query(on_scale)
 
     def _await_scale(self, known_by: float) -> None:
         node, now = self._node, self._node.scheduler.time()
-        if self._asking_scale and now < known_by and not node.stopped:
+        if self._is_querying_scale and now < known_by and not node.stopped:
             node.scheduler.call_later(node.settings.tick_s, self._await_scale, known_by)
         else:
             self._await_majority(now, now)
@@ -167,7 +167,7 @@ class Departure:
             return
         if self._waited_s >= settle_s and missing and missing != self._awaited:
             self._report_missing(missing)
-        self._quorum.ask()
+        self._quorum.start()
         node.scheduler.call_later(node.settings.tick_s, self._await_majority, began, clear_since)
 
     def _report_missing(self, missing: list[str]) -> None:
@@ -228,7 +228,7 @@ class Departure:
         self._was_surplus |= self._is_surplus
         # If the size cannot be read, neither request the removal nor give up on it.
         wanted_again = self._scale is not None and not self._is_surplus
-        should_wait = self._asking_scale or (self._was_surplus and not wanted_again)
+        should_wait = self._is_querying_scale or (self._was_surplus and not wanted_again)
         if node.stopped or self._removal.is_stored or not should_wait or now >= deadline:
             if should_wait and not self._removal.is_stored:
                 node.trace("removal_not_reached", {"reason": node.reason})
@@ -238,16 +238,16 @@ class Departure:
             self._transfer()
         elif self._scaling.is_on and now - self._scale_at >= SCALE_AGE_S:
             self._fetch_scale()
-        elif self._is_surplus and not self._asking_removal and not self._removal.is_known:
+        elif self._is_surplus and not self._is_requesting_removal and not self._removal.is_known:
             self._request_removal()
         node.scheduler.call_later(REMOVAL_PAUSE_S, self._await_removal, deadline)
 
     def _request_removal(self) -> None:
         node = self._node
-        self._asking_removal = True
+        self._is_requesting_removal = True
 
         def on_response(_value: Any, error: KvnodeError | None) -> None:
-            self._asking_removal = False
+            self._is_requesting_removal = False
             if error is None:
                 self._removal.removed(node.cluster_id)
             elif not node.stopped and not self._removal.is_known:

@@ -44,7 +44,7 @@ class Formation:
         node: NodeContext,
         book: AddressBook,
         peers: PeerFinder,
-        invitations: ManualJoins,
+        manual_joins: ManualJoins,
         *,
         discover: Callable[[Done[list[str]]], None],
         tried: Callable[[str, str], None],
@@ -56,7 +56,7 @@ class Formation:
             node: This node.
             book: Holds the latest addresses from discovery.
             peers: Refreshed when this node's pledge or cluster changes.
-            invitations: Additional addresses to try.
+            manual_joins: Additional addresses to try.
             discover: Fetches addresses from discovery.
             tried: Receives each contacted address and its error message, which is empty on success.
             write_first: Writes the first entries of a new cluster, then calls back.
@@ -64,7 +64,7 @@ class Formation:
         self._node = node
         self._book = book
         self._peers = peers
-        self._invitations = invitations
+        self._manual_joins = manual_joins
         self._discover = discover
         self._tried = tried
         self._write_first = write_first
@@ -104,7 +104,7 @@ class Formation:
             self._start_round()
 
     @property
-    def _is_over(self) -> bool:
+    def _is_finished(self) -> bool:
         return self._adopting or bool(self._node.cluster_id) or self._node.stopped
 
     def _wait(self, reason: str = "") -> None:
@@ -118,12 +118,12 @@ class Formation:
     # -- a round --------------------------------------------------------------------------------------
 
     def _start_round(self) -> None:
-        if self._busy or self._is_over:
+        if self._busy or self._is_finished:
             return
         self._busy = True
         if self._node.settings.has_discovery:
             self._discover(self._discovered)
-        elif self._invitations.addresses:
+        elif self._manual_joins.addresses:
             self._discovered([], None)
         else:
             self._decide([], asked=0)
@@ -136,7 +136,7 @@ class Formation:
             self._book.seeds = list(wanted)
         pledge = own_pledge(self._node)
         pledged = [member.address for member in pledge.members] if pledge is not None else []
-        wanted = list(dict.fromkeys((*wanted, *self._invitations.addresses, *pledged)))
+        wanted = list(dict.fromkeys((*wanted, *self._manual_joins.addresses, *pledged)))
         if not wanted:
             self._wait("" if error is not None else "discovery returned no addresses yet")
             return
@@ -166,7 +166,7 @@ class Formation:
 
     def _decide(self, answers: list[WhoResponse], asked: int) -> None:
         """Join, bootstrap or wait, once every address has responded or failed."""
-        if self._is_over:
+        if self._is_finished:
             return
         own, settings = self._node.own_member(), self._node.settings
         pledge = own_pledge(self._node)
@@ -185,7 +185,7 @@ class Formation:
             else:
                 self._wait(f"pledged to a cluster that {pledge.bootstrapper_name} is bootstrapping")
         elif not settings.bootstrap_expect:
-            reason = settings.founding_ruled_out or "not configured to bootstrap one"
+            reason = settings.no_bootstrap_reason or "not configured to bootstrap one"
             self._wait(f"no cluster found among {asked} addresses; {reason}")
         else:
             found = initial_members(own, settings.bootstrap_expect, answers)
@@ -280,7 +280,7 @@ class Formation:
 
         def on_response(value: tuple[Hello, Any] | None, error: KvnodeError | None) -> None:
             self._joining = False
-            if self._is_over:
+            if self._is_finished:
                 return
             if value is not None and value[0].cluster_id == hello.cluster_id:
                 self._adopt(hello.cluster_id)

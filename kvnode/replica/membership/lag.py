@@ -82,7 +82,7 @@ class LagMonitor:
         self._is_copying_to = is_copying_to
         self.start_index = Index(0)
         """The applied index when this node first caught up with a leader after startup; 0 until then."""
-        self._asking = False
+        self._is_querying = False
         self._own = Lag()
         self._members: dict[NodeId, Lag] = {}
         self._ticks = 0
@@ -91,12 +91,12 @@ class LagMonitor:
 
     def learn_start(self) -> None:
         """Set ``start_index`` with one consistent read after startup. Readiness depends on it."""
-        if self.start_index or self._asking or self._node.raft.leader_id is None:
+        if self.start_index or self._is_querying or self._node.raft.leader_id is None:
             return
-        self._asking = True
+        self._is_querying = True
 
         def on_read(view: ReadView | None, _error: KvnodeError | None) -> None:
-            self._asking = False
+            self._is_querying = False
             if view is not None:
                 self.start_index = Index(max(1, self._node.store.applied_index))
 

@@ -16,7 +16,7 @@ class Leadership:
     def __init__(self, node: NodeContext) -> None:
         self._node = node
 
-    def ask(self, method: str, payload: Any, done: Done[Any]) -> None:
+    def request(self, method: str, payload: Any, done: Done[Any]) -> None:
         """Send a request from a follower to the leader. Fails with ``NoLeader`` if none is known."""
         node = self._node
         leader = node.raft.leader_id
@@ -30,7 +30,7 @@ class Leadership:
         if self._node.is_leader:
             self.transfer_here(target, done)
         else:
-            self.ask("transfer", target or "", done)
+            self.request("transfer", target or "", done)
 
     def transfer_here(self, target: NodeId | None, done: Done[Any]) -> None:
         """Leader: transfer leadership, and call ``done`` with the new leader's id once it is known.

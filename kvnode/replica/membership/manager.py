@@ -193,10 +193,10 @@ class MembershipManager:
             if error is not None:
                 done(None, error)
             else:
-                self._leadership.ask("remove", payload, done)
+                self._leadership.request("remove", payload, done)
 
         if not node.is_leader:
-            self._leadership.ask("remove", payload, done)
+            self._leadership.request("remove", payload, done)
         elif node_id == node.raft.id and len(node.raft.membership.voters) > 1:
             self._leadership.transfer_here(None, on_transferred)
         else:
@@ -231,10 +231,10 @@ class MembershipManager:
             self._remove_when_safe(node_id, ban_s, raft.ticks, done)
 
     def _remove_when_safe(
-        self, node_id: NodeId, ban_s: int, asked_at: int, done: Done[Any]
+        self, node_id: NodeId, ban_s: int, queried_at: int, done: Done[Any]
     ) -> None:
         """Remove a member once a majority of the remaining voters has responded since tick
-        ``asked_at``.
+        ``queried_at``.
 
         The core's check trusts every voter heard from within an election timeout. When several nodes
         stop together, it could count one that has just died, and the change would never be committed.
@@ -252,15 +252,15 @@ class MembershipManager:
         if (
             unchanged
             or not remaining.voters
-            or has_majority(remaining.voters, raft.heard_since(asked_at))
+            or has_majority(remaining.voters, raft.heard_since(queried_at))
         ):
             self._change("member_removed", node_id, remaining, done)
-        elif raft.ticks - asked_at > node.settings.election_ticks:
+        elif raft.ticks - queried_at > node.settings.election_ticks:
             message = "a majority of the remaining voters is not responding"
             done(None, MembershipRefused(message))
         else:
             retry = self._remove_when_safe
-            node.scheduler.call_later(node.settings.tick_s, retry, node_id, ban_s, asked_at, done)
+            node.scheduler.call_later(node.settings.tick_s, retry, node_id, ban_s, queried_at, done)
 
     def remove_lost(
         self, event: str, node_id: NodeId, about: dict[str, Any], done: Done[Any]
@@ -286,7 +286,7 @@ class MembershipManager:
         """
         node, raft = self._node, self._node.raft
         if not node.is_leader:
-            self._leadership.ask("force_leave", name, done)
+            self._leadership.request("force_leave", name, done)
             return
         found = [m.node_id for m in raft.membership.members if name in (m.name, m.node_id)]
         unreachable = [node_id for node_id in found if not raft.is_reachable(node_id)]

@@ -147,8 +147,11 @@ def serve_where(book: AddressBook, _sender: Hello, payload: Any, done: Done[Any]
     ):
         done(None, RemoteProtocolError("malformed address request"))
         return
-    heard = [book.hello_of(NodeId(node)) for node in payload]
-    done([[hello.node_id, hello.boot, hello.address] for hello in heard if hello is not None], None)
+    hellos = [book.hello_of(NodeId(node)) for node in payload]
+    done(
+        [[hello.node_id, hello.boot, hello.address] for hello in hellos if hello is not None],
+        None,
+    )
 
 
 def _learn_addresses(book: AddressBook, asked: list[NodeId], answer: Any) -> bool:

@@ -32,27 +32,27 @@ class QuorumCheck:
         self,
         node: NodeContext,
         book: AddressBook,
-        ask_health: Callable[[Done[ClusterHealth]], None],
+        query_health: Callable[[Done[ClusterHealth]], None],
     ) -> None:
         self._node = node
         self._book = book
-        self._ask_health = ask_health
-        self._asking = False
+        self._query_health = query_health
+        self._is_querying = False
         self._healthy: frozenset[NodeId] = frozenset()
         """The healthy voters in the leader's latest report; empty while there is no leader."""
 
-    def ask(self) -> None:
+    def start(self) -> None:
         """Request a health report from the leader. ``missing`` uses the latest response."""
-        if self._asking:
+        if self._is_querying:
             return
-        self._asking = True
+        self._is_querying = True
 
         def on_response(health: ClusterHealth | None, _error: KvnodeError | None) -> None:
-            self._asking = False
+            self._is_querying = False
             servers = health.servers if health is not None else ()
             self._healthy = frozenset(s.node_id for s in servers if s.healthy and s.voter)
 
-        self._ask_health(on_response)
+        self._query_health(on_response)
 
     @property
     def is_possible(self) -> bool:

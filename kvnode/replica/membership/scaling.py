@@ -31,8 +31,8 @@ class Scaling:
         self._node = node
         self._manager = manager
         self._source = source
-        self._asked_at = -math.inf
-        self._asking = False
+        self._queried_at = -math.inf
+        self._is_querying = False
         self.problem = ""
         """Why the size is unknown, as a message for operators; empty if it is known."""
 
@@ -41,7 +41,7 @@ class Scaling:
         """Whether this node can query its StatefulSet."""
         return self._source is not None
 
-    def ask(self, done: Done[Scale]) -> None:
+    def query(self, done: Done[Scale]) -> None:
         """Fetch the StatefulSet's desired size. Requires ``is_on``."""
         assert self._source is not None, "scaling is disabled"
         self._source(lambda scale, error: self._on_scale(scale, error, done))
@@ -64,14 +64,16 @@ class Scaling:
         """Fetch the size if it is due, and remove dead members that were scaled away. Runs about once a
         second.
         """
-        if self._source is None or self._asking:
+        if self._source is None or self._is_querying:
             return
         settings = self._node.settings
         busy = bool(self._unreachable_members() or self.problem)
-        if now - self._asked_at >= (settings.scale_interval_s if busy else settings.scale_check_s):
-            self._asked_at = now
-            self._asking = True
-            self.ask(self._remove_surplus)
+        if now - self._queried_at >= (
+            settings.scale_interval_s if busy else settings.scale_check_s
+        ):
+            self._queried_at = now
+            self._is_querying = True
+            self.query(self._remove_surplus)
 
     def _unreachable_members(self) -> list[Member]:
         """Return the members that have been unreachable for the grace period; empty on a non-leader."""
@@ -85,7 +87,7 @@ class Scaling:
 
     def _remove_surplus(self, scale: Scale | None, _error: KvnodeError | None) -> None:
         """Remove one unreachable member that is outside the freshly fetched ``scale``."""
-        self._asking = False
+        self._is_querying = False
         if scale is None:
             return
         surplus = [m for m in self._unreachable_members() if scale.is_surplus(m.name)]
@@ -102,4 +104,4 @@ class Scaling:
 
     def _removed(self, _value: Any, error: KvnodeError | None) -> None:
         if error is None:
-            self._asked_at = -math.inf  # check for another one in the next run
+            self._queried_at = -math.inf  # check for another one in the next run

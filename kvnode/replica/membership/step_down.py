@@ -20,8 +20,8 @@ from kvnode.replica.membership.slow_disk import SlowDiskDetector
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.service import LEVELS
 
-ASK_S: Final = 2.0
-"""Seconds between two rounds of ``has_room`` requests, and before the first one. If all volumes fill at
+POLL_INTERVAL_S: Final = 2.0
+"""Seconds between two rounds of ``has_space`` requests, and before the first one. If all volumes fill at
 the same rate, this gives the other voters time to notice that theirs are nearly full too.
 """
 COOLDOWN_S: Final = 60.0
@@ -38,7 +38,7 @@ class StepDownMonitor:
         self._book = book
         self._leadership = leadership
         self.slow_disk = SlowDiskDetector(node)
-        self._ask_at: float | None = None
+        self._poll_at: float | None = None
         self._cooldown_s = COOLDOWN_S
         self._cooldown_until = float("-inf")
 
@@ -57,22 +57,24 @@ class StepDownMonitor:
         """Ask the candidates whether they have free space, if there are any and a round is due."""
         candidates = self._candidates()
         if not candidates:
-            self._ask_at = None
-        elif self._ask_at is None:
-            self._ask_at = now + ASK_S
-        elif now >= self._ask_at:
-            self._ask_at = now + ASK_S
+            self._poll_at = None
+        elif self._poll_at is None:
+            self._poll_at = now + POLL_INTERVAL_S
+        elif now >= self._poll_at:
+            self._poll_at = now + POLL_INTERVAL_S
             for voter in sorted(candidates & self._node.raft.reachable()):
                 hello = self._book.hello_of(voter)
                 if hello is not None and hello.level >= LEVELS["has_room"]:
                     on_response = partial(self._on_response, voter)
-                    self._node.transport.request(voter, "has_room", None, ASK_S, on_response)
+                    self._node.transport.request(
+                        voter, "has_room", None, POLL_INTERVAL_S, on_response
+                    )
 
-    def _on_response(self, voter: NodeId, has_room: Any, _error: KvnodeError | None) -> None:
+    def _on_response(self, voter: NodeId, has_space: Any, _error: KvnodeError | None) -> None:
         """Transfer leadership to the first candidate that has free space and all committed entries."""
         node, raft = self._node, self._node.raft
         if (
-            has_room is not True
+            has_space is not True
             or voter not in self._candidates()
             or raft.match_index(voter) < raft.log.commit_index
         ):
@@ -86,6 +88,6 @@ class StepDownMonitor:
             self._cooldown_s = min(2 * self._cooldown_s, COOLDOWN_MAX_S)
         self._leadership.transfer_here(voter, lambda _leader, _error: None)
 
-    def serve_has_room(self, _sender: Hello, _payload: Any, done: Done[Any]) -> None:
-        """Handle ``has_room``: report whether this node would accept writes that add data."""
+    def serve_has_space(self, _sender: Hello, _payload: Any, done: Done[Any]) -> None:
+        """Handle ``has_space``: report whether this node would accept writes that add data."""
         done(not self._node.write_refusal, None)

@@ -207,7 +207,7 @@ class Upgrade:
         else:
             node.scheduler.call_soon(done, level, None)
 
-    def ask(self, done: Done[UpgradeStatus]) -> None:
+    def query(self, done: Done[UpgradeStatus]) -> None:
         """Get the upgrade status from the leader, or locally if there is no leader or it is too old.
 
         Errors are those of any request to the leader.
@@ -226,7 +226,7 @@ class Upgrade:
                     malformed = RemoteProtocolError("malformed upgrade status from the leader")
                     done(None, error or malformed)
 
-        self._leadership.ask("upgrade", None, on_response)
+        self._leadership.request("upgrade", None, on_response)
 
     def serve_upgrade(self, _sender: Hello, _payload: Any, done: Done[Any]) -> None:
         """Handle a member's request for the upgrade status."""

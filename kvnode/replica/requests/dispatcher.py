@@ -111,7 +111,7 @@ class Dispatcher:
         self._forwarder = forwarder
         self._deletions = deletions
         self._refusal = refusal
-        self._judge_lock = check_lock
+        self._check_lock = check_lock
         self._is_overloaded = is_overloaded
         self._has_lease = has_lease
         self.on_report: Callable[[Command, int], None] = lambda _command, _index: None
@@ -119,7 +119,7 @@ class Dispatcher:
         self._growth = GrowthGuard(node.store)
         self._writes = _Arrivals(node)
         self._reads = _Arrivals(node)
-        self._answers = WorkQueue(node.settings.reads_budget_s, node.scheduler)
+        self._responses = WorkQueue(node.settings.reads_budget_s, node.scheduler)
         self._long: list[tuple[int, int]] = []
         """The log index and weight of each long write that may still be unapplied."""
 
@@ -291,7 +291,7 @@ class Dispatcher:
                 continue
             inner = without_permit(command)
             if isinstance(inner, (KvLock, Txn, KvPut, Idempotent)):
-                checked = self._judge_lock(inner)
+                checked = self._check_lock(inner)
                 if isinstance(checked, Result):
                     pending.finish(request, checked)
                     continue
@@ -366,7 +366,7 @@ class Dispatcher:
         """Complete the reads whose read index has been applied."""
         reads = self._pending.take_readable(Index(self._node.store.applied_index))
         if reads:
-            self._answers.begin(self._completing_reads(reads))
+            self._responses.begin(self._completing_reads(reads))
 
     def _completing_reads(self, reads: list[ReadRequest]) -> Steps[None]:
         for number, read in enumerate(reads):

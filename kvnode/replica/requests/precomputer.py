@@ -31,7 +31,7 @@ class Precomputer:
         self._term = Term(0)
         """The term of the latest request. A new leader invalidates the reserved index."""
         self._at_worker: PrecomputedEntry | None = None
-        self._asked: tuple[Index, Done[Any]] | None = None
+        self._waiting_request: tuple[Index, Done[Any]] | None = None
         """The index that the leader asked for, and the callback to invoke once it is precomputed."""
 
     def prepare(self, command: Command, at: Index) -> None:
@@ -63,10 +63,10 @@ class Precomputer:
     def _precompute_for_leader(self, command: Command, at: Index, done: Done[Any]) -> None:
         self._respond_to_leader()
         self.prepare(command, at)
-        self._asked = at, done
+        self._waiting_request = at, done
 
     def _respond_to_leader(self) -> None:
-        request, self._asked = self._asked, None
+        request, self._waiting_request = self._waiting_request, None
         if request is not None:
             request[1](None, None)
 
@@ -93,7 +93,7 @@ class Precomputer:
             MustStop: As for ``Store.apply_batch``.
         """
         node, store = self._node, self._node.store
-        if self._asked is not None and not self.is_working(self._asked[0]):
+        if self._waiting_request is not None and not self.is_working(self._waiting_request[0]):
             self._respond_to_leader()
         if self._is_applying():
             return

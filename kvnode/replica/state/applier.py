@@ -32,15 +32,15 @@ from kvnode.store.engine import Engine
 from kvnode.store.precompute import precomputable_parts
 from kvnode.store.results import Result
 
-ENTRIES_AT_ONCE: Final = 256
+BATCH_ENTRIES_MAX: Final = 256
 """Maximum number of entries per atomic batch. This many short entries take a few milliseconds."""
 
-BYTES_AT_ONCE: Final = 16 * 1024
+BATCH_BYTES_MAX: Final = 16 * 1024
 """Maximum size of the entries in a batch. RocksDB writes a batch in one step at a fixed cost per key:
 64 KiB of transactions with short operations take 7 to 15 ms.
 """
 
-ROWS_AT_ONCE: Final = 2000
+BATCH_ROWS_MAX: Final = 2000
 """Maximum number of rows that a batch writes. A history trim is a short entry that deletes 4,000 rows.
 A node that is catching up sees hundreds in a row, and in one batch each would scan the others'
 deletions.
@@ -195,7 +195,7 @@ class Applier:
         first = size = 0
         membership_changed = False
         for at, (index, term, kind, data) in enumerate(committed):
-            if len(batch) == ENTRIES_AT_ONCE or size >= BYTES_AT_ONCE or index in alone:
+            if len(batch) == BATCH_ENTRIES_MAX or size >= BATCH_BYTES_MAX or index in alone:
                 yield from self._run(committed[first:at], batch, membership_changed)
                 batch, first, size, membership_changed = [], at, 0, False
             size += len(data)
@@ -235,7 +235,7 @@ class Applier:
             # Do this first, so that sessions created in this batch are checked against the new members.
             self._before_membership()
         while batch:
-            results = yield from self._node.store.applying(batch, ROWS_AT_ONCE)
+            results = yield from self._node.store.applying(batch, BATCH_ROWS_MAX)
             if pending.has_proposed:
                 for entry, result in zip(committed, results, strict=False):
                     pending.applied(entry.index, entry.term, result)

@@ -27,15 +27,15 @@ from kvnode.store.encoding.catalog import (
 from kvnode.store.encoding.records import NODES, find, key_range
 
 
-def find_record(registry: CatalogReader, wanted: AnyRecord) -> Record | None:
+def find_record(catalog: CatalogReader, wanted: AnyRecord) -> Record | None:
     """Return the stored record with the same name or ID as ``wanted``, or None."""
     match wanted.one:
         case Node() as node:
-            return registry.node(node.name)
+            return catalog.node(node.name)
         case Service() as service:
-            return registry.service(service.node, service.service_id)
+            return catalog.service(service.node, service.service_id)
         case Check() as check:
-            return registry.check(check.node, check.check_id)
+            return catalog.check(check.node, check.check_id)
 
 
 def find_by_id(batch: Batch, node_id: str, ids: dict[bytes, bytes]) -> Steps[Node | None]:

@@ -173,13 +173,13 @@ def changes(
     prefix: bytes,
     rows_max: int,
     bytes_max: int,
-    is_seen: Callable[[bytes], bool] | None = None,
+    is_visible: Callable[[bytes], bool] | None = None,
 ) -> Changes:
     """Return the changes under a prefix after ``since``, in order.
 
     At most ``rows_max`` rows are read, including those outside the prefix, so a page can be empty but
     incomplete. The page ends with the change that reaches ``bytes_max`` bytes of values. Keys for which
-    ``is_seen`` returns False are skipped.
+    ``is_visible`` returns False are skipped.
 
     Raises:
         Compacted: The history does not reach back to ``since``.
@@ -202,7 +202,7 @@ def changes(
                 break
             read += 1
             position = Position(index, key)
-            if key.startswith(prefix) and (is_seen is None or is_seen(key)):
+            if key.startswith(prefix) and (is_visible is None or is_visible(key)):
                 row = _Row(index, key, *_revision(engine, key, index))
                 size += len(row.record)
                 rows.append(row)

@@ -25,9 +25,9 @@ def read(data: bytes, limit: int = LIMIT) -> bytes:
 
 
 def rejection(data: bytes) -> str:
-    with pytest.raises(BadArchive) as refused:
+    with pytest.raises(BadArchive) as rejected:
         read(data)
-    return str(refused.value)
+    return str(rejected.value)
 
 
 @pytest.mark.parametrize("size", [0, 1, 511, 512, 513, 300_000])

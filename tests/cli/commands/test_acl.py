@@ -65,8 +65,8 @@ def test_chart_tokens_have_only_the_permissions_they_need(url: str, tmp_path: Pa
     assert not any(token in done.output for token in (MANAGEMENT, *TOKENS.values()))
     again = run(url, MANAGEMENT, "acl", "apply", str(file), "--output", "json")
     assert (again.exit_code, "made" in again.output) == (0, False), again.output
-    told = json.loads(again.stdout)["items"]
-    assert {"kind": "token", "name": "kvnode-jobs", "outcome": "kept"} in told
+    reported = json.loads(again.stdout)["items"]
+    assert {"kind": "token", "name": "kvnode-jobs", "outcome": "kept"} in reported
 
     jobs, metrics = TOKENS["jobs"], TOKENS["metrics"]
     assert run(url, jobs, "kv", "put", "helm-test/a", "b").exit_code == 0

@@ -127,9 +127,9 @@ def test_file_names_may_contain_spaces_and_a_tilde(
         assert run("kv", "put", "file", f"@{name}").exit_code == 0
         assert run("kv", "get", "file", "-o", "TEXT").stdout == "v"
         run("kv", "delete", "file")
-    refused = run("kv", "put", "file", "@secret")
-    assert refused.exit_code == 2
-    assert "secret" not in refused.stderr
+    rejected = run("kv", "put", "file", "@secret")
+    assert rejected.exit_code == 2
+    assert "secret" not in rejected.stderr
 
 
 @pytest.mark.parametrize("separator", [",", " ", " , ", "\n"])

@@ -397,19 +397,19 @@ def test_a_killed_process_loses_no_batch_and_tears_none(tmp_path: Path) -> None:
             [sys.executable, "-c", WRITER, str(tmp_path / "state")], stdout=subprocess.PIPE
         )
         assert child.stdout is not None
-        said = applied
+        acknowledged = applied
         for line in child.stdout:
-            said = int(line)
-            if said > applied + 2000:
+            acknowledged = int(line)
+            if acknowledged > applied + 2000:
                 os.kill(child.pid, signal.SIGKILL)
                 break
         rest = child.stdout.read().split(b"\n")
-        said = max([said, *(int(line) for line in rest[:-1] if line)])
+        acknowledged = max([acknowledged, *(int(line) for line in rest[:-1] if line)])
         child.stdout.close()
         child.wait(timeout=30)
         engine = factory(tmp_path).open_current()
         store = Store(engine)
-        assert store.applied_index >= said
+        assert store.applied_index >= acknowledged
         assert store.applied_index % 5 == 0, "a batch was torn"
         assert store.count() == store.applied_index
         assert check(store) == []

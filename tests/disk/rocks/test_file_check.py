@@ -43,8 +43,8 @@ def test_crc32c_matches_the_standard_check_value() -> None:
 
 @pytest.mark.parametrize("kind", STRANGE)
 def test_record_with_an_invalid_type_is_reported(tmp_path: Path, kind: int) -> None:
-    said = verdict(tmp_path, record(b"a"), record(b"bc"), record(b"d", kind))
-    assert "000001.log: the record at 17 " in said
+    result = verdict(tmp_path, record(b"a"), record(b"bc"), record(b"d", kind))
+    assert "000001.log: the record at 17 " in result
 
 
 def test_invalid_type_in_a_later_block_is_reported(tmp_path: Path) -> None:
@@ -114,6 +114,6 @@ def test_no_record_type_makes_opening_hang(tmp_path: Path) -> None:
         [sys.executable, "-c", OPEN, *folders], capture_output=True, text=True, timeout=60,
         check=True, env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
     )  # fmt: skip
-    answers = done.stdout.splitlines()
-    assert len(answers) == len(folders)
-    assert all(answer.startswith("refused") for answer in answers), answers
+    responses = done.stdout.splitlines()
+    assert len(responses) == len(folders)
+    assert all(response.startswith("refused") for response in responses), responses

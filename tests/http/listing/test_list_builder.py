@@ -52,18 +52,18 @@ ALL = KeyListQuery(b"p/", entries=True, separator=b"", pretty=False)
 
 
 async def test_short_list_is_built_immediately() -> None:
-    answers: list[ListResult | None] = []
-    make().build(filled(3), ALL, lambda listed, _: answers.append(listed))
-    assert answers[0] is not None
-    assert (answers[0].count, answers[0].index) == (3, 3)
+    responses: list[ListResult | None] = []
+    make().build(filled(3), ALL, lambda listed, _: responses.append(listed))
+    assert responses[0] is not None
+    assert (responses[0].count, responses[0].index) == (3, 3)
 
 
 async def test_summary_is_cached_with_the_list() -> None:
     begun = []
 
     class Summed:
-        def moment(self, store: Store) -> DataVersion:
-            return store.moment
+        def data_version(self, store: Store) -> DataVersion:
+            return store.data_version
 
         def begin(self, _view: object, bytes_max: int) -> tuple[Body, Steps[int]]:
             begun.append(body := Body(bytes_max, ARRAY, ""))
@@ -83,19 +83,19 @@ async def test_summary_is_cached_with_the_list() -> None:
 async def test_long_list_takes_several_iterations() -> None:
     """RC-69. ``tests/http/test_sliced_reads.py`` limits the rows per iteration."""
     store = filled()
-    turns = 0
-    task = asyncio.create_task(build(make(list_turn_s=0.001), store, ALL))
+    iterations = 0
+    task = asyncio.create_task(build(make(list_budget_s=0.001), store, ALL))
     while not task.done():
         await asyncio.sleep(0)
-        turns += 1
+        iterations += 1
     listed = await task
     assert len(json.loads(listed.body)) == KEYS
-    assert turns > 5
+    assert iterations > 5
 
 
 async def test_long_list_reflects_one_point_in_time() -> None:
     store = filled()
-    task = asyncio.create_task(build(make(list_turn_s=0.0), store, ALL))
+    task = asyncio.create_task(build(make(list_budget_s=0.0), store, ALL))
     await asyncio.sleep(0)
     await asyncio.sleep(0)
     store.apply_batch([(KEYS + 1, KvDeleteTree(b"p/")), (KEYS + 2, KvSet(b"p/zzz", b""))])
@@ -106,7 +106,7 @@ async def test_long_list_reflects_one_point_in_time() -> None:
 async def test_concurrent_long_lists_are_limited() -> None:
     """RC-67."""
     store = filled()
-    lists = make(list_turn_s=0.0, long_lists_max=2)
+    lists = make(list_budget_s=0.0, long_lists_max=2)
     tasks = [asyncio.create_task(build(lists, store, ALL)) for _ in range(7)]
     await asyncio.sleep(0)
     assert len(lists._active) <= 2
@@ -118,21 +118,21 @@ async def test_concurrent_long_lists_are_limited() -> None:
 
 async def test_queued_list_uses_the_newest_acls() -> None:
     """The ACLs at the time of the request may have allowed more."""
-    lists = make(list_turn_s=0.0, long_lists_max=1)
+    lists = make(list_budget_s=0.0, long_lists_max=1)
     first = asyncio.create_task(build(lists, filled(), ALL))
     await asyncio.sleep(0)
-    told: asyncio.Future[ListResult | None] = asyncio.get_running_loop().create_future()
+    reported: asyncio.Future[ListResult | None] = asyncio.get_running_loop().create_future()
     names = ALL._replace(entries=False)
-    lists.build(filled(), names, lambda listed, _: told.set_result(listed), lambda: filled(3))
+    lists.build(filled(), names, lambda listed, _: reported.set_result(listed), lambda: filled(3))
     assert (await first).count == KEYS
-    listed = await told
+    listed = await reported
     assert listed is not None
     assert listed.count == 3
 
 
 async def test_queued_list_holds_no_view() -> None:
     """An open view would pin old files and buffers until garbage collection."""
-    lists, store = make(list_turn_s=0.0, long_lists_max=0), filled()
+    lists, store = make(list_budget_s=0.0, long_lists_max=0), filled()
     gc.collect()
     gc.disable()
     try:
@@ -144,7 +144,7 @@ async def test_queued_list_holds_no_view() -> None:
 
 async def test_failed_list_releases_its_slot() -> None:
     store = filled()
-    lists = make(list_turn_s=0.0, long_lists_max=1)
+    lists = make(list_budget_s=0.0, long_lists_max=1)
     real, opened = store.view, []
 
     class Broken:
@@ -162,7 +162,9 @@ async def test_failed_list_releases_its_slot() -> None:
             opened.append("closed")
 
     for _ in range(3):
-        broken = type("S", (), {"view": Broken(), "moment": DataVersion(KEYS), "viewer": ""})()
+        broken = type(
+            "S", (), {"view": Broken(), "data_version": DataVersion(KEYS), "viewer": ""}
+        )()
         with pytest.raises(Exception, match="replaced while it was being listed"):
             await build(lists, broken, ALL)
     assert opened == ["closed"] * 3
@@ -174,7 +176,7 @@ async def test_failed_list_releases_its_slot() -> None:
 @pytest.mark.parametrize("entries", [False, True])
 async def test_the_layout_does_not_depend_on_the_length(pretty: bool, entries: bool) -> None:
     wanted = KeyListQuery(b"p/", entries=entries, separator=b"", pretty=pretty)
-    listed = await build(make(list_turn_s=0.0), filled(), wanted)
+    listed = await build(make(list_budget_s=0.0), filled(), wanted)
     items = json.loads(listed.body)
     assert len(items) == KEYS
     indent = 4 if pretty else None
@@ -188,9 +190,9 @@ async def test_list_above_the_size_limit_is_rejected_with_400(start: Start) -> N
     node = await start(list_bytes_max=1000)
     for i in range(30):
         await node.wire("PUT", f"/v1/kv/p/{i}", b"x" * 20)
-    answer = await node.wire("GET", "/v1/kv/p/?recurse")
-    assert answer.status == 400
-    assert answer.text == (
+    response = await node.wire("GET", "/v1/kv/p/?recurse")
+    assert response.status == 400
+    assert response.text == (
         "The list is larger than 1000 bytes; ask for a longer prefix, or for pages with ?limit. "
         "The setting is list_bytes_max."
     )
@@ -201,7 +203,7 @@ async def test_short_lists_share_one_time_budget() -> None:
     """RC-69. With a budget of 0, one list starts per iteration, in order, and reads the state at its
     start.
     """
-    store, lists = filled(3), make(list_turn_s=0.0)
+    store, lists = filled(3), make(list_budget_s=0.0)
     counts: list[tuple[int, int]] = []
     for number in range(3):
         wanted = ALL._replace(prefix=b"p/%05d" % number)
@@ -218,7 +220,7 @@ async def test_delayed_list_is_authorized_when_it_starts() -> None:
     def gone() -> Store:
         raise PermissionDenied
 
-    store, lists = filled(3), make(list_turn_s=0.0)
+    store, lists = filled(3), make(list_budget_s=0.0)
     errors: list[Exception | None] = []
     for prefix, find in ((b"a", None), (b"b", gone), (b"c", None)):
         lists.build(store, ALL._replace(prefix=prefix), lambda _, error: errors.append(error), find)
@@ -229,14 +231,14 @@ async def test_delayed_list_is_authorized_when_it_starts() -> None:
 
 async def test_free_slot_passes_to_the_next_list_that_needs_it() -> None:
     """One queued list is denied and one has become short. The next one still precedes later requests."""
-    store, lists = filled(100), make(list_turn_s=0.0, long_lists_max=1)
+    store, lists = filled(100), make(list_budget_s=0.0, long_lists_max=1)
     ended: list[tuple[int, int | None]] = []
 
-    def ask(number: int, find: Callable[[], Store] | None = None) -> None:
+    def send(number: int, find: Callable[[], Store] | None = None) -> None:
         def done(listed: ListResult | None, _error: Exception | None) -> None:
             ended.append((number, listed and listed.count))
             if number == 0:
-                ask(4)
+                send(4)
 
         lists.build(store, ALL._replace(prefix=b"p/000"[: number + 1]), done, find)
 
@@ -246,7 +248,7 @@ async def test_free_slot_passes_to_the_next_list_that_needs_it() -> None:
         return store
 
     for number, find in enumerate((None, gone, lambda: filled(2) if ended else store, None)):
-        ask(number, find)
+        send(number, find)
     for _ in range(100):
         await asyncio.sleep(0)
     assert ended == [(0, 100), (1, None), (2, 2), (3, 100), (4, 100)]

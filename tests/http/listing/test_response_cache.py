@@ -56,7 +56,7 @@ async def test_response_is_built_once_per_change_for_all_watchers(
     start: Start, monkeypatch: pytest.MonkeyPatch, path: str, change: Callable[[int], Command]
 ) -> None:
     """Unrelated key writes between the responses must not invalidate the cache."""
-    node = await start(list_turn_s=0.0)  # one watcher per iteration
+    node = await start(list_budget_s=0.0)  # one watcher per iteration
     built: list[Document] = []
     begin = Document.begin
 
@@ -73,15 +73,15 @@ async def test_response_is_built_once_per_change_for_all_watchers(
         for _, writer in streams:
             writer.write(request)
         async with asyncio.timeout(20):
-            while node.server.gate.parked < WATCHERS:  # noqa: ASYNC110  # a counter, no event
+            while node.server.admission_control.parked < WATCHERS:  # noqa: ASYNC110  # a counter, no event
                 await asyncio.sleep(0.005)
         built.clear()
         before = node.replica.store.applied_index
         index = await write(node, change(number))
-        answers = [await read_wire_response(reader) for reader, _ in streams]
-        assert {answer.index for answer in answers} == {index}
-        assert len({answer.body for answer in answers}) == 1
-        assert json.loads(answers[0].body)
+        responses = [await read_wire_response(reader) for reader, _ in streams]
+        assert {response.index for response in responses} == {index}
+        assert len({response.body for response in responses}) == 1
+        assert json.loads(responses[0].body)
         assert node.replica.store.applied_index > before + WATCHERS / 2, "keys were written"
         assert len(built) == 1
     writing.cancel()

@@ -49,8 +49,8 @@ async def test_members_are_listed_with_address_and_status(node: Node) -> None:
     ]
     wan = (await node.wire("GET", "/v1/agent/members?wan=1")).json
     assert [m["Name"] for m in wan] == ["kvnode-0.dc1", "kvnode-1.dc1"]
-    refused = await node.wire("GET", "/v1/agent/members?segment=alpha")
-    assert (refused.status, refused.text) == (
+    rejected = await node.wire("GET", "/v1/agent/members?segment=alpha")
+    assert (rejected.status, rejected.text) == (
         500,
         "Network segments are not supported in this version of Consul",
     )
@@ -96,12 +96,12 @@ async def test_metrics_are_served_as_json_and_prometheus_text(node: Node) -> Non
 
 @pytest.mark.usefixtures("hurried")
 async def test_monitor_streams_log_lines_until_the_client_disconnects(start: Start) -> None:
-    asked: list[tuple[str, bool]] = []
+    requested: list[tuple[str, bool]] = []
     lines: asyncio.Queue[bytes] = asyncio.Queue()
     closed = asyncio.Event()
 
     async def follow(level: str, as_json: bool) -> AsyncGenerator[bytes, None]:
-        asked.append((level, as_json))
+        requested.append((level, as_json))
         try:
             while True:
                 yield await lines.get()
@@ -119,12 +119,12 @@ async def test_monitor_streams_log_lines_until_the_client_disconnects(start: Sta
         writer.close()
         lines.put_nowait(b"third\n")
         await closed.wait()
-    assert asked == [("warn", True)]
+    assert requested == [("warn", True)]
 
 
 async def test_unknown_log_level_is_rejected(node: Node) -> None:
-    answer = await node.wire("GET", "/v1/agent/monitor?loglevel=foo")
-    assert (answer.status, answer.text) == (400, "Unknown log level: foo")
+    response = await node.wire("GET", "/v1/agent/monitor?loglevel=foo")
+    assert (response.status, response.text) == (400, "Unknown log level: foo")
     # this node has no log stream
     assert (await node.wire("GET", "/v1/agent/monitor")).status == 500
 
@@ -145,8 +145,8 @@ async def test_unknown_log_level_is_rejected(node: Node) -> None:
 async def test_acl_routes_return_401_when_acls_are_disabled(
     node: Node, method: str, path: str
 ) -> None:
-    answer = await node.wire(method, path)
-    assert (answer.status, answer.text) == (401, "ACL support disabled")
+    response = await node.wire(method, path)
+    assert (response.status, response.text) == (401, "ACL support disabled")
 
 
 async def test_unknown_acl_route_is_404(node: Node) -> None:

@@ -24,9 +24,9 @@ LIST = "/v1/event/list"
 
 
 async def fire(node: Node, name: str, payload: bytes = b"", query: str = "") -> dict[str, Any]:
-    answer = await node.wire("PUT", f"/v1/event/fire/{name}{query}", payload)
-    assert answer.status == 200, answer.text
-    found: dict[str, Any] = answer.json
+    response = await node.wire("PUT", f"/v1/event/fire/{name}{query}", payload)
+    assert response.status == 200, response.text
+    found: dict[str, Any] = response.json
     return found
 
 
@@ -42,9 +42,9 @@ async def test_fired_event_is_listed(node: Node) -> None:
     assert uuid.UUID(fired["ID"])
     assert (fired["Name"], fired["Version"], fired["LTime"]) == ("deploy", 1, 0)
     assert b64decode(fired["Payload"]) == b"\xffhello"
-    answer = await node.wire("GET", LIST)
-    assert answer.json == [fired | {"LTime": answer.json[0]["LTime"]}]
-    assert answer.json[0]["LTime"] > 0
+    response = await node.wire("GET", LIST)
+    assert response.json == [fired | {"LTime": response.json[0]["LTime"]}]
+    assert response.json[0]["LTime"] > 0
 
 
 async def test_an_empty_payload_is_null(node: Node) -> None:
@@ -64,9 +64,9 @@ async def test_index_is_derived_from_the_last_event_id(node: Node) -> None:
     empty = await node.wire("GET", LIST)
     assert (empty.status, empty.body, empty.index) == (200, b"[]", 1)
     digits = (await fire(node, "deploy"))["ID"].replace("-", "")
-    answer = await node.wire("GET", LIST)
-    assert answer.index == int(digits[:16], 16) ^ int(digits[16:], 16)
-    assert answer.headers["x-consul-knownleader"] == "true"
+    response = await node.wire("GET", LIST)
+    assert response.index == int(digits[:16], 16) ^ int(digits[16:], 16)
+    assert response.headers["x-consul-knownleader"] == "true"
 
 
 @pytest.mark.parametrize(
@@ -119,19 +119,19 @@ async def test_filters_of_a_list_are_ignored_as_in_consul(node: Node) -> None:
     ],
 )  # fmt: skip
 async def test_invalid_event_is_not_fired(node: Node, path: str, status: int, text: str) -> None:
-    answer = await node.wire("PUT", path)
-    assert answer.status == status
-    assert answer.text.startswith(text)
+    response = await node.wire("PUT", path)
+    assert response.status == status
+    assert response.text.startswith(text)
     assert node.replica.commands == []
 
 
 async def test_size_limit_error_names_its_setting(start: Start) -> None:
     node = await start(event_bytes_max=20)
     assert (await node.wire("PUT", "/v1/event/fire/abcde", b"x" * 15)).status == 200
-    answer = await node.wire("PUT", "/v1/event/fire/abcde", b"x" * 16)
-    assert answer.status == 500
-    assert "exceeds configured limit of 20 bytes" in answer.text
-    assert "event_bytes_max" in answer.text
+    response = await node.wire("PUT", "/v1/event/fire/abcde", b"x" * 16)
+    assert response.status == 500
+    assert "exceeds configured limit of 20 bytes" in response.text
+    assert "event_bytes_max" in response.text
 
 
 async def test_pathological_pattern_is_matched_quickly(node: Node) -> None:
@@ -143,18 +143,18 @@ async def test_pathological_pattern_is_matched_quickly(node: Node) -> None:
 
 async def test_only_stale_list_works_without_a_leader(node: Node) -> None:
     node.replica.write_error = node.replica.read_error = NoLeader("No cluster leader")
-    answer = await node.wire("PUT", "/v1/event/fire/d")
-    assert (answer.status, answer.text) == (500, "No cluster leader")
+    response = await node.wire("PUT", "/v1/event/fire/d")
+    assert (response.status, response.text) == (500, "No cluster leader")
     assert (await node.wire("GET", LIST)).status == 500
     assert (await node.wire("GET", f"{LIST}?stale")).status == 200
 
 
 async def test_list_honors_max_stale(node: Node) -> None:
     node.replica.stale_view = ReadView(True, 6000)
-    answer = await node.wire("GET", f"{LIST}?max_stale=10s")
-    assert answer.headers["x-consul-lastcontact"] == "6000"
-    answer = await node.wire("GET", f"{LIST}?max_stale=5s")
-    assert answer.headers["x-consul-effective-consistency"] == "leader"
+    response = await node.wire("GET", f"{LIST}?max_stale=10s")
+    assert response.headers["x-consul-lastcontact"] == "6000"
+    response = await node.wire("GET", f"{LIST}?max_stale=5s")
+    assert response.headers["x-consul-effective-consistency"] == "leader"
     assert node.replica.reads[-2:] == [Consistency.STALE, Consistency.DEFAULT]
 
 
@@ -165,7 +165,7 @@ async def parked(node: Node, query: str) -> tuple[Wire, asyncio.Task[WireRespons
     """Start a blocking query on a second connection and wait until it blocks."""
     wire = Wire(node.wire.host, node.wire.port)
     task = asyncio.create_task(wire("GET", f"{LIST}?{query}"))
-    await until(lambda: node.server.gate.parked == 1)
+    await until(lambda: node.server.admission_control.parked == 1)
     return wire, task
 
 
@@ -185,10 +185,10 @@ async def test_blocking_list_wakes_on_a_new_event(node: Node) -> None:
     await asyncio.sleep(0.05)
     assert not waiting.done()
     await fire(node, "b")
-    answer = await asyncio.wait_for(waiting, 5)
-    assert [event["Name"] for event in answer.json] == ["a", "b"]
-    assert answer.index != index
-    assert node.server.gate.parked == 0
+    response = await asyncio.wait_for(waiting, 5)
+    assert [event["Name"] for event in response.json] == ["a", "b"]
+    assert response.index != index
+    assert node.server.admission_control.parked == 0
     await wire.close()
 
 
@@ -200,10 +200,10 @@ async def test_blocking_list_ignores_events_for_other_names_or_nodes(node: Node)
     await fire(node, "a", b"", "?node=other")
     await asyncio.sleep(0.05)
     assert not waiting.done()
-    assert node.server.gate.parked == 1
+    assert node.server.admission_control.parked == 1
     await fire(node, "a")
     assert [event["Name"] for event in (await asyncio.wait_for(waiting, 5)).json] == ["a", "a"]
-    assert node.server.gate.parked == node.server.gate.requests == 0
+    assert node.server.admission_control.parked == node.server.admission_control.requests == 0
     await wire.close()
 
 
@@ -211,13 +211,13 @@ async def test_blocking_list_with_a_different_index_returns_immediately(node: No
     """The client's index need not be smaller, because event indexes are not monotonic."""
     await fire(node, "a")
     async with asyncio.timeout(2):
-        answer = await node.wire("GET", f"{LIST}?index={2**64 - 1}&wait=10s")
-    assert [event["Name"] for event in answer.json] == ["a"]
+        response = await node.wire("GET", f"{LIST}?index={2**64 - 1}&wait=10s")
+    assert [event["Name"] for event in response.json] == ["a"]
 
 
 async def test_blocking_list_returns_the_current_events_on_timeout(node: Node) -> None:
-    answer = await node.wire("GET", f"{LIST}?index=1&wait=20ms")
-    assert (answer.status, answer.body, answer.index) == (200, b"[]", 1)
+    response = await node.wire("GET", f"{LIST}?index=1&wait=20ms")
+    assert (response.status, response.body, response.index) == (200, b"[]", 1)
 
 
 async def test_irrelevant_events_do_not_extend_the_timeout(node: Node) -> None:
@@ -235,7 +235,7 @@ async def test_disconnect_cancels_a_blocking_list(node: Node) -> None:
     wire, waiting = await parked(node, "index=1&wait=60s")
     waiting.cancel()
     await wire.close()
-    await until(lambda: node.server.gate.parked == 0)
+    await until(lambda: node.server.admission_control.parked == 0)
     assert node.replica.event_watches.count == 0
 
 
@@ -243,8 +243,8 @@ async def test_service_filters_are_evaluated_over_several_loop_iterations(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """This also holds for a blocking query, which must still wait for a new event."""
-    monkeypatch.setattr("kvnode.http.routes.events.STEPS_AT_ONCE", 20)
-    node = await start(list_turn_s=0.0)
+    monkeypatch.setattr("kvnode.http.routes.events.INLINE_STEPS_MAX", 20)
+    node = await start(list_budget_s=0.0)
     replica = node.replica
     for number in range(ROWS):
         command = Register("kvnode-0", service=Service("kvnode-0", f"s{number}", f"web{number}"))
@@ -255,10 +255,10 @@ async def test_service_filters_are_evaluated_over_several_loop_iterations(
     counted = Counted()
     for kind in (memory.MemoryEngine, memory.MemorySnapshot):
         counted.watch(kind, monkeypatch)
-    answer = await measure(counted, lambda: node.wire("GET", f"{LIST}?index=1&wait=10s"))
-    assert [event["Name"] for event in answer.json] == ["a"]
+    response = await measure(counted, lambda: node.wire("GET", f"{LIST}?index=1&wait=10s"))
+    assert [event["Name"] for event in response.json] == ["a"]
     assert counted.most <= ROWS_MAX < counted.all
-    wire, waiting = await parked(node, f"index={answer.index}&wait=10s")
+    wire, waiting = await parked(node, f"index={response.index}&wait=10s")
     await fire(node, "c", b"", "?service=^web7$")
     assert [event["Name"] for event in (await waiting).json] == ["a", "c"]
     await wire.close()

@@ -422,7 +422,7 @@ async def test_disconnect_releases_the_feed(node: Node) -> None:
     watches = node.replica.watches
     await _until(lambda: watches.count == 1)
     reader.writer.close()
-    await _until(lambda: watches.count == 0 and node.server.gate.streams == 0)
+    await _until(lambda: watches.count == 0 and node.server.admission_control.streams == 0)
 
 
 async def test_disconnect_during_the_initial_state_releases_the_view(start: Start) -> None:
@@ -507,7 +507,7 @@ async def test_waiting_feeds_resume_in_order_and_in_batches(node: Node) -> None:
     """Resuming all of them in one iteration would stall the event loop (RC-69)."""
     loop = asyncio.get_running_loop()
     feeds = feed_module.Feeds(node.replica, HttpSettings(node_name="n"))
-    parked = [loop.create_future() for _ in range(3 * feed_module.RESUMED_AT_ONCE)]
+    parked = [loop.create_future() for _ in range(3 * feed_module.RESUMES_PER_ITERATION)]
     for woken in parked:
         feeds.resume(woken, False)
     parked[0].cancel()  # its client has disconnected
@@ -516,7 +516,7 @@ async def test_waiting_feeds_resume_in_order_and_in_batches(node: Node) -> None:
         await asyncio.sleep(0)
         gone_on.append([woken.done() for woken in parked].count(True))
         assert all(woken.done() for woken in parked[: gone_on[-1]])
-    once = feed_module.RESUMED_AT_ONCE
+    once = feed_module.RESUMES_PER_ITERATION
     assert gone_on == [once, 2 * once, 3 * once]
 
 
@@ -634,5 +634,5 @@ async def test_event_ids_do_not_reveal_hidden_changes(
     rules = [Rule("key", name, False, Access.READ) for name in ("a/1", "a/2")]
     seen = AclFilteredStore(node.replica.store, Authorizer(rules, default_allow=False), "x")
     events = await until_ready(await begun(feeds, seen, ResumePoint(index - 1, -1)))
-    told = [(event.id, event.data["Key"]) for event in events]
-    assert told == [(f"{index}.1", "a/1"), (str(index), "a/2")]
+    reported = [(event.id, event.data["Key"]) for event in events]
+    assert reported == [(f"{index}.1", "a/1"), (str(index), "a/2")]

@@ -23,8 +23,8 @@ async def ask(replica: FakeReplica) -> Response:
 
 async def test_leader_passes_after_a_quorum_confirms_it() -> None:
     replica = FakeReplica()
-    answer = await ask(replica)
-    assert (answer.status, answer.body.splitlines()[0]) == (200, b"leading")
+    response = await ask(replica)
+    assert (response.status, response.body.splitlines()[0]) == (200, b"leading")
     assert replica.reads == [Consistency.CONSISTENT]
 
 
@@ -33,10 +33,10 @@ async def test_follower_fails_and_names_the_leader_without_a_read() -> None:
     replica.state = replica.state._replace(
         role=Role.FOLLOWER, leader_id=OTHER, leader_name="kvnode-1"
     )
-    answer = await ask(replica)
-    assert answer.status == 503
-    assert b"kvnode-1 is the leader" in answer.body
-    assert b"X-Kvnode-Error: unhealthy\r\n" in answer.head
+    response = await ask(replica)
+    assert response.status == 503
+    assert b"kvnode-1 is the leader" in response.body
+    assert b"X-Kvnode-Error: unhealthy\r\n" in response.head
     assert replica.reads == []
 
 
@@ -52,9 +52,9 @@ async def test_leader_fails_if_the_confirmation_times_out(
     monkeypatch.setattr(health, "CONFIRM_S", 0.02)
     replica = FakeReplica()
     replica.held = []
-    answer = await ask(replica)
-    assert answer.status == 503
-    assert b"no quorum confirmed the leadership within" in answer.body
+    response = await ask(replica)
+    assert response.status == 503
+    assert b"no quorum confirmed the leadership within" in response.body
     replica.release()
 
 

@@ -100,7 +100,7 @@ def test_pretty_changes_only_the_layout(value: object) -> None:
 def test_store_exception_becomes_an_error_response() -> None:
     """A callback must not raise into the replica."""
     replica = FakeReplica()
-    answers: list[Response] = []
+    responses: list[Response] = []
     operation = parse("GET", b"/v1/kv/a")
     assert isinstance(operation, Read)
 
@@ -113,6 +113,6 @@ def test_store_exception_becomes_an_error_response() -> None:
     replica.store = Broken()  # type: ignore[assignment]
     runner = Runner(replica, None, None, SETTINGS)  # type: ignore[arg-type]
     replica.held = []
-    runner.start(operation, answers.append)
+    runner.start(operation, responses.append)
     replica.release()
-    assert (answers[0].status, answers[0].body) == (500, b"internal error")
+    assert (responses[0].status, responses[0].body) == (500, b"internal error")

@@ -35,50 +35,50 @@ def values(document: Any) -> list[tuple[int, str | None, bytes | None]]:
 
 async def test_history_lists_the_newest_revision_first(node: Node) -> None:
     last = apply(node, KvSet(b"a", b"1"), KvSet(b"a", b"2", 5), KvSet(b"b", b""), KvDelete(b"a"))
-    answer = await node.wire("GET", "/v1/kv/a?history")
-    assert answer.status == 200
-    assert values(answer.json) == [
+    response = await node.wire("GET", "/v1/kv/a?history")
+    assert response.status == 200
+    assert values(response.json) == [
         (last, "delete", None),
         (last - 2, "put", b"2"),
         (last - 3, "put", b"1"),
     ]
-    assert answer.json[1]["Entry"] == {
+    assert response.json[1]["Entry"] == {
         "LockIndex": 0, "Key": "a", "Flags": 5, "Value": "Mg==",
         "CreateIndex": last - 3, "ModifyIndex": last - 2,
     }  # fmt: skip
-    assert answer.headers["x-kvnode-oldest-index"] == "0"
-    assert "x-kvnode-more" not in answer.headers
+    assert response.headers["x-kvnode-oldest-index"] == "0"
+    assert "x-kvnode-more" not in response.headers
 
 
 async def test_history_is_limited_and_reports_more(node: Node) -> None:
     apply(node, *[KvSet(b"a", b"%d" % number) for number in range(30)])
     assert len((await node.wire("GET", "/v1/kv/a?history")).json) == 20
-    answer = await node.wire("GET", "/v1/kv/a?history&limit=2")
-    assert [value for _, _, value in values(answer.json)] == [b"29", b"28"]
-    assert answer.headers["x-kvnode-more"] == "true"
+    response = await node.wire("GET", "/v1/kv/a?history&limit=2")
+    assert [value for _, _, value in values(response.json)] == [b"29", b"28"]
+    assert response.headers["x-kvnode-more"] == "true"
     assert len((await node.wire("GET", "/v1/kv/a?history&limit=1000")).json) == 30
 
 
 async def test_revision_older_than_the_history_has_no_cause(node: Node) -> None:
     last = apply(node, KvSet(b"a", b"1"), KvSet(b"a", b"2"))
     apply(node, TrimHistory(last - 1))
-    answer = await node.wire("GET", "/v1/kv/a?history")
-    assert values(answer.json) == [(last, "put", b"2"), (last - 1, None, b"1")]
-    assert answer.headers["x-kvnode-oldest-index"] == str(last - 1)
+    response = await node.wire("GET", "/v1/kv/a?history")
+    assert values(response.json) == [(last, "put", b"2"), (last - 1, None, b"1")]
+    assert response.headers["x-kvnode-oldest-index"] == str(last - 1)
 
 
 async def test_history_of_an_unknown_key_is_404(node: Node) -> None:
     apply(node, KvSet(b"a", b"1"))
-    answer = await node.wire("GET", "/v1/kv/b?history")
-    assert (answer.status, answer.body) == (404, b"")
+    response = await node.wire("GET", "/v1/kv/b?history")
+    assert (response.status, response.body) == (404, b"")
 
 
 async def test_as_of_returns_the_earlier_value(node: Node) -> None:
     last = apply(node, KvSet(b"a", b"1"), KvSet(b"a", b"2"), KvDelete(b"a"), KvSet(b"a", b"4"))
     for back, value in ((0, b"4"), (2, b"2"), (3, b"1")):
-        answer = await node.wire("GET", f"/v1/kv/a?as_of={last - back}")
-        assert base64.b64decode(answer.json[0]["Value"]) == value
-        assert answer.index == answer.json[0]["ModifyIndex"]
+        response = await node.wire("GET", f"/v1/kv/a?as_of={last - back}")
+        assert base64.b64decode(response.json[0]["Value"]) == value
+        assert response.index == response.json[0]["ModifyIndex"]
         raw = await node.wire("GET", f"/kv/a?as_of={last - back}")
         assert raw.body == value
         assert (await node.wire("GET", f"/v1/kv/a?raw&as_of={last - back}")).body == value
@@ -90,8 +90,8 @@ async def test_as_of_returns_the_earlier_value(node: Node) -> None:
 async def test_index_outside_the_history_is_410(node: Node, path: str) -> None:
     last = apply(node, KvSet(b"a", b"1"), KvSet(b"a", b"2"))
     apply(node, TrimHistory(last))
-    answer = await node.wire("GET", f"{path}?as_of={last - 1}")
-    assert (answer.status, answer.text.strip()) == (
+    response = await node.wire("GET", f"{path}?as_of={last - 1}")
+    assert (response.status, response.text.strip()) == (
         410, f"index {last - 1} is compacted: the history begins at {last}"
     )  # fmt: skip
     assert (await node.wire("GET", f"{path}?as_of=99999")).status == 410

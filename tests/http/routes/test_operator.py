@@ -29,8 +29,8 @@ FULL = {
 
 @pytest.mark.parametrize("query", [f"id={OTHER}", "address=10.0.0.2:8300", "name=kvnode-1"])
 async def test_a_peer_is_removed_by_id_address_or_name(node: Node, query: str) -> None:
-    answer = await node.wire("DELETE", f"/v1/operator/raft/peer?{query}")
-    assert (answer.status, answer.body) == (200, b"")
+    response = await node.wire("DELETE", f"/v1/operator/raft/peer?{query}")
+    assert (response.status, response.body) == (200, b"")
     assert node.replica.removed == [OTHER]
 
 
@@ -47,8 +47,8 @@ async def test_a_peer_is_removed_by_id_address_or_name(node: Node, query: str) -
 async def test_removing_an_unknown_peer_fails(
     node: Node, query: str, status: int, text: str
 ) -> None:
-    answer = await node.wire("DELETE", f"/v1/operator/raft/peer{query}")
-    assert (answer.status, answer.text) == (status, text)
+    response = await node.wire("DELETE", f"/v1/operator/raft/peer{query}")
+    assert (response.status, response.text) == (status, text)
     assert node.replica.removed == []
 
 
@@ -58,10 +58,10 @@ async def test_ambiguous_peer_name_requires_an_id(node: Node) -> None:
     node.replica.state = node.replica.state._replace(
         members=(members[0], members[1]._replace(name="kvnode-0"))
     )
-    answer = await node.wire("DELETE", "/v1/operator/raft/peer?name=kvnode-0")
-    assert answer.status == 500
-    assert ME in answer.text
-    assert OTHER in answer.text
+    response = await node.wire("DELETE", "/v1/operator/raft/peer?name=kvnode-0")
+    assert response.status == 500
+    assert ME in response.text
+    assert OTHER in response.text
     assert node.replica.removed == []
 
 
@@ -69,8 +69,8 @@ async def test_ambiguous_peer_name_requires_an_id(node: Node) -> None:
 
 
 async def test_autopilot_fields_are_in_consuls_order(node: Node) -> None:
-    answer = await node.wire("GET", CONFIGURATION)
-    assert answer.text == (
+    response = await node.wire("GET", CONFIGURATION)
+    assert response.text == (
         '{"CleanupDeadServers":true,"LastContactThreshold":"200ms","MaxTrailingLogs":250,"MinQuorum":0,'
         '"ServerStabilizationTime":"1s","RedundancyZoneTag":"","DisableUpgradeMigration":false,'
         '"UpgradeVersionTag":"","CreateIndex":0,"ModifyIndex":0}'
@@ -78,8 +78,8 @@ async def test_autopilot_fields_are_in_consuls_order(node: Node) -> None:
 
 
 async def test_autopilot_update_is_read_back(node: Node) -> None:
-    answer = await node.wire("PUT", CONFIGURATION, json.dumps(FULL))
-    assert (answer.status, answer.text) == (200, "true")
+    response = await node.wire("PUT", CONFIGURATION, json.dumps(FULL))
+    assert (response.status, response.text) == (200, "true")
     found = (await node.wire("GET", CONFIGURATION)).json
     assert {name: found[name] for name in FULL} == FULL
     assert found["CreateIndex"] == found["ModifyIndex"] > 0
@@ -127,9 +127,9 @@ async def test_autopilot_update_supports_cas(node: Node) -> None:
 async def test_invalid_autopilot_update_is_not_proposed(
     node: Node, query: str, body: str, reason: str
 ) -> None:
-    answer = await node.wire("PUT", CONFIGURATION + query, body)
-    assert answer.status == 400
-    assert answer.text.startswith(reason)
+    response = await node.wire("PUT", CONFIGURATION + query, body)
+    assert response.status == 400
+    assert response.text.startswith(reason)
     assert node.replica.commands == []
 
 
@@ -141,8 +141,8 @@ async def test_missing_leader_gives_consuls_error(node: Node) -> None:
         ("GET", "/v1/operator/autopilot/health"),
         ("GET", "/v1/operator/usage"),
     ):
-        answer = await node.wire(method, path, "{}" if method == "PUT" else "")
-        assert (answer.status, answer.text) == (500, "No cluster leader"), path
+        response = await node.wire(method, path, "{}" if method == "PUT" else "")
+        assert (response.status, response.text) == (500, "No cluster leader"), path
     assert (await node.wire("GET", f"{CONFIGURATION}?stale")).status == 200
 
 
@@ -150,10 +150,10 @@ async def test_missing_leader_gives_consuls_error(node: Node) -> None:
 
 
 async def test_health_has_consuls_fields(node: Node) -> None:
-    answer = await node.wire("GET", "/v1/operator/autopilot/health")
-    assert answer.status == 200
-    assert list(answer.json) == ["Healthy", "FailureTolerance", "Servers"]
-    second = answer.json["Servers"][1]
+    response = await node.wire("GET", "/v1/operator/autopilot/health")
+    assert response.status == 200
+    assert list(response.json) == ["Healthy", "FailureTolerance", "Servers"]
+    second = response.json["Servers"][1]
     since = second.pop("StableSince")
     assert second == {
         "ID": OTHER, "Name": "kvnode-1", "Address": "10.0.0.2:8300", "SerfStatus": "alive",
@@ -167,11 +167,11 @@ async def test_unhealthy_cluster_is_429_with_the_usual_body(node: Node) -> None:
     good = node.replica.judgement
     sick = good.servers[1]._replace(healthy=False, alive=False)
     node.replica.judgement = ClusterHealth(False, 0, (good.servers[0], sick))
-    answer = await node.wire("GET", "/v1/operator/autopilot/health")
-    assert answer.status == 429
-    assert answer.json["Healthy"] is False
-    assert answer.headers["x-kvnode-error"] == "unhealthy"
-    assert answer.json["Servers"][1]["SerfStatus"] == "failed"
+    response = await node.wire("GET", "/v1/operator/autopilot/health")
+    assert response.status == 429
+    assert response.json["Healthy"] is False
+    assert response.headers["x-kvnode-error"] == "unhealthy"
+    assert response.json["Servers"][1]["SerfStatus"] == "failed"
     state = await node.wire("GET", "/v1/operator/autopilot/state")
     assert state.status == 200
     assert state.json["Servers"][OTHER]["NodeStatus"] == "failed"
@@ -180,43 +180,43 @@ async def test_unhealthy_cluster_is_429_with_the_usual_body(node: Node) -> None:
 
 
 async def test_usage_counts_nodes_and_their_service(node: Node) -> None:
-    answer = await node.wire("GET", "/v1/operator/usage")
-    counts = answer.json["Usage"]["dc1"]
+    response = await node.wire("GET", "/v1/operator/usage")
+    counts = response.json["Usage"]["dc1"]
     assert (counts["Nodes"], counts["Services"], counts["ServiceInstances"]) == (1, 1, 1)
 
 
 @pytest.mark.parametrize("method", ["GET", "PUT", "POST", "DELETE"])
 async def test_keyring_routes_return_an_error(node: Node, method: str) -> None:
-    answer = await node.wire(method, "/v1/operator/keyring")
-    assert answer.status == 500
-    assert "encryption not enabled" in answer.text
+    response = await node.wire(method, "/v1/operator/keyring")
+    assert response.status == 500
+    assert "encryption not enabled" in response.text
 
 
 @pytest.mark.parametrize(
     "path", [CONFIGURATION, "/v1/operator/autopilot/health", "/v1/operator/usage"]
 )
 async def test_another_datacenter_is_unknown(node: Node, path: str) -> None:
-    answer = await node.wire("GET", f"{path}?dc=elsewhere")
-    assert (answer.status, answer.text) == (500, "No path to datacenter")
+    response = await node.wire("GET", f"{path}?dc=elsewhere")
+    assert (response.status, response.text) == (500, "No path to datacenter")
 
 
 # -- force-leave and join
 
 
 async def test_force_leave_removes_a_member_by_name(node: Node) -> None:
-    answer = await node.wire("PUT", "/v1/agent/force-leave/kvnode-1")
-    assert (answer.status, answer.body) == (200, b"")
+    response = await node.wire("PUT", "/v1/agent/force-leave/kvnode-1")
+    assert (response.status, response.body) == (200, b"")
     assert (await node.wire("PUT", "/v1/agent/force-leave/kvnode-1.dc1?prune")).status == 200
     assert node.replica.left == ["kvnode-1", "kvnode-1"]
-    answer = await node.wire("PUT", "/v1/agent/force-leave/nobody")
-    assert (answer.status, answer.text) == (500, "agent: No node found with name 'nobody'")
+    response = await node.wire("PUT", "/v1/agent/force-leave/nobody")
+    assert (response.status, response.text) == (500, "agent: No node found with name 'nobody'")
 
 
 async def test_join_passes_the_address_and_reports_failure(node: Node) -> None:
-    answer = await node.wire("PUT", "/v1/agent/join/10.0.0.9:8300")
-    assert (answer.status, answer.body) == (200, b"")
+    response = await node.wire("PUT", "/v1/agent/join/10.0.0.9:8300")
+    assert (response.status, response.body) == (200, b"")
     assert node.replica.joined == ["10.0.0.9:8300"]
     node.replica.admin_error = MembershipRefused("it belongs to another cluster")
-    answer = await node.wire("PUT", "/v1/agent/join/10.0.0.9")
-    assert answer.status == 500
-    assert "Failed to join 10.0.0.9: it belongs to another cluster" in answer.text
+    response = await node.wire("PUT", "/v1/agent/join/10.0.0.9")
+    assert response.status == 500
+    assert "Failed to join 10.0.0.9: it belongs to another cluster" in response.text

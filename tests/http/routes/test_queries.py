@@ -17,9 +17,9 @@ from tests.http.test_sliced_reads import Counted, measure
 
 
 async def ask(node: Node, method: str, path: str, **members: Any) -> Any:
-    answer = await node.wire(method, path, json.dumps(members) if members else "")
-    assert answer.status == 200, answer.text
-    return answer.json if answer.body else None
+    response = await node.wire(method, path, json.dumps(members) if members else "")
+    assert response.status == 200, response.text
+    return response.json if response.body else None
 
 
 async def register(node: Node, *names: str) -> None:
@@ -29,8 +29,8 @@ async def register(node: Node, *names: str) -> None:
 
 
 async def found(node: Node, asked: str) -> list[str]:
-    answer = await ask(node, "GET", f"/v1/query/{asked}")
-    return [item["Node"]["Node"] for item in answer["Nodes"]]
+    response = await ask(node, "GET", f"/v1/query/{asked}")
+    return [item["Node"]["Node"] for item in response["Nodes"]]
 
 
 async def test_near_node_comes_first_and_the_others_are_shuffled(node: Node) -> None:
@@ -45,7 +45,7 @@ async def test_near_node_comes_first_and_the_others_are_shuffled(node: Node) -> 
 async def test_shuffling_is_spread_over_loop_iterations(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    node, counted = await start(list_turn_s=0.0), Counted()
+    node, counted = await start(list_budget_s=0.0), Counted()
     names = [f"n{number:03d}" for number in range(100)]
     await register(node, *names)
     await ask(node, "POST", "/v1/query", Name="q", Service={"Service": "web"})
@@ -99,9 +99,9 @@ async def test_template_resolves_by_name_only(node: Node) -> None:
         node, "POST", "/v1/query", Name="geo-", Template={"Type": TEMPLATE}, Service=service
     )
     for verb in ("execute", "explain"):
-        refused = await node.wire("GET", f"/v1/query/{made['ID']}/{verb}")
-        assert refused.status == 500
-        assert "only be resolved up by name, not by ID" in refused.text
+        rejected = await node.wire("GET", f"/v1/query/{made['ID']}/{verb}")
+        assert rejected.status == 500
+        assert "only be resolved up by name, not by ID" in rejected.text
     assert (await node.wire("GET", f"/v1/query/{made['ID']}")).status == 200
 
 

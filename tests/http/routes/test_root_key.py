@@ -7,8 +7,8 @@ from tests.http.conftest import Node, Start
 
 
 async def asked(node: Node, method: str = "GET", body: bytes = b"") -> tuple[int, str]:
-    answer = await node.wire(method, "/", body)
-    return answer.status, answer.text
+    response = await node.wire(method, "/", body)
+    return response.status, response.text
 
 
 async def test_post_stores_and_get_shows(start: Start) -> None:

@@ -42,22 +42,22 @@ async def until(condition: Any, seconds: float = 5.0) -> None:
 async def test_save_responds_with_consuls_headers(node: Node) -> None:
     await node.wire("PUT", "/v1/kv/a", b"1")
     index = node.replica.store.applied_index
-    answer = await node.wire("GET", PATH)
-    assert answer.status == 200
-    assert answer.headers["content-type"] == "application/x-gzip"
-    assert answer.headers["transfer-encoding"] == "chunked"
-    assert answer.headers["x-consul-knownleader"] == "true"
-    assert answer.headers["x-consul-lastcontact"] == "0"
-    assert answer.index == check(answer.body) == index
+    response = await node.wire("GET", PATH)
+    assert response.status == 200
+    assert response.headers["content-type"] == "application/x-gzip"
+    assert response.headers["transfer-encoding"] == "chunked"
+    assert response.headers["x-consul-knownleader"] == "true"
+    assert response.headers["x-consul-lastcontact"] == "0"
+    assert response.index == check(response.body) == index
     assert node.replica.reads[-1] is Consistency.DEFAULT
 
 
 async def test_restore_replaces_the_state_and_returns_an_empty_body(node: Node) -> None:
     await node.wire("PUT", "/v1/kv/old", b"1")
-    answer = await node.wire("PUT", PATH, archive())
-    assert (answer.status, answer.body) == (200, b"")
-    assert not any(name.startswith("x-consul-index") for name in answer.headers)
-    assert int(answer.headers["x-kvnode-index"]) == node.replica.store.applied_index
+    response = await node.wire("PUT", PATH, archive())
+    assert (response.status, response.body) == (200, b"")
+    assert not any(name.startswith("x-consul-index") for name in response.headers)
+    assert int(response.headers["x-kvnode-index"]) == node.replica.store.applied_index
     assert (await node.wire("GET", "/v1/kv/old")).status == 404
     lock = await node.wire("GET", "/v1/kv/lock")
     assert (lock.json[0]["Session"], lock.json[0]["LockIndex"]) == (ID, 1)
@@ -68,8 +68,8 @@ async def test_external_nodes_are_restored_with_their_services_and_checks(node: 
 
     async def register(**more: Any) -> None:
         body = {"Node": "db-1", "Address": "10.0.0.7", "NodeMeta": {"a": "b"}} | more
-        answer = await node.wire("PUT", "/v1/catalog/register", json.dumps(body))
-        assert answer.json is True
+        response = await node.wire("PUT", "/v1/catalog/register", json.dumps(body))
+        assert response.json is True
 
     async def registered() -> Any:
         checks = (await node.wire("GET", "/v1/health/node/db-1")).json
@@ -103,8 +103,8 @@ async def test_restore_with_once_writes_the_marker_key(node: Node) -> None:
     assert done.status == 200
     mark = (await node.wire("GET", "/v1/kv/kvnode/restored?raw")).body
     assert mark == b"night.snap"
-    refused = await node.wire("PUT", PATH + "?once=other.snap", archive())
-    assert (refused.status, refused.text.partition(";")[0]) == (
+    rejected = await node.wire("PUT", PATH + "?once=other.snap", archive())
+    assert (rejected.status, rejected.text.partition(";")[0]) == (
         409,
         "the cluster holds 5 keys already",
     )
@@ -201,13 +201,13 @@ async def test_keys_from_another_cluster_get_an_unused_index(node: Node) -> None
     await node.wire("PUT", "/v1/kv/a", b"1")
     before = node.replica.store.applied_index
     foreign = key(b"a", CreateIndex=10**8, ModifyIndex=10**9)
-    answer = await node.wire("PUT", PATH, archive(state([foreign])))
+    response = await node.wire("PUT", PATH, archive(state([foreign])))
     found = (await node.wire("GET", "/v1/kv/a")).json[0]
     assert (
         before
         < found["CreateIndex"]
         == found["ModifyIndex"]
-        < int(answer.headers["x-kvnode-index"])
+        < int(response.headers["x-kvnode-index"])
     )
 
 
@@ -223,7 +223,7 @@ async def test_restore_wakes_all_blocking_queries(node: Node) -> None:
         target = f"/v1/kv/{path}{join}index={index}&wait=60s"
         writer.write(f"GET {target} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
         parked.append(reader)
-    await until(lambda: node.server.gate.parked == len(paths))
+    await until(lambda: node.server.admission_control.parked == len(paths))
     await node.wire("PUT", PATH, archive())
     for reader in parked:
         head = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), 5)
@@ -236,20 +236,20 @@ async def test_request_without_a_leader_fails_immediately(node: Node) -> None:
     node.replica.state = node.replica.state._replace(leader_id=None)
     node.replica.stale_view = ReadView(False, 11_385)
     for method, query in (("GET", ""), ("GET", "?consistent"), ("PUT", ""), ("PUT", "?stale")):
-        answer = await node.wire(method, PATH + query, archive() if method == "PUT" else b"")
-        assert (answer.status, answer.text) == (500, "No cluster leader")
-    answer = await node.wire("GET", PATH + "?stale")
-    assert (answer.status, answer.headers["x-consul-knownleader"]) == (200, "false")
-    assert answer.headers["x-consul-lastcontact"] == "11385"
-    check(answer.body)
+        response = await node.wire(method, PATH + query, archive() if method == "PUT" else b"")
+        assert (response.status, response.text) == (500, "No cluster leader")
+    response = await node.wire("GET", PATH + "?stale")
+    assert (response.status, response.headers["x-consul-knownleader"]) == (200, "false")
+    assert response.headers["x-consul-lastcontact"] == "11385"
+    check(response.body)
     assert node.replica.commands == []
 
 
 async def test_invalid_parameters_are_rejected(node: Node) -> None:
     assert (await node.wire("GET", PATH + "?dc=elsewhere")).text == "No path to datacenter"
     assert (await node.wire("PUT", PATH + "?stale&consistent", archive())).status == 400
-    answer = await node.wire("POST", PATH, archive())
-    assert (answer.status, answer.headers["allow"]) == (405, "OPTIONS,GET,PUT")
+    response = await node.wire("POST", PATH, archive())
+    assert (response.status, response.headers["allow"]) == (405, "OPTIONS,GET,PUT")
     assert node.replica.commands == []
 
 
@@ -262,8 +262,8 @@ async def test_invalid_archive_changes_nothing(node: Node) -> None:
         (archive()[:8], "failed to decompress snapshot: unexpected EOF"),
         (archive(state([key(b"a"), key(b"a")])), "the key b'a' occurs twice"),
     ):
-        answer = await node.wire("PUT", PATH, body)
-        assert (answer.status, answer.text) == (500, reason)
+        response = await node.wire("PUT", PATH, body)
+        assert (response.status, response.text) == (500, reason)
     assert len(node.replica.commands) == count
     assert (await node.wire("GET", "/v1/kv/kept")).status == 200
 
@@ -272,9 +272,9 @@ async def test_archive_above_the_unpacked_limit_is_rejected(start: Start) -> Non
     node = await start(upload_bytes_max=100_000)
     zeros = archive(state([key(b"a", bytes(2_000_000))]))
     assert len(zeros) < 100_000
-    answer = await node.wire("PUT", PATH, zeros)
-    assert answer.status == 500
-    assert "at most 1600000 are unpacked" in answer.text
+    response = await node.wire("PUT", PATH, zeros)
+    assert response.status == 500
+    assert "at most 1600000 are unpacked" in response.text
     assert node.replica.commands == []
 
 
@@ -315,7 +315,7 @@ async def test_save_holds_its_slot_until_the_client_disconnects(start: Start) ->
     _, writer = await stalled_save(node)
     assert "1 snapshots are being saved" in (await node.wire("GET", PATH)).text
     writer.transport.abort()
-    await until(lambda: node.server.gate.requests == 0)
+    await until(lambda: node.server.admission_control.requests == 0)
     assert not any(isinstance(command, RecordBackup) for command in node.replica.commands)
     await node.wire("DELETE", "/v1/kv/?recurse")
     check((await node.wire("GET", PATH)).body)
@@ -334,13 +334,13 @@ class Flaky:
         self.count += 1
         lost = self.count % self._every == 0
 
-        def answer(result: Any, error: Any) -> None:
+        def respond(result: Any, error: Any) -> None:
             if lost:
                 done(None, LeadershipLost("leadership lost while committing log"))
             else:
                 done(result, error)
 
-        self._write(command, answer)
+        self._write(command, respond)
 
 
 @pytest.mark.slow
@@ -348,8 +348,8 @@ async def test_steps_are_retried_after_lost_responses(node: Node) -> None:
     """Every step is idempotent, so none takes effect twice."""
     flaky = Flaky(node, 2)
     content = state([key(b"%03d" % number, bytes(30_000)) for number in range(100)])
-    answer = await node.wire("PUT", PATH, archive(content))
-    assert answer.status == 200
+    response = await node.wire("PUT", PATH, archive(content))
+    assert response.status == 200
     assert flaky.count > 8
     assert node.replica.store.count() == 100
     assert node.replica.store.staging() is None
@@ -357,12 +357,12 @@ async def test_steps_are_retried_after_lost_responses(node: Node) -> None:
 
 async def test_check_is_registered_after_its_service(node: Node) -> None:
     """This also holds if the first attempt to register the service fails."""
-    write, refused = node.replica.write, []
+    write, rejected = node.replica.write, []
 
     def refuse_once(command: Any, done: Any) -> None:
         record = command.ops[0].record if isinstance(command, Txn) else None
-        if record is not None and isinstance(record.one, Service) and not refused:
-            refused.append(command)
+        if record is not None and isinstance(record.one, Service) and not rejected:
+            rejected.append(command)
             done(None, NoLeader("No cluster leader"))
         else:
             write(command, done)
@@ -373,15 +373,15 @@ async def test_check_is_registered_after_its_service(node: Node) -> None:
     check = {b"CheckID": b"c", b"ServiceID": b"pg-1"}
     content = state([(0, head), (0, head | {b"Service": service}), (0, head | {b"Check": check})])
     assert (await node.wire("PUT", PATH, archive(content))).status == 200
-    assert refused
+    assert rejected
     assert len((await node.wire("GET", "/v1/health/checks/pg")).json) == 1
 
 
 async def test_restore_is_dropped_after_a_permanent_error(node: Node) -> None:
     node.replica.write_error = DiskNearlyFull("the volume is nearly full")
-    answer = await node.wire("PUT", PATH, archive())
-    assert answer.status == 500
-    assert "nearly full" in answer.text
+    response = await node.wire("PUT", PATH, archive())
+    assert response.status == 500
+    assert "nearly full" in response.text
     kinds = [type(command) for command in node.replica.commands]
     assert kinds == [RestorePiece, RestoreDrop]
 
@@ -396,9 +396,9 @@ async def test_older_restore_fails_when_a_newer_one_begins(node: Node) -> None:
 
     node.replica.write = intrude  # type: ignore[method-assign]
     await node.wire("PUT", "/v1/kv/kept", b"1")
-    answer = await node.wire("PUT", PATH, archive())
-    assert answer.status == 500
-    assert "another restore" in answer.text
+    response = await node.wire("PUT", PATH, archive())
+    assert response.status == 500
+    assert "another restore" in response.text
     assert (await node.wire("GET", "/v1/kv/kept")).status == 200
 
 
@@ -425,7 +425,7 @@ async def test_restore_is_dropped_when_the_client_disconnects(node: Node) -> Non
     await until(lambda: node.replica.commands)
     writer.close()
     await until(lambda: isinstance(node.replica.commands[-1], RestoreDrop))
-    await until(lambda: node.server.gate.requests == 0)
+    await until(lambda: node.server.admission_control.requests == 0)
     node.replica.release()
     await until(lambda: node.replica.store.staging() is None)
 
@@ -434,8 +434,8 @@ async def test_second_concurrent_restore_is_rejected(node: Node) -> None:
     hold_from_first_write(node)
     first = asyncio.create_task(put(node))
     await until(lambda: node.replica.commands)
-    refused = await node.wire("PUT", PATH, archive())
-    assert (refused.status, refused.headers["retry-after"]) == (500, "1")
+    rejected = await node.wire("PUT", PATH, archive())
+    assert (rejected.status, rejected.headers["retry-after"]) == (500, "1")
     node.replica.release()
     assert (await first).status == 200
     assert (await node.wire("PUT", PATH, archive())).status == 200
@@ -469,9 +469,9 @@ async def test_save_fails_if_a_restore_replaces_its_data(
     await asyncio.to_thread(begun.wait, 10)
     assert (await node.wire("PUT", PATH, archive())).status == 200
     go_on.set()
-    answer = await saving
-    assert (answer.status, answer.headers["retry-after"]) == (500, "1")
-    assert "replaced" in answer.text
+    response = await saving
+    assert (response.status, response.headers["retry-after"]) == (500, "1")
+    assert "replaced" in response.text
 
 
 async def put(node: Node) -> Any:
@@ -492,8 +492,8 @@ async def get(node: Node) -> Any:
 
 async def test_save_returns_the_error_of_its_read(node: Node) -> None:
     node.replica.read_error = NoLeader("No cluster leader")
-    answer = await node.wire("GET", PATH)
-    assert (answer.status, answer.text) == (500, "No cluster leader")
+    response = await node.wire("GET", PATH)
+    assert (response.status, response.text) == (500, "No cluster leader")
 
 
 async def test_spools_are_closed_outside_the_loop(start: Start, monkeypatch) -> None:

@@ -95,8 +95,8 @@ async def test_unusable_acl_records_are_skipped_or_rejected(ruled: AclClient) ->
     """An unreadable expiration time must not make a token permanent."""
     token = {b"AccessorID": b"a" * 36, b"SecretID": b"s", b"Policies": [{b"ID": MANAGEMENT_ID}]}
     bad = ACL_TOKEN, token | {b"ExpirationTime": b"soon"}
-    answer = await ruled.ask("PUT", PATH, archive(state([bad])))
-    assert (answer.status, "ExpirationTime" in answer.text) == (500, True)
+    response = await ruled.ask("PUT", PATH, archive(state([bad])))
+    assert (response.status, "ExpirationTime" in response.text) == (500, True)
     records = [
         (ACL_TOKEN, {b"SecretID": b"old", b"Rules": b"{}"}),
         (ACL_POLICY, {b"ID": b"p", b"Name": b"p", b"Rules": b"what {}"}),
@@ -117,5 +117,5 @@ async def test_any_auth_method_config_is_restored_or_rejected_cleanly(
         for _ in range(400):
             config = {b"a": config}
     method = {b"Name": b"m", b"Type": b"jwt", b"Config": config}
-    answer = await ruled.ask("PUT", PATH, archive(state([(ACL_AUTH_METHOD, method)])))
-    assert answer.status == 200 or "auth method" in answer.text
+    response = await ruled.ask("PUT", PATH, archive(state([(ACL_AUTH_METHOD, method)])))
+    assert response.status == 200 or "auth method" in response.text

@@ -15,8 +15,8 @@ TOO_OLD = "this needs kvnode 0.2.0 or newer on all members: kvnode-1 runs kvnode
 
 
 async def ask(node: Node, method: str, path: str) -> tuple[int, Any]:
-    answer = await node.wire(method, path)
-    return answer.status, json.loads(answer.body)
+    response = await node.wire(method, path)
+    return response.status, json.loads(response.body)
 
 
 async def test_status_reports_what_blocks_the_upgrade(node: Node) -> None:
@@ -48,9 +48,9 @@ async def test_status_reports_what_blocks_the_upgrade(node: Node) -> None:
 async def test_finalize_returns_the_level_or_the_error(node: Node) -> None:
     assert await ask(node, "POST", "/upgrade/finalize") == (200, {"level": 1})
     node.replica.admin_error = LevelTooLow(TOO_OLD)
-    answer = await node.wire("POST", "/upgrade/finalize")
-    assert answer.status == 409
-    assert TOO_OLD in answer.body.decode()
+    response = await node.wire("POST", "/upgrade/finalize")
+    assert response.status == 409
+    assert TOO_OLD in response.body.decode()
     node.replica.admin_error = NoLeader()
     assert (await node.wire("POST", "/upgrade/finalize")).status == 503
 
@@ -61,9 +61,9 @@ async def test_write_that_needs_a_higher_feature_level_is_4xx(
 ) -> None:
     """It must not be 500, because Consul's clients would retry it."""
     node.replica.write_error = LevelTooLow(TOO_OLD)
-    answer = await node.wire("PUT", path, b"v")
-    assert answer.status == status
-    assert TOO_OLD in answer.body.decode()
+    response = await node.wire("PUT", path, b"v")
+    assert response.status == status
+    assert TOO_OLD in response.body.decode()
 
 
 async def test_members_and_metrics_report_versions(node: Node) -> None:

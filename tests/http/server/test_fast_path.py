@@ -79,10 +79,10 @@ async def test_connection_returns_to_the_fast_path_if_request_boundaries_are_kno
         await until(lambda: all(each._is_idle() for each in node.server._web_server.connections))
         writer.write(request("PUT", "/v1/kv/a", b"%d" % number))
         assert (await read_wire_response(reader)).body == b"true"
-        assert node.server.gate.connections == 1
+        assert node.server.admission_control.connections == 1
     assert node.server.recorder.fast == (3 if comes_back else 0)
     writer.close()
-    await until(lambda: not node.server.gate.connections)
+    await until(lambda: not node.server.admission_control.connections)
     assert (await talk(node, request("GET", "/kv/a")))[0].body == b"2"
 
 
@@ -106,18 +106,18 @@ async def test_first_read_of_an_iteration_is_served_synchronously_if_possible(
 ) -> None:
     await talk(node, request("PUT", "/v1/kv/a", b"1"))
     node.replica.view_now = node.replica.view
-    answers = await talk(node, request("GET", "/v1/kv/a?raw") * 3, 3)
-    assert [answer.body for answer in answers] == [b"1"] * 3
+    responses = await talk(node, request("GET", "/v1/kv/a?raw") * 3, 3)
+    assert [response.body for response in responses] == [b"1"] * 3
     assert len(node.replica.reads) == 2
 
 
 async def test_liveness_is_served_on_the_fast_path_even_under_overload(start: Start) -> None:
     lean, full = await start(), await start(fast_path=False)
-    lean.server.gate.body_bytes = lean.server.gate.bytes_max
+    lean.server.admission_control.body_bytes = lean.server.admission_control.bytes_max
     ours, theirs = [(await talk(node, request("GET", "/health/live")))[0] for node in (lean, full)]
     assert (ours.status, ours.body) == (200, theirs.body)
     assert lean.server.recorder.counts == full.server.recorder.counts
-    assert (lean.server.recorder.fast, lean.server.gate.requests) == (1, 0)
+    assert (lean.server.recorder.fast, lean.server.admission_control.requests) == (1, 0)
 
 
 async def test_fast_path_can_be_disabled(start: Start) -> None:
@@ -145,8 +145,8 @@ async def test_a_request_may_arrive_split_at_every_byte(node: Node, message: byt
         writer.write(message[:at])
         await asyncio.sleep(0)
         writer.write(message[at:])
-        answer = await read_wire_response(reader)
-        assert (answer.status, len(answer.body) > 0) == (whole.status, len(whole.body) > 0)
+        response = await read_wire_response(reader)
+        assert (response.status, len(response.body) > 0) == (whole.status, len(whole.body) > 0)
         writer.close()
     assert node.server.recorder.fast == fast + len(message) - 1
 
@@ -167,9 +167,9 @@ async def test_pipelined_requests_are_answered_in_order(node: Node) -> None:
     data = b""
     for i in range(50):
         data += request("PUT", f"/v1/kv/k{i}", b"%d" % i) + request("GET", f"/v1/kv/k{i}?raw")
-    answers = await talk(node, data, 100)
-    assert [answer.body for answer in answers[::2]] == [b"true"] * 50
-    assert [answer.body for answer in answers[1::2]] == [b"%d" % i for i in range(50)]
+    responses = await talk(node, data, 100)
+    assert [response.body for response in responses[::2]] == [b"true"] * 50
+    assert [response.body for response in responses[1::2]] == [b"%d" % i for i in range(50)]
 
 
 async def test_write_blocks_the_requests_pipelined_after_it(node: Node) -> None:
@@ -226,7 +226,7 @@ async def test_reading_pauses_while_requests_are_queued(start: Start) -> None:
     body = b"x" * 500_000
     writer.write(request("PUT", "/v1/kv/b", body) * 20)
     await asyncio.sleep(0.1)
-    assert node.server.gate.body_bytes < 1_500_000
+    assert node.server.admission_control.body_bytes < 1_500_000
     node.replica.release()
     for _ in range(21):
         assert (await read_wire_response(reader)).body == b"true"
@@ -242,8 +242,8 @@ async def test_other_request_hands_the_connection_to_aiohttp(node: Node) -> None
         + request("PUT", "/v1/kv/a", b"22")
         + request("GET", "/kv/a")
     )
-    answers = await talk(node, data, 5)
-    assert [a.body for a in answers] == [b"true", b'"10.0.0.1:8300"', b"1", b"true", b"22"]
+    responses = await talk(node, data, 5)
+    assert [a.body for a in responses] == [b"true", b'"10.0.0.1:8300"', b"1", b"true", b"22"]
     assert node.server.recorder.fast == 1
 
 
@@ -273,8 +273,8 @@ async def test_handover_waits_for_earlier_responses(node: Node) -> None:
 async def test_chunked_bodies_are_stored_whole(node: Node) -> None:
     head = b"PUT /v1/kv/a HTTP/1.1\r\n" + HOST + b"Transfer-Encoding: chunked\r\n\r\n"
     data = head + b"5\r\nhello\r\n1;x=y\r\n \r\n5\r\nworld\r\n0\r\n\r\n" + request("GET", "/kv/a")
-    answers = await talk(node, data, 2)
-    assert [a.body for a in answers] == [b"true", b"hello world"]
+    responses = await talk(node, data, 2)
+    assert [a.body for a in responses] == [b"true", b"hello world"]
 
 
 async def test_expect_100_continue_is_answered(node: Node) -> None:
@@ -291,8 +291,8 @@ async def test_expect_100_continue_is_answered(node: Node) -> None:
 async def test_connection_close_is_honoured(node: Node) -> None:
     reader, writer = await node.connect()
     writer.write(request("GET", "/v1/kv/a", extra=b"Connection: close\r\n"))
-    answer = await read_wire_response(reader)
-    assert (answer.status, answer.headers["connection"]) == (404, "close")
+    response = await read_wire_response(reader)
+    assert (response.status, response.headers["connection"]) == (404, "close")
     assert await until_closed(reader) == b""
     writer.close()
 
@@ -320,8 +320,11 @@ async def test_disconnect_does_not_cancel_a_write(node: Node) -> None:
     await asyncio.sleep(0.02)
     node.replica.release()
     assert node.replica.store.count() == 1
-    assert (node.server.gate.requests, node.server.gate.body_bytes) == (0, 0)
-    await until(lambda: not node.server.gate.connections)
+    assert (node.server.admission_control.requests, node.server.admission_control.body_bytes) == (
+        0,
+        0,
+    )
+    await until(lambda: not node.server.admission_control.connections)
 
 
 # --- parsing --------------------------------------------------------------------------------
@@ -379,10 +382,10 @@ async def test_a_body_shorter_than_announced_stores_nothing(node: Node) -> None:
     for extra in (b"", b"Expect: x\r\n"):
         _, writer = await node.connect()
         writer.write(request("PUT", "/v1/kv/a", b"123456", extra)[:-1])
-        await until(lambda: node.server.gate.body_bytes > 0)
+        await until(lambda: node.server.admission_control.body_bytes > 0)
         writer.close()
         await writer.wait_closed()
-        await until(lambda: node.server.gate.body_bytes == 0)
+        await until(lambda: node.server.admission_control.body_bytes == 0)
         assert node.replica.commands == []
 
 
@@ -396,8 +399,8 @@ async def test_long_url_is_414_and_long_headers_are_431(start: Start) -> None:
     for data, status in ((url, 414), (head, 431), (url[:1001], 414), (head[:-4], 431)):
         reader, writer = await node.connect()
         writer.write(data)
-        answer = await read_wire_response(reader)
-        assert (answer.status, answer.headers["connection"]) == (status, "close")
+        response = await read_wire_response(reader)
+        assert (response.status, response.headers["connection"]) == (status, "close")
         assert await until_closed(reader) == b""
         writer.close()
 
@@ -430,8 +433,8 @@ async def test_slow_headers_time_out(start: Start) -> None:
             await asyncio.sleep(0.1)
 
     task = asyncio.create_task(drip())
-    answer = await read_wire_response(reader)
-    assert (answer.status, answer.headers["connection"]) == (408, "close")
+    response = await read_wire_response(reader)
+    assert (response.status, response.headers["connection"]) == (408, "close")
     task.cancel()
     writer.close()
 
@@ -471,7 +474,7 @@ async def test_client_that_does_not_read_is_disconnected(start: Start) -> None:
     reader, writer = await node.connect()
     writer.transport.pause_reading()  # type: ignore[attr-defined]
     writer.write(request("GET", "/v1/kv/a?raw") * 100)
-    await until(lambda: not node.server.gate.connections)
+    await until(lambda: not node.server.admission_control.connections)
     assert len(node.replica.reads) < 100, "the server kept starting requests for a stalled client"
     writer.close()
     del reader
@@ -484,9 +487,9 @@ async def test_connections_above_the_limit_get_an_error(start: Start) -> None:
     for path, status in (("/v1/kv/a", 500), ("/kv/a", 429), ("/pods", 429)):
         reader, writer = await node.connect()
         writer.write(request("GET", path))
-        answer = await read_wire_response(reader)
-        assert (answer.status, answer.headers["retry-after"]) == (status, "1")
-        assert "2 connections are open" in answer.text
+        response = await read_wire_response(reader)
+        assert (response.status, response.headers["retry-after"]) == (status, "1")
+        assert "2 connections are open" in response.text
         assert await until_closed(reader) == b""
         writer.close()
         await asyncio.sleep(0.01)
@@ -494,7 +497,7 @@ async def test_connections_above_the_limit_get_an_error(start: Start) -> None:
         writer.write(request("GET", "/v1/kv/a"))
         assert (await read_wire_response(reader)).status == 404
         writer.close()
-    await until(lambda: node.server.gate.connections == 0)
+    await until(lambda: node.server.admission_control.connections == 0)
 
 
 @pytest.mark.parametrize("fast_path", [True, False])
@@ -505,9 +508,9 @@ async def test_requests_above_the_limit_get_an_error(start: Start, fast_path: bo
     first.write(request("PUT", "/v1/kv/a", b"1"))
     await until(lambda: node.replica.commands)
     for path, status in (("/v1/kv/b", 500), ("/kv/b", 429)):
-        answer = (await talk(node, request("PUT", path, b"2")))[0]
-        assert answer.status == status
-        assert "nothing was stored" in answer.text
+        response = (await talk(node, request("PUT", path, b"2")))[0]
+        assert response.status == status
+        assert "nothing was stored" in response.text
     node.replica.release()
     assert len(node.replica.commands) == 1
     first.close()
@@ -520,10 +523,10 @@ async def test_buffered_bytes_above_the_limit_are_rejected(start: Start) -> None
     _, first = await node.connect()
     first.write(request("PUT", "/v1/kv/a", b"x" * 100_000))
     await until(lambda: node.replica.commands)
-    answer = (await talk(node, request("PUT", "/v1/kv/b", b"2")))[0]
-    assert (answer.status, answer.headers["connection"]) == (500, "close")
+    response = (await talk(node, request("PUT", "/v1/kv/b", b"2")))[0]
+    assert (response.status, response.headers["connection"]) == (500, "close")
     node.replica.release()
-    await until(lambda: node.server.gate.body_bytes == 0)
+    await until(lambda: node.server.admission_control.body_bytes == 0)
     assert (await talk(node, request("PUT", "/v1/kv/b", b"2")))[0].status == 200
     first.close()
 
@@ -544,8 +547,8 @@ async def test_close_finishes_requests_in_progress(start: Start, fast_path: bool
     assert await until_closed(idle_reader) == b""
     assert not closing.done()
     node.replica.release()
-    answer = await read_wire_response(reader)
-    assert (answer.body, answer.headers["connection"]) == (b"true", "close")
+    response = await read_wire_response(reader)
+    assert (response.body, response.headers["connection"]) == (b"true", "close")
     await closing
     for each in (writer, idle_writer):
         each.close()

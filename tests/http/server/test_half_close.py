@@ -34,16 +34,16 @@ async def test_response_is_sent_whenever_the_half_close_arrives(
         registration = json.dumps({"Node": "n", "Address": address})
         await node.wire("PUT", "/v1/catalog/register", registration)
     head = f"{method} {target} HTTP/1.1\r\nHost: h\r\nContent-Length: {len(body)}\r\n\r\n"
-    for turns in range(25):
+    for iterations in range(25):
         reader, writer = await node.connect()
         writer.write((head.encode() + body) * requests)
-        for _ in range(turns):
+        for _ in range(iterations):
             await asyncio.sleep(0)
         writer.write_eof()
         async with asyncio.timeout(10):
             for _ in range(requests):
-                assert (await read_wire_response(reader)).status in (200, 404), turns
-            assert await reader.read() == b"", turns
+                assert (await read_wire_response(reader)).status in (200, 404), iterations
+            assert await reader.read() == b"", iterations
         writer.close()
 
 
@@ -53,12 +53,12 @@ async def test_truncated_body_closes_the_connection(
     start: Start, fast_path: bool, target: str
 ) -> None:
     node = await start(fast_path=fast_path)
-    for turns in range(10):
+    for iterations in range(10):
         reader, writer = await node.connect()
         writer.write(f"PUT {target} HTTP/1.1\r\nHost: h\r\nContent-Length: 9\r\n\r\nx".encode())
-        for _ in range(turns):
+        for _ in range(iterations):
             await asyncio.sleep(0)
         writer.write_eof()
         async with asyncio.timeout(10):
-            assert await reader.read() == b"", turns
+            assert await reader.read() == b"", iterations
         writer.close()

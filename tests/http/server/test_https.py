@@ -106,9 +106,9 @@ async def test_keys_and_other_routes_over_tls(files, fast_path):
                         method, secure.url + path, data=body, ssl=client_context(files)
                     ) as response:
                         assert response.status == 200
-                        answer = await response.read()
+                        reply = await response.read()
                         if "raw" in path:
-                            assert answer == b"x" * 300_000
+                            assert reply == b"x" * 300_000
         assert secure.refused == []
 
 
@@ -164,7 +164,7 @@ async def test_plain_http_gets_an_explanatory_400(files):
             assert response.status == 400
             text = await response.text()
             assert text == "Client sent an HTTP request to an HTTPS server.\n"
-        assert [refusal.plain for refusal in secure.refused] == [True]
+        assert [rejection.plain for rejection in secure.refused] == [True]
 
 
 @pytest.mark.parametrize("fast_path", [True, False])
@@ -198,8 +198,8 @@ async def test_client_certificate_check_cannot_be_bypassed(files, alice):
         for path in (b"/health/../v1/kv/a", b"/health/%2e%2e/v1/kv/a", b"/health/..%2fv1/kv/a"):
             writer.write(put % path)
         writer.write(put % b"/v1/kv/a" + put % b"/v1/kv/a")
-        answers = (await reader.read()).split(b"HTTP/1.1 ")[1:]
-        assert [answer[:3] for answer in answers] == [b"200", b"307", b"307", b"307", b"403"]
+        responses = (await reader.read()).split(b"HTTP/1.1 ")[1:]
+        assert [response[:3] for response in responses] == [b"200", b"307", b"307", b"307", b"403"]
         assert await ask(secure, "GET", "/v1/kv/a?raw", alice) == (404, b"")
         writer.close()
 
@@ -300,13 +300,18 @@ def test_half_closed_client_gets_its_responses(files, alice, fast_path, loop, cl
         ):
             assert (await ask(secure, "PUT", "/v1/kv/a", alice, data=b"x"))[0] == 200
             for text in (*ASKED, "".join(ASKED)):
-                answer = await send(secure, text)
-                assert answer.count(b"HTTP/1.1 200 OK") == text.count("HTTP/1.1"), text
+                response = await send(secure, text)
+                assert response.count(b"HTTP/1.1 200 OK") == text.count("HTTP/1.1"), text
             await asyncio.gather(*(send(secure, text) for text in UNANSWERED))
-            gate = secure.server.gate
-            while gate.connections:  # noqa: ASYNC110 - a counter has no event
+            admission_control = secure.server.admission_control
+            while admission_control.connections:  # noqa: ASYNC110 - a counter has no event
                 await asyncio.sleep(0.005)
-            assert (gate.requests, gate.parked, gate.streams, gate.body_bytes) == (0, 0, 0, 0)
+            assert (
+                admission_control.requests,
+                admission_control.parked,
+                admission_control.streams,
+                admission_control.body_bytes,
+            ) == (0, 0, 0, 0)
 
     pytest.importorskip(loop).run(scenario())
 
@@ -317,20 +322,24 @@ async def never_reads(files, fast_path):
     """
     async with Secure(files, write_timeout_s=0.4, fast_path=fast_path) as secure:
         assert (await ask(secure, "PUT", "/v1/kv/a", data=b"x" * 500_000))[0] == 200
-        gate = secure.server.gate
+        admission_control = secure.server.admission_control
         most = 0
         _, writer = await asyncio.open_connection(
             "127.0.0.1", secure.server.port, ssl=client_context(files), limit=1024
         )
         writer.write(b"GET /v1/kv/a?raw HTTP/1.1\r\nHost: x\r\n\r\n" * 400)
         async with asyncio.timeout(8):
-            while not gate.connections:  # noqa: ASYNC110 - a counter has no event
+            while not admission_control.connections:  # noqa: ASYNC110 - a counter has no event
                 await asyncio.sleep(0.005)
-            while gate.connections:
-                most = max(most, gate.response_bytes)
+            while admission_control.connections:
+                most = max(most, admission_control.response_bytes)
                 await asyncio.sleep(0.005)
         assert 0 < most < 20_000_000
-        assert (gate.response_bytes, gate.body_bytes, gate.requests) == (0, 0, 0)
+        assert (
+            admission_control.response_bytes,
+            admission_control.body_bytes,
+            admission_control.requests,
+        ) == (0, 0, 0)
         writer.transport.abort()
 
 

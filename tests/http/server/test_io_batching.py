@@ -98,7 +98,7 @@ async def test_concurrent_clients_get_their_own_responses(start: Start) -> None:
         await wire.close()
 
     await asyncio.gather(*(use(f"client-{number}") for number in range(16)))
-    assert node.server._hub.batches.is_worthwhile
+    assert node.server._fast_server.batches.is_worthwhile
 
 
 async def _until(condition: Callable[[], object]) -> None:
@@ -111,7 +111,7 @@ async def _connect(
     node: Node,
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter, FastPathConnection]:
     """Return the client's and the server's end of a new connection."""
-    connections = node.server._hub.connections
+    connections = node.server._fast_server.connections
     before = set(connections)
     reader, writer = await node.connect()
     await _until(lambda: connections - before)
@@ -122,7 +122,7 @@ async def test_data_arriving_while_a_request_waits_for_its_batch_is_not_lost(sta
     """This also holds if the aiohttp server handles that request."""
     node = await start()
     reader, _, connection = await _connect(node)
-    node.server._hub.batches.is_worthwhile = True
+    node.server._fast_server.batches.is_worthwhile = True
     connection.data_received(b"PUT /v1/txn HTTP/1.1\r\nHost: h\r\nContent-Length: 2\r\n\r\n")
     connection.data_received(b"[]")
     async with asyncio.timeout(10):
@@ -142,23 +142,23 @@ async def test_connection_moves_to_aiohttp_only_after_its_client_reads_the_respo
     transport, recorder = connection._transport, node.server.recorder
     writer.transport.pause_reading()
     get = b"GET /v1/kv/a HTTP/1.1\r\nHost: h\r\n\r\n"
-    asked = 0
+    requested = 0
     while not transport.get_write_buffer_size():
         before = recorder.fast
         writer.write(get)
-        asked += 1
+        requested += 1
         await _until(lambda: recorder.fast > before and not connection._outgoing)  # noqa: B023
     transport.set_write_buffer_limits(high=transport.get_write_buffer_size())
     writer.write(get + b"GET /v1/status/leader HTTP/1.1\r\nHost: h\r\n\r\n")
     await _until(lambda: connection._writing_paused)
     writer.transport.resume_reading()
     async with asyncio.timeout(10):
-        for _ in range(asked + 2):
+        for _ in range(requested + 2):
             assert (await read_wire_response(reader)).status == 200
     writer.close()
-    await _until(lambda: node.server.gate.connections == 1)
+    await _until(lambda: node.server.admission_control.connections == 1)
     assert not failed
-    assert node.server.gate.response_bytes == 0
+    assert node.server.admission_control.response_bytes == 0
 
 
 @pytest.mark.usefixtures("company")
@@ -183,16 +183,16 @@ async def test_later_response_never_replaces_one_that_failed_to_send(
     await node.wire("PUT", "/kv/b", "second")
     asyncio.get_running_loop().set_exception_handler(lambda _loop, _context: None)
     reader, writer, _ = await _connect(node)
-    hub = node.server._hub
-    encode = hub.encode
+    fast_server = node.server._fast_server
+    encode = fast_server.encode
 
     def fail_once(response: Response, *, last: bool, with_body: bool = True) -> bytes:
         if response.body == b"first":
             raise ValueError("a header that cannot be sent")
         return encode(response, last=last, with_body=with_body)
 
-    monkeypatch.setattr(hub, "encode", fail_once)
-    hub.batches.is_worthwhile = in_batches
+    monkeypatch.setattr(fast_server, "encode", fail_once)
+    fast_server.batches.is_worthwhile = in_batches
     writer.write(b"GET /kv/a HTTP/1.1\r\nHost: h\r\n\r\nGET /kv/b HTTP/1.1\r\nHost: h\r\n\r\n")
     async with asyncio.timeout(10):
         with pytest.raises((ConnectionError, asyncio.IncompleteReadError)):
@@ -202,25 +202,29 @@ async def test_later_response_never_replaces_one_that_failed_to_send(
 
 async def _closed_per_iteration(node: Node) -> list[int]:
     """Return the number of connections closed in each iteration, until none is left."""
-    gate = node.server.gate
+    admission_control = node.server.admission_control
     closed = []
     async with asyncio.timeout(10):
-        while before := gate.connections:
+        while before := admission_control.connections:
             await asyncio.sleep(0)
-            closed.append(before - gate.connections)
+            closed.append(before - admission_control.connections)
     return closed
 
 
 @pytest.mark.parametrize("how", ["hang up", "are idle"])
 async def test_many_connections_are_closed_a_batch_at_a_time(node: Node, how: str) -> None:
-    count, hub, gate = 2 * STEPS_MAX + 10, node.server._hub, node.server.gate
+    count, fast_server, admission_control = (
+        2 * STEPS_MAX + 10,
+        node.server._fast_server,
+        node.server.admission_control,
+    )
     writers = [(await node.connect())[1] for _ in range(count)]
-    await _until(lambda: gate.connections == count)
+    await _until(lambda: admission_control.connections == count)
     if how == "hang up":
         for writer in writers:
             writer.transport.abort()
     else:
-        for connection in hub.connections:
+        for connection in fast_server.connections:
             connection.deadline = 0.0
     assert max(await _closed_per_iteration(node)) <= STEPS_MAX
 
@@ -231,20 +235,20 @@ async def test_aiohttp_connections_are_closed_a_batch_at_a_time(
     node: Node, monkeypatch: pytest.MonkeyPatch, waits: bool, resets: bool
 ) -> None:
     monkeypatch.setattr("kvnode.http.server.aiohttp_server.LINGER_S", 0.0)
-    count, gate = 2 * ENDINGS_MAX + 10, node.server.gate
+    count, admission_control = 2 * ENDINGS_MAX + 10, node.server.admission_control
     clients = [await node.connect() for _ in range(count)]
     for reader, writer in clients:
         query = b"?index=1000" if waits else b""
         writer.write(b"GET /v1/health/service/x%b HTTP/1.1\r\nHost: h\r\n\r\n" % query)
         if not waits:
             await read_wire_response(reader)
-    await _until(lambda: gate.parked == (count if waits else 0))
+    await _until(lambda: admission_control.parked == (count if waits else 0))
     for _, writer in clients:
         linger = struct.pack("ii", resets, 0)
         writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
         writer.close()
     assert max(await _closed_per_iteration(node)) <= ENDINGS_MAX
-    await _until(lambda: not gate.parked and not gate.requests)
+    await _until(lambda: not admission_control.parked and not admission_control.requests)
 
 
 @pytest.fixture(params=["/v1/status/leader", "/v1/kv/a"])
@@ -262,16 +266,16 @@ async def test_request_burst_is_served_across_iterations_and_probes_go_first(
     node, get = node_and_request
     count, observed = 3 * STEPS_MAX, []
     clients = [await node.connect() for _ in range(count + 1)]
-    await _until(lambda: node.server.gate.connections > count + 1)
+    await _until(lambda: node.server.admission_control.connections > count + 1)
     for _, writer in clients[:-1]:
         writer.write(get)
     clients[-1][1].write(b"GET /health/live HTTP/1.1\r\nHost: h\r\n\r\n")
     async with asyncio.timeout(30), asyncio.TaskGroup() as group:
-        answers = [group.create_task(read_wire_response(reader)) for reader, _ in clients]
-        while not all(answer.done() for answer in answers):
+        responses = [group.create_task(read_wire_response(reader)) for reader, _ in clients]
+        while not all(response.done() for response in responses):
             await asyncio.sleep(0)
-            observed.append((sum(answer.done() for answer in answers), answers[-1].done()))
-    assert {answer.result().status for answer in answers} == {200}
+            observed.append((sum(response.done() for response in responses), responses[-1].done()))
+    assert {response.result().status for response in responses} == {200}
     assert max(after - before for (before, _), (after, _) in pairwise(observed)) <= STEPS_MAX + 1
     assert next(done for done, probe in observed if probe) < STEPS_MAX
 

@@ -28,16 +28,16 @@ async def test_client_with_too_many_connections_gets_429(start: Start, fast_path
     for path in ("/v1/kv/a", "/pods"):
         reader, writer = await node.connect()
         writer.write(request("GET", path))
-        answer = await read_wire_response(reader)
-        assert answer.status == 429
-        assert "Your IP is issuing too many concurrent connections" in answer.text
+        response = await read_wire_response(reader)
+        assert response.status == 429
+        assert "Your IP is issuing too many concurrent connections" in response.text
         assert await until_closed(reader) == b""
         writer.close()
     assert (await talk(node, request("GET", "/health/live")))[0].status == 200
     assert node.server.recorder.exceeded["connections"] == 3
     for _, writer in kept:
         writer.close()
-    await until(lambda: node.server.gate.connections == 0)
+    await until(lambda: node.server.admission_control.connections == 0)
     assert (await talk(node, request("GET", "/v1/kv/a")))[0].status == 404
 
 
@@ -51,10 +51,12 @@ async def test_client_above_its_request_rate_gets_429(start: Start, fast_path: b
     )
     reader, writer = await node.connect()
     writer.write(request("PUT", "/v1/kv/a", b"1") * 4 + request("GET", "/kv/a") * 2)
-    answers = [await read_wire_response(reader) for _ in range(4)]
-    assert [answer.status for answer in answers] == [200, 200, 200, 429]
-    assert answers[-1].text == "rate limit exceeded, try again later or against a different server"
-    assert answers[-1].headers["retry-after"] == "1"
+    responses = [await read_wire_response(reader) for _ in range(4)]
+    assert [response.status for response in responses] == [200, 200, 200, 429]
+    assert (
+        responses[-1].text == "rate limit exceeded, try again later or against a different server"
+    )
+    assert responses[-1].headers["retry-after"] == "1"
     if not fast_path:  # the body was not read, so the connection was closed
         reader, writer = await node.connect()
         writer.write(request("GET", "/kv/a") * 2)
@@ -70,12 +72,12 @@ async def test_client_above_its_request_rate_gets_429(start: Start, fast_path: b
 async def test_token_bucket_refills(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
     node = await start(client_requests_mode="enforcing", client_reads_per_s=1.0)
     loop = asyncio.get_running_loop()
-    asked = request("GET", "/kv/a")
-    assert [a.status for a in await talk(node, asked * 11, 11)] == [404] * 10 + [429]
+    requested = request("GET", "/kv/a")
+    assert [a.status for a in await talk(node, requested * 11, 11)] == [404] * 10 + [429]
     limits = node.server.clients
     assert limits is not None
     monkeypatch.setattr(limits, "_time", lambda: loop.time() + 3)
-    assert [a.status for a in await talk(node, asked * 4, 4)] == [404] * 3 + [429]
+    assert [a.status for a in await talk(node, requested * 4, 4)] == [404] * 3 + [429]
 
 
 async def test_a_permissive_limit_only_counts(start: Start) -> None:
@@ -96,7 +98,7 @@ async def test_each_token_has_its_own_limit(start: Start, fast_path: bool) -> No
     ruled = AclClient(node)
     other = (await ruled.token(""))["SecretID"]
     for secret in (MANAGEMENT, other):
-        answers = [await ruled.ask("GET", "/v1/kv/a", secret=secret) for _ in range(3)]
-        assert [answer.status for answer in answers] == [404, 404, 429]
-    answers = [await ruled.ask("GET", "/v1/kv/a", secret=f"made-up-{n}") for n in range(3)]
-    assert [answer.status for answer in answers] == [403, 403, 429]
+        responses = [await ruled.ask("GET", "/v1/kv/a", secret=secret) for _ in range(3)]
+        assert [response.status for response in responses] == [404, 404, 429]
+    responses = [await ruled.ask("GET", "/v1/kv/a", secret=f"made-up-{n}") for n in range(3)]
+    assert [response.status for response in responses] == [403, 403, 429]

@@ -25,9 +25,9 @@ async def test_draining_node_closes_connections_after_responding(node: Node, pat
     await reader.readexactly(length)
     node.server.start_draining()
     writer.write(request)
-    answer = await reader.read()
-    assert answer.split(b" ")[1] == first.split(b" ")[1]
-    assert b"Connection: close" in answer
+    response = await reader.read()
+    assert response.split(b" ")[1] == first.split(b" ")[1]
+    assert b"Connection: close" in response
     writer.close()
 
 

@@ -76,10 +76,10 @@ async def test_a_finite_stream_arrives_whole_and_the_connection_is_kept(node: No
     reader, writer = await ask(node)
     for event in (b"a" * 70_000, b"", b"b", None):
         source.events.put_nowait(event)
-    answer = await read_wire_response(reader)
-    assert answer.body == b"a" * 70_000 + b"b"
-    assert answer.headers["transfer-encoding"] == "chunked"
-    assert answer.headers["x-kvnode-node"] == "kvnode-0"
+    response = await read_wire_response(reader)
+    assert response.body == b"a" * 70_000 + b"b"
+    assert response.headers["transfer-encoding"] == "chunked"
+    assert response.headers["x-kvnode-node"] == "kvnode-0"
     assert source.ended == "finished"
     writer.write(b"GET /v1/status/leader HTTP/1.1\r\nHost: x\r\n\r\n")
     assert (await read_wire_response(reader)).status == 200
@@ -101,13 +101,13 @@ async def test_disconnect_ends_the_stream(node: Node) -> None:
     source = Source()
     serve(node, stream_route(source, endless=True))
     _, writer = await ask(node)
-    gate = node.server.gate
-    await until(lambda: gate.streams == 1)
-    assert gate.requests == 0, "an endless stream does not count as a request"
+    admission_control = node.server.admission_control
+    await until(lambda: admission_control.streams == 1)
+    assert admission_control.requests == 0, "an endless stream does not count as a request"
     writer.close()
     await until(lambda: source.ended == "cancelled")
-    await until(lambda: gate.streams == 0)
-    assert gate.requests == 0
+    await until(lambda: admission_control.streams == 0)
+    assert admission_control.requests == 0
 
 
 async def test_failing_stream_aborts_the_connection(node: Node) -> None:
@@ -120,7 +120,7 @@ async def test_failing_stream_aborts_the_connection(node: Node) -> None:
     received = await asyncio.wait_for(_read_all(reader), 5)
     assert b"half" in received
     assert not received.endswith(b"0\r\n\r\n")
-    await until(lambda: node.server.gate.requests == 0)
+    await until(lambda: node.server.admission_control.requests == 0)
 
 
 async def _read_all(reader: asyncio.StreamReader) -> bytes:
@@ -146,11 +146,15 @@ async def test_client_that_does_not_read_holds_one_chunk_and_is_disconnected(
     client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
     client.connect(("127.0.0.1", node.server.port))
     client.sendall(GET)
-    gate = node.server.gate
-    await until(lambda: gate.response_bytes > 0)
-    await until(lambda: source.ended == "closed" and gate.connections == 0)
+    admission_control = node.server.admission_control
+    await until(lambda: admission_control.response_bytes > 0)
+    await until(lambda: source.ended == "closed" and admission_control.connections == 0)
     assert source.made < 60, "the stream ignored backpressure"
-    assert (gate.response_bytes, gate.requests, gate.streams) == (0, 0, 0)
+    assert (
+        admission_control.response_bytes,
+        admission_control.requests,
+        admission_control.streams,
+    ) == (0, 0, 0)
     client.close()
 
 
@@ -159,10 +163,10 @@ async def test_number_of_endless_streams_is_limited(start: Start) -> None:
     source, second = Source(), Source()
     serve(node, stream_route(source, endless=True))
     await ask(node)
-    await until(lambda: node.server.gate.streams == 1)
+    await until(lambda: node.server.admission_control.streams == 1)
     serve(node, stream_route(second, endless=True))
-    refused = await node.wire("GET", "/flow")
-    assert (refused.status, refused.headers["retry-after"]) == (429, "1")
+    rejected = await node.wire("GET", "/flow")
+    assert (rejected.status, rejected.headers["retry-after"]) == (429, "1")
     assert second.made == 0
 
 
@@ -175,8 +179,8 @@ async def test_shutdown_ends_an_endless_stream_cleanly_and_immediately(start: St
     await until(lambda: source.made == 1)
     began = asyncio.get_running_loop().time()
     closing = asyncio.create_task(node.server.close())
-    answer = await asyncio.wait_for(read_wire_response(reader), 5)
-    assert answer.body == b"data: 1\n\n"
+    response = await asyncio.wait_for(read_wire_response(reader), 5)
+    assert response.body == b"data: 1\n\n"
     await closing
     assert asyncio.get_running_loop().time() - began < 15.0, "shutdown waited for the grace period"
     assert source.ended == "cancelled"
@@ -185,8 +189,8 @@ async def test_shutdown_ends_an_endless_stream_cleanly_and_immediately(start: St
 async def test_head_request_for_a_stream_gets_no_body(node: Node) -> None:
     source = Source()
     serve(node, stream_route(source, endless=True))
-    answer = await node.wire("HEAD", "/flow")
-    assert (answer.status, answer.body, source.made) == (200, b"", 0)
+    response = await node.wire("HEAD", "/flow")
+    assert (response.status, response.body, source.made) == (200, b"", 0)
 
 
 async def test_an_http_1_0_client_gets_the_stream_and_a_closed_connection(node: Node) -> None:
@@ -243,7 +247,7 @@ async def test_an_upload_arrives_whole(start: Start, size: int, tmp_path: Any) -
     pieces = [body[at : at + 50_000] for at in range(0, size, 50_000)]
     assert (await put_chunked(node, pieces)).text == "stored"
     assert sink.bodies == [body, body]
-    assert node.server.gate.body_bytes == 0
+    assert node.server.admission_control.body_bytes == 0
     assert list((tmp_path / "spool").iterdir()) == [], "spool files are anonymous"
 
 
@@ -256,7 +260,7 @@ async def test_oversized_upload_is_rejected_with_or_without_content_length(start
     assert "upload_bytes_max" in announced.text
     assert (await put_chunked(node, [b"x" * 500_000] * 5, end=False)).status == 413
     assert sink.bodies == []
-    assert node.server.gate.body_bytes == 0
+    assert node.server.admission_control.body_bytes == 0
 
 
 async def test_concurrent_uploads_are_limited(start: Start) -> None:
@@ -265,10 +269,10 @@ async def test_concurrent_uploads_are_limited(start: Start) -> None:
     sink.hold = asyncio.Event()
     serve(node, sink.route())
     first = asyncio.create_task(put_chunked(node, [b"1"]))
-    await until(lambda: node.server.gate.requests == 1)
+    await until(lambda: node.server.admission_control.requests == 1)
     await asyncio.sleep(0.05)
-    refused = await node.wire("PUT", "/v1/sink", b"2")
-    assert (refused.status, refused.headers["retry-after"]) == (500, "1")
+    rejected = await node.wire("PUT", "/v1/sink", b"2")
+    assert (rejected.status, rejected.headers["retry-after"]) == (500, "1")
     sink.hold.set()
     assert (await first).status == 200
     assert sink.bodies == [b"1"]
@@ -292,9 +296,9 @@ async def test_upload_does_not_use_the_reserved_free_space(start: Start, tmp_pat
     node = await start(spool_dir=str(tmp_path), spool_reserve_bytes=1 << 60)
     sink = Sink()
     serve(node, sink.route())
-    refused = await node.wire("PUT", "/v1/sink", b"x")
-    assert refused.status == 500
-    assert "not enough free space" in refused.text
+    rejected = await node.wire("PUT", "/v1/sink", b"x")
+    assert rejected.status == 500
+    assert "not enough free space" in rejected.text
     assert sink.bodies == []
 
 
@@ -304,8 +308,13 @@ async def test_disconnect_during_an_upload_releases_its_slot(start: Start) -> No
     serve(node, sink.route())
     _, writer = await node.connect()
     writer.write(b"PUT /v1/sink HTTP/1.1\r\nHost: x\r\nContent-Length: 100\r\n\r\nxx")
-    await until(lambda: node.server.gate.body_bytes == 2)
+    await until(lambda: node.server.admission_control.body_bytes == 2)
     writer.close()
-    await until(lambda: node.server.gate.body_bytes == 0 and node.server.gate.requests == 0)
+    await until(
+        lambda: (
+            node.server.admission_control.body_bytes == 0
+            and node.server.admission_control.requests == 0
+        )
+    )
     assert (await node.wire("PUT", "/v1/sink", b"next")).text == "stored"
     assert sink.bodies == [b"next"]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvnode.ports import Done
-from kvnode.replica.clocks.check_timers import WALK_AT_ONCE, CheckTimers
+from kvnode.replica.clocks.check_timers import SCAN_BATCH_MAX, CheckTimers
 from kvnode.store.changes import CheckChange
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.catalog import Register, UpdateCheck
@@ -21,7 +21,7 @@ CHECK = Check(
 
 def test_applied_update_prevents_expiry_before_the_store_reports_it() -> None:
     """The store applies a large batch first, and reports its changes over several later iterations."""
-    now, told = 100.0, 0
+    now, reported = 100.0, 0
     proposed: list[Command] = []
 
     def propose(command: Command, _done: Done[Result]) -> None:
@@ -29,10 +29,10 @@ def test_applied_update_prevents_expiry_before_the_store_reports_it() -> None:
 
     store = Store(MemoryEngine())
     clock = FakeLeaderClock(lambda: now)
-    timers = CheckTimers(store, clock, propose, lambda: told)
+    timers = CheckTimers(store, clock, propose, lambda: reported)
     store.listeners[CheckChange] = timers.changed
     store.apply_batch([(1, Register("n", Node("", "n", "10.0.0.1"), checks=(CHECK,)))])
-    told = 1
+    reported = 1
     clock.lead(timers)
     now += 0.9
     clock.tick()
@@ -50,7 +50,7 @@ def test_applied_update_prevents_expiry_before_the_store_reports_it() -> None:
     assert proposed == []
     for _ in steps:
         pass
-    told = at
+    reported = at
     now += 0.9
     clock.tick()
     assert proposed == []
@@ -68,7 +68,7 @@ def test_new_leader_scans_one_page_of_checks_per_tick() -> None:
         assert isinstance(command, UpdateCheck)
         expired.append(command.check_id)
 
-    names = [f"c{number:04d}" for number in range(2 * WALK_AT_ONCE + 2)]
+    names = [f"c{number:04d}" for number in range(2 * SCAN_BATCH_MAX + 2)]
     checks = tuple([CHECK._replace(check_id=name) for name in names])
     store = Store(MemoryEngine())
     store.apply_batch([(1, Register("n", Node("", "n", "10.0.0.1"), checks=checks))])
@@ -76,7 +76,7 @@ def test_new_leader_scans_one_page_of_checks_per_tick() -> None:
     timers = CheckTimers(store, clock, propose, lambda: 1)
     clock.lead(timers)
     timers.appended(UpdateCheck("n", names[-1], "ttl", "passing", ""), 2)
-    for known in (WALK_AT_ONCE, 2 * WALK_AT_ONCE, len(names)):
+    for known in (SCAN_BATCH_MAX, 2 * SCAN_BATCH_MAX, len(names)):
         assert len(timers._ttl) == known
         clock.tick()
     for _ in range(5):

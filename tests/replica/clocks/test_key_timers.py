@@ -8,7 +8,7 @@ import pytest
 
 from kvnode.errors import NoLeader
 from kvnode.ports import Done
-from kvnode.replica.clocks.key_timers import EXPIRE_AT_ONCE, WALK_AT_ONCE, KeyTimers
+from kvnode.replica.clocks.key_timers import EXPIRY_BATCH_MAX, SCAN_BATCH_MAX, KeyTimers
 from kvnode.store.changes import TtlChange
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDelete, KvSet
@@ -133,18 +133,18 @@ def test_failed_expiry_is_not_retried_for_a_rewritten_key(leader: Leader) -> Non
 
 
 def test_new_leader_restarts_every_ttl(leader: Leader) -> None:
-    leader.apply(*[put(b"%d" % number, 10) for number in range(3 * WALK_AT_ONCE)])
+    leader.apply(*[put(b"%d" % number, 10) for number in range(3 * SCAN_BATCH_MAX)])
     leader.run(9)
     began = leader.now
     leader.clock.lead()
     leader.run(30)
-    assert len(leader.gone) == 3 * WALK_AT_ONCE
+    assert len(leader.gone) == 3 * SCAN_BATCH_MAX
     assert began + 9.999 <= min(when for when, _ in leader.gone)
     assert leader.store.count() == 0
 
 
 def test_mass_expiry_uses_small_entries_and_a_limit_per_tick(leader: Leader) -> None:
-    count = 4 * EXPIRE_AT_ONCE
+    count = 4 * EXPIRY_BATCH_MAX
     leader.apply(*[put(b"%d" % number, 1) for number in range(count)])
     leader.run(1)
     gone: list[int] = []
@@ -152,7 +152,7 @@ def test_mass_expiry_uses_small_entries_and_a_limit_per_tick(leader: Leader) -> 
         before = len(leader.gone)
         leader.run(TICK_S)
         gone.append(len(leader.gone) - before)
-    assert max(gone) == EXPIRE_AT_ONCE
+    assert max(gone) == EXPIRY_BATCH_MAX
     assert leader.store.count() == 0
     assert leader.entries >= count / 64
 

@@ -143,11 +143,11 @@ def test_timestamp_limit_extends_the_oldest_delays(node: DelayTracker) -> None:
 def test_lock_is_stamped_with_the_checked_index_or_rejected(node: DelayTracker) -> None:
     node.lock_and_destroy_session(b"a")
     lock = KvLock(b"a", b"v", "x", 7)
-    assert node.delays.judge(lock) == Result(False, 3)
-    assert node.delays.judge(lock._replace(key=b"b")) == KvLock(b"b", b"v", "x", 7, 3)
+    assert node.delays.check(lock) == Result(False, 3)
+    assert node.delays.check(lock._replace(key=b"b")) == KvLock(b"b", b"v", "x", 7, 3)
     node.now += 15
-    assert node.delays.judge(lock) == lock._replace(as_of=3)
-    assert node.delays.judge(lock._replace(as_of=99)) == lock._replace(as_of=3), "leader's stamp"
+    assert node.delays.check(lock) == lock._replace(as_of=3)
+    assert node.delays.check(lock._replace(as_of=99)) == lock._replace(as_of=3), "leader's stamp"
 
 
 def test_transaction_reports_only_its_delayed_locks(node: DelayTracker) -> None:
@@ -164,8 +164,8 @@ def test_transaction_reports_only_its_delayed_locks(node: DelayTracker) -> None:
         100,
     )
     problems = (TxnError(1, TxnErrorReason.LOCK_DELAY), TxnError(4, TxnErrorReason.LOCK_DELAY))
-    assert node.delays.judge(txn) == Result(TxnOutcome((), problems), 4)
+    assert node.delays.check(txn) == Result(TxnOutcome((), problems), 4)
     node.now += 15
-    assert node.delays.judge(txn) == txn._replace(as_of=4)
+    assert node.delays.check(txn) == txn._replace(as_of=4)
     plain = Txn((TxnOp(Verb.SET, b"a"),), 0)
-    assert node.delays.judge(plain) is plain
+    assert node.delays.check(plain) is plain

@@ -22,20 +22,20 @@ ONE = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"
 TWO = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a78"
 
 
-def registry(machine: Machine) -> CatalogReader:
-    return machine.replica.store.registry()
+def catalog(machine: Machine) -> CatalogReader:
+    return machine.replica.store.catalog()
 
 
 def status(machine: Machine, node: str, check_id: str = "serfHealth") -> str:
-    found = registry(machine).check(node, check_id)
+    found = catalog(machine).check(node, check_id)
     return found.status if found is not None else ""
 
 
 def ask(cluster: Cluster, machine: Machine, command: Any) -> Any:
-    answers = machine.ask(command)
-    cluster.until(lambda: answers.calls)
-    assert answers.error is None, answers.error
-    return answers.value.value
+    responses = machine.ask(command)
+    cluster.until(lambda: responses.calls)
+    assert responses.error is None, responses.error
+    return responses.value.value
 
 
 def session(session_id: str, node: str, *checks: str) -> SessionCreate:
@@ -77,9 +77,9 @@ def test_members_are_registered_as_healthy_immediately() -> None:
     leader = cluster.leader()
     assert leader is not None
     assert ask(cluster, leader, session(ONE, "n2", "serfHealth")) is True
-    nodes = registry(leader).nodes()
+    nodes = catalog(leader).nodes()
     assert [node.name for node in nodes] == ["n0", "n1", "n2"]
-    assert len(registry(leader).instances("consul")) == 3
+    assert len(catalog(leader).instances("consul")) == 3
     assert_consistent(cluster)
 
 
@@ -105,7 +105,7 @@ def test_node_registered_by_a_client_is_left_alone() -> None:
     cluster, leader = start_cluster()
     cluster.until(lambda: status(leader, "n1"))
     outside = Check("n9", "serfHealth", "s", "critical")
-    node = registry(leader).node("n1")
+    node = catalog(leader).node("n1")
     assert node is not None
     ask(cluster, leader, Register("n9", node._replace(node_id="", name="n9"), checks=(outside,)))
     cluster.run(20.0)
@@ -132,9 +132,9 @@ def test_only_a_long_outage_of_a_member_invalidates_its_sessions() -> None:
     pair = store.get(b"k")
     assert pair is not None
     assert pair.session == ""
-    refused = ask(cluster, leader, session(ONE, "n2", "serfHealth"))
-    assert isinstance(refused, Refused)
-    assert refused.key == b"Check 'serfHealth' is in critical state"
+    rejected = ask(cluster, leader, session(ONE, "n2", "serfHealth"))
+    assert isinstance(rejected, Refused)
+    assert rejected.key == b"Check 'serfHealth' is in critical state"
     machine.start()
     cluster.until(lambda: status(leader, "n2") == "passing", 10.0)
     assert_consistent(cluster)
@@ -159,7 +159,7 @@ def test_removed_member_is_deregistered_and_sessions_without_checks_survive() ->
     ask(cluster, leader, session(ONE, "n2", "serfHealth"))
     ask(cluster, leader, session(TWO, "n2"))
     leader.replica.remove_member(cluster.machines[2].record.node_id, lambda _value, _error: None)
-    cluster.until(lambda: registry(leader).node("n2") is None)
+    cluster.until(lambda: catalog(leader).node("n2") is None)
     store = leader.replica.store
     assert store.session(ONE) is None
     assert store.session(TWO) is not None
@@ -179,7 +179,7 @@ def test_removed_member_is_deregistered_despite_an_update_in_flight() -> None:
     cluster.run(1.0)  # the leader scans for former members while that update is in flight
     writes.hold = False
     writes.release()
-    cluster.until(lambda: registry(leader).node("n2") is None, 5.0)
+    cluster.until(lambda: catalog(leader).node("n2") is None, 5.0)
 
 
 # --- checks
@@ -196,13 +196,13 @@ def test_check_without_updates_expires_after_its_ttl() -> None:
     cluster.run(1.8)
     assert status(leader, "n0", "c") == "passing"
     cluster.run(0.5)
-    found = registry(leader).check("n0", "c")
+    found = catalog(leader).check("n0", "c")
     assert found is not None
     assert found.status == "critical"
     assert found.output == "TTL expired (last output before timeout follows): o"
     index = found.modify_index
     cluster.run(10.0)
-    found = registry(leader).check("n0", "c")
+    found = catalog(leader).check("n0", "c")
     assert found is not None
     assert found.modify_index == index
 
@@ -272,7 +272,7 @@ def test_check_does_not_expire_while_its_update_is_queued() -> None:
     for machine in cluster.machines:
         machine.journal.queue.hold = False
         machine.journal.queue.release()
-    cluster.until(lambda: report.calls and all(answers.calls for answers in others))
+    cluster.until(lambda: report.calls and all(responses.calls for responses in others))
     assert report.value.index == others[-1].value.index + 1
     assert_consistent(cluster)
 
@@ -282,8 +282,8 @@ def test_a_service_that_stays_critical_is_deregistered() -> None:
     ask(cluster, leader, service(ttl_ns=10**9, deregister_ns=1))
     cluster.until(lambda: status(leader, "n0", "c") == "critical")
     cluster.run(DEREGISTER_MIN_S - 2.0)
-    assert registry(leader).service("n0", "web") is not None
-    cluster.until(lambda: registry(leader).service("n0", "web") is None, 5.0)
+    assert catalog(leader).service("n0", "web") is not None
+    cluster.until(lambda: catalog(leader).service("n0", "web") is None, 5.0)
     assert_consistent(cluster)
 
 
@@ -294,7 +294,7 @@ def test_recovery_resets_the_deregistration_timer() -> None:
     for seen in ("critical", "passing", "critical"):
         ask(cluster, leader, UpdateCheck("n0", "c", "ttl", seen, ""))
         cluster.run(DEREGISTER_MIN_S - 5.0)
-        assert registry(leader).service("n0", "web") is not None
+        assert catalog(leader).service("n0", "web") is not None
 
 
 def test_deadlines_are_due_in_order_and_can_be_changed() -> None:
@@ -318,11 +318,11 @@ def test_catalog_is_scanned_one_page_per_round(monkeypatch: pytest.MonkeyPatch) 
         check = Check(name, "serfHealth", "c", "passing", is_local=name in "az")
         ask(cluster, leader, Register(name, Node("", name, "10.0.0.1"), checks=(check,)))
     leader.replica.registrar.members_changed()
-    cluster.until(lambda: registry(leader).node("a") is None)
+    cluster.until(lambda: catalog(leader).node("a") is None)
     rounds = leader.replica.registrar._rounds
-    cluster.until(lambda: registry(leader).node("z") is None)
+    cluster.until(lambda: catalog(leader).node("z") is None)
     assert leader.replica.registrar._rounds >= rounds + 4
-    assert len(registry(leader).nodes()) == 8
+    assert len(catalog(leader).nodes()) == 8
 
 
 def test_new_member_is_registered_before_the_next_round(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -330,4 +330,4 @@ def test_new_member_is_registered_before_the_next_round(monkeypatch: pytest.Monk
     cluster, leader = start_cluster()
     monkeypatch.setattr("kvnode.replica.clocks.registrar.ROUND_S", 1000.0)
     cluster.add("n3").start()
-    cluster.until(lambda: registry(leader).node("n3"))
+    cluster.until(lambda: catalog(leader).node("n3"))

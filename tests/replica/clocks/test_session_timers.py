@@ -8,7 +8,7 @@ from itertools import pairwise
 
 import pytest
 
-from kvnode.replica.clocks.session_timers import ENDS_AT_ONCE, WALK_AT_ONCE, SessionTimers
+from kvnode.replica.clocks.session_timers import EXPIRY_BATCH_MAX, SCAN_BATCH_MAX, SessionTimers
 from kvnode.store.changes import SessionChange
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.sessions import SessionCreate, SessionDestroy
@@ -174,17 +174,17 @@ def test_leader_pause_does_not_count_against_the_ttl(leader: Leader) -> None:
 
 def test_many_sessions_are_scanned_and_expired_in_pages(leader: Leader) -> None:
     """A new leader must not stall. Sessions that it scans later merely live longer."""
-    count = 3 * WALK_AT_ONCE + 7
+    count = 3 * SCAN_BATCH_MAX + 7
     for number in range(count):
         leader.create(number)
     leader.clock.lead()
     leader.clock.tick()
-    assert len(leader.timers._deadlines) == WALK_AT_ONCE
+    assert len(leader.timers._deadlines) == SCAN_BATCH_MAX
     leader.run(19.9)
     assert leader.ends == []
     ticks: list[int] = []
     leader.run(1.0, lambda: ticks.append(len(leader.ends)))
-    assert max(after - before for before, after in pairwise(ticks)) <= (ENDS_AT_ONCE)
+    assert max(after - before for before, after in pairwise(ticks)) <= (EXPIRY_BATCH_MAX)
     assert len(leader.ends) == count
     assert len(leader.timers._deadlines) == 0
 

@@ -46,9 +46,9 @@ def ask(cluster: Cluster, machine: Machine, command: Any) -> Any:
 
 
 def renew(machine: Machine, who: str) -> Completion:
-    answers = Completion()
-    machine.replica.renew_session(who, answers)
-    return answers
+    responses = Completion()
+    machine.replica.renew_session(who, responses)
+    return responses
 
 
 @pytest.fixture
@@ -104,18 +104,18 @@ def test_session_created_during_bootstrap_survives() -> None:
     """Its entry may be applied in the same batch as the first membership, which defines its node."""
     cluster = Cluster(3).found()
     machine = cluster.machines[0]
-    answers = machine.ask(create(A))
+    responses = machine.ask(create(A))
     machine.replica.raft.campaign()
     machine.replica.wake()
     cluster.until(lambda: machine.replica.is_leader)
     for follower in cluster.machines[1:]:
         follower.journal.queue.hold = True
     cluster.run(0.2)  # the node is the leader, but nothing is committed yet
-    assert not answers.calls
+    assert not responses.calls
     for follower in cluster.machines[1:]:
         follower.journal.queue.hold = False
         follower.journal.queue.release()
-    assert done(cluster, answers).value is True
+    assert done(cluster, responses).value is True
     cluster.run(5.0)
     assert cluster.machines[0].replica.store.session(A) is not None
 
@@ -223,12 +223,12 @@ def test_unconfirmed_leader_does_not_renew(cluster: Cluster) -> None:
     old = cluster.machines[0]
     ask(cluster, old, create(A))
     cluster.isolate(old)
-    answers = renew(old, A)
+    responses = renew(old, A)
     cluster.run(0.5)
-    assert not answers.calls
-    cluster.until(lambda: answers.calls)
-    assert isinstance(answers.error, NoLeader)
-    assert answers.effect == "no"
+    assert not responses.calls
+    cluster.until(lambda: responses.calls)
+    assert isinstance(responses.error, NoLeader)
+    assert responses.effect == "no"
 
 
 def test_a_renewal_waits_for_the_next_leader(cluster: Cluster) -> None:
@@ -236,20 +236,20 @@ def test_a_renewal_waits_for_the_next_leader(cluster: Cluster) -> None:
     ask(cluster, cluster.machines[0], create(A, node="n1"))
     cluster.machines[0].kill()
     waiting = [renew(cluster.machines[number], A) for number in (1, 2)]
-    for answers in waiting:
-        cluster.until(lambda answers=answers: answers.calls)
-        assert answers.error is None
-        assert isinstance(answers.value, Session)
+    for responses in waiting:
+        cluster.until(lambda responses=responses: responses.calls)
+        assert responses.error is None
+        assert isinstance(responses.value, Session)
 
 
 def test_renewal_without_a_leader_eventually_fails_with_no_leader(cluster: Cluster) -> None:
     cluster.machines[0].kill()
     cluster.machines[1].kill()
     began = cluster.world.now
-    answers = renew(cluster.machines[2], A)
-    cluster.until(lambda: answers.calls)
-    assert isinstance(answers.error, NoLeader)
-    assert str(answers.error) == "No cluster leader"
+    responses = renew(cluster.machines[2], A)
+    cluster.until(lambda: responses.calls)
+    assert isinstance(responses.error, NoLeader)
+    assert str(responses.error) == "No cluster leader"
     assert 6.9 <= cluster.world.now - began <= 8.0
 
 
@@ -262,10 +262,10 @@ def test_renewal_at_a_busy_leader_fails_with_timeout(
     leader.write(b"k")
     cluster.run(0.1)
     waiting = [renew(machine, A) for machine in cluster.machines[:2]]
-    cluster.until(lambda: all(answers.calls for answers in waiting))
+    cluster.until(lambda: all(responses.calls for responses in waiting))
     leader.replica.applier.loading = False
-    assert [type(answers.error) for answers in waiting] == [Timeout, Timeout]
-    assert [answers.effect for answers in waiting] == ["no", "no"]
+    assert [type(responses.error) for responses in waiting] == [Timeout, Timeout]
+    assert [responses.effect for responses in waiting] == ["no", "no"]
     done(cluster, renew(leader, A))
 
 
@@ -275,18 +275,18 @@ def test_many_renewals_share_rounds_and_frames(cluster: Cluster) -> None:
     for who in ids:
         leader.ask(create(who))
     cluster.run(0.5)
-    asked: list[str] = []
+    requested: list[str] = []
     request = follower.transport.request
 
     def count(to: Any, method: str, *rest: Any) -> None:
-        asked.append(method)
+        requested.append(method)
         request(to, method, *rest)
 
     follower.transport.request = count  # type: ignore[method-assign]
     waiting = [renew(follower, who) for who in ids] + [renew(follower, A)]
-    cluster.until(lambda: all(answers.calls for answers in waiting))
-    assert [answers.value and answers.value.session_id for answers in waiting] == [*ids, None]
-    assert asked.count("renew") == 2
+    cluster.until(lambda: all(responses.calls for responses in waiting))
+    assert [responses.value and responses.value.session_id for responses in waiting] == [*ids, None]
+    assert requested.count("renew") == 2
     assert follower.replica.renewals.count == 0
 
 
@@ -295,8 +295,8 @@ def test_pending_renewals_are_limited(cluster: Cluster) -> None:
     small = Cluster(1, waiting_requests_max=3).found()
     machine = small.machines[0]
     waiting = [renew(machine, A) for _ in range(4)]
-    small.until(lambda: all(answers.calls for answers in waiting))
-    assert [type(answers.error) for answers in waiting] == [*[type(None)] * 3, Overloaded]
+    small.until(lambda: all(responses.calls for responses in waiting))
+    assert [type(responses.error) for responses in waiting] == [*[type(None)] * 3, Overloaded]
 
 
 def test_large_sessions_are_split_across_responses(cluster: Cluster) -> None:
@@ -310,8 +310,8 @@ def test_large_sessions_are_split_across_responses(cluster: Cluster) -> None:
     leader.replica.renewals.serve_renew(follower.transport.hello, ids, whole)
     assert [item is RETRY_LATER for item in done(cluster, whole)] == [*[False] * 3, True, True]
     waiting = [renew(follower, who) for who in ids]
-    cluster.until(lambda: all(answers.calls for answers in waiting))
-    assert [answers.value.session_id for answers in waiting] == ids
+    cluster.until(lambda: all(responses.calls for responses in waiting))
+    assert [responses.value.session_id for responses in waiting] == ids
 
 
 def test_stopping_node_fails_all_pending_renewals(cluster: Cluster) -> None:
@@ -332,9 +332,9 @@ def test_stopping_node_fails_all_pending_renewals(cluster: Cluster) -> None:
     "payload", [None, [], "text", ["short"], [A, 5], [A] * (RENEWALS_PER_REQUEST_MAX + 1)]
 )
 def test_malformed_forwarded_renewals_are_rejected(cluster: Cluster, payload: Any) -> None:
-    answers, sender = Completion(), cluster.machines[2].transport.hello
-    cluster.machines[0].replica.renewals.serve_renew(sender, payload, answers)
-    assert answers.error is not None
+    responses, sender = Completion(), cluster.machines[2].transport.hello
+    cluster.machines[0].replica.renewals.serve_renew(sender, payload, responses)
+    assert responses.error is not None
     hop = Completion()
     cluster.machines[1].replica.renewals.serve_renew(sender, [A], hop)
     assert isinstance(hop.error, NotLeader)
@@ -346,22 +346,22 @@ def test_malformed_forwarded_renewals_are_rejected(cluster: Cluster, payload: An
 def test_invalid_session_in_a_response_fails_only_its_renewal(cluster: Cluster, item: Any) -> None:
     follower = cluster.machines[1]
     good = [A, "", "n", 0, 0, "", 0, ["c"], [["s", ""]], 4, 4]
-    answered: list[Any] = []
+    responded: list[Any] = []
     follower.transport.request = (  # type: ignore[method-assign]
-        lambda _to, _method, _payload, _timeout, done: answered.append(done)
+        lambda _to, _method, _payload, _timeout, done: responded.append(done)
     )
     first, second = renew(follower, A), renew(follower, B)
-    cluster.until(lambda: answered)
-    answered[0]([item, good], None)
+    cluster.until(lambda: responded)
+    responded[0]([item, good], None)
     assert first.error is not None
     assert second.value == Session(A, "", "n", 0, 0, "", 0, ("c",), (("s", ""),), 4, 4)
     third = renew(follower, A)
-    cluster.until(lambda: len(answered) == 2)
-    answered[1]([RETRY_LATER], None)
-    cluster.until(lambda: len(answered) == 3)
-    answered[2]({"no": "list"}, None)
-    cluster.until(lambda: len(answered) == 4)
-    answered[3]([None], None)
+    cluster.until(lambda: len(responded) == 2)
+    responded[1]([RETRY_LATER], None)
+    cluster.until(lambda: len(responded) == 3)
+    responded[2]({"no": "list"}, None)
+    cluster.until(lambda: len(responded) == 4)
+    responded[3]([None], None)
     assert (third.calls, third.value, third.error) == (1, None, None)
 
 
@@ -551,8 +551,8 @@ def test_large_results_of_forwarded_transactions_do_not_share_a_frame(cluster: C
         ask(cluster, follower, KvSet(b"large/%d" % number, bytes(400_000)))
     txn = Txn((TxnOp(Verb.SET, b"x"), TxnOp(Verb.GET_TREE, b"large/")), 4 << 20)
     waiting = [follower.ask(txn) for _ in range(5)]
-    for answers in waiting:
-        assert len(done(cluster, answers).value.pairs) == 9
+    for responses in waiting:
+        assert len(done(cluster, responses).value.pairs) == 9
 
 
 def test_nearly_full_disk_rejects_new_locks_and_sessions_but_releases_them(
@@ -568,9 +568,9 @@ def test_nearly_full_disk_rejects_new_locks_and_sessions_but_releases_them(
         KvLock(b"k", b"", A),
         Txn((TxnOp(Verb.DELETE, b"k"), TxnOp(Verb.SET, b"k")), 0),
     ):
-        answers = leader.ask(command)
-        cluster.until(lambda answers=answers: answers.calls)
-        assert isinstance(answers.error, DiskNearlyFull)
+        responses = leader.ask(command)
+        cluster.until(lambda responses=responses: responses.calls)
+        assert isinstance(responses.error, DiskNearlyFull)
     assert done(cluster, renew(leader, A)) is not None
     assert ask(cluster, leader, Txn((TxnOp(Verb.DELETE, b"x"),), 0)) == TxnOutcome((), ())
     assert ask(cluster, leader, KvUnlock(b"k", b"", A)) is True

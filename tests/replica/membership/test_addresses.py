@@ -7,7 +7,7 @@ from kvnode.raft.types import Member, Membership, NodeId
 from kvnode.replica.membership.addresses import (
     CANDIDATES_MAX,
     KNOWN_MAX,
-    SEEN_LATELY_MAX,
+    RECENTLY_SEEN_MAX,
     AddressBook,
     host_label,
 )
@@ -94,8 +94,8 @@ def test_relayed_address_is_used_only_while_it_is_newer() -> None:
 
 def test_recently_seen_nodes_are_limited_and_filtered_by_cluster() -> None:
     book = AddressBook()
-    for number in range(SEEN_LATELY_MAX + 5):
+    for number in range(RECENTLY_SEEN_MAX + 5):
         theirs = "c" if number % 2 else "d"
         book.learn(hello(number, "h:1")._replace(cluster_id=theirs))
-    assert len(book.recently_seen("c")) == len(book.recently_seen("d")) == SEEN_LATELY_MAX // 2
+    assert len(book.recently_seen("c")) == len(book.recently_seen("d")) == RECENTLY_SEEN_MAX // 2
     assert book.recently_seen("") == frozenset()

@@ -27,18 +27,18 @@ def start(count: int = 3, **settings: float) -> tuple[Cluster, Machine]:
 def apply(cluster: Cluster, machine: Machine, **changes: object) -> None:
     """Change the given autopilot parameters and keep the others."""
     command = AutopilotSet(*machine.replica.autopilot_configuration()[:8])._replace(**changes)
-    answers = machine.ask(command)
-    cluster.until(lambda: answers.calls)
-    assert answers.value.value is True
+    responses = machine.ask(command)
+    cluster.until(lambda: responses.calls)
+    assert responses.value.value is True
     cluster.run(1.0)
 
 
 def health(cluster: Cluster, machine: Machine) -> ClusterHealth:
-    answers = Completion()
-    machine.replica.health(answers)
-    cluster.until(lambda: answers.calls)
-    assert answers.error is None
-    found: ClusterHealth = answers.value
+    responses = Completion()
+    machine.replica.health(responses)
+    cluster.until(lambda: responses.calls)
+    assert responses.error is None
+    found: ClusterHealth = responses.value
     return found
 
 
@@ -205,10 +205,10 @@ def test_force_leave_removes_an_unreachable_member(asked: int) -> None:
     cluster, leader = start()
     cluster.machines[2].kill()
     cluster.run(3.0)
-    answers = Completion()
-    cluster.machines[asked].replica.force_leave("n2", answers)
-    cluster.until(lambda: answers.calls)
-    assert answers.value is True
+    responses = Completion()
+    cluster.machines[asked].replica.force_leave("n2", responses)
+    cluster.until(lambda: responses.calls)
+    assert responses.value is True
     cluster.until(lambda: names(leader) == ["n0", "n1"])
 
 
@@ -216,10 +216,10 @@ def test_force_leave_keeps_live_members_and_reports_unknown_names() -> None:
     cluster, leader = start()
     cluster.run(1.0)
     for name, known in (("n2", True), ("nobody", False)):
-        answers = Completion()
-        leader.replica.force_leave(name, answers)
-        cluster.until(lambda answers=answers: answers.calls)  # type: ignore[misc]
-        assert answers.value is known
+        responses = Completion()
+        leader.replica.force_leave(name, responses)
+        cluster.until(lambda responses=responses: responses.calls)  # type: ignore[misc]
+        assert responses.value is known
     assert len(names(leader)) == 3
 
 
@@ -229,7 +229,7 @@ def test_force_leave_keeps_live_members_and_reports_unknown_names() -> None:
 def test_health_report_round_trips() -> None:
     cluster, leader = start()
     cluster.run(1.0)
-    report = leader.replica.autopilot.judge()
+    report = leader.replica.autopilot.evaluate()
     assert decode_health(encode_health(report)) == report
 
 
@@ -263,10 +263,10 @@ def start_undiscovered(cluster: Cluster, name: str) -> Machine:
 
 
 def join(cluster: Cluster, machine: Machine, address: str) -> Completion:
-    answers = Completion()
-    machine.replica.join(address, answers)
-    cluster.until(lambda: answers.calls)
-    return answers
+    responses = Completion()
+    machine.replica.join(address, responses)
+    cluster.until(lambda: responses.calls)
+    return responses
 
 
 def test_node_without_discovered_peers_joins_the_given_address() -> None:
@@ -303,7 +303,7 @@ def test_number_of_manual_join_addresses_is_limited() -> None:
     cluster, _ = start()
     new = start_undiscovered(cluster, "n3")
     for number in range(100):
-        new.replica.invitations.add(f"host-{number}:1")
-    new.replica.invitations.add("x" * 1000)
-    assert len(new.replica.invitations.addresses) == MANUAL_JOINS_MAX
-    assert "host-99:1" in new.replica.invitations.addresses
+        new.replica.manual_joins.add(f"host-{number}:1")
+    new.replica.manual_joins.add("x" * 1000)
+    assert len(new.replica.manual_joins.addresses) == MANUAL_JOINS_MAX
+    assert "host-99:1" in new.replica.manual_joins.addresses

@@ -34,9 +34,9 @@ def formed(cluster: Cluster) -> bool:
 
 def check_one_cluster(cluster: Cluster) -> None:
     assert len({machine.record.cluster_id for machine in cluster.machines}) == 1
-    answers = [machine.write(machine.name.encode()) for machine in cluster.machines]
-    cluster.until(lambda: all(found.calls for found in answers))
-    assert [found.error for found in answers] == [None] * len(answers)
+    responses = [machine.write(machine.name.encode()) for machine in cluster.machines]
+    cluster.until(lambda: all(found.calls for found in responses))
+    assert [found.error for found in responses] == [None] * len(responses)
 
 
 def hello(machine: Machine, **changes: Any) -> Hello:
@@ -486,10 +486,10 @@ def test_join_request_with_another_nodes_identity_is_rejected() -> None:
         [1, 2, 3],
         ["", "n", "a"],
     ):
-        answers = Completion()
-        cluster.machines[1].transport.request(NodeId("n0"), "join", payload, 5.0, answers)
-        cluster.until(lambda found=answers: found.calls)  # type: ignore[misc]
-        errors.append(answers.error)
+        responses = Completion()
+        cluster.machines[1].transport.request(NodeId("n0"), "join", payload, 5.0, responses)
+        cluster.until(lambda found=responses: found.calls)  # type: ignore[misc]
+        errors.append(responses.error)
     assert all(error is not None for error in errors)
 
 
@@ -510,13 +510,13 @@ def test_empty_node_that_was_removed_before_it_learned_of_its_admission_starts_o
     leader = cluster.led_by(0)
     new = cluster.add("n3")
     for step in ("join", "remove"):
-        answers = Completion()
+        responses = Completion()
         if step == "join":
-            leader.replica.membership_manager.admit(new.member(), answers)
+            leader.replica.membership_manager.admit(new.member(), responses)
         else:
-            leader.replica.remove_member(new.record.node_id, answers)
-        cluster.until(lambda answers=answers: answers.calls)  # type: ignore[misc]
-        assert answers.error is None
+            leader.replica.remove_member(new.record.node_id, responses)
+        cluster.until(lambda responses=responses: responses.calls)  # type: ignore[misc]
+        assert responses.error is None
     new.start()
     cluster.until(lambda: new.fatal is not None, 20.0)
     assert isinstance(new.fatal, Removed)

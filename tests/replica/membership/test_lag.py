@@ -54,8 +54,8 @@ def test_follower_without_entries_is_reported_by_itself_and_the_leader() -> None
     leader = cluster.led_by(0)
     follower = cluster.machines[2]
     cluster.until(lambda: all(m.replica.lag.start_index for m in cluster.machines))
-    answers = leader.write(b"first")
-    cluster.until(lambda: answers.calls)
+    responses = leader.write(b"first")
+    cluster.until(lambda: responses.calls)
     cluster.run(2 * CHECK_INTERVAL_S)
     assert not any(machine.replica.status().behind for machine in cluster.machines)
 
@@ -65,13 +65,13 @@ def test_follower_without_entries_is_reported_by_itself_and_the_leader() -> None
         lambda message: None if type(message).__name__ == "AppendEntries" else step(message)
     )
     for number in range(10):
-        answers = leader.write(b"%d" % number)
-        cluster.until(lambda answers=answers: answers.calls)  # type: ignore[misc]
+        responses = leader.write(b"%d" % number)
+        cluster.until(lambda responses=responses: responses.calls)  # type: ignore[misc]
     cluster.run((STUCK_CHECKS + 2) * CHECK_INTERVAL_S)
     status = follower.replica.status()
     assert status.behind.startswith("10 entries behind the leader, and not catching up for ")
-    (told,) = leader.events("member_stuck")
-    assert (told["member"], told["behind"]) == (follower.name, 10)
+    (reported,) = leader.events("member_stuck")
+    assert (reported["member"], reported["behind"]) == (follower.name, 10)
     stuck = {m.name: m.stuck_s for m in leader.replica.status().members}
     assert stuck.pop(follower.name) >= STUCK_CHECKS * CHECK_INTERVAL_S
     assert set(stuck.values()) == {0}
@@ -91,8 +91,8 @@ def test_process_pause_does_not_count_as_lag() -> None:
     assert follower.clock is not None
     follower.clock.pause()
     for number in range(10):
-        answers = leader.write(b"%d" % number)
-        cluster.until(lambda answers=answers: answers.calls)  # type: ignore[misc]
+        responses = leader.write(b"%d" % number)
+        cluster.until(lambda responses=responses: responses.calls)  # type: ignore[misc]
     cluster.run(20 * CHECK_INTERVAL_S)
     follower.clock.resume()
     for _ in range(100):

@@ -32,7 +32,7 @@ def test_members_stay_connected_and_a_removed_one_does_not() -> None:
     leader = cluster.led_by(0)
     assert peers(leader) == ["n1", "n2"]
     done: list[object] = []
-    leader.replica.remove_member(NodeId("n2"), lambda *answer: done.append(answer))
+    leader.replica.remove_member(NodeId("n2"), lambda *response: done.append(response))
     cluster.until(lambda: done)
     cluster.run(0.1)
     assert peers(leader) == ["n1"]
@@ -143,8 +143,8 @@ def test_node_responds_to_a_leader_whose_removal_was_rolled_back() -> None:
     successor.replica.wake()
     cluster.until(lambda: successor.replica.is_leader and successor.replica.raft.has_term_commit)
     cluster.network.heal()
-    answers = successor.write(b"k")
-    cluster.until(lambda: answers.calls)
+    responses = successor.write(b"k")
+    cluster.until(lambda: responses.calls)
     cluster.until(lambda: lonely.replica.store.get(b"k") is not None)
     assert peers(lonely) == ["n1", "n2"]
 

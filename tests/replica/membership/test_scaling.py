@@ -119,11 +119,11 @@ def test_size_is_reread_for_each_decision() -> None:
     cluster, statefulset, leader = start(5)
     statefulset.replicas = 3
     cluster.run(70.0)
-    asked = statefulset.asked
+    requested = statefulset.asked
     statefulset.replicas = 5
     cluster.machines[4].kill()
     cluster.run(40.0)
-    assert statefulset.asked > asked
+    assert statefulset.asked > requested
     assert len(voters(leader)) == 5
 
 

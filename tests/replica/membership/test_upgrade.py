@@ -43,16 +43,16 @@ def replace(machine: Machine, level: int) -> None:
 
 
 def finalize(machine: Machine) -> Completion:
-    answers = Completion()
-    machine.replica.finalize_upgrade(answers)
-    return answers
+    responses = Completion()
+    machine.replica.finalize_upgrade(responses)
+    return responses
 
 
 def waits_for(found: Cluster, machine: Machine) -> Any:
-    answers = Completion()
-    machine.replica.request_upgrade_status(answers)
-    found.until(lambda: answers.calls)
-    return answers.value
+    responses = Completion()
+    machine.replica.request_upgrade_status(responses)
+    found.until(lambda: responses.calls)
+    return responses.value
 
 
 def appended(found: Cluster) -> list[int]:
@@ -79,10 +79,10 @@ def test_one_old_member_keeps_the_cluster_at_the_old_level() -> None:
     assert cluster_levels(found) == [0, 0, 0]
     before = appended(found)
     for machine in found.machines[:2]:
-        answers = finalize(machine)
-        found.until(lambda a=answers: a.calls)
-        assert isinstance(answers.error, LevelTooLow)
-        assert "0.2.0 or newer on all members: n2 runs kvnode 0.1.0" in str(answers.error)
+        responses = finalize(machine)
+        found.until(lambda a=responses: a.calls)
+        assert isinstance(responses.error, LevelTooLow)
+        assert "0.2.0 or newer on all members: n2 runs kvnode 0.1.0" in str(responses.error)
     assert appended(found) == before, "nothing was appended"
     for machine in found.machines[:2]:
         status = waits_for(found, machine)
@@ -93,9 +93,9 @@ def test_one_old_member_keeps_the_cluster_at_the_old_level() -> None:
 def test_an_old_leader_is_sent_nothing_that_it_cannot_read() -> None:
     found = cluster(0, 1, 1)
     found.run(3 * AFTER_S)
-    answers = finalize(found.machines[1])
-    found.until(lambda: answers.calls)
-    assert "n0 runs kvnode 0.1.0" in str(answers.error)
+    responses = finalize(found.machines[1])
+    found.until(lambda: responses.calls)
+    assert "n0 runs kvnode 0.1.0" in str(responses.error)
     assert cluster_levels(found) == [0, 0, 0]
     assert "n0 runs kvnode 0.1.0" in waits_for(found, found.machines[2]).waiting_for
 
@@ -130,9 +130,9 @@ def test_operator_can_finalize_when_automatic_finalization_is_off() -> None:
     found.run(10 * AFTER_S)
     assert cluster_levels(found) == [0, 0, 0]
     assert "finalize" in waits_for(found, found.machines[1]).waiting_for
-    answers = finalize(found.machines[1])
-    found.until(lambda: answers.calls)
-    assert answers.value == 1
+    responses = finalize(found.machines[1])
+    found.until(lambda: responses.calls)
+    assert responses.value == 1
     again = finalize(found.machines[2])
     found.run(1)
     assert again.value == 1
@@ -143,9 +143,9 @@ def test_old_node_cannot_join_and_the_error_names_both_versions() -> None:
     found = cluster(1, 1, 1, finalize_after_s=1.0)
     found.run(5)
     assert cluster_levels(found) == [1, 1, 1]
-    for asked in found.machines[:2]:
-        new = found.add(f"new-{asked.name}")
-        new.seeds = [asked.address]
+    for machine in found.machines[:2]:
+        new = found.add(f"new-{machine.name}")
+        new.seeds = [machine.address]
         new.start()
         found.run(10)
         reason = new.replica.status().reason
@@ -216,10 +216,10 @@ def test_a_new_field_waits_for_its_level_and_then_works() -> None:
     leader, follower, old = found.machines
     for machine in (leader, follower):
         before = appended(found)
-        refused = machine.ask(KvDelete(b"k", 7))
+        rejected = machine.ask(KvDelete(b"k", 7))
         found.run(1)
-        assert isinstance(refused.error, LevelTooLow)
-        assert "n2 runs kvnode 0.1.0" in str(refused.error)
+        assert isinstance(rejected.error, LevelTooLow)
+        assert "n2 runs kvnode 0.1.0" in str(rejected.error)
         assert appended(found) == before
         plain = machine.ask(KvDelete(b"k"))
         found.run(1)
@@ -245,11 +245,11 @@ def test_command_without_new_fields_keeps_its_old_encoding() -> None:
 def test_leader_checks_the_level_of_forwarded_commands() -> None:
     found = cluster(1, 1, 0)
     leader, follower, _ = found.machines
-    answers = Completion()
+    responses = Completion()
     data = codec.encode(RaiseLevel(1))
-    follower.transport.request(leader.record.node_id, "write", [data], 5.0, answers)
+    follower.transport.request(leader.record.node_id, "write", [data], 5.0, responses)
     found.run(1)
-    assert answers.value[0][0] == "level_too_low"
+    assert responses.value[0][0] == "level_too_low"
 
 
 def test_data_directory_is_marked_before_data_of_the_new_level_arrives() -> None:

@@ -131,9 +131,9 @@ def test_truncated_long_writes_do_not_count_against_the_limit() -> None:
     cluster.network.heal()
     cluster.run(1.0)
     cluster.hand_over(0)
-    answers = leader.write(b"k", LARGE)
-    cluster.until(lambda: answers.calls)
-    assert answers.error is None
+    responses = leader.write(b"k", LARGE)
+    cluster.until(lambda: responses.calls)
+    assert responses.error is None
 
 
 @pytest.mark.parametrize("consistency", [Consistency.CONSISTENT, Consistency.STALE])
@@ -142,9 +142,11 @@ def test_many_ready_reads_are_served_within_the_time_budget(consistency: Consist
     cluster = Cluster(3, reads_budget_s=0.0).found()
     leader = cluster.led_by(0)
     cluster.run(0.5)
-    reads, answered = [Completion() for _ in range(200)], [0]
-    for answers in reads:
-        leader.replica.read(consistency, answers)
-    cluster.until(lambda: answered.append(sum(each.calls for each in reads)) or answered[-1] == 200)
-    assert max(after - before for before, after in pairwise(answered)) <= 16
+    reads, responded = [Completion() for _ in range(200)], [0]
+    for responses in reads:
+        leader.replica.read(consistency, responses)
+    cluster.until(
+        lambda: responded.append(sum(each.calls for each in reads)) or responded[-1] == 200
+    )
+    assert max(after - before for before, after in pairwise(responded)) <= 16
     assert not any(each.error for each in reads)

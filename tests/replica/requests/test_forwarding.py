@@ -65,14 +65,14 @@ class Setup:
         self.progress += 1
 
     def write(self, data: bytes = b"x") -> Completion:
-        answers = Completion()
-        self.pending.admit(WriteRequest(KvSet(b"k", b""), data, answers, 7.0))
-        return answers
+        responses = Completion()
+        self.pending.admit(WriteRequest(KvSet(b"k", b""), data, responses, 7.0))
+        return responses
 
     def read(self) -> Completion:
-        answers = Completion()
-        self.pending.admit(ReadRequest(answers, 7.0))
-        return answers
+        responses = Completion()
+        self.pending.admit(ReadRequest(responses, 7.0))
+        return responses
 
     def flush(self, leader: str = "L") -> None:
         self.forwarder.flush(leader)  # type: ignore[arg-type]
@@ -91,7 +91,7 @@ def test_writes_of_one_cycle_are_batched_up_to_a_size_limit(setup: Setup) -> Non
     for size in (60, 30, 30, 200, 1):
         setup.write(bytes(size))
     setup.flush()
-    assert [[len(data) for data in asked[2]] for asked in setup.wire.asked] == [
+    assert [[len(data) for data in requested[2]] for requested in setup.wire.asked] == [
         [60, 30], [30], [200], [1]
     ]  # fmt: skip
 
@@ -101,7 +101,7 @@ def test_short_writes_are_sent_first_and_separately_from_long_ones(setup: Setup)
     for size in (5000, 10, 5000, 5000, 5000, 20):
         setup.write(bytes(size))
     setup.flush()
-    assert [[len(data) for data in asked[2]] for asked in setup.wire.asked] == [
+    assert [[len(data) for data in requested[2]] for requested in setup.wire.asked] == [
         [10, 20], *[[5000]] * LONG_REQUESTS_MAX
     ]  # fmt: skip
     setup.write(b"x")
@@ -123,16 +123,16 @@ def test_large_delete_is_sent_alone_and_outside_the_window(setup: Setup) -> None
     setup.write(b"y")
     setup.flush()
     *deletions, others = setup.wire.asked
-    assert [asked[2] for asked in deletions] == [[b"delete"]] * WRITE_REQUESTS_MAX
+    assert [requested[2] for requested in deletions] == [[b"delete"]] * WRITE_REQUESTS_MAX
     assert others[2] == [b"x", b"y"]
-    assert min(asked[3] for asked in deletions) > 10 * others[3]
+    assert min(requested[3] for requested in deletions) > 10 * others[3]
     setup.write(b"z")
     setup.flush()
     assert setup.wire.asked[-1][2] == [b"z"]
 
 
 def test_each_write_gets_its_own_result(setup: Setup) -> None:
-    answers = [setup.write() for _ in range(4)]
+    responses = [setup.write() for _ in range(4)]
     setup.flush()
     setup.wire.answer(
         [
@@ -142,10 +142,10 @@ def test_each_write_gets_its_own_result(setup: Setup) -> None:
             ["disk_nearly_full", "1 MiB free", "no"],
         ]
     )
-    assert answers[0].value == Result(True, 5, 5)
-    kinds = [type(found.error) for found in answers[1:]]
+    assert responses[0].value == Result(True, 5, 5)
+    kinds = [type(found.error) for found in responses[1:]]
     assert kinds == [Overloaded, LeadershipLost, DiskNearlyFull]
-    assert [found.effect for found in answers[1:]] == ["no", "unknown", "no"]
+    assert [found.effect for found in responses[1:]] == ["no", "unknown", "no"]
 
 
 def test_unappended_writes_are_requeued_in_order_before_newer_ones(setup: Setup) -> None:
@@ -168,10 +168,10 @@ def test_unappended_writes_are_requeued_in_order_before_newer_ones(setup: Setup)
     ],
 )
 def test_batch_that_had_no_effect_is_requeued(setup: Setup, error: KvnodeError) -> None:
-    answers = [setup.write(), setup.write()]
+    responses = [setup.write(), setup.write()]
     setup.flush()
     setup.wire.answer(None, error)
-    assert [found.calls for found in answers] == [0, 0]
+    assert [found.calls for found in responses] == [0, 0]
     assert len(setup.pending.writes) == 2
 
 
@@ -187,11 +187,11 @@ def test_batch_without_a_response_has_an_unknown_outcome(
     setup: Setup, error: KvnodeError, kind: type[KvnodeError]
 ) -> None:
     """RC-58: it may have been appended."""
-    answers = setup.write()
+    responses = setup.write()
     setup.flush()
     setup.wire.answer(None, error)
-    assert isinstance(answers.error, kind)
-    assert answers.effect == "unknown"
+    assert isinstance(responses.error, kind)
+    assert responses.effect == "unknown"
 
 
 @pytest.mark.parametrize(
@@ -211,10 +211,10 @@ def test_batch_without_a_response_has_an_unknown_outcome(
 )
 def test_malformed_response_only_makes_the_outcome_unknown(setup: Setup, answer: Any) -> None:
     """Data from a peer is never trusted."""
-    answers = setup.write()
+    responses = setup.write()
     setup.flush()
     setup.wire.answer(answer)
-    assert answers.effect == "unknown"
+    assert responses.effect == "unknown"
     assert setup.pending.count == 0
 
 
@@ -244,7 +244,7 @@ def test_reads_sent_to_a_former_leader_are_retried(setup: Setup) -> None:
     setup.forwarder.follow(None)
     assert len(setup.pending.reads) == 2
     setup.flush("new")  # type: ignore[arg-type]
-    old, _, new = (asked[4] for asked in setup.wire.asked)
+    old, _, new = (requested[4] for requested in setup.wire.asked)
     old(3, None)
     assert setup.pending.take_readable(Index(100)) == []
     new(9, None)
@@ -271,10 +271,10 @@ def test_reads_are_batched_while_two_requests_are_in_flight(setup: Setup) -> Non
 def test_read_is_requeued_if_no_read_index_arrives(
     setup: Setup, value: Any, error: KvnodeError | None
 ) -> None:
-    answers = setup.read()
+    responses = setup.read()
     setup.flush()
     setup.wire.answer(value, error)
-    assert answers.calls == 0
+    assert responses.calls == 0
     assert len(setup.pending.reads) == 1
 
 
@@ -286,10 +286,10 @@ def once(key: bytes = b"k", keys_max: int = 100_000) -> Idempotent:
 
 
 def repeatable(setup: Setup, keys_max: int = 100_000) -> Completion:
-    answers = Completion()
+    responses = Completion()
     command = once(keys_max=keys_max)
-    setup.pending.admit(WriteRequest(command, b"once", answers, 7.0))
-    return answers
+    setup.pending.admit(WriteRequest(command, b"once", responses, 7.0))
+    return responses
 
 
 def test_idempotent_writes_are_retried_with_the_next_leader(setup: Setup) -> None:
@@ -299,7 +299,7 @@ def test_idempotent_writes_are_retried_with_the_next_leader(setup: Setup) -> Non
     setup.forwarder.follow(None)  # type: ignore[arg-type]
     assert [request.data for request in setup.pending.writes] == [b"once"]
     setup.flush("new")
-    old, new = (asked[4] for asked in setup.wire.asked)
+    old, new = (requested[4] for requested in setup.wire.asked)
     old(None, PeerUnreachable("silent", took_effect="unknown"))
     assert (again.calls, other.effect) == (0, "unknown")
     assert not setup.pending.writes, "it is in flight"
@@ -311,22 +311,22 @@ def test_idempotent_writes_are_retried_with_the_next_leader(setup: Setup) -> Non
 def test_late_success_from_a_former_leader_counts_but_a_late_error_does_not(
     setup: Setup,
 ) -> None:
-    answers = [repeatable(setup), repeatable(setup)]
+    responses = [repeatable(setup), repeatable(setup)]
     setup.flush("old")
     setup.forwarder.follow(None)  # type: ignore[arg-type]
     setup.wire.answer([OK, NOT_LEADER])
-    assert [found.calls for found in answers] == [1, 0]
+    assert [found.calls for found in responses] == [1, 0]
     assert len(setup.pending.writes) == 2, "no write is queued twice"
 
 
 @pytest.mark.parametrize("leads", [False, True])
 def test_write_completed_by_a_late_response_is_not_resent(setup: Setup, leads: bool) -> None:
     """By the next election its idempotency key may have expired, and newer values may have been written."""
-    answers = repeatable(setup)
+    responses = repeatable(setup)
     setup.flush("old")
     setup.forwarder.follow(None)  # type: ignore[arg-type]
     setup.wire.answer([OK])
-    assert answers.calls == 1
+    assert responses.calls == 1
     if leads:
         assert setup.pending.take_writes() == []
     else:
@@ -346,20 +346,20 @@ def test_write_completed_by_a_late_response_is_not_resent(setup: Setup, leads: b
 def test_unknown_outcome_is_resolved_by_a_retry(
     setup: Setup, answer: Any, error: KvnodeError | None
 ) -> None:
-    answers = repeatable(setup)
+    responses = repeatable(setup)
     setup.flush()
     setup.wire.answer(answer, error)
-    assert (answers.calls, len(setup.pending.writes)) == (0, 1)
+    assert (responses.calls, len(setup.pending.writes)) == (0, 1)
     setup.flush()
     setup.wire.answer([["overloaded", "full", "no"]])
-    assert answers.effect == "unknown", "the first attempt may have been executed"
+    assert responses.effect == "unknown", "the first attempt may have been executed"
 
 
 def test_write_is_not_retried_if_few_idempotency_keys_are_retained(setup: Setup) -> None:
-    answers = repeatable(setup, keys_max=1000)
+    responses = repeatable(setup, keys_max=1000)
     setup.flush()
     setup.wire.answer(None, Timeout("late"))
-    assert answers.effect == "unknown"
+    assert responses.effect == "unknown"
 
 
 def test_delete_returned_by_the_leader_is_resent_alone(setup: Setup) -> None:
@@ -369,25 +369,27 @@ def test_delete_returned_by_the_leader_is_resent_alone(setup: Setup) -> None:
     setup.flush()
     setup.wire.answer([NOT_LEADER, NOT_LEADER])
     setup.flush()
-    assert [asked[2] for asked in setup.wire.asked] == [[b"delete"], [b"x"]]
+    assert [requested[2] for requested in setup.wire.asked] == [[b"delete"], [b"x"]]
 
 
 # -- both ends together ---------------------------------------------------------------------------
 
 
 def ask(cluster: Cluster, sender: int, to: int, method: str, payload: Any) -> Completion:
-    answers = Completion()
+    responses = Completion()
     machines = cluster.machines
-    machines[sender].transport.request(machines[to].record.node_id, method, payload, 30.0, answers)
-    return answers
+    machines[sender].transport.request(
+        machines[to].record.node_id, method, payload, 30.0, responses
+    )
+    return responses
 
 
 def test_write_through_a_follower_is_applied_once_and_completes() -> None:
     cluster = Cluster(3).found()
     cluster.led_by(0)
-    answers = cluster.machines[1].write(b"k")
-    cluster.until(lambda: answers.calls)
-    assert answers.value.value is True
+    responses = cluster.machines[1].write(b"k")
+    cluster.until(lambda: responses.calls)
+    assert responses.value.value is True
     cluster.run(0.5)
     assert all(machine.replica.store.count() == 1 for machine in cluster.machines)
 
@@ -398,11 +400,11 @@ def test_write_is_executed_once_when_the_leaders_host_is_lost() -> None:
         cluster = Cluster(3).found()
         cluster.led_by(0)
         began = cluster.world.now
-        answers = cluster.machines[1].ask(once())
+        responses = cluster.machines[1].ask(once())
         cluster.run(delay_s)
         cluster.isolate(cluster.machines[0])
-        cluster.until(lambda: answers.calls)  # noqa: B023  # called immediately
-        assert answers.value.value == 1
+        cluster.until(lambda: responses.calls)  # noqa: B023  # called immediately
+        assert responses.value.value == 1
         assert cluster.world.now - began < cluster.settings.leader_wait_s
         assert cluster.ask(cluster.machines[2], once(b"other")) == 2
 
@@ -417,8 +419,8 @@ def test_write_without_a_result_is_not_retried_forever() -> None:
     for number in range(5):
         waiting.append(cluster.machines[1].ask(once(b"%d" % number)))
         cluster.run(0.05)  # one tick
-    cluster.until(lambda: all(answers.calls for answers in waiting), 12.0)
-    assert {answers.effect for answers in waiting} == {"unknown"}
+    cluster.until(lambda: all(responses.calls for responses in waiting), 12.0)
+    assert {responses.effect for responses in waiting} == {"unknown"}
     assert leader.replica.raft.log.last_index == last + 5
 
 
@@ -426,10 +428,10 @@ def test_a_forwarded_write_is_not_forwarded_again() -> None:
     """RC-59: the write is returned, and the node that forwarded it decides what to do."""
     cluster = Cluster(3).found()
     cluster.led_by(0)
-    answers = ask(cluster, 1, 2, "write", [encode(KvSet(b"k", b"v"))])
-    cluster.until(lambda: answers.calls)
-    assert [part[0] for part in answers.value] == ["not_leader"]
-    assert answers.value[0][2] == "no"
+    responses = ask(cluster, 1, 2, "write", [encode(KvSet(b"k", b"v"))])
+    cluster.until(lambda: responses.calls)
+    assert [part[0] for part in responses.value] == ["not_leader"]
+    assert responses.value[0][2] == "no"
     reads = ask(cluster, 1, 2, "read_index", None)
     cluster.until(lambda: reads.calls)
     assert isinstance(reads.error, NotLeader)
@@ -443,28 +445,28 @@ def test_invalid_write_is_rejected_without_affecting_its_batch() -> None:
     unknown, bad_type = msgpack.packb((99,)), msgpack.packb((1, "text", b"", 0, None))
     negative = msgpack.packb((1, b"k", b"", -1, None))
     batch = [good, bytes(2000), unknown, bad_type, negative, b"", "text", good]
-    answers = ask(cluster, 1, 0, "write", batch)
-    cluster.until(lambda: answers.calls)
-    assert [part[0] for part in answers.value] == ["ok", *["refused"] * 6, "ok"]
-    assert {part[2] for part in answers.value[1:-1]} == {"no"}
+    responses = ask(cluster, 1, 0, "write", batch)
+    cluster.until(lambda: responses.calls)
+    assert [part[0] for part in responses.value] == ["ok", *["refused"] * 6, "ok"]
+    assert {part[2] for part in responses.value[1:-1]} == {"no"}
     assert cluster.machines[0].fatal is None
 
 
 def test_rejected_write_fails_with_bad_request() -> None:
     cluster = Cluster(3, command_bytes_max=1000).found()
     cluster.led_by(0)
-    answers = cluster.machines[1].write(b"k", bytes(2000))
-    cluster.until(lambda: answers.calls)
-    assert isinstance(answers.error, BadRequest)
+    responses = cluster.machines[1].write(b"k", bytes(2000))
+    cluster.until(lambda: responses.calls)
+    assert isinstance(responses.error, BadRequest)
 
 
 @pytest.mark.parametrize("payload", [None, [], "text", {}, [b"x"] * 1025])
 def test_malformed_batch_is_rejected(payload: Any) -> None:
     cluster = Cluster(3).found()
     cluster.led_by(0)
-    answers = ask(cluster, 1, 0, "write", payload)
-    cluster.until(lambda: answers.calls)
-    assert answers.error is not None
+    responses = ask(cluster, 1, 0, "write", payload)
+    cluster.until(lambda: responses.calls)
+    assert responses.error is not None
     assert cluster.machines[0].fatal is None
 
 
@@ -473,9 +475,9 @@ def test_writes_held_back_by_a_transfer_reach_the_next_leader() -> None:
     cluster.led_by(0)
     n0, n1, n2 = cluster.machines
     n0.replica.transfer_leadership(n1.record.node_id, lambda _value, _error: None)
-    answers = [machine.write(machine.name.encode()) for machine in (n0, n1, n2)]
-    cluster.until(lambda: all(found.calls for found in answers))
-    assert [found.value.value for found in answers] == [True] * 3
+    responses = [machine.write(machine.name.encode()) for machine in (n0, n1, n2)]
+    cluster.until(lambda: all(found.calls for found in responses))
+    assert [found.value.value for found in responses] == [True] * 3
     assert cluster.leader() is n1
 
 
@@ -492,10 +494,10 @@ def test_paused_leader_delays_requests_only_until_the_election() -> None:
         cluster.run(0.001)
     reads = lost[1::2]
     cluster.until(lambda: cluster.leader() not in (None, n0))
-    answers = n1.write(b"after")
+    responses = n1.write(b"after")
     began = cluster.world.now
-    cluster.until(lambda: answers.calls)
-    assert answers.error is None
+    cluster.until(lambda: responses.calls)
+    assert responses.error is None
     assert cluster.world.now - began < 1.0
     cluster.until(lambda: all(found.calls for found in reads), 1.0)
     assert all(found.error is None for found in reads)
@@ -507,11 +509,11 @@ def test_reads_sent_to_a_paused_leader_move_to_its_successor() -> None:
     n0 = cluster.led_by(0)
     n0.clock.pause()
     n1 = cluster.machines[1]
-    answers = n1.read()
+    responses = n1.read()
     cluster.run(0.01)
     n1.replica.raft.report_unreachable(NodeId("n0"))
-    cluster.until(lambda: answers.calls, 6.0)
-    assert answers.error is None
+    cluster.until(lambda: responses.calls, 6.0)
+    assert responses.error is None
 
 
 def test_queued_requests_fail_with_no_leader_after_the_wait() -> None:
@@ -522,7 +524,7 @@ def test_queued_requests_fail_with_no_leader_after_the_wait() -> None:
     cluster.isolate(n0)
     began = cluster.world.now
     for found in (n0.write(b"k"), n0.read()):
-        cluster.until(lambda answers=found: answers.calls)  # type: ignore[misc]
+        cluster.until(lambda responses=found: responses.calls)  # type: ignore[misc]
         assert isinstance(found.error, NoLeader)
         assert 7.0 <= cluster.world.now - began < 7.6
 

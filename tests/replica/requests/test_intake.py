@@ -15,20 +15,20 @@ def test_nearly_full_node_rejects_only_writes_that_add_data() -> None:
     cluster.until(lambda: kept.calls)
     leader.replica.write_refusal = "1 MiB free"
     for machine in (leader, follower):
-        refused = machine.write(b"more")
+        rejected = machine.write(b"more")
         cas = machine.ask(KvSet(b"more", b"", 0, 0))
-        cluster.until(lambda a=refused, b=cas: a.calls and b.calls)  # type: ignore[misc]
-        for answers in (refused, cas):
-            assert isinstance(answers.error, DiskNearlyFull)
-            assert answers.effect == "no"
-            assert "1 MiB free" in str(answers.error)
+        cluster.until(lambda a=rejected, b=cas: a.calls and b.calls)  # type: ignore[misc]
+        for responses in (rejected, cas):
+            assert isinstance(responses.error, DiskNearlyFull)
+            assert responses.effect == "no"
+            assert "1 MiB free" in str(responses.error)
     going_on = [leader.read(), follower.read()]
     going_on += [follower.ask(KvDelete(b"k")), leader.ask(KvDeleteTree(b"x"))]
     going_on.append(leader.ask(ReapTombstones(1)))
     removed = Completion()
     leader.replica.remove_member(cluster.machines[2].record.node_id, removed)
-    cluster.until(lambda: all(answers.calls for answers in [*going_on, removed]))
-    assert [answers.error for answers in [*going_on, removed]] == [None] * 6
+    cluster.until(lambda: all(responses.calls for responses in [*going_on, removed]))
+    assert [responses.error for responses in [*going_on, removed]] == [None] * 6
     assert leader.replica.status().reason == "1 MiB free"
     assert leader.replica.status().state == "running"
     leader.replica.write_refusal = ""
@@ -42,9 +42,9 @@ def test_full_follower_rejects_only_its_own_clients_writes() -> None:
     cluster.led_by(0)
     follower = cluster.machines[1]
     follower.replica.write_refusal = "full"
-    refused, other = follower.write(b"k"), cluster.machines[2].write(b"k")
-    cluster.until(lambda: refused.calls and other.calls)
-    assert isinstance(refused.error, DiskNearlyFull)
+    rejected, other = follower.write(b"k"), cluster.machines[2].write(b"k")
+    cluster.until(lambda: rejected.calls and other.calls)
+    assert isinstance(rejected.error, DiskNearlyFull)
     assert other.error is None
 
 
@@ -54,11 +54,11 @@ def test_excess_requests_are_rejected_before_they_are_appended() -> None:
     leader = cluster.led_by(0)
     # The new leader's own registrations count against the limit too.
     cluster.until(lambda: not leader.replica.pending.count)
-    answers = [leader.write(b"%d" % number) for number in range(15)]
-    cluster.until(lambda: all(found.calls for found in answers))
-    refused = [found for found in answers if found.error is not None]
-    assert len(refused) == 5
-    assert all(isinstance(found.error, Overloaded) for found in refused)
+    responses = [leader.write(b"%d" % number) for number in range(15)]
+    cluster.until(lambda: all(found.calls for found in responses))
+    rejected = [found for found in responses if found.error is not None]
+    assert len(rejected) == 5
+    assert all(isinstance(found.error, Overloaded) for found in rejected)
     assert leader.replica.store.count() == 10
 
 
@@ -67,14 +67,14 @@ def test_leader_without_a_quorum_limits_its_pending_writes() -> None:
     cluster = Cluster(3, uncommitted_bytes_max=10_000).found()
     leader = cluster.led_by(0)
     cluster.isolate(leader)
-    answers = []
+    responses = []
     for number in range(20):
-        answers.append(leader.write(b"%d" % number, bytes(2000)))
+        responses.append(leader.write(b"%d" % number, bytes(2000)))
         cluster.run(0.001)
-    refused = [found for found in answers if found.calls]
-    assert len(refused) > 10
-    assert all(isinstance(found.error, Overloaded) for found in refused)
-    assert all(found.effect == "no" for found in refused)
+    rejected = [found for found in responses if found.calls]
+    assert len(rejected) > 10
+    assert all(isinstance(found.error, Overloaded) for found in rejected)
+    assert all(found.effect == "no" for found in rejected)
 
 
 def test_write_callback_is_never_called_synchronously() -> None:
@@ -82,10 +82,10 @@ def test_write_callback_is_never_called_synchronously() -> None:
     cluster.until(lambda: cluster.leader())
     node = cluster.machines[0]
     node.replica.write_refusal = "full"
-    answers = node.write(b"k")
-    assert answers.calls == 0
+    responses = node.write(b"k")
+    assert responses.calls == 0
     node.replica.stopped = True
     late = node.read()
     assert late.calls == 0
     cluster.run(0.01)
-    assert (answers.calls, late.calls) == (1, 1)
+    assert (responses.calls, late.calls) == (1, 1)

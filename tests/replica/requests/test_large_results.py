@@ -25,7 +25,7 @@ PAIRS = tuple([KVPair(key, b"v", 1, 2, 3, 4, "") for key in KEYS])
 
 @pytest.fixture(autouse=True)
 def short_slices(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(codec, "PAIRS_AT_ONCE", SLICE)
+    monkeypatch.setattr(codec, "PAIRS_PER_STEP", SLICE)
 
 
 def test_neither_node_handles_more_than_one_slice_per_iteration(
@@ -36,32 +36,32 @@ def test_neither_node_handles_more_than_one_slice_per_iteration(
     leader, follower = cluster.led_by(0), cluster.machines[1]
     for key in KEYS:
         cluster.ask(leader, KvSet(key, b"v"))
-    turn = 0
+    iteration = 0
     written: Counter[int] = Counter()
     read: Counter[int] = Counter()
     pack, pair = codec._pack, codec._pair
 
     def packing(value: Any) -> bytes:
         data = pack(value)
-        written[turn] += data.count(b"tree/")
+        written[iteration] += data.count(b"tree/")
         return data
 
     def reading(fields: Any) -> KVPair:
-        read[turn] += 1
+        read[iteration] += 1
         return pair(fields)
 
     def is_answered() -> bool:
-        nonlocal turn
-        turn += 1
-        return all(answers.calls for answers in waiting)
+        nonlocal iteration
+        iteration += 1
+        return all(responses.calls for responses in waiting)
 
     monkeypatch.setattr(codec, "_pack", packing)
     monkeypatch.setattr(codec, "_pair", reading)
     txn = Txn((TxnOp(Verb.DELETE, b"x"), TxnOp(Verb.GET_TREE, b"tree")), 10_000)
     waiting = [follower.ask(txn) for _ in range(3)]
     cluster.until(is_answered)
-    for answers in waiting:
-        assert [each.key for each in answers.value.value.pairs] == KEYS
+    for responses in waiting:
+        assert [each.key for each in responses.value.value.pairs] == KEYS
     for counted in (written, read):
         assert (max(counted.values()), counted.total()) == (SLICE, 3 * len(KEYS))
 

@@ -23,17 +23,17 @@ def cluster() -> Cluster:
 
 def ask(cluster: Cluster, number: int, method: str, payload: Any, **sender: Any) -> Completion:
     machine = cluster.machines[number]
-    answers = Completion()
+    responses = Completion()
     hello: Hello = cluster.machines[1].transport.hello._replace(**sender)
     machine.replica.service.handle(
         hello,
         method,
         payload,
-        lambda value: answers(value if value is not None else "nothing", None),
-        lambda error: answers(None, error),
+        lambda value: responses(value if value is not None else "nothing", None),
+        lambda error: responses(None, error),
     )
-    cluster.until(lambda: answers.calls)
-    return answers
+    cluster.until(lambda: responses.calls)
+    return responses
 
 
 @pytest.mark.parametrize("method", sorted(FOR_MEMBERS))
@@ -41,8 +41,8 @@ def ask(cluster: Cluster, number: int, method: str, payload: Any, **sender: Any)
 def test_non_members_cannot_call_member_methods(
     cluster: Cluster, method: str, cluster_id: str
 ) -> None:
-    answers = ask(cluster, 0, method, None, cluster_id=cluster_id)
-    assert isinstance(answers.error, NotLeader)
+    responses = ask(cluster, 0, method, None, cluster_id=cluster_id)
+    assert isinstance(responses.error, NotLeader)
 
 
 def test_unknown_method_is_rejected(cluster: Cluster) -> None:
@@ -76,8 +76,8 @@ def test_digest_is_returned_only_for_a_known_index(cluster: Cluster) -> None:
 
 
 def test_members_can_look_up_the_addresses_of_others(cluster: Cluster) -> None:
-    answer = ask(cluster, 0, "where", ["n2", "nobody"]).value
-    assert answer == [["n2", 1, "n2:1"]]
+    response = ask(cluster, 0, "where", ["n2", "nobody"]).value
+    assert response == [["n2", 1, "n2:1"]]
     for payload in (None, "n2", [1], ["n"] * 65):
         assert isinstance(ask(cluster, 0, "where", payload).error, RemoteProtocolError)
 
@@ -93,10 +93,10 @@ def test_malformed_join_is_rejected(cluster: Cluster, method: str, payload: Any)
 def test_join_is_forwarded_to_the_leader_only_once(cluster: Cluster) -> None:
     """RC-59."""
     new = {"node_id": NodeId("x"), "name": "x", "cluster_id": ""}
-    answers = ask(cluster, 1, "join", ["x", "x", "x:1"], **new)
-    assert answers.value == "n0"
-    answers = ask(cluster, 1, "join_hop", ["y", "y", "y:1"])
-    assert isinstance(answers.error, NotLeader)
+    responses = ask(cluster, 1, "join", ["x", "x", "x:1"], **new)
+    assert responses.value == "n0"
+    responses = ask(cluster, 1, "join_hop", ["y", "y", "y:1"])
+    assert isinstance(responses.error, NotLeader)
 
 
 def test_removing_an_unknown_member_is_rejected(cluster: Cluster) -> None:
@@ -113,7 +113,7 @@ def test_transfer_without_a_target_picks_another_voter(cluster: Cluster, payload
 
 def test_stopped_node_rejects_requests(cluster: Cluster) -> None:
     cluster.machines[0].replica.stopped = True
-    answers = Completion()
-    cluster.machines[1].transport.request(NodeId("n0"), "who", None, 1.0, answers)
-    cluster.until(lambda: answers.calls)
-    assert answers.effect == "no"
+    responses = Completion()
+    cluster.machines[1].transport.request(NodeId("n0"), "who", None, 1.0, responses)
+    cluster.until(lambda: responses.calls)
+    assert responses.effect == "no"

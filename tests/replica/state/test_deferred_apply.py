@@ -22,8 +22,8 @@ def cluster() -> Cluster:
 def write(cluster: Cluster, count: int = 1) -> None:
     """Write ``a0``, ``a1``, … in sequence, and wait until all nodes know that they are committed."""
     for number in range(count):
-        answers = cluster.machines[0].write(b"a%d" % number)
-        cluster.until(lambda answers=answers: answers.calls)  # type: ignore[misc]
+        responses = cluster.machines[0].write(b"a%d" % number)
+        cluster.until(lambda responses=responses: responses.calls)  # type: ignore[misc]
     cluster.run(0.03)
 
 
@@ -60,7 +60,7 @@ def test_follower_with_a_watch_applies_immediately(cluster: Cluster) -> None:
     for watches in (
         replica.watches,
         replica.session_watches,
-        replica.registry_watches,
+        replica.catalog_watches,
         replica.event_watches,
     ):
         watcher = watches.watch(b"other", is_prefix=False, callback=lambda _index: None)
@@ -98,10 +98,10 @@ def test_new_leader_applies_deferred_entries_before_starting_its_timers(cluster:
 
 def test_pod_listing_does_not_show_deferred_entries_as_lag(cluster: Cluster) -> None:
     write(cluster, 3)
-    answers = Completion()
-    cluster.machines[1].replica.pods((), answers)
-    cluster.until(lambda: answers.calls)
-    assert [row.lag for row in answers.value] == [0, 0, 0]
+    responses = Completion()
+    cluster.machines[1].replica.pods((), responses)
+    cluster.until(lambda: responses.calls)
+    assert [row.lag for row in responses.value] == [0, 0, 0]
 
 
 def test_saving_new_entries_takes_priority_over_applying(cluster: Cluster) -> None:

@@ -16,9 +16,9 @@ def start(count: int = 1, **settings: Any) -> tuple[Cluster, Machine]:
 
 
 def fill(cluster: Cluster, machine: Machine, count: int, size: int = 1) -> None:
-    answers = [machine.write(b"%d" % number, bytes(size)) for number in range(count)]
-    cluster.until(lambda: all(found.calls for found in answers))
-    assert [found.error for found in answers] == [None] * count
+    responses = [machine.write(b"%d" % number, bytes(size)) for number in range(count)]
+    cluster.until(lambda: all(found.calls for found in responses))
+    assert [found.error for found in responses] == [None] * count
 
 
 def test_number_of_changes_is_limited_on_every_node() -> None:
@@ -61,8 +61,8 @@ def test_deletes_on_a_nearly_full_volume_are_not_recorded() -> None:
     fill(cluster, node, 5, 1000)
     node.replica.write_refusal = "the volume is nearly full"
     for number in range(5):
-        answer = node.ask(KvDelete(b"%d" % number))
-        cluster.until(lambda answer=answer: answer.calls > 0)  # type: ignore[misc]
+        response = node.ask(KvDelete(b"%d" % number))
+        cluster.until(lambda response=response: response.calls > 0)  # type: ignore[misc]
     cluster.run(0.5)
     assert node.replica.store.meta.history_bytes == 0
 

@@ -90,7 +90,7 @@ class AccessRules(Workload):
         }
         if held != self._known:
             raise Violation(f"the final tokens are {sorted(held)}, not {sorted(self._known)}")
-        if store.registry().index(ACL_INDEX) != self._changed:
+        if store.catalog().index(ACL_INDEX) != self._changed:
             raise Violation(f"the ACL index is not {self._changed}")
 
 

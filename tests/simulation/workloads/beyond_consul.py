@@ -96,7 +96,7 @@ class BeyondConsul(Workload):
             once = Idempotent(key, key.zfill(16), 10**6, 1024, KvAdd(COUNTER, 1))
             self._open[key] = once
 
-        def told(result: Result | None, _error: KvnodeError | None) -> None:
+        def on_result(result: Result | None, _error: KvnodeError | None) -> None:
             if result is None:
                 return
             self._open.pop(once.key, None)
@@ -104,7 +104,7 @@ class BeyondConsul(Workload):
                 known = self._done.get(once.key)
                 raise Violation(f"write {once.key!r} returned {result.value}, expected {known}")
 
-        self.bench.write(client, node, once, told, f"count as {once.key!r}")
+        self.bench.write(client, node, once, on_result, f"count as {once.key!r}")
 
     def _write_timed(self, client: Client, node: SimNode) -> None:
         rng = client.rng

@@ -35,7 +35,7 @@ from tests.simulation.node import SimNode
 from tests.simulation.workloads.base import Workload
 from tests.store.reads import list_pairs
 
-SETTINGS = HttpSettings(node_name="sim", list_turn_s=1e9)
+SETTINGS = HttpSettings(node_name="sim", list_budget_s=1e9)
 """Build each list in one iteration, so that wall-clock time cannot affect the run."""
 _PATHS = (
     b"/v1/kv/k/0",
@@ -91,7 +91,7 @@ class BlockingQueries(Workload):
     def __init__(self, bench: Bench) -> None:
         super().__init__(bench)
         self._runners: dict[tuple[str, int], Runner] = {}
-        self._gates: dict[tuple[str, int], AdmissionControl] = {}
+        self._admission_controls: dict[tuple[str, int], AdmissionControl] = {}
         self._watchers: list[_Watcher] = []
         self._reaped = False
         """Whether tombstones have been reaped."""
@@ -140,14 +140,18 @@ class BlockingQueries(Workload):
     def started(self, node: SimNode) -> None:
         assert node.clock is not None
         assert node.replica is not None
-        gate = AdmissionControl(connections_max=100, requests_max=1000, bytes_max=1 << 20)
+        admission_control = AdmissionControl(
+            connections_max=100, requests_max=1000, bytes_max=1 << 20
+        )
         rng = derive(self.bench.seed, f"jitter/{node.name}/{node.life}")
         one_at_a_turn = derive(self.bench.seed, f"turns/{node.name}/{node.life}").random() < 0.5
-        turn_s = 0.0 if one_at_a_turn else 1e9  # Keep wall-clock time out of the run.
+        budget_s = 0.0 if one_at_a_turn else 1e9  # Keep wall-clock time out of the run.
         lists = ListBuilder(SETTINGS, node.clock)
-        blocking = BlockingQueryManager(node.replica, gate, lists, node.clock, rng, turn_s)
+        blocking = BlockingQueryManager(
+            node.replica, admission_control, lists, node.clock, rng, budget_s
+        )
         self._runners[node.name, node.life] = Runner(node.replica, lists, blocking, SETTINGS)
-        self._gates[node.name, node.life] = gate
+        self._admission_controls[node.name, node.life] = admission_control
 
     # -- requests -----------------------------------------------------------------------------
 
@@ -172,11 +176,11 @@ class BlockingQueries(Workload):
             raise TypeError(f"{target!r} was rejected: {operation}")
 
         def send(_replica: Replica, done: Done[Response]) -> None:
-            gate = self._gates[life]
-            gate.enter()
+            admission_control = self._admission_controls[life]
+            admission_control.enter()
 
             def respond(response: Response) -> None:
-                gate.leave()
+                admission_control.leave()
                 done(response, None)
 
             self._runners[life].start(operation, respond)

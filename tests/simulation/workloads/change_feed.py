@@ -127,10 +127,12 @@ class ChangeFeed(Workload):
             return
         if not read.floor <= low:
             raise Violation(f"{who}: changes from {since}, below the window at {read.floor}")
-        told = [_plain(change) for change in read.part.found]
+        reported = [_plain(change) for change in read.part.found]
         truth = self._between(since, read.part.position, reader.prefix)
-        if told != truth:
-            raise Violation(f"{who}: {reader.prefix!r} from {since}: got {told}, expected {truth}")
+        if reported != truth:
+            raise Violation(
+                f"{who}: {reader.prefix!r} from {since}: got {reported}, expected {truth}"
+            )
         if read.part.complete and read.part.position != (read.applied, None):
             raise Violation(f"{who}: complete at {read.part.position}, applied {read.applied}")
         reader.position = read.part.position
@@ -177,7 +179,7 @@ class ChangeFeed(Workload):
                 )
             return _changes(store, since, reader.prefix, rows_max)
 
-        def answered(read: _Read | None, error: KvnodeError | None) -> None:
+        def on_response(read: _Read | None, error: KvnodeError | None) -> None:
             reader.busy = False
             if read is None:
                 return  # Keep the position and retry later.
@@ -187,7 +189,9 @@ class ChangeFeed(Workload):
             else:
                 self._check(node.name, reader, since, read)
 
-        self.bench.read(client, node, f"changes of {reader.prefix!r} from {since}", look, answered)
+        self.bench.read(
+            client, node, f"changes of {reader.prefix!r} from {since}", look, on_response
+        )
 
     def _look_back(self, client: Client, node: SimNode) -> None:
         key = client.rng.choice(_KEYS)
@@ -200,7 +204,7 @@ class ChangeFeed(Workload):
             except Compacted:
                 return _Past(index, False, None, store.history_floor())
 
-        def answered(past: _Past | None, error: KvnodeError | None) -> None:
+        def on_response(past: _Past | None, error: KvnodeError | None) -> None:
             if past is None:
                 return
             if past.found != (past.floor <= past.index):
@@ -209,7 +213,7 @@ class ChangeFeed(Workload):
                 raise Violation(f"{key!r} was not {past.pair} at {past.index}")
             self.bench.note("past read")
 
-        self.bench.read(client, node, f"{key!r} {back} back", look, answered)
+        self.bench.read(client, node, f"{key!r} {back} back", look, on_response)
 
     # -- streaming feeds --------------------------------------------------------------------------
 

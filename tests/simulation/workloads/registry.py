@@ -145,7 +145,7 @@ class Registry(Workload):
                 if output.startswith(EXPIRED):
                     self._expired(index, node, check_id)
                 else:
-                    found = self.bench.oracle.registry().check(node, check_id)
+                    found = self.bench.oracle.catalog().check(node, check_id)
                     assert found is not None, "it was just updated"
                     self._reported(index, found._replace(status=status, output=output))
             case SessionCreate(session_id=session_id, node=node, node_checks=checks):
@@ -162,12 +162,12 @@ class Registry(Workload):
             if check.status == CRITICAL:
                 self.bench.note("member called dead")
             return
-        asked = self._asked.get(check.output)
-        if asked is None:
+        requested = self._asked.get(check.output)
+        if requested is None:
             raise Violation(f"{index}: {check} has an output that no client sent")
         ttl_s = check.definition.ttl_ns / 1e9
         before = self._checks.get((check.node, check.check_id))
-        since = asked if before is None else max(asked, before.safe_since)
+        since = requested if before is None else max(requested, before.safe_since)
         self._checks[check.node, check.check_id] = _Life(ttl_s, since)
 
     def _expired(self, index: int, node: str, check_id: str) -> None:
@@ -180,10 +180,10 @@ class Registry(Workload):
             raise Violation(f"{index}: {check_id} on {node} expired too early: {life}")
 
     def _look_at_sessions(self, index: int, command: Command) -> None:
-        registry = self.bench.oracle.registry()
+        catalog = self.bench.oracle.catalog()
         for session_id, (node, check_id) in list(self._sessions.items()):
             alive = self.bench.oracle.session(session_id) is not None
-            checks = [registry.check(node, name) for name in (MEMBER_CHECK, check_id)]
+            checks = [catalog.check(node, name) for name in (MEMBER_CHECK, check_id)]
             sound = all(check is not None and check.status != CRITICAL for check in checks)
             doomed = isinstance(command, SessionDestroy) and command.session_id == session_id
             if alive and not sound:
@@ -203,8 +203,8 @@ class Registry(Workload):
     def applied(self, node: SimNode) -> None:
         assert node.replica is not None, "it has just applied something"
         store = node.replica.store
-        registry = store.registry()
-        seen = tuple(registry.index(name) for name in _INDEXES)
+        catalog = store.catalog()
+        seen = tuple(catalog.index(name) for name in _INDEXES)
         before = self._seen.get(node.name, (0,) * _TABLES)
         if any(new < old for new, old in zip(seen, before, strict=True)):
             raise Violation(f"{node.name}: the catalog indexes decreased from {before} to {seen}")
@@ -216,7 +216,7 @@ class Registry(Workload):
 
     def missing(self) -> str | None:
         up = {node.name for node in self.bench.up()}
-        for check in self.bench.oracle.registry().checks():
+        for check in self.bench.oracle.catalog().checks():
             wanted = PASSING if check.node in up else CRITICAL
             if check.check_id == MEMBER_CHECK and check.status != wanted:
                 return f"{check.node} as {wanted}"

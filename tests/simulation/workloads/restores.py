@@ -113,7 +113,7 @@ class Restores(Workload):
         """Send the restore's next step. Every step is safe to retry."""
         command = job.commands[job.done]
 
-        def answered(result: Result | None, error: KvnodeError | None) -> None:
+        def on_response(result: Result | None, error: KvnodeError | None) -> None:
             if result is None:
                 job.tries += 1
             elif result.value:
@@ -126,7 +126,7 @@ class Restores(Workload):
                 self._jobs.pop(client.name, None)
 
         text = f"{type(command).__name__} {command[0][:8]} {job.done}"
-        self.bench.write(client, node, command, answered, text)
+        self.bench.write(client, node, command, on_response, text)
 
     # -- invariants -------------------------------------------------------------------------------
 
@@ -179,7 +179,7 @@ def _check_atomic(store: Store) -> int:
         if sessions - {number}:  # Its own sessions may have expired.
             raise Violation(f"a mix of states: keys of {number}, but sessions of {sessions}")
         lowest = min(
-            store.kv_index(), store.registry().newest_index(), read_acl_index(store.engine.get)
+            store.kv_index(), store.catalog().newest_index(), read_acl_index(store.engine.get)
         )
         if lowest <= highest:
             raise Violation(f"index {lowest} is not above that of the archive, {highest}")
@@ -201,13 +201,13 @@ def _other_records(number: int, restore_id: str) -> list[Row]:
 
 def _generations(store: Store) -> dict[str, tuple[int, ...]]:
     """Return the restores that the records of each kind come from."""
-    registry = store.registry()
+    catalog = store.catalog()
     names = {
         "ACLs": [row.row_id for row in read_acl_rows(store.engine, "policy")],
         "queries": [row.row_id for row in read_acl_rows(store.engine, "query")],
-        "nodes": [node.name for node in registry.nodes()],
-        "services": [one.service.service_id for one in registry.instances("restored")],
-        "checks": [check.check_id for check in registry.checks()],
+        "nodes": [node.name for node in catalog.nodes()],
+        "services": [one.service.service_id for one in catalog.instances("restored")],
+        "checks": [check.check_id for check in catalog.checks()],
     }
     return {
         kind: tuple(int(name[8:]) for name in found if name.startswith("restore-"))

@@ -155,7 +155,7 @@ class Sessions(Workload):
         def send(replica: Replica, done: Done[Session]) -> None:
             replica.renew_session(life.session_id, done)
 
-        def answered(session: Session | None, error: KvnodeError | None) -> None:
+        def on_response(session: Session | None, error: KvnodeError | None) -> None:
             if error is not None:
                 return
             if session is not None:
@@ -167,7 +167,7 @@ class Sessions(Workload):
             elif life.ended is None and not self._may_end(life, bench.now):
                 raise Violation(f"{life} is alive, but a renewal at {bench.now} did not find it")
 
-        bench.ask(client, node, f"renew {life.session_id[:8]}", send, answered)
+        bench.ask(client, node, f"renew {life.session_id[:8]}", send, on_response)
 
     # -- time ---------------------------------------------------------------------------------
 

@@ -73,9 +73,9 @@ class Applied:
         return value
 
     def indexes(self) -> dict[str, int]:
-        registry = self.store.registry()
+        catalog = self.store.catalog()
         names = ("nodes", "services", "checks", "service.web")
-        return {name: registry.index(name) for name in names}
+        return {name: catalog.index(name) for name in names}
 
 
 @pytest.fixture
@@ -92,9 +92,9 @@ def session(session_id: str, *checks: str, services: tuple[str, ...] = ()) -> Se
 
 def test_registered_records_can_be_read(applied: Applied) -> None:
     assert applied(ALL) is True
-    registry = applied.store.registry()
-    assert registry.nodes() == [NODE._replace(create_index=1, modify_index=1)]
-    [found] = registry.instances("WEB", checks=True)
+    catalog = applied.store.catalog()
+    assert catalog.nodes() == [NODE._replace(create_index=1, modify_index=1)]
+    [found] = catalog.instances("WEB", checks=True)
     assert found.service == WEB._replace(create_index=1, modify_index=1)
     assert [(check.check_id, check.service_name, check.service_tags) for check in found.checks] == [
         ("serfHealth", "", ()),
@@ -116,9 +116,9 @@ def test_identical_registration_advances_no_index_and_notifies_no_listener(
 
 def test_names_are_case_insensitive_and_case_preserving(applied: Applied) -> None:
     applied(ALL)
-    registry = applied.store.registry()
-    assert registry.node("N1") == registry.node("n1")
-    service = registry.service("N1", "WEB-1")
+    catalog = applied.store.catalog()
+    assert catalog.node("N1") == catalog.node("n1")
+    service = catalog.service("N1", "WEB-1")
     assert service is not None
     assert service.name == "web"
 
@@ -134,27 +134,27 @@ def test_second_service_advances_only_its_own_index(applied: Applied) -> None:
     applied(ALL)
     applied(Register("n1", service=Service("n1", "db", "db")))
     assert applied.indexes() == {"nodes": 1, "services": 2, "checks": 1, "service.web": 1}
-    assert applied.store.registry().service_index("db") == 2
+    assert applied.store.catalog().service_index("db") == 2
 
 
 def test_removed_service_reports_the_index_of_its_removal(applied: Applied) -> None:
     applied(ALL)
     applied(KvSet(b"k", b""))
     applied(Deregister("n1", "web-1"))
-    registry = applied.store.registry()
-    assert (registry.service_index("web"), registry.instances("web")) == (3, [])
-    assert registry.check("n1", "ttl") is None
+    catalog = applied.store.catalog()
+    assert (catalog.service_index("web"), catalog.instances("web")) == (3, [])
+    assert catalog.check("n1", "ttl") is None
     assert (3, b"service.web") in applied.touched
     applied(Register("n1", service=WEB))
-    assert registry.service_index("web") == 4
+    assert catalog.service_index("web") == 4
 
 
 def test_renamed_service_is_not_listed_under_its_old_name(applied: Applied) -> None:
     applied(ALL)
     applied(Register("n1", service=WEB._replace(name="shop")))
-    registry = applied.store.registry()
-    assert [found.service.service_id for found in registry.instances("shop")] == ["web-1"]
-    assert registry.instances("web") == []
+    catalog = applied.store.catalog()
+    assert [found.service.service_id for found in catalog.instances("shop")] == ["web-1"]
+    assert catalog.instances("web") == []
 
 
 @pytest.mark.parametrize(
@@ -185,19 +185,19 @@ def test_name_of_a_healthy_member_is_reserved_and_a_node_id_can_be_renamed(
     applied: Applied,
 ) -> None:
     applied(Register("n1", NODE._replace(node_id=ONE), checks=(SERF,)))
-    refusal = applied(Register("n1", NODE._replace(node_id=TWO)))
-    assert isinstance(refusal, Refused)
-    assert b"is reserved by node" in refusal.key
+    rejection = applied(Register("n1", NODE._replace(node_id=TWO)))
+    assert isinstance(rejection, Refused)
+    assert b"is reserved by node" in rejection.key
     assert applied(Register("n1", NODE._replace(node_id=TWO), forced=True)) is True
     assert applied(Register("n2", Node(TWO, "n2", ""))) is True
-    assert [node.name for node in applied.store.registry().nodes()] == ["n2"]
+    assert [node.name for node in applied.store.catalog().nodes()] == ["n2"]
 
 
 def test_keep_status_preserves_status_and_output(applied: Applied) -> None:
     applied(ALL)
     applied(UpdateCheck("n1", "ttl", "ttl", "warning", "o"))
     applied(Register("n1", service=WEB, checks=(TTL._replace(name="new"),), keep_status=True))
-    check = applied.store.registry().check("n1", "ttl")
+    check = applied.store.catalog().check("n1", "ttl")
     assert check is not None
     assert (check.name, check.status, check.output) == ("new", "warning", "o")
 
@@ -206,7 +206,7 @@ def test_replace_checks_removes_the_other_checks_of_the_service(applied: Applied
     applied(ALL)
     other = TTL._replace(check_id="other")
     applied(Register("n1", service=WEB, checks=(other,), replace_checks=True))
-    assert [check.check_id for check in applied.store.registry().checks()] == [
+    assert [check.check_id for check in applied.store.catalog().checks()] == [
         "other",
         "serfHealth",
     ]
@@ -230,10 +230,10 @@ def test_update_requires_a_local_check_of_the_same_type(
 def test_conditional_deregistration_requires_a_critical_check(applied: Applied) -> None:
     applied(ALL)
     assert applied(Deregister("n1", "web-1", if_critical="ttl")) is True
-    assert applied.store.registry().service("n1", "web-1") is not None
+    assert applied.store.catalog().service("n1", "web-1") is not None
     applied(UpdateCheck("n1", "ttl", "ttl", CRITICAL, ""))
     applied(Deregister("n1", "web-1", if_critical="ttl"))
-    assert applied.store.registry().service("n1", "web-1") is None
+    assert applied.store.catalog().service("n1", "web-1") is None
 
 
 # --- sessions
@@ -327,8 +327,8 @@ def test_every_catalog_change_advances_the_catalog_version(seed: int) -> None:
     for entry in entries(seed, 400):
         store.apply_batch([entry])
         for moment, tables in (
-            (store.registry_moment, (NODES, SERVICES, CHECKS, BY_NAME, BY_SERVICE, INDEXES)),
-            (store.sessions_moment, (SESSIONS,)),
+            (store.catalog_version, (NODES, SERVICES, CHECKS, BY_NAME, BY_SERVICE, INDEXES)),
+            (store.sessions_version, (SESSIONS,)),
         ):
             found = [list(store.engine.scan(*key_range(table, b""))) for table in tables]
             assert known.setdefault(moment, found) == found

@@ -90,9 +90,9 @@ def test_catalog_and_key_operations_see_earlier_operations(filled: Store) -> Non
     kinds = [(found.position, type(found.record.one)) for found in outcome.records]
     assert kinds == [(1, Node), (1, Service), (2, Check), (2, Node)]
     assert outcome.records[3].record.one.name == "n2", "found by its id"
-    registry = filled.registry()
-    assert registry.check("n2", "c") is not None
-    assert registry.check("n1", "c") is None, "the check was removed with its service"
+    catalog = filled.catalog()
+    assert catalog.check("n2", "c") is not None
+    assert catalog.check("n1", "c") is None, "the check was removed with its service"
 
 
 def test_lookups_by_node_id_share_one_scan(filled: Store, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -101,8 +101,8 @@ def test_lookups_by_node_id_share_one_scan(filled: Store, monkeypatch: pytest.Mo
     run(filled, op(Verb.SET, OTHER))
     monkeypatch.setattr(catalog_txn, "key_range", reads)
     moved = OTHER._replace(address="10.0.0.9")
-    asked = [op(Verb.GET, OTHER)] * 5
-    found = run(filled, *asked, op(Verb.SET, moved), *asked).records
+    requested = [op(Verb.GET, OTHER)] * 5
+    found = run(filled, *requested, op(Verb.SET, moved), *requested).records
     addresses = [one.record.node.address for one in found if one.record.node is not None]
     assert addresses == ["10.0.0.2"] * 5 + ["10.0.0.9"] * 6
     assert reads.call_count == 2

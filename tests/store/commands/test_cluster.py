@@ -68,16 +68,16 @@ def test_cas_compares_the_modify_index(store: Store) -> None:
 
 
 def test_events_are_listed_oldest_first_with_the_index_of_their_entry(store: Store) -> None:
-    heard: list[int] = []
-    store.listeners[EventFired] = heard.append
+    received: list[int] = []
+    store.listeners[EventFired] = received.append
     store.apply_batch([(3, event("a", b"x")), (4, KvSet(b"k", b"")), (5, event("b"))])
     assert [(e.name, e.payload, e.fired_at) for e in store.events()] == [
         ("a", b"x", 3),
         ("b", b"", 5),
     ]
-    assert heard == [5]
+    assert received == [5]
     store.apply_batch([(6, KvSet(b"k", b"v"))])
-    assert heard == [5]
+    assert received == [5]
 
 
 @pytest.mark.parametrize("batch", [1, 7, 1000])
@@ -111,10 +111,10 @@ def test_replacing_the_engine_notifies_event_listeners(
     store = Store(new_engine())
     store.apply_batch([(1, event("a"))])
     assert len(store.events()) == 1
-    heard: list[int] = []
-    store.listeners[EventFired] = heard.append
+    received: list[int] = []
+    store.listeners[EventFired] = received.append
     store.replace(new_engine())
-    assert heard == [0]
+    assert received == [0]
     assert store.events() == ()
 
 

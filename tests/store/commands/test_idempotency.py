@@ -181,7 +181,7 @@ def test_corrupt_results_either_decode_or_raise_corrupt_log() -> None:
             None,
         )
     ]
-    refused = 0
+    rejected = 0
     for _ in range(5000):
         record = bytearray(rng.choice(good))
         for _ in range(rng.randrange(1, 4)):
@@ -190,8 +190,8 @@ def test_corrupt_results_either_decode_or_raise_corrupt_log() -> None:
         try:
             idempotency.decode_stored_result(b"ik", bytes(record))
         except CorruptLog:
-            refused += 1
-    assert refused > 2000
+            rejected += 1
+    assert rejected > 2000
 
 
 def test_record_with_an_unknown_format_is_rejected() -> None:

@@ -47,13 +47,13 @@ def test_a_put_without_flags_clears_them(store: Store) -> None:
 def test_identical_write_succeeds_and_changes_nothing(store: Store, cas: int | None) -> None:
     """It wakes no watcher and moves no index."""
     apply(store, KvSet(b"a", b"1", 7))
-    digest, heard = store.digest, []
-    store.listeners[KeyChange] = lambda *change: heard.append(change)
+    digest, received = store.digest, []
+    store.listeners[KeyChange] = lambda *change: received.append(change)
     assert apply(store, KvSet(b"a", b"1", 7, cas)) == Result(True, 2, 1)
     assert store.get(b"a") == KVPair(b"a", b"1", 7, 1, 1, 0, "")
     assert (store.kv_index(), store.applied_index) == (1, 2)
     assert store.digest == digest
-    assert heard == []
+    assert received == []
 
 
 def test_recreated_key_gets_a_new_create_index(store: Store) -> None:
@@ -84,11 +84,11 @@ def test_cas_n_needs_the_key_and_its_modify_index(store: Store) -> None:
 def test_failed_cas_changes_nothing(store: Store) -> None:
     apply(store, KvSet(b"a", b"1"))
     before = store.meta
-    heard: list[object] = []
-    store.listeners[KeyChange] = lambda *change: heard.append(change)
+    received: list[object] = []
+    store.listeners[KeyChange] = lambda *change: received.append(change)
     apply(store, KvSet(b"a", b"2", cas=9))
     assert store.meta._replace(applied_index=1) == before
-    assert heard == []
+    assert received == []
 
 
 # --- delete

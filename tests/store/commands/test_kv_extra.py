@@ -96,15 +96,15 @@ def test_failed_conditional_write_preserves_the_ttl(store: Store) -> None:
 
 
 def test_identical_write_only_renews_the_ttl(store: Store) -> None:
-    heard: list[tuple[int, bytes, bool]] = []
+    received: list[tuple[int, bytes, bool]] = []
     apply(store, put(b"a", b"1", 30))
-    store.listeners[KeyChange] = lambda *change: heard.append(change)
+    store.listeners[KeyChange] = lambda *change: received.append(change)
     assert apply(store, put(b"a", b"1", 60)) == Result(True, 2, 1)
-    assert (heard, store.kv_index()) == ([], 1)
+    assert (received, store.kv_index()) == ([], 1)
     assert store.ttl(b"a") == (2, 60 * SECOND)
     assert apply(store, KvExpire(((b"a", 1),))).value == 0, "the TTL was renewed"
     assert apply(store, KvExpire(((b"a", 2),))).value == 1
-    assert heard == [(4, b"a", False)]
+    assert received == [(4, b"a", False)]
 
 
 def test_adding_a_ttl_to_a_key_is_a_change(store: Store) -> None:
@@ -141,14 +141,14 @@ def test_expired_key_is_unlocked_without_a_lock_delay(store: Store) -> None:
 
 
 def test_listener_is_notified_when_a_ttl_starts_or_is_removed(store: Store) -> None:
-    heard: list[tuple[bytes, int, int]] = []
-    store.listeners[TtlChange] = lambda *change: heard.append(change)
+    received: list[tuple[bytes, int, int]] = []
+    store.listeners[TtlChange] = lambda *change: received.append(change)
     apply(store, put(b"a", b"1", 30))
     apply(store, put(b"a", b"1", 30))
     apply(store, KvSet(b"a", b"1"))
     apply(store, put(b"b", b"1", 10))
     apply(store, KvDelete(b"b"))
-    assert heard == [
+    assert received == [
         (b"a", 1, 30 * SECOND),
         (b"a", 2, 30 * SECOND),
         (b"a", 0, 0),
@@ -277,12 +277,12 @@ def test_a_prefix_is_copied_in_one_entry(tree: Store) -> None:
 
 
 def test_a_prefix_is_moved_in_one_entry(tree: Store) -> None:
-    heard: list[tuple[int, bytes, bool]] = []
-    tree.listeners[KeyChange] = lambda *change: heard.append(change)
+    received: list[tuple[int, bytes, bool]] = []
+    tree.listeners[KeyChange] = lambda *change: received.append(change)
     assert apply(tree, copy(b"a/", b"c/", move=True)) == Result(2, 4)
     assert names(tree) == [b"b", b"c/1", b"c/2"]
     assert list_tombstones(tree) == [(b"a/1", 4, False), (b"a/2", 4, False)]
-    assert {key for _, key, _ in heard} == {b"a/1", b"a/2", b"c/1", b"c/2"}
+    assert {key for _, key, _ in received} == {b"a/1", b"a/2", b"c/1", b"c/2"}
 
 
 def test_single_key_copy_ignores_keys_with_the_same_prefix(tree: Store) -> None:

@@ -62,11 +62,11 @@ def test_acquire_of_a_free_key_counts_the_lock_and_keeps_the_create_index(locked
 
 
 def test_acquire_by_the_holder_with_the_same_value_changes_nothing(locked: Store) -> None:
-    digest, heard = locked.digest, []
-    locked.listeners[KeyChange] = lambda *change: heard.append(change)
+    digest, received = locked.digest, []
+    locked.listeners[KeyChange] = lambda *change: received.append(change)
     assert apply(locked, KvLock(b"a", b"1", A, 7)) == Result(True, 4, 3)
     assert (locked.get(b"a"), locked.digest) == (KVPair(b"a", b"1", 7, 3, 3, 1, A), digest)
-    assert heard == []
+    assert received == []
 
 
 def test_acquire_by_the_holder_with_another_value_keeps_the_lock_index(locked: Store) -> None:
@@ -235,19 +235,19 @@ def test_sessions_are_listed_in_pages_by_id(store: Store) -> None:
 
 
 def test_listeners_are_notified_of_sessions_after_the_batch(locked: Store) -> None:
-    heard: list[tuple[int, str, bool]] = []
-    locked.listeners[SessionChange] = lambda index, who, session: heard.append(
+    received: list[tuple[int, str, bool]] = []
+    locked.listeners[SessionChange] = lambda index, who, session: received.append(
         (index, who, session is not None)
     )
     changes: list[tuple[int, bytes, bool]] = []
     locked.listeners[KeyChange] = lambda *change: changes.append(change)
     other = "c" * 36
     locked.apply_batch([(4, session(other)), (5, SessionDestroy(A)), (6, KvSet(b"z", b""))])
-    assert heard == [(4, other, True), (5, A, False)]
+    assert received == [(4, other, True), (5, A, False)]
     assert changes == [(5, b"a", False), (6, b"z", False)]
-    heard.clear()
+    received.clear()
     locked.replace(locked.engine)
-    assert heard == [(6, "", False)]
+    assert received == [(6, "", False)]
 
 
 def test_batch_boundaries_do_not_affect_the_state(new_engine: Callable[[], Engine]) -> None:

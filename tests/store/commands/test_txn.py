@@ -119,8 +119,8 @@ def test_each_successful_verb_returns_its_pairs(
 def test_each_failing_verb_rolls_back_the_transaction(
     filled: Store, operation: TxnOp, reason: TxnErrorReason, detail: int | str
 ) -> None:
-    before, heard = filled.meta, []
-    filled.listeners[KeyChange] = lambda *change: heard.append(change)
+    before, received = filled.meta, []
+    filled.listeners[KeyChange] = lambda *change: received.append(change)
     filled.listeners[SessionChange] = filled.listeners[KeyChange]
     rows = list(filled.engine.scan(b"", b"m"))
     outcome = run(
@@ -134,7 +134,7 @@ def test_each_failing_verb_rolls_back_the_transaction(
     assert outcome == TxnOutcome((), (TxnError(2, reason, detail),))
     assert filled.meta == before._replace(applied_index=7)
     assert list(filled.engine.scan(b"", b"m")) == rows
-    assert heard == []
+    assert received == []
 
 
 def test_all_failed_operations_are_reported(filled: Store) -> None:
