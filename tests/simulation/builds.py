@@ -120,7 +120,9 @@ def _released_replica() -> type[Any]:
     old_codec, old_facade = build.module("replica.codec"), build.module("replica.facade")
     old: type[Any] = build.module("replica.replica").Replica
     old_store: type[Any] = build.module("store.store").Store
-    old_store.idempotency_key_count = old_store.once_count  # Used by a workload.
+    # Workloads use these under their current names.
+    old_store.idempotency_key_count = old_store.once_count
+    old_store.catalog = old_store.registry
 
     class ReleasedReplica(old):  # type: ignore[misc]  # the base is only known at run time
         """Accepts commands of both builds, because the released code also calls these methods."""
