@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 from collections.abc import Sequence
@@ -45,6 +46,10 @@ def run(argv: Sequence[str]) -> int:
         except SettingError as error:
             sys.stderr.write(f"kvnode agent: {error}\n")
             return 2
-        from kvnode.agent import run_agent  # slow to import (RocksDB), and not needed for --help
+        # This import is slow, and not needed for --help. It creates almost no garbage, and is faster
+        # without the collector.
+        gc.disable()
+        from kvnode.agent import run_agent
 
+        gc.enable()
         return run_agent(loaded, read)
