@@ -40,6 +40,7 @@ from kvnode.agent.settings import (
     fit_to_volume,
     http_address,
     kubernetes_warning,
+    listen_addresses,
     peer_address,
     resolver,
     volume_bytes,
@@ -102,6 +103,8 @@ class Agent:
         self._leaving = False
         """Whether the node was told to leave the cluster permanently."""
         self._security: Security | None = None
+        self._http: HttpServer | None = None
+        self._dns_addresses: list[Address] = []
         self._reloads: set[asyncio.Task[None]] = set()
         """The running reload tasks. The event loop keeps only weak references to tasks."""
 
@@ -239,7 +242,7 @@ class Agent:
             times = ChangeTimes(replica)
             gaps = AclGaps(config, lambda: security.secrets, lambda: replica.status().members)
 
-            http = HttpServer(
+            self._http = http = HttpServer(
                 HttpContext(
                     replica=replica,
                     tls=security.http,
@@ -253,6 +256,7 @@ class Agent:
                     ),
                     pod_addresses=self._discovery.lookup,
                     notes=lambda: self._notes() | gaps.notes(),
+                    dns_addresses=lambda: self._dns_addresses,
                     reload=self._reload,
                     leave=self._leave,
                     follow_log=self._logs.follow,
@@ -371,6 +375,7 @@ class Agent:
             parts.push_async_callback(dns.close)
             with _listen_errors("--dns-port", host, config.dns_port):
                 await dns.start(host, config.dns_port)
+            self._dns_addresses = await listen_addresses(host, dns.port)
         except (OSError, ValueError) as error:
             _LOG.warning("dns_not_served", reason=str(error))
         else:
@@ -413,7 +418,7 @@ class Agent:
         task.add_done_callback(self._reloads.discard)
 
     async def _reload(self) -> None:
-        """Reload the log level, the log file, certificates, the peer secret, services and checks."""
+        """Reload the log level, the log file, certificates, secrets, services and checks."""
         try:
             loaded = self._reload_config()
         except SettingError as error:
@@ -421,6 +426,8 @@ class Agent:
             return
         problem = self._logs.reopen()
         self._logs.set_level(loaded.config.log_level)
+        if self._http is not None:
+            self._http.reload_tokens(loaded.config)
         if self._security is not None:
             await self._security.poll(again=True)
         if self._services is not None:

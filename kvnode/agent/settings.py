@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import socket
 from dataclasses import replace
@@ -94,6 +95,17 @@ def http_address(config: Config, port: int) -> str:
     if port < 0:
         return ""
     return str(Address(_advertised_host(config.client) or peer_address(config).host, port))
+
+
+async def listen_addresses(hosts: str, port: int) -> list[Address]:
+    """Resolve the hosts of a listener to IP addresses."""
+    loop = asyncio.get_running_loop()
+    found = [
+        Address(str(address[0]), port)
+        for host in listen_hosts(hosts)
+        for *_, address in await loop.getaddrinfo(host or None, port, flags=socket.AI_PASSIVE)
+    ]
+    return list(dict.fromkeys(found))
 
 
 def _advertised_host(hosts: str) -> str:

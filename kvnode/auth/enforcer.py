@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
 from functools import partial
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple
 
 from kvnode.acl.authorizer import Authorizer
 from kvnode.acl.filtered_store import AclFilteredStore
@@ -27,9 +27,11 @@ from kvnode.acl.permissions import (
     result_if_absent,
     with_hidden_ranges,
 )
+from kvnode.auth.agent_tokens import DEFAULT, DNS, AgentTokens
 from kvnode.auth.audit import AuditLog, Caller
 from kvnode.auth.freshness import AclFreshness
 from kvnode.auth.scope import idempotency_scope
+from kvnode.config import Config
 from kvnode.errors import BadRequest, PermissionDenied
 from kvnode.limits import HIDDEN_RANGES, LimitError
 from kvnode.replica.facade import ReplicaFacade
@@ -40,34 +42,6 @@ from kvnode.store.commands.txn import HIDDEN_LEVEL, Txn, Verb
 from kvnode.store.results import Result
 
 _CACHED_TOKENS_MAX: Final = 10_000
-
-
-class AclSettings(Protocol):
-    """The settings that ACL enforcement depends on."""
-
-    @property
-    def datacenter(self) -> str:
-        """The datacenter's name, which decides whether a policy applies."""
-
-    @property
-    def acl_default_policy(self) -> str:
-        """``allow``, ``warn`` or ``deny``."""
-
-    @property
-    def acl_enable_key_list_policy(self) -> bool:
-        """Whether listing keys requires the ``list`` permission."""
-
-    @property
-    def acl_audit(self) -> str:
-        """Which events the audit log records."""
-
-    @property
-    def acl_default_token(self) -> str:
-        """The secret that applies to requests without a token."""
-
-    @property
-    def acl_initial_management(self) -> str:
-        """The secret of the management token that has no stored record."""
 
 
 class _Resolved(NamedTuple):
@@ -86,7 +60,7 @@ class AccessControl:
     def __init__(
         self,
         replica: ReplicaFacade,
-        settings: AclSettings,
+        settings: Config,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._replica = replica
@@ -95,8 +69,7 @@ class AccessControl:
         self._requires_list = settings.acl_enable_key_list_policy
         self.audit = AuditLog(settings.acl_audit)
         self.freshness = AclFreshness(replica, clock)
-        self._default_secret = settings.acl_default_token or ANONYMOUS
-        """The secret that applies to requests without a token."""
+        self.agent_tokens = AgentTokens(settings)
         management = settings.acl_initial_management
         self._management = hashed(management) if management else ""
         self._token_cache: dict[str, _Resolved] = {}
@@ -121,16 +94,19 @@ class AccessControl:
             found.append(Token(MANAGEMENT_ID, self._management, "Initial Management Token", grants))
         return found
 
+    def _default_secret(self) -> str:
+        """Return the secret that applies to requests without a token."""
+        return self.agent_tokens.secrets[DEFAULT] or ANONYMOUS
+
     def _find(self, secret: str) -> _Resolved:
         as_of = read_acl_index(self._replica.store.engine.get)
         if as_of != self._as_of or len(self._token_cache) >= _CACHED_TOKENS_MAX:
             self._token_cache.clear()
             self._as_of = as_of
+        secret = secret or self._default_secret()
         found = self._token_cache.get(secret)
         if found is None:
-            found = self._token_cache[secret] = self._resolve(
-                hashed(secret or self._default_secret)
-            )
+            found = self._token_cache[secret] = self._resolve(hashed(secret))
         if found.token.expires and found.token.has_expired(datetime.now(UTC)):
             raise PermissionDenied("ACL not found")
         return found
@@ -158,7 +134,9 @@ class AccessControl:
 
         The token in the node's own settings cannot have been deleted, so it needs no confirmation.
         """
-        return self.freshness.is_fresh or hashed(secret or self._default_secret) == self._management
+        return (
+            self.freshness.is_fresh or hashed(secret or self._default_secret()) == self._management
+        )
 
     def is_management(self, secret: str) -> bool:
         """Whether a token has the global-management policy in the local ACLs, directly or by a role."""
@@ -174,6 +152,10 @@ class AccessControl:
     def store(self, secret: str) -> AclFilteredStore:
         """Return the store, filtered by the ACLs of the token with this secret."""
         return self._find(secret).store
+
+    def dns_store(self) -> AclFilteredStore:
+        """Return the store, filtered by the ACLs of the DNS token or else the default token."""
+        return self.store(self.agent_tokens.secrets[DNS])
 
     def check(self, caller: Caller, needs: Iterable[Permission]) -> None:
         """Authorize the permissions that a route declares, and write them to the audit log.

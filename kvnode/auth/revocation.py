@@ -97,6 +97,8 @@ class Revocations:
             token is None
             or any(_version(engine, *row) != index for row, index in watched.versions.items())
         )
+        if not secret and self._default_token() != token:  # the node's default token was replaced
+            has_changed = True
         watched.as_of = as_of
         if has_changed or (
             token is not None and token.expires and token.has_expired(datetime.now(UTC))
@@ -108,6 +110,12 @@ class Revocations:
                 watched.token, watched.versions = None, {}
             for callback in list(watched.callbacks.values()):
                 callback()
+
+    def _default_token(self) -> Token | None:
+        try:
+            return self._resolve("")
+        except PermissionDenied:
+            return None
 
 
 def _versions(engine: Engine, token: Token) -> dict[tuple[str, str], int]:

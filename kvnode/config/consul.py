@@ -72,7 +72,6 @@ _SILENT_KEYS: Final[dict[str, Any]] = {
     "performance.raft_multiplier": _ANY,
     "performance.leave_drain_time": _ANY,
     # Every node stores the ACLs itself, and agents need no token for their own work.
-    "acl.enable_token_persistence": _ANY,
     "acl.enable_token_replication": _ANY,
     "acl.policy_ttl": _ANY,
     "acl.role_ttl": _ANY,

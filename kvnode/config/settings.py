@@ -511,6 +511,12 @@ class Config:
         consul_json=("acl.tokens.dns",),
         secret=True,
     )
+    acl_enable_token_persistence: bool = _security(
+        False,
+        "Store the secrets from `consul acl set-agent-token` in the data directory, where they take "
+        "precedence over the settings. If off, they last until the next restart or reload.",
+        consul_json=("acl.enable_token_persistence",),
+    )
     acl_enable_key_list_policy: bool = _security(
         False,
         "Require list or write permission on a prefix to list its keys. If off, a listing returns "

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import ssl
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
 from prometheus_client.registry import Collector
 
 from kvnode.config import Config
+from kvnode.net.addresses import Address
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.scheduling import budget_table
 from kvnode.tls.listener import HandshakeRejection
@@ -111,6 +112,8 @@ class HttpContext:
     """
     notes: Callable[[], dict[str, str]] = dict
     """Returns warnings by name. The readiness probe shows them but does not fail because of them."""
+    dns_addresses: Callable[[], Sequence[Address]] = tuple
+    """Returns the IP addresses and the port on which the DNS server listens, if it runs."""
     reload: Callable[[], Awaitable[None]] | None = None
     """Implements ``PUT /v1/agent/reload``. If None, the route returns an error."""
     follow_log: Callable[[str, bool], AsyncGenerator[bytes, None]] | None = None

@@ -151,7 +151,7 @@ async def test_only_the_expected_routes_are_public(ruled):
     assert opened == {
         "/", "/ui/", "/openapi.json", "/times", "/health", "/health/live", "/health/ready", "/health/leader",
         "/health/startup", "/v1/status/leader", "/v1/status/peers", "/v1/catalog/datacenters",
-        "/v1/agent/token/", "/v1/coordinate/datacenters", "/v1/coordinate/nodes",
+        "/v1/coordinate/datacenters", "/v1/coordinate/nodes",
         "/v1/coordinate/node/",
     }  # fmt: skip
     assert data_permissions_only(None, None) == ()

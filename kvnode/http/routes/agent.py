@@ -89,6 +89,7 @@ class AgentRoutes:
         self._replica = context.replica
         self._settings = context.settings
         self._registry = registry
+        self._dns_addresses = context.dns_addresses
         self._reload = context.reload
         self._leave = context.leave
         self._follow_log = context.follow_log
@@ -180,13 +181,7 @@ class AgentRoutes:
                 "Version": CONSUL_VERSION,
                 "SessionTTLMin": settings.session_ttl_min_ns,
             },
-            "DebugConfig": {
-                "KvnodeVersion": __version__,
-                "KvnodeCompiled": is_compiled(),
-                "BootstrapExpect": settings.bootstrap_expect,
-                "KVMaxValueSize": settings.value_bytes_max,
-                "TxnMaxReqLen": settings.txn_bytes_max,
-            },
+            "DebugConfig": self._debug_config(),
             "Coord": {
                 "Vec": [0] * 8,
                 "Error": 1.5,
@@ -197,6 +192,26 @@ class AgentRoutes:
             "Stats": self._stats(status, registered),
             "Meta": dict(node_meta(settings.node_meta)),
             "xDS": None,
+        }
+
+    def _debug_config(self) -> dict[str, Any]:
+        """Return the part of Consul's runtime configuration that clients such as Nomad read."""
+        settings, dns = self._settings, self._dns_addresses()
+        return {
+            "KvnodeVersion": __version__,
+            "KvnodeCompiled": is_compiled(),
+            "ACLsEnabled": settings.acl_enabled,
+            "BootstrapExpect": settings.bootstrap_expect,
+            "ConnectEnabled": False,
+            "Datacenter": settings.datacenter,
+            "DNSAddrs": [f"{protocol}://{each}" for protocol in ("tcp", "udp") for each in dns],
+            "DNSAltDomain": settings.dns_alt_domain,
+            "DNSDomain": settings.dns_domain.rstrip(".") + ".",
+            "DNSPort": dns[0].port if dns else -1,
+            "GRPCPort": -1,
+            "GRPCTLSPort": -1,
+            "KVMaxValueSize": settings.value_bytes_max,
+            "TxnMaxReqLen": settings.txn_bytes_max,
         }
 
     def members(self, request: Request) -> Read:

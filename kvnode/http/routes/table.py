@@ -12,6 +12,7 @@ from kvnode.http.router import Route
 from kvnode.http.routes import unsupported
 from kvnode.http.routes.acl import AclRoutes
 from kvnode.http.routes.agent import AgentRoutes
+from kvnode.http.routes.agent_token import AgentTokenRoute
 from kvnode.http.routes.catalog import CatalogRoutes
 from kvnode.http.routes.events import EventRoutes
 from kvnode.http.routes.feed import Feeds
@@ -48,12 +49,13 @@ def build_routes(
         *EventRoutes(settings).routes(),
         *SnapshotRoutes(context, registry).routes(),
         *AgentRoutes(context, registry).routes(),
+        *AgentTokenRoute(settings.node_name, access.agent_tokens if access else None).routes(),
         *OperatorRoutes(replica, settings).routes(),
         *PodsRoute(context).routes(),
         *TimesRoute(context.changed_at).routes(),
         *HealthRoutes(context).routes(),
         *AclRoutes(replica, access, settings).routes(),
-        *unsupported.routes(),
+        *unsupported.routes(acl_enabled=access is not None),
         *UiRoutes(ui=settings.ui, root=not settings.root_key).routes(),
         *(RootKeyRoutes(context).routes() if settings.root_key else ()),
     )

@@ -6,6 +6,7 @@ There are no network coordinates, because there is no gossip. The legacy ACL API
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 from kvnode.http.messages import VARY, Response, json_response
@@ -26,12 +27,14 @@ _NO_COORDINATES: Final = json_response(
 )
 
 
-def routes() -> tuple[Route, ...]:
+def routes(*, acl_enabled: bool) -> tuple[Route, ...]:
     """Return the stub routes."""
     acl, coordinate = ("GET", "PUT", "POST", "DELETE"), "/v1/coordinate/"
     return (
-        Route("PUT", "/v1/agent/token/", disabled, needs=no_permission),
-        *(Route(method, "/v1/acl/", _acl, needs=no_permission) for method in acl),
+        *(
+            Route(method, "/v1/acl/", partial(_acl, acl_enabled), needs=no_permission)
+            for method in acl
+        ),
         Route("GET", coordinate + "datacenters", _no_datacenters, needs=no_permission),
         Route("GET", coordinate + "nodes", _no_nodes, _COORDINATES, needs=no_permission),
         Route("GET", coordinate + "node/", _no_node, _COORDINATES, needs=no_permission),
@@ -58,8 +61,10 @@ def disabled(_request: Request) -> Response:
     raise ApiError(401, "ACL support disabled")
 
 
-def _acl(request: Request) -> Response:
+def _acl(is_enabled: bool, request: Request) -> Response:
     """Return an error for an ACL endpoint that kvnode does not support."""
-    if request.rest.partition(b"/")[0] in _ACL_PARTS:
-        return disabled(request)
-    return Response(404, VARY)
+    if request.rest.partition(b"/")[0] not in _ACL_PARTS:
+        return Response(404, VARY)
+    if is_enabled:
+        raise ApiError(404, "Invalid URL path: not a recognized HTTP API endpoint")
+    return disabled(request)

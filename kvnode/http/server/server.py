@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 from kvnode.auth.enforcer import AccessControl
 from kvnode.auth.revocation import Revocations
+from kvnode.config import Config
 from kvnode.http.admission import SLOW_S, AdmissionControl
 from kvnode.http.blocking import BlockingQueryManager
 from kvnode.http.context import HttpContext
@@ -130,7 +131,12 @@ class HttpServer:
         """
         if self._access is None:
             return self._replica.store
-        return self._access.store(self._settings.acl_dns_token)
+        return self._access.dns_store()
+
+    def reload_tokens(self, config: Config) -> None:
+        """Take the default token and the DNS token from settings that were read again."""
+        if self._access is not None:
+            self._access.agent_tokens.configure(config)
 
     @property
     def port(self) -> int:

@@ -1,0 +1,74 @@
+"""The tokens that a node uses for DNS queries and for requests that carry no token."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from pathlib import Path
+from typing import Final
+
+from kvnode.config import Config
+from kvnode.disk.atomic_file import write_atomically
+from kvnode.disk.files import OsFileSystem
+from kvnode.errors import SettingError
+
+FILE: Final = "acl-tokens.json"
+"""The file in the data directory that holds the persisted secrets by kind, as in Consul."""
+DEFAULT: Final = "default"
+DNS: Final = "dns"
+
+
+class AgentTokens:
+    """The secrets from the settings, which ``PUT /v1/agent/token/<kind>`` overrides."""
+
+    def __init__(self, config: Config) -> None:
+        """Read the persisted secrets, if persistence is enabled. This call blocks.
+
+        Raises:
+            SettingError: The file cannot be read. Ignoring it could grant requests another token.
+        """
+        is_persistent = config.acl_enabled and config.acl_enable_token_persistence
+        self._directory = config.data_dir if is_persistent else ""
+        self._persisted = _read(Path(self._directory, FILE)) if self._directory else {}
+        self._saving = asyncio.Lock()
+        self.secrets: dict[str, str] = {}
+        """The current secret of each kind. An empty one is not set."""
+        self.configure(config)
+
+    def configure(self, config: Config) -> None:
+        """Take the secrets of the settings. As in Consul, only persisted overrides survive this."""
+        configured = {DEFAULT: config.acl_default_token, DNS: config.acl_dns_token}
+        self.secrets = configured | self._persisted
+
+    async def override(self, kind: str, secret: str) -> None:
+        """Replace a secret. An empty one unsets it until the settings are read again.
+
+        Raises:
+            KvnodeError: The file cannot be written. The previous secret stays in use.
+        """
+        await asyncio.shield(self._override(kind, secret))  # the client may disconnect
+
+    async def _override(self, kind: str, secret: str) -> None:
+        async with self._saving:
+            if self._directory:
+                merged = self._persisted | {kind: secret}
+                persisted = {name: value for name, value in merged.items() if value}
+                data = json.dumps(persisted).encode()
+                await asyncio.to_thread(
+                    write_atomically, OsFileSystem(), self._directory, FILE, data
+                )
+                self._persisted = persisted
+            self.secrets[kind] = secret
+
+
+def _read(path: Path) -> dict[str, str]:
+    advice = "correct or remove the file"
+    try:
+        found = json.loads(path.read_bytes())
+    except FileNotFoundError:
+        return {}
+    except (OSError, ValueError) as error:
+        raise SettingError(f"{path} cannot be read ({type(error).__name__}); {advice}") from error
+    if not isinstance(found, dict) or not all(isinstance(each, str) for each in found.values()):
+        raise SettingError(f"{path} is not a JSON object of strings; {advice}")
+    return {kind: found[kind] for kind in (DEFAULT, DNS) if found.get(kind)}

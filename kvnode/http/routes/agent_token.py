@@ -1,0 +1,77 @@
+"""``PUT /v1/agent/token/<kind>``, which ``consul acl set-agent-token`` calls."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import structlog
+
+from kvnode import limits
+from kvnode.acl.rules import Access
+from kvnode.auth.agent_tokens import DEFAULT, DNS, AgentTokens
+from kvnode.gocompat.go_json import JsonFields, load
+from kvnode.gocompat.go_text import quote
+from kvnode.http import route_permissions
+from kvnode.http.messages import VARY, Response
+from kvnode.http.operations import Request
+from kvnode.http.router import Route
+from kvnode.http.routes.unsupported import disabled
+from kvnode.net.api_error import ApiError
+
+_LOG = structlog.get_logger("kvnode.http")
+
+_KINDS: Final = {"default": DEFAULT, "acl_token": DEFAULT, "dns": DNS, "dns_token": DNS}
+_UNUSED: Final = frozenset(
+    [
+        "agent",
+        "acl_agent_token",
+        "agent_recovery",
+        "agent_master",
+        "acl_agent_master_token",
+        "replication",
+        "acl_replication_token",
+        "config_file_service_registration",
+    ]
+)
+"""Consul's other kinds. A node needs no token for its own work, but provisioning scripts set them."""
+
+
+class AgentTokenRoute:
+    """The handler that replaces this node's default or DNS token."""
+
+    def __init__(self, node: str, tokens: AgentTokens | None) -> None:
+        """``tokens`` is None if ACLs are disabled."""
+        self._node = node
+        self._tokens = tokens
+
+    def routes(self) -> tuple[Route, ...]:
+        """Return the route."""
+        needs = route_permissions.agent(Access.WRITE, self._node)
+        return (Route("PUT", "/v1/agent/token/", self.update, needs=needs),)
+
+    async def update(self, request: Request) -> Response:
+        """Set this node's token for DNS queries, or for requests without a token."""
+        if self._tokens is None:
+            return disabled(request)
+        secret, name = _secret(request.body), request.name
+        if name in _KINDS:
+            await self._tokens.override(_KINDS[name], secret)
+            _LOG.info("agent_token_set", kind=_KINDS[name])
+        elif name in _UNUSED:
+            _LOG.info("agent_token_ignored", kind=name, reason="kvnode does not use this token")
+        else:
+            raise ApiError(404, f"Token {quote(name)} is unknown")
+        return Response(200, VARY)
+
+
+def _secret(body: bytes) -> str:
+    """Return the field ``Token``. It is required, so that a typo does not unset the token."""
+    try:
+        fields = JsonFields(load(body), "", "api.AgentToken")
+        secret = fields.text("Token")
+        limits.AGENT_TOKEN.check_text(secret)
+    except ValueError as error:
+        raise ApiError(400, f"Request decode failed: {error}") from error
+    if fields.get("Token") is None:
+        raise ApiError(400, "Request decode failed: the field Token is missing")
+    return secret.strip()  # a secret that was read from a file often ends in a newline

@@ -1,0 +1,86 @@
+"""The default token and the DNS token can be replaced at run time, and persisted."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+
+import pytest
+
+from kvnode.auth import revocation
+from kvnode.auth.agent_tokens import FILE, AgentTokens
+from kvnode.config import Config
+from kvnode.errors import SettingError
+from kvnode.net.addresses import Address
+from tests.acl.conftest import MANAGEMENT
+from tests.auth.conftest import secret_for, start_with_acls
+
+DISCOVERY = 'node_prefix "" { policy = "read" } service_prefix "" { policy = "read" }'
+
+
+async def set_token(ruled, kind, secret, sender=MANAGEMENT):
+    body = json.dumps({"Token": secret}).encode()
+    return (await ruled.ask("PUT", f"/v1/agent/token/{kind}", body, sender)).status
+
+
+async def test_dns_token_applies_to_dns_only(start):
+    ruled = await start_with_acls(start)
+    secret, server = await secret_for(ruled, DISCOVERY), ruled.node.server
+    assert await set_token(ruled, "dns", secret, sender=secret) == 403
+    assert not server.public_store().catalog().nodes()
+    assert await set_token(ruled, "dns", secret + "\n") == 200
+    assert server.public_store().catalog().nodes()
+    assert (await ruled.ask("GET", "/v1/catalog/nodes", secret="")).json == []
+    server.reload_tokens(Config())
+    assert not server.public_store().catalog().nodes()
+
+
+async def test_unsetting_the_default_token_ends_its_blocking_queries(start, monkeypatch):
+    monkeypatch.setattr(revocation, "INTERVAL_S", 0.005)
+    ruled = await start_with_acls(start)
+    await ruled.ask("PUT", "/v1/kv/a", b"1")
+    secret = await secret_for(ruled, 'key "a" { policy = "read" }')
+    assert await set_token(ruled, "default", secret) == 200
+    index = (await ruled.ask("GET", "/v1/kv/a", secret="")).index
+    reader, writer = await ruled.node.connect()
+    writer.write(b"GET /v1/kv/a?index=%d HTTP/1.1\r\nHost: x\r\n\r\n" % index)
+    assert (await ruled.ask("GET", "/v1/kv/a", secret="")).status == 200
+    assert await set_token(ruled, "acl_token", "") == 200
+    async with asyncio.timeout(10):
+        assert b" 403 " in await reader.readline()
+
+
+async def test_other_kinds_and_bad_requests(start):
+    ruled = await start_with_acls(start)
+    assert await set_token(ruled, "agent", "x") == 200
+    assert await set_token(ruled, "defualt", "x") == 404
+    assert await set_token(ruled, "dns", "x" * 2000) == 400
+    assert (await ruled.ask("PUT", "/v1/agent/token/dns", b'{"Tokne": "x"}')).status == 400
+    assert (await ruled.ask("GET", "/v1/acl/list")).status == 404, "ACLs are not disabled"
+
+
+async def test_persisted_token_overrides_the_settings_until_it_is_unset(tmp_path):
+    config = Config(
+        data_dir=str(tmp_path),
+        acl_enabled=True,
+        acl_enable_token_persistence=True,
+        acl_dns_token="configured",
+    )
+    await AgentTokens(config).override("dns", "persisted")
+    assert AgentTokens(config).secrets == {"default": "", "dns": "persisted"}
+    assert (tmp_path / FILE).stat().st_mode & 0o077 == 0
+    await AgentTokens(config).override("dns", "")
+    assert AgentTokens(config).secrets["dns"] == "configured"
+    (tmp_path / FILE).write_text("[")
+    with pytest.raises(SettingError, match=FILE):
+        AgentTokens(config)
+
+
+async def test_agent_reports_the_dns_addresses_that_nomad_reads(start):
+    async def reported(*addresses):
+        node = await start({"dns_addresses": lambda: addresses})
+        config = (await node.wire("GET", "/v1/agent/self")).json["DebugConfig"]
+        return config["DNSPort"], config["DNSAddrs"]
+
+    assert await reported() == (-1, [])
+    assert await reported(Address("::1", 53)) == (53, ["tcp://[::1]:53", "udp://[::1]:53"])
