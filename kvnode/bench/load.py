@@ -15,7 +15,7 @@ from kvnode.bench.connection import BenchConnection, BenchResponse
 from kvnode.bench.keys import KeyTracker, LostWrite
 from kvnode.bench.plan import WRITES, BenchPlan, Operation, RequestOutcome
 from kvnode.bench.results import Results
-from kvnode.client.failures import is_certainly_not
+from kvnode.client.failures import is_definite_rejection
 from kvnode.errors import PeerUnreachable
 
 _RETRY_AFTER_PAUSE_S = 0.1
@@ -185,6 +185,6 @@ def _classify(operation: Operation, response: BenchResponse) -> RequestOutcome:
     status = response.status
     if status == 200 or (status == 404 and operation not in WRITES):
         return RequestOutcome.ANSWERED
-    if status in (413, 429) or is_certainly_not(response.body.decode(errors="replace")):
+    if status in (413, 429) or is_definite_rejection(response.body.decode(errors="replace")):
         return RequestOutcome.REFUSED
     return RequestOutcome.FAILED if 400 <= status < 500 else RequestOutcome.UNKNOWN

@@ -146,7 +146,7 @@ def _is_text(key: str) -> bool:
 async def _store(kv: KvnodeClient, items: Sequence[Item]) -> None:
     stored = 0
     waiting = iter(items)
-    kv.requester.expect_many()
+    kv.requester.use_pool()
 
     async def work() -> None:
         nonlocal stored

@@ -18,6 +18,7 @@ import typer
 
 from kvnode.cli.durations import duration_option
 from kvnode.client import ClientTls, KvnodeClient
+from kvnode.client.environment import base_addresses, boolean_variable
 from kvnode.client.results import parse_object
 from kvnode.text.decoding import decode_text, trim
 
@@ -30,8 +31,6 @@ CommandTimeout = Annotated[
     ),
 ]
 """The ``--timeout`` of commands that make several requests, or long ones."""
-
-_FALSE = frozenset({"0", "f", "false", "no", "off"})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,7 +58,7 @@ class Cluster:
             auth_method=self.auth_method,
             auth_token_file=self.auth_token_file or None,
         )
-        client.requester.be_plain()
+        client.requester.use_plain_sender()
         return client
 
     def ask(self, call: Callable[[KvnodeClient], Coroutine[Any, Any, T]]) -> T:
@@ -74,7 +73,7 @@ class Cluster:
 
 async def request_object(kv: KvnodeClient, path: str, method: str = "GET") -> dict[str, Any]:
     """Send an idempotent request and return the JSON object in its response."""
-    return parse_object((await kv.requester.ask(method, path, safe=True)).body)
+    return parse_object((await kv.requester.request(method, path, safe=True)).body)
 
 
 def _text(name: str, *variables: str, help: str, panel: str | None = "TLS") -> Any:  # noqa: A002
@@ -202,21 +201,6 @@ def _read_token(token: str, file: str) -> str:
         raise typer.BadParameter(f"--token-file {path}: {error}") from error
 
 
-def base_addresses(http_addr: str) -> list[str]:
-    """Split ``--http-addr`` into addresses. ``KVNODE_HTTP_SSL`` or ``CONSUL_HTTP_SSL`` forces HTTPS."""
-    addresses = [trim(part) for part in trim(http_addr).replace(",", " ").split() if trim(part)]
-    if not _boolean_variable("HTTP_SSL", default=False):
-        return addresses
-    return ["https://" + address.rpartition("://")[2] for address in addresses]
-
-
-def _boolean_variable(name: str, *, default: bool) -> bool:
-    for variable in ("KVNODE_" + name, "CONSUL_" + name):
-        if value := os.environ.get(variable, ""):
-            return trim(value).lower() not in _FALSE
-    return default
-
-
 def add_cluster_options(app: typer.Typer) -> None:
     """Add the connection options to every command that has a ``cluster`` parameter, recursively."""
     for command in app.registered_commands:
@@ -249,7 +233,7 @@ def _with_options(function: Callable[..., Any]) -> Callable[..., Any]:
                 cert_file=os.path.expanduser(trim(given["client_cert"])),
                 key_file=os.path.expanduser(trim(given["client_key"])),
                 server_name=trim(given["tls_server_name"]),
-                verify=_boolean_variable("HTTP_SSL_VERIFY", default=True),
+                verify=boolean_variable("HTTP_SSL_VERIFY", default=True),
             ),
             token=_read_token(given["token"], given["token_file"]),
             auth_method=trim(given["auth_method"]),

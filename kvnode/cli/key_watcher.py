@@ -129,9 +129,9 @@ class KeyWatcher:
         query = [("recurse", "")] if place.is_prefix else []
         if index is not None:
             query += [("index", str(index)), ("wait", f"{round(wait_s * 1000)}ms")]
-        reply = await self._kv.requester.ask(
+        reply = await self._kv.requester.request(
             "GET", kv_path(place.name), query, safe=True, wait_s=wait_s,
-            missing_is_an_answer=True,
+            allow_missing=True,
         )  # fmt: skip
         if not self._is_available:
             print_message("the cluster is available again")

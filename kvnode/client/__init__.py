@@ -13,6 +13,7 @@ Guarantees:
 - A key write carries an ``Idempotency-Key``, so kvnode applies it at most once. It is retried until
   ``timeout_s``, regardless of the outcome of earlier attempts, unless ``idempotent`` is off or the
   server is not kvnode.
+- Catalog writes are idempotent, and are retried in the same way.
 - Any other write is retried only if it was certainly not applied (``took_effect == "no"``): the
   connection was never established, or the server reported that there is no leader. Otherwise the error
   is raised with an *unknown* outcome (RC-58), because repeating a successful compare-and-set would
@@ -27,10 +28,11 @@ Guarantees:
 resumes from its position at the next address, without gaps or duplicates.
 
 ``client.lock(…)``, ``election`` and ``session`` are context managers that renew their session in the
-background (``holding``). ``SyncKvnodeClient`` runs a ``KvnodeClient`` on an event loop in another
+background (``holding``), and ``service`` sends heartbeats (``registration``).
+``SyncKvnodeClient`` runs a ``KvnodeClient`` on an event loop in another
 thread (``sync``, ``loop_thread``).
 
-The client does not cache; see ``kvnode.replicated`` for a local copy. It does not depend on the
+The client does not cache; ``live_config`` keeps a local copy. It does not depend on the
 server's code: it imports only ``kvnode.errors``, TLS helpers, and utilities for strings, backoff and
 sockets.
 """
@@ -41,9 +43,13 @@ from typing import TYPE_CHECKING, Any
 import kvnode.errors  # noqa: F401  (in 0.1.0, importing this package also imported it)
 
 if TYPE_CHECKING:
+    from kvnode.client.acl import AclKind
+    from kvnode.client.catalog_results import CatalogNode, HealthCheck, ServiceInstance, SessionInfo
     from kvnode.client.client import KvnodeClient
     from kvnode.client.feed import ChangeFeed
     from kvnode.client.holding import Lock, Session
+    from kvnode.client.live_config import LiveConfig
+    from kvnode.client.registration import Registration
     from kvnode.client.results import (
         Answer,
         Change,
@@ -56,25 +62,34 @@ if TYPE_CHECKING:
         Revision,
         Skipped,
     )
+    from kvnode.client.routes import Reply
     from kvnode.client.sync import SyncChangeFeed, SyncIterator, SyncKvnodeClient
     from kvnode.client.tls import ClientTls
     from kvnode.client.transactions import Transaction
 
 __all__ = [
+    "AclKind",
     "Answer",
+    "CatalogNode",
     "Change",
     "ChangeFeed",
     "ClientTls",
+    "HealthCheck",
     "History",
     "KVPair",
     "KvnodeClient",
+    "LiveConfig",
     "Lock",
     "Member",
     "Page",
     "RaftPeer",
+    "Registration",
+    "Reply",
     "RestoreReport",
     "Revision",
+    "ServiceInstance",
     "Session",
+    "SessionInfo",
     "Skipped",
     "SyncChangeFeed",
     "SyncIterator",
@@ -83,11 +98,19 @@ __all__ = [
 ]
 
 _MODULES = {
+    "AclKind": "acl",
+    "CatalogNode": "catalog_results",
     "ChangeFeed": "feed",
     "ClientTls": "tls",
+    "HealthCheck": "catalog_results",
     "KvnodeClient": "client",
+    "LiveConfig": "live_config",
     "Lock": "holding",
+    "Registration": "registration",
+    "Reply": "routes",
+    "ServiceInstance": "catalog_results",
     "Session": "holding",
+    "SessionInfo": "catalog_results",
     "SyncChangeFeed": "sync",
     "SyncIterator": "sync",
     "SyncKvnodeClient": "sync",

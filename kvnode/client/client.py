@@ -2,23 +2,37 @@
 
 from __future__ import annotations
 
+import json as json_module
 import os
-from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
+from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from types import TracebackType
 from typing import IO, TYPE_CHECKING, Any, Self
+from urllib.parse import parse_qsl, quote
 
-from kvnode.client import results
+from kvnode.client import environment, results
+from kvnode.client.acl import Acl
+from kvnode.client.catalog import Catalog
+from kvnode.client.catalog_results import SessionInfo, parse_sessions
 from kvnode.client.holding import Lock, Session, follow_holder, hold_lock, hold_session
 from kvnode.client.keys import Keys
+from kvnode.client.live_config import LiveConfig, hold_live_config
 from kvnode.client.locks import Lease
 from kvnode.client.requester import Requester
 from kvnode.client.results import KVPair, Member, RaftPeer, RestoreReport
-from kvnode.client.routes import Consistency, make_query, milliseconds, raw_value
+from kvnode.client.routes import (
+    DEFAULT_WAIT_S,
+    Consistency,
+    Reply,
+    make_query,
+    milliseconds,
+    path_segment,
+    raw_value,
+)
 from kvnode.client.tls import ClientTls
 from kvnode.client.transactions import Transaction
 from kvnode.errors import BadRequest
-from kvnode.text.decoding import trim
+from kvnode.text.decoding import parse_duration_s, trim
 
 if TYPE_CHECKING:  # slow to import
     from kvnode.client.login import Login
@@ -26,20 +40,23 @@ if TYPE_CHECKING:  # slow to import
 __all__ = ["Consistency", "KvnodeClient"]
 
 
-class KvnodeClient(Keys):
+class KvnodeClient(Keys, Catalog, Acl):
     """An asynchronous client for one cluster. Use it as an async context manager, from one event loop.
 
     Args:
         addresses: The addresses of one or more nodes, as ``http://host:port`` or ``host:port``. The
-            client uses the first until it fails, then fails over to the next.
+            client uses the first until it fails, then fails over to the next. Defaults to
+            ``KVNODE_HTTP_ADDR``, or else ``http://127.0.0.1:8500``.
         timeout_s: The timeout of one call in seconds, including retries. Must be positive.
         connect_timeout_s: The timeout of one connection attempt.
         patient: Whether to keep retrying until ``timeout_s`` if no address is reachable. If False, each
             address is tried once.
-        tls: The TLS settings for ``https://`` addresses. By default the system's CAs are trusted.
+        tls: The TLS settings for ``https://`` addresses. Defaults to ``KVNODE_CACERT`` and the other
+            variables of the command line, or else the system's CAs.
         idempotent: Send key writes with an ``Idempotency-Key``, so that they can be retried safely when
             the outcome of an attempt is unknown. Such retries are sent only to kvnode, never to Consul.
-        token: The secret of an ACL token.
+        token: The secret of an ACL token. Defaults to ``KVNODE_HTTP_TOKEN`` or the content of
+            ``KVNODE_HTTP_TOKEN_FILE``, unless ``auth_method`` is given. An empty string sends no token.
         auth_method: The auth method to log in with if there is no token; closing the client logs out.
             Defaults to ``KVNODE_AUTH_METHOD``.
         auth_token_file: The file with the bearer token for the login. Defaults to
@@ -52,14 +69,14 @@ class KvnodeClient(Keys):
 
     def __init__(
         self,
-        addresses: str | Sequence[str] = "http://127.0.0.1:8500",
+        addresses: str | Sequence[str] | None = None,
         *,
         timeout_s: float = 30.0,
         connect_timeout_s: float = 3.0,
         patient: bool = True,
         tls: ClientTls | None = None,
         idempotent: bool = True,
-        token: str = "",
+        token: str | None = None,
         auth_method: str | None = None,
         auth_token_file: str | None = None,
     ) -> None:
@@ -68,6 +85,10 @@ class KvnodeClient(Keys):
         Raises:
             BadRequest: An address or the token is malformed, or a TLS file cannot be used.
         """
+        if addresses is None:
+            addresses = environment.default_addresses()
+        if token is None:
+            token = "" if auth_method else environment.default_token()
         token = trim(token)  # a token read from a file often ends in a newline
         if not token.isprintable():
             raise BadRequest("the token contains a control character")
@@ -77,7 +98,7 @@ class KvnodeClient(Keys):
                 timeout_s=timeout_s,
                 connect_timeout_s=connect_timeout_s,
                 patient=patient,
-                tls=tls,
+                tls=tls or environment.default_tls(),
                 idempotent=idempotent,
                 token=token,
                 login=None if token else _login(auth_method, auth_token_file),
@@ -101,6 +122,64 @@ class KvnodeClient(Keys):
     async def close(self) -> None:
         """Close every connection. Idempotent; a later call opens new ones."""
         await self.requester.close()
+
+    async def request(
+        self,
+        method: str,
+        path: str,
+        *,
+        params: Mapping[str, str | int | None] | None = None,
+        json: Any = None,
+        body: bytes | str | None = None,
+    ) -> Reply:
+        """Send any request of the HTTP API, with the client's failover, credentials and errors.
+
+            queries = (await client.request("GET", "/v1/query")).json()
+
+        A GET is retried after every temporary failure, and returns status 404 if the object does not exist.
+        Any other request is retried only if it certainly had no effect.
+
+        Args:
+            method: The HTTP method.
+            path: The route, such as ``/v1/agent/self``. It can have a query string.
+            params: Query parameters. True sends only the name; None and False are omitted. ``index``
+                extends the timeout by the wait time.
+            json: A body to send as JSON.
+            body: A body to send unchanged.
+        """
+        if json is not None:
+            if body is not None:
+                raise BadRequest("pass either json or body, not both")
+            body = json_module.dumps(json)
+        path, _, query_string = path.partition("?")
+        query = parse_qsl(query_string, keep_blank_values=True) + make_query(**(params or {}))
+        is_read = method.upper() == "GET"
+        return await self.requester.request(
+            method.upper(),
+            "/" + quote(path.removeprefix("/"), safe="/%:", errors="surrogateescape"),
+            query,
+            body=None if body is None else raw_value(body),
+            safe=is_read,
+            allow_missing=is_read,
+            wait_s=_wait_s(dict(query)),
+        )
+
+    def live_config(
+        self, prefix: str, *, on_change: Callable[[LiveConfig], object] | None = None
+    ) -> AbstractAsyncContextManager[LiveConfig]:
+        """Keep a local copy of the keys under a prefix for the duration of a block.
+
+            async with client.live_config("shop/") as config:
+                ...  # config["workers"] is the current value of shop/workers
+
+        The mapping is complete when the block begins, and keeps its last state during an outage.
+
+        Args:
+            prefix: The folder of the keys. A missing trailing slash is added.
+            on_change: A function or coroutine function, called with the mapping after each later change.
+                Its exceptions are logged. Changes in quick succession may be combined.
+        """
+        return hold_live_config(self.requester, prefix, on_change)
 
     # -- coordination ---------------------------------------------------------------------------------
 
@@ -203,6 +282,17 @@ class KvnodeClient(Keys):
         lease = Lease(self, name=name, ttl_s=ttl_s, delete=delete, lock_delay_s=lock_delay_s)
         return hold_session(lease, on_lost)
 
+    async def sessions(
+        self, *, node: str = "", consistency: Consistency = "default"
+    ) -> tuple[SessionInfo, ...]:
+        """Return the sessions of all clients, or only those on one node."""
+        route = f"node/{path_segment(node, 'node name')}" if node else "list"
+        return parse_sessions(await self._get(f"/v1/session/{route}", make_query(consistency)))
+
+    async def destroy_session(self, session_id: str) -> None:
+        """Destroy any client's session, which releases its locks. An unknown ID is not an error."""
+        await self._put(f"/v1/session/destroy/{path_segment(session_id, 'session ID')}")
+
     def transaction(self) -> Transaction[Coroutine[Any, Any, tuple[KVPair, ...]]]:
         """Start building a transaction. Nothing is sent until ``commit``.
 
@@ -211,31 +301,33 @@ class KvnodeClient(Keys):
         return Transaction(self._commit)
 
     async def _commit(self, operations: bytes) -> tuple[KVPair, ...]:
-        reply = await self.requester.ask("PUT", "/v1/txn", body=operations, once=True)
+        reply = await self.requester.request("PUT", "/v1/txn", body=operations, once=True)
         return results.parse_results(reply.body)
 
     # -- the cluster --------------------------------------------------------------------------------
 
     async def leader(self) -> str:
         """Return the leader's peer address as ``host:port``, or an empty string if there is no leader."""
-        reply = await self.requester.ask("GET", "/v1/status/leader", safe=True)
+        reply = await self.requester.request("GET", "/v1/status/leader", safe=True)
         return results.parse_text(reply.body)
 
     async def members(self) -> tuple[Member, ...]:
         """Return the members that the contacted node knows, sorted by name."""
-        reply = await self.requester.ask("GET", "/v1/agent/members", safe=True)
+        reply = await self.requester.request("GET", "/v1/agent/members", safe=True)
         return results.parse_members(reply.body)
 
     async def raft_peers(self, *, stale: bool = False) -> tuple[RaftPeer, ...]:
         """Return the Raft peers, sorted by name. With ``stale``, this works without a leader."""
         query = make_query(stale=stale)
-        reply = await self.requester.ask("GET", "/v1/operator/raft/configuration", query, safe=True)
+        reply = await self.requester.request(
+            "GET", "/v1/operator/raft/configuration", query, safe=True
+        )
         return results.parse_peers(reply.body)
 
     async def transfer_leadership(self, node_id: str | None = None) -> None:
         """Transfer leadership to the given voter, by default the most up-to-date one."""
         query = make_query(id=node_id)
-        await self.requester.ask("POST", "/v1/operator/raft/transfer-leader", query)
+        await self.requester.request("POST", "/v1/operator/raft/transfer-leader", query)
 
     async def remove_peer(
         self, *, node_id: str = "", address: str = "", readmit_s: float = 0
@@ -249,7 +341,7 @@ class KvnodeClient(Keys):
             address=address or None,
             **{"readmit-after": milliseconds(readmit_s or None)},
         )
-        await self.requester.ask("DELETE", "/v1/operator/raft/peer", query)
+        await self.requester.request("DELETE", "/v1/operator/raft/peer", query)
 
     # -- snapshots ------------------------------------------------------------------------------------
 
@@ -283,7 +375,7 @@ class KvnodeClient(Keys):
         Raises:
             BadRequest: The server is Consul, or kvnode before 0.3.0, which do not have this metric.
         """
-        await self.requester.ask("PUT", "/v1/snapshot/confirm", safe=True)
+        await self.requester.request("PUT", "/v1/snapshot/confirm", safe=True)
 
     async def restore_snapshot(
         self,
@@ -326,12 +418,22 @@ class KvnodeClient(Keys):
         )
 
 
+def _wait_s(query: Mapping[str, str]) -> float:
+    """Return how long the server may block a request with these parameters."""
+    if "index" not in query and "hash" not in query:
+        return 0
+    try:
+        return parse_duration_s(query.get("wait") or "0s") or DEFAULT_WAIT_S
+    except ValueError:
+        return 0  # the server rejects the request
+
+
 def _login(method: str | None, token_file: str | None) -> Login | None:
     """Return the ``Login`` for an auth method, or None if none is configured."""
     if method is None:
         method = os.environ.get("KVNODE_AUTH_METHOD")
     if not method:
         return None
-    from kvnode.client.login import login_of
+    from kvnode.client.login import create_login
 
-    return login_of(method, token_file)
+    return create_login(method, token_file)

@@ -75,7 +75,7 @@ class Connections:
             server_hostname=self.server_name if url.scheme == "https" else None,
         )
 
-    async def ask(self, request: Outgoing, timeout_s: float) -> Reply:
+    async def send(self, request: Outgoing, timeout_s: float) -> Reply:
         """Send a request once, and return the response regardless of its status."""
         method, url, body, headers = request
         try:

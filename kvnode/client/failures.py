@@ -35,9 +35,10 @@ _NOT_APPLIED_MESSAGES = ("No cluster leader", "nothing was stored")
 """Messages that guarantee that a request was not applied. Consul and kvnode return the first when there
 is no leader, and kvnode appends the second to every other definite rejection.
 """
+_UNKNOWN_CHECK = re.compile("Unknown (check|service)|does not have associated TTL")
 
 
-class AnswerLost(NotNow):
+class OutcomeUnknown(NotNow):
     """An earlier attempt may have been applied, and a retry cannot reveal its result."""
 
     took_effect: TookEffect = "unknown"
@@ -62,14 +63,16 @@ def not_connected(error: Exception, url: str) -> PeerUnreachable:
     return PeerUnreachable(f"{url}: {why}", took_effect="no")
 
 
-def from_answer(url: URL, status: int, headers: Mapping[str, str], body: bytes) -> KvnodeError:
+def error_from_response(
+    url: URL, status: int, headers: Mapping[str, str], body: bytes
+) -> KvnodeError:
     """Translate an error response, other than the 404 of a missing key."""
     if status == 409 and url.path.endswith("/v1/txn"):
         if body.startswith(b"{"):
             return parse_failures(body)
-        return AnswerLost(text_of(body))
+        return OutcomeUnknown(text_of(body))
     text = explain(url, status, headers, body)
-    took_effect: TookEffect = "no" if is_certainly_not(text_of(body)) else "unknown"
+    took_effect: TookEffect = "no" if is_definite_rejection(text_of(body)) else "unknown"
     if status == 403:
         return PermissionDenied(text)
     if status == 413:
@@ -89,7 +92,11 @@ def from_answer(url: URL, status: int, headers: Mapping[str, str], body: bytes) 
         return Overloaded(text, took_effect=took_effect)
     if "leadership lost" in text:
         return LeadershipLost(text)
-    if "invalid session" in text.lower() or "missing session" in text:
+    if (
+        "invalid session" in text.lower()
+        or "missing session" in text
+        or _UNKNOWN_CHECK.search(text)
+    ):
         return BadRequest(text)
     return NotNow(text, took_effect=took_effect)
 
@@ -129,7 +136,7 @@ def _compacted(text: str) -> BadRequest:
     return BadRequest(text)
 
 
-def is_certainly_not(text: str) -> bool:
+def is_definite_rejection(text: str) -> bool:
     """Whether an error message guarantees that the request had no effect."""
     return any(phrase in text for phrase in _NOT_APPLIED_MESSAGES)
 

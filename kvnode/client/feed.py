@@ -9,6 +9,7 @@ address. It therefore yields every change once, whatever happens to nodes and co
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from ssl import SSLContext
@@ -19,10 +20,10 @@ from urllib.parse import quote
 from yarl import URL
 
 from kvnode.client.events import Event, EventParser
-from kvnode.client.failures import from_answer
+from kvnode.client.failures import error_from_response
 from kvnode.client.origin import is_success
 from kvnode.client.results import Change, parse_change, parse_compacted, parse_entry
-from kvnode.client.routes import route_url, shown
+from kvnode.client.routes import display_url, route_url
 from kvnode.errors import NoLeader, NotNow, PeerUnreachable, RemoteProtocolError
 from kvnode.net.backoff import Backoff
 
@@ -31,6 +32,7 @@ if TYPE_CHECKING:  # slow to import
 
     from kvnode.client.connections import Connections
 
+_LOG: Final = logging.getLogger("kvnode.client")
 SILENCE_S: Final = 50.0
 """A node that sends nothing for three heartbeats is considered dead."""
 _PAUSE_S: Final = 0.1
@@ -80,7 +82,10 @@ class ChangeFeed:
         wanted = (("initial", initial), ("stale", stale))
         self._query = [(name, "") for name, is_wanted in wanted if is_wanted]
         self._silence_s = silence_s
-        self._on_status = on_status or (lambda _error: None)
+        self._on_status = on_status or self._log_status
+        self._failures = 0
+        """The number of connections that failed since the feed last caught up."""
+        self._addresses = len(bases)
         self._backoff = Backoff(_PAUSE_S, _PAUSE_MAX_S)
         self._changes = self._run()
         self.position = "" if since is None else str(since)
@@ -99,6 +104,30 @@ class ChangeFeed:
             Compacted: The changes after ``position`` are no longer retained.
             BadRequest: The server rejected the request.
         """
+        while (change := await self._next()) is None:
+            pass
+        return change
+
+    async def catch_up(self) -> tuple[Change, ...]:
+        """Wait until the feed is ``ready``, and return the changes up to that point.
+
+        With ``initial``, the result is the complete initial state, with each key once. Iteration continues
+        with the first later change. Call this before iterating. A cancellation discards the changes that
+        were received so far.
+        """
+        changes: list[Change] = []
+        connection = self.reconnects
+        while not self.ready:
+            change = await self._next()
+            if connection != self.reconnects and changes and not changes[-1].event_id:
+                changes.clear()  # an interrupted initial state starts again
+            connection = self.reconnects
+            if change is not None:
+                changes.append(change)
+        return tuple(changes)
+
+    async def _next(self) -> Change | None:
+        """Return the next change, or None when a connection has caught up."""
         try:
             return await anext(self._changes)
         except asyncio.CancelledError:
@@ -125,7 +154,7 @@ class ChangeFeed:
 
     # -- the loop -----------------------------------------------------------------------------------
 
-    async def _run(self) -> AsyncGenerator[Change, None]:
+    async def _run(self) -> AsyncGenerator[Change | None, None]:
         connections = await self._connect()
         while True:
             base = connections.bases[self.reconnects % len(connections.bases)]
@@ -138,7 +167,9 @@ class ChangeFeed:
             self.reconnects += 1
             await asyncio.sleep(self._backoff.next())
 
-    async def _follow(self, connections: Connections, base: URL) -> AsyncGenerator[Change, None]:
+    async def _follow(
+        self, connections: Connections, base: URL
+    ) -> AsyncGenerator[Change | None, None]:
         """Yield the changes of one connection, and raise ``NotNow`` with the reason when it ends."""
         import aiohttp
 
@@ -152,21 +183,29 @@ class ChangeFeed:
             ) as response:
                 if not is_success(response.status, response.headers):
                     body = await response.read()
-                    raise from_answer(response.url, response.status, response.headers, body)
+                    raise error_from_response(response.url, response.status, response.headers, body)
                 parser = EventParser()
                 async for data in response.content.iter_any():
                     for event in parser.feed(data):
                         change = self._take(event)
-                        if change is not None:
+                        if change is not None or event.name == "ready":
                             yield change
                         elif event.comment.startswith("no leader"):
-                            raise NoLeader(f"{shown(base)}: the node is cut off from the leader")
-                raise PeerUnreachable(f"{shown(base)}: the node closed the change feed")
+                            raise NoLeader(
+                                f"{display_url(base)}: the node is cut off from the leader"
+                            )
+                raise PeerUnreachable(f"{display_url(base)}: the node closed the change feed")
         except (aiohttp.ClientError, TimeoutError) as error:
-            failure = from_exception(error, shown(base))
+            failure = from_exception(error, display_url(base))
             if isinstance(failure, RemoteProtocolError):
                 raise PeerUnreachable(str(failure)) from error
             raise failure from error
+
+    def _log_status(self, error: NotNow | None) -> None:
+        """Log an outage once, after every address has failed."""
+        self._failures = 0 if error is None else self._failures + 1
+        if self._failures == self._addresses + 1:
+            _LOG.warning("kvnode: %s; the change feed keeps reconnecting", error)
 
     def _take(self, event: Event) -> Change | None:
         """Advance the position, and return the event's change if it has one."""

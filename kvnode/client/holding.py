@@ -12,15 +12,17 @@ import os
 import socket
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from typing import Any, Final
 
 from kvnode.client.keys import Keys
 from kvnode.client.locks import WAIT_S, Lease, first_loss, lock_key, make_lock
-from kvnode.errors import KvnodeError, LockLost, NotNow, Timeout
+from kvnode.client.results import Answer
+from kvnode.client.watching import watch
+from kvnode.errors import KvnodeError, LockLost, Timeout
 
 CLEAN_UP_S: Final = 5.0
 """The timeout for releasing a lock or destroying a session. After it, the session's TTL cleans up."""
-_PAUSE_S: Final = 1.0
 _ENDED: Final = "its block has ended"
 
 
@@ -66,7 +68,7 @@ class Lock(Session):
 @asynccontextmanager
 async def hold_session(lease: Lease, on_lost: Callable[[], None] | None) -> AsyncIterator[Session]:
     """Hold a session for the duration of a block."""
-    async with living(lease):
+    async with _open_session(lease):
         session = Session(lease.session_id)
         try:
             async with _watched(session, first_loss(lease.lost, lease.ended), on_lost):
@@ -91,13 +93,13 @@ async def hold_lock(
     label = f"lock {name} at {socket.gethostname()}"
     lease = Lease(client, name=label, ttl_s=ttl_s, delete=limit > 1, lock_delay_s=lock_delay_s)
     held = make_lock(name, lease, limit, value)
-    async with living(lease):
+    async with _open_session(lease):
         try:
             async with _watched(Session(lease.session_id), lease.lost(), None):
                 if not await held.acquire(wait_s):
                     raise Timeout(f"the lock {name} is held by another session", took_effect="no")
         except asyncio.CancelledError:
-            await _best_effort(held.release())  # it may have just been acquired
+            await best_effort(held.release())  # it may have just been acquired
             raise
         lock = Lock(lease.session_id, held.key, held.index)
         try:
@@ -106,36 +108,29 @@ async def hold_lock(
         finally:
             if not lock.lost:
                 lock.lost = _ENDED
-                await _best_effort(held.release())
+                await best_effort(held.release())
 
 
-async def follow_holder(client: Keys, name: str) -> AsyncGenerator[str, None]:
-    """Yield the value of a lock's holder, now and whenever it changes. Empty means that the lock is
-    free.
-    """
-    last, index = None, None
-    while True:
-        try:
-            response = await client.read(lock_key(name), index=index, wait_s=WAIT_S)
-        except NotNow:
-            index = None
-            await asyncio.sleep(_PAUSE_S)
-            continue
-        pair, index = response.value, response.index
+def follow_holder(client: Keys, name: str) -> AsyncGenerator[str, None]:
+    """Yield the value of a lock's holder, now and whenever it changes, or "" while the lock is free."""
+
+    async def read_holder(index: int | None) -> Answer[Any]:
+        found: Answer[Any] = await client.read(lock_key(name), index=index, wait_s=WAIT_S)
+        pair = found.value
         holder = pair.value.decode(errors="replace") if pair is not None and pair.session else ""
-        if holder != last:
-            last = holder
-            yield holder
+        return replace(found, value=holder)
+
+    return watch(read_holder)
 
 
 @asynccontextmanager
-async def living(lease: Lease) -> AsyncIterator[None]:
+async def _open_session(lease: Lease) -> AsyncIterator[None]:
     """Create a session on entry and destroy it on exit. The caller must renew it."""
     try:
         await lease.begin()
         yield
     finally:
-        await _best_effort(lease.end())
+        await best_effort(lease.end())
 
 
 @asynccontextmanager
@@ -169,7 +164,8 @@ async def _watched(
     session.check()
 
 
-async def _best_effort(cleaning: Coroutine[Any, Any, None]) -> None:
+async def best_effort(cleanup: Coroutine[Any, Any, None]) -> None:
+    """Run a cleanup for at most ``CLEAN_UP_S``, and ignore its failure."""
     with suppress(KvnodeError, TimeoutError):
         async with asyncio.timeout(CLEAN_UP_S):
-            await cleaning
+            await cleanup

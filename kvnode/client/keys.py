@@ -2,24 +2,26 @@
 
 from __future__ import annotations
 
+import json
 from base64 import b64decode
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote_to_bytes
 
 from kvnode.client import results
-from kvnode.client.origin import number_in
+from kvnode.client.origin import number_in, with_metadata
 from kvnode.client.requester import Requester
 from kvnode.client.results import Answer, History, KVPair, Page
 from kvnode.client.routes import (
     Consistency,
     Query,
     Reply,
+    blocking_query,
     kv_path,
     make_query,
     milliseconds,
-    named,
     raw_value,
+    require_key,
 )
 from kvnode.errors import NotNow
 
@@ -36,7 +38,7 @@ class Keys:
     def __init__(self, requester: Requester) -> None:
         """Use ``requester`` for all requests."""
         self.requester = requester
-        """Sends requests. Use it directly for routes that have no method."""
+        """Sends the requests. It is internal; see ``request`` for routes that have no method."""
 
     async def get(
         self, key: str, *, consistency: Consistency = "default", ttl: bool = False
@@ -63,20 +65,11 @@ class Keys:
             wait_s: The maximum time to block, up to 600. 0 uses the server's default of 300.
             ttl: Also fetch the key's TTL.
         """
-        query = make_query(
-            consistency,
-            index=index,
-            wait=None if index is None else milliseconds(wait_s or None),
-            ttl=ttl,
+        blocking, wait_s = blocking_query(index, wait_s)
+        reply = await self._read(
+            key, make_query(consistency) + blocking + make_query(ttl=ttl), wait_s
         )
-        reply = await self._read(key, query, 0.0 if index is None else wait_s or 300.0)
-        return Answer(
-            value=next(iter(results.parse_pairs(reply.items)), None),
-            index=number_in(reply.headers, "X-Consul-Index"),
-            known_leader=reply.headers.get("X-Consul-KnownLeader") == "true",
-            last_contact_ms=number_in(reply.headers, "X-Consul-LastContact"),
-            node=reply.headers.get("X-Kvnode-Node", ""),
-        )
+        return with_metadata(next(iter(results.parse_pairs(reply.items)), None), reply.headers)
 
     async def list(
         self, prefix: str = "", *, consistency: Consistency = "default"
@@ -97,14 +90,16 @@ class Keys:
         return results.parse_keys((await self._read(prefix, query)).items)
 
     async def _read(self, key: str, query: Query, wait_s: float = 0) -> Reply:
-        return await self.requester.ask(
-            "GET", kv_path(key), query, safe=True, wait_s=wait_s, missing_is_an_answer=True
+        return await self.requester.request(
+            "GET", kv_path(key), query, safe=True, wait_s=wait_s, allow_missing=True
         )
 
     async def history(self, key: str, *, limit: int = 20) -> History:
         """Return up to ``limit`` (1 to 1000) of a key's newest revisions. The result may be empty."""
         query = make_query(history=True, limit=limit)
-        reply = await self.requester.ask_kvnode("key history", kv_path(named(key)), query)
+        reply = await self.requester.read_from_kvnode(
+            "key history", kv_path(require_key(key)), query
+        )
         return History(
             revisions=results.parse_revisions(reply.items),
             complete=reply.headers.get("X-Kvnode-More") != "true",
@@ -118,7 +113,9 @@ class Keys:
             Compacted: The index is outside the retained history.
         """
         query = make_query(as_of=index)
-        reply = await self.requester.ask_kvnode("key history", kv_path(named(key)), query)
+        reply = await self.requester.read_from_kvnode(
+            "key history", kv_path(require_key(key)), query
+        )
         return next(iter(results.parse_pairs(reply.items)), None)
 
     async def roll_back(self, key: str, index: int) -> bool:
@@ -200,7 +197,7 @@ class Keys:
         Each page reflects the state at the time when it was read.
         """
         query = make_query(consistency, recurse=True, limit=limit, after=after, reverse=reverse)
-        reply = await self.requester.ask_kvnode("pagination", kv_path(prefix), query)
+        reply = await self.requester.read_from_kvnode("pagination", kv_path(prefix), query)
         return Page(items=results.parse_pairs(reply.body), next_after=_next_after(reply))
 
     async def key_page(
@@ -222,7 +219,7 @@ class Keys:
             reverse=reverse,
             separator=separator or None,
         )
-        reply = await self.requester.ask_kvnode("pagination", kv_path(prefix), query)
+        reply = await self.requester.read_from_kvnode("pagination", kv_path(prefix), query)
         return Page(items=results.parse_keys(reply.body), next_after=_next_after(reply))
 
     async def count(
@@ -230,7 +227,7 @@ class Keys:
     ) -> int:
         """Return the number of keys that ``keys`` would return. Requires kvnode."""
         query = make_query(consistency, keys=True, count=True, separator=separator or None)
-        reply = await self.requester.ask_kvnode("counting keys", kv_path(prefix), query)
+        reply = await self.requester.read_from_kvnode("counting keys", kv_path(prefix), query)
         return results.parse_number(reply.body)
 
     async def put(
@@ -268,11 +265,24 @@ class Keys:
             acquire=acquire,
             release=release,
         )
-        written = await self._write("PUT", named(key), query, raw_value(value))
-        return results.parse_truth(written)
+        written = await self._write("PUT", require_key(key), query, raw_value(value))
+        return results.parse_boolean(written)
+
+    async def put_json(
+        self,
+        key: str,
+        value: Any,
+        *,
+        flags: int = 0,
+        cas: int | None = None,
+        ttl_s: float | None = None,
+    ) -> bool:
+        """Store a value as JSON, which ``KVPair.json`` reads. The other arguments are those of ``put``."""
+        text = json.dumps(value, ensure_ascii=False, allow_nan=False)
+        return await self.put(key, text, flags=flags, cas=cas, ttl_s=ttl_s)
 
     async def _write(self, method: str, key: str, query: Query, body: bytes | None = None) -> bytes:
-        reply = await self.requester.ask(method, kv_path(key), query, body=body, once=True)
+        reply = await self.requester.request(method, kv_path(key), query, body=body, once=True)
         return reply.body
 
     async def add(
@@ -294,7 +304,7 @@ class Keys:
         """
         await self.requester.require_kvnode("a counter")
         body = await self._write(
-            "PUT", named(key), make_query(add=delta, cas=cas, ttl=milliseconds(ttl_s))
+            "PUT", require_key(key), make_query(add=delta, cas=cas, ttl=milliseconds(ttl_s))
         )
         return None if body.strip() == b"false" else results.parse_number(body)
 
@@ -324,7 +334,7 @@ class Keys:
     ) -> int:
         await self.requester.require_kvnode("an atomic copy or move")
         query = make_query(recurse=recurse, overwrite=overwrite, **{verb: source})
-        reply = await self.requester.ask("PUT", kv_path(target), query, once=True)
+        reply = await self.requester.request("PUT", kv_path(target), query, once=True)
         return number_in(reply.headers, "X-Kvnode-Count")
 
     async def delete(self, key: str, *, cas: int | None = None) -> bool:
@@ -333,11 +343,13 @@ class Keys:
         Returns:
             False if the compare-and-set failed. Deleting a missing key returns True.
         """
-        return results.parse_truth(await self._write("DELETE", named(key), make_query(cas=cas)))
+        return results.parse_boolean(
+            await self._write("DELETE", require_key(key), make_query(cas=cas))
+        )
 
     async def delete_tree(self, prefix: str) -> bool:
         """Delete every key that begins with ``prefix``; the empty prefix deletes everything."""
-        return results.parse_truth(await self._write("DELETE", prefix, make_query(recurse=True)))
+        return results.parse_boolean(await self._write("DELETE", prefix, make_query(recurse=True)))
 
 
 def _next_after(reply: Reply) -> str | None:

@@ -20,7 +20,7 @@ from typing import Any, Final, Protocol
 
 from kvnode.client.keys import Keys
 from kvnode.client.origin import number_in
-from kvnode.client.results import KVPair, parse_pairs, parse_session, parse_truth
+from kvnode.client.results import KVPair, parse_boolean, parse_pairs, parse_session
 from kvnode.client.routes import Query, Reply, kv_path
 from kvnode.errors import BadRequest, KvnodeError, NotNow, RemoteProtocolError
 
@@ -70,7 +70,7 @@ class Lease:
         loop = asyncio.get_running_loop()
         began = loop.time()
         body = json.dumps(self._document).encode()
-        reply = await self.client.requester.ask("PUT", "/v1/session/create", body=body)
+        reply = await self.client.requester.request("PUT", "/v1/session/create", body=body)
         self.session_id = parse_session(reply.body)
         self.valid_until = began + self._ttl_s
         if loop.time() > began + self._ttl_s / 3:  # retries used up much of the TTL
@@ -80,11 +80,11 @@ class Lease:
     async def _renew(self, deadline: float) -> bool:
         """Renew the session for another TTL. Return False if it no longer exists."""
         sent_at = asyncio.get_running_loop().time()
-        reply = await self.client.requester.ask(
+        reply = await self.client.requester.request(
             "PUT",
             f"/v1/session/renew/{self.session_id}",
             safe=True,
-            missing_is_an_answer=True,
+            allow_missing=True,
             deadline=deadline,
             try_s=self._ttl_s / 4,
         )
@@ -144,15 +144,15 @@ class Lease:
         held_s = 0.0 if index is None else wait_s * 17 / 16
         if index is not None:
             query = [*query, ("index", str(index)), ("wait", f"{round(wait_s * 1000)}ms")]
-        return await self.client.requester.ask(
-            "GET", path, query, safe=True, missing_is_an_answer=True,
+        return await self.client.requester.request(
+            "GET", path, query, safe=True, allow_missing=True,
             deadline=asyncio.get_running_loop().time() + held_s + self._ttl_s / 4,
         )  # fmt: skip
 
     async def end(self) -> None:
         """Destroy the session and release what it holds."""
         if self.session_id:
-            await self.client.requester.ask(
+            await self.client.requester.request(
                 "PUT", f"/v1/session/destroy/{self.session_id}", safe=True
             )
 
@@ -389,9 +389,9 @@ class Semaphore:
         if index is not None:
             wait_s = min(WAIT_S, max(left_s, SHORTEST_WAIT_S))
             query += [("index", str(index)), ("wait", f"{round(wait_s * 1000)}ms")]
-        reply = await self._client.requester.ask(
+        reply = await self._client.requester.request(
             "GET", kv_path(self._prefix), query, safe=True, wait_s=WAIT_S,
-            missing_is_an_answer=True,
+            allow_missing=True,
         )  # fmt: skip
         pairs = parse_pairs(reply.items)
         return pairs, int(reply.headers.get("X-Consul-Index", "0"))
@@ -436,8 +436,8 @@ def _reason(task: asyncio.Task[str]) -> str:
 
 async def _put(client: Keys, key: str, value: bytes, *, flags: int, **conditions: str) -> bool:
     query = [("flags", str(flags)), *conditions.items()]
-    reply = await client.requester.ask("PUT", kv_path(key), query, body=value)
-    return parse_truth(reply.body)
+    reply = await client.requester.request("PUT", kv_path(key), query, body=value)
+    return parse_boolean(reply.body)
 
 
 def _holder(pair: KVPair | None) -> str:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from yarl import URL
 
-from kvnode.client.failures import from_answer
+from kvnode.client.failures import error_from_response
 from kvnode.client.origin import is_success
 from kvnode.client.results import parse_token
 from kvnode.errors import BadRequest, KvnodeError, NotNow, PermissionDenied
@@ -27,8 +27,8 @@ if TYPE_CHECKING:  # slow to import
 
 SERVICE_ACCOUNT: Final = "/var/run/secrets/kubernetes.io/serviceaccount/token"
 """The path of the service account token in a pod."""
-ANSWER_S: Final = 10.0
-AGAIN_S: Final = 10.0
+TIMEOUT_S: Final = 10.0
+RETRY_S: Final = 10.0
 """The interval between attempts to renew a token that is still valid."""
 
 
@@ -93,7 +93,7 @@ class Login:
         now = asyncio.get_running_loop().time()
         if now >= self._end_s:
             self._secret = ""
-        self._renew_s = min(now + AGAIN_S, self._end_s)
+        self._renew_s = min(now + RETRY_S, self._end_s)
         try:
             await self._log_in(request)
         except KvnodeError:
@@ -130,13 +130,13 @@ class Login:
                     ssl=request.ssl,
                     server_hostname=request.server_hostname,
                     allow_redirects=False,
-                    timeout=aiohttp.ClientTimeout(total=ANSWER_S),
+                    timeout=aiohttp.ClientTimeout(total=TIMEOUT_S),
                 ) as response,
             ):
                 content = await response.read()
                 if is_success(response.status, response.headers):
                     return content
-                failure = from_answer(url, response.status, response.headers, content)
+                failure = error_from_response(url, response.status, response.headers, content)
         except (aiohttp.ClientError, TimeoutError) as error:
             failure = from_exception(error, str(url.origin()))
         if isinstance(failure, PermissionDenied):
@@ -146,7 +146,7 @@ class Login:
         raise failure
 
 
-def login_of(method: str, token_file: str | None) -> Login:
+def create_login(method: str, token_file: str | None) -> Login:
     """Return the ``Login`` for an auth method. The token file defaults to the environment's or the
     pod's.
     """

@@ -12,11 +12,15 @@ import re
 import unicodedata
 from collections.abc import Mapping
 from http import HTTPStatus
+from typing import TypeVar
 from urllib.parse import unquote
 
 from yarl import URL
 
-from kvnode.client.routes import shown
+from kvnode.client.results import Answer
+from kvnode.client.routes import display_url
+
+T = TypeVar("T")
 
 _TITLE = re.compile(r"<(title|h1)[^>]*>(.*?)</\1", re.IGNORECASE | re.DOTALL)
 _TEXT_BYTES_MAX = 2000
@@ -24,9 +28,12 @@ _WANTS_TLS = "Client sent an HTTP request to an HTTPS server."
 """The response of Go servers, and of kvnode, to plain HTTP on an HTTPS port."""
 
 
-def is_nothing_there(status: int, headers: Mapping[str, str], body: bytes) -> bool:
-    """Whether kvnode or Consul reports that a key or session does not exist."""
-    return status == 404 and ("X-Consul-Index" in headers or body.startswith(b"Session id "))
+def is_not_found(status: int, headers: Mapping[str, str], body: bytes) -> bool:
+    """Whether kvnode or Consul reports that an object, as opposed to a route, does not exist."""
+    if status != 404 or body.startswith(b"Invalid URL path"):
+        return False
+    is_from_server = "X-Consul-Index" in headers or "X-Kvnode-Node" in headers
+    return is_from_server or body.startswith((b"Session id ", b"Requested policy does not exist"))
 
 
 def is_denied_list(headers: Mapping[str, str]) -> bool:
@@ -34,7 +41,7 @@ def is_denied_list(headers: Mapping[str, str]) -> bool:
     return "X-Kvnode-Denied" in headers
 
 
-def is_consuls(headers: Mapping[str, str]) -> bool:
+def is_from_consul(headers: Mapping[str, str]) -> bool:
     """Whether a read was served by Consul, which ignores kvnode's additional parameters."""
     return "X-Consul-Index" in headers and "X-Kvnode-Node" not in headers
 
@@ -52,6 +59,17 @@ def number_in(headers: Mapping[str, str], name: str) -> int:
     """Return the integer in a header, or 0 if it is missing or malformed."""
     text = headers.get(name, "")
     return int(text) if text.isascii() and text.isdigit() else 0
+
+
+def with_metadata(value: T, headers: Mapping[str, str]) -> Answer[T]:
+    """Return the result of a read with the metadata from the response's headers."""
+    return Answer(
+        value=value,
+        index=number_in(headers, "X-Consul-Index"),
+        known_leader=headers.get("X-Consul-KnownLeader") == "true",
+        last_contact_ms=number_in(headers, "X-Consul-LastContact"),
+        node=headers.get("X-Kvnode-Node", ""),
+    )
 
 
 def text_of(body: bytes) -> str:
@@ -74,7 +92,7 @@ def explain(url: URL, status: int, headers: Mapping[str, str], body: bytes) -> s
         and (status != 404 or (has_server_headers and not text.startswith("Invalid URL path")))
     ):
         return text
-    where = shown(url)
+    where = display_url(url)
     if 300 <= status < 400:
         return f"{where} redirects to {headers.get('Location', 'elsewhere')}: use the final address"
     status_line = _status_line(status, text, page=page)

@@ -37,7 +37,7 @@ class PlainSender:
         self._connect_timeout_s = connect_timeout_s
         self._token = token
 
-    async def ask(self, request: Outgoing, timeout_s: float) -> Reply:
+    async def send(self, request: Outgoing, timeout_s: float) -> Reply:
         """Send a request once, and return the response regardless of its status."""
         where = str(request.url.origin())
         writer = None

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import math
 import sys
 import uuid
 from collections.abc import Sequence
 from importlib import import_module
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from yarl import URL
 
-from kvnode.client.failures import AnswerLost, from_answer
-from kvnode.client.origin import is_consuls, is_denied_list, is_nothing_there, is_success
+from kvnode.client.failures import OutcomeUnknown, error_from_response
+from kvnode.client.origin import is_denied_list, is_from_consul, is_not_found, is_success
 from kvnode.client.plain import PlainSender
 from kvnode.client.routes import Outgoing, Reply, base_url, route_url
 from kvnode.client.tls import ClientTls
@@ -33,6 +34,9 @@ if TYPE_CHECKING:  # aiohttp is slow to import
     from kvnode.client.connections import Connections
     from kvnode.client.login import Login
 
+_LOG = logging.getLogger("kvnode.client")
+_LOG_AFTER_S = 1.0
+"""Retries are logged only after this time, because a failover normally takes less."""
 _CONNECTIONS = "kvnode.client.connections"
 _PAUSE_S = 0.1
 _PAUSE_MAX_S = 2.0
@@ -43,7 +47,7 @@ _APPLIED_STATUSES = (409, 422)
 class Sender(Protocol):
     """Sends one request, once."""
 
-    async def ask(self, request: Outgoing, timeout_s: float) -> Reply:
+    async def send(self, request: Outgoing, timeout_s: float) -> Reply:
         """Return the response, regardless of its status.
 
         Raises:
@@ -95,18 +99,22 @@ class Requester:
         self._preferred = 0
         self._connections: Connections | None = None
         self._plain: PlainSender | None = None
+        self._logs_retries = True
+        self._is_outage_logged = False
 
-    def be_plain(self) -> None:
-        """Send each request on a new connection without aiohttp, which suits programs that send only a
-        few.
+    def use_plain_sender(self) -> None:
+        """Send each request on a new connection without aiohttp, and do not log retries.
+
+        This suits the command line, which sends few requests and reports failures itself.
         """
+        self._logs_retries = False
         if self._login is None and not any(base.user for base in self.bases):
             self._plain = PlainSender(
                 self.ssl, self.server_name, self.connect_timeout_s, self._token
             )
 
-    def expect_many(self) -> None:
-        """Switch to pooled connections, which undoes ``be_plain``."""
+    def use_pool(self) -> None:
+        """Switch to pooled connections, which undoes ``use_plain_sender``."""
         self._plain = None
 
     async def load(self) -> None:
@@ -144,7 +152,7 @@ class Requester:
             finally:
                 await connections.close()
 
-    async def ask(
+    async def request(
         self,
         method: str,
         path: str,
@@ -154,9 +162,10 @@ class Requester:
         safe: bool = False,
         once: bool = False,
         wait_s: float = 0,
-        missing_is_an_answer: bool = False,
+        allow_missing: bool = False,
         deadline: float | None = None,
         try_s: float = math.inf,
+        retry: bool = True,
     ) -> Reply:
         """Send a request and return its response, retrying where that is safe.
 
@@ -169,10 +178,10 @@ class Requester:
             once: The route accepts an ``Idempotency-Key``, so every failure can be retried against
                 kvnode.
             wait_s: The wait time of a blocking query. The server may add up to 1/16 of it (RC-65).
-            missing_is_an_answer: Return a 404 from kvnode or Consul as a response instead of raising
-                it.
+            allow_missing: Return a 404 from kvnode or Consul as a response instead of raising it.
             deadline: The event-loop time at which to give up. Defaults to the client's timeout.
             try_s: The timeout of one attempt if there are several addresses.
+            retry: If False, raise the first failure. The next request still goes to the next address.
         """
         loop = asyncio.get_running_loop()
         if deadline is None:
@@ -180,9 +189,7 @@ class Requester:
         once = once and self._idempotent
         headers = {"Idempotency-Key": uuid.uuid4().hex} if once else {}
         backoff = Backoff(_PAUSE_S, _PAUSE_MAX_S)
-        unreachable = 0
-        outcome_unknown = False
-        reason = ""
+        unreachable, outcome_unknown, reason = 0, False, ""
         first_query, started = query, loop.time()
         while True:
             number = self._preferred
@@ -194,20 +201,21 @@ class Requester:
             try:
                 reply = _unless_denied(url, await self._once(request, left_s))
                 succeeded = is_success(reply.status, reply.headers)
-                if succeeded or (missing_is_an_answer and is_nothing_there(*reply)):
+                if succeeded or (allow_missing and is_not_found(*reply)):
                     if reply.headers.get("X-Consul-KnownLeader") == "false":
                         self._fail_over(number)  # the node may be cut off from the others
+                    self._is_outage_logged = False
                     return reply
                 raise _failure(url, reply, may_be_done=outcome_unknown and not safe)
-            except AnswerLost:
+            except OutcomeUnknown:
                 raise
             except NotNow as error:
                 self._fail_over(number)
                 unreachable += isinstance(error, PeerUnreachable)
-                if safe:
+                if method == "GET":
                     error.took_effect = "no"
                 reason = _carry_reason(error, reason)
-                if not self._patient and unreachable >= len(self.bases):
+                if not retry or (not self._patient and unreachable >= len(self.bases)):
                     raise
                 pause_s = backoff.next()
                 outcome_unknown = outcome_unknown or error.took_effect == "unknown"
@@ -218,11 +226,22 @@ class Requester:
                     raise
                 if outcome_unknown and not safe and not await self._supports_idempotency(deadline):
                     raise
+                self._log_outage(error, loop.time() + pause_s - started, deadline - loop.time())
                 await asyncio.sleep(pause_s)
                 # aiohttp would treat a timeout of 0 or less as no limit
                 if loop.time() >= deadline:
                     raise
                 query = _shorten_wait(first_query, wait_s, loop.time() - started)
+
+    async def ask(self, *args: Any, missing_is_an_answer: bool = False, **options: Any) -> Reply:
+        """Call ``request`` under its name in version 0.2.0, which had no ``KvnodeClient.request``."""
+        return await self.request(*args, allow_missing=missing_is_an_answer, **options)
+
+    def _log_outage(self, error: NotNow, waited_s: float, left_s: float) -> None:
+        """Log why requests are waiting, once until one of them succeeds."""
+        if waited_s >= _LOG_AFTER_S and self._logs_retries and not self._is_outage_logged:
+            self._is_outage_logged = True
+            _LOG.warning("kvnode: %s; retrying for up to %.0f s", error, left_s)
 
     def _fail_over(self, number: int) -> None:
         """Prefer the next address, unless another request has already switched."""
@@ -233,7 +252,7 @@ class Requester:
         """Whether the servers apply a write with an ``Idempotency-Key`` at most once, as kvnode does."""
         if self._is_kvnode is None:
             try:
-                await self.ask("GET", "/v1/status/leader", safe=True, deadline=deadline)
+                await self.request("GET", "/v1/status/leader", safe=True, deadline=deadline)
             except KvnodeError:
                 return False
         return self._is_kvnode is True
@@ -244,22 +263,24 @@ class Requester:
         """
         async with self._detecting:
             if self._is_kvnode is None:
-                await self.ask("GET", "/v1/status/leader", safe=True)
+                await self.request("GET", "/v1/status/leader", safe=True)
         if self._is_kvnode is False:
             raise BadRequest(f"{feature} requires a kvnode server; nothing was sent")
 
-    async def ask_kvnode(self, feature: str, path: str, query: Sequence[tuple[str, str]]) -> Reply:
+    async def read_from_kvnode(
+        self, feature: str, path: str, query: Sequence[tuple[str, str]]
+    ) -> Reply:
         """Send a read that requires kvnode. Consul would ignore its parameters, so its response is an
         error.
         """
-        reply = await self.ask("GET", path, query, safe=True, missing_is_an_answer=True)
-        if is_consuls(reply.headers):
+        reply = await self.request("GET", path, query, safe=True, allow_missing=True)
+        if is_from_consul(reply.headers):
             raise BadRequest(f"{feature} requires a kvnode server, but this is Consul")
         return reply
 
     async def _once(self, request: Outgoing, timeout_s: float) -> Reply:
         sender: Sender = self._plain or await self.open()
-        reply = await sender.ask(request, timeout_s)
+        reply = await sender.send(request, timeout_s)
         if "X-Kvnode-Node" in reply.headers:
             self._is_kvnode = True
         elif reply.status < 400:  # an error may come from a proxy
@@ -302,7 +323,7 @@ def _unless_denied(url: URL, reply: Reply) -> Reply:
 
 def _failure(url: URL, reply: Reply, *, may_be_done: bool) -> KvnodeError:
     """Return the error for a reply. ``may_be_done`` means that an earlier attempt may have been applied."""
-    failure = from_answer(url, *reply)
+    failure = error_from_response(url, *reply)
     if may_be_done and isinstance(failure, BadRequest) and reply.status not in _APPLIED_STATUSES:
-        return AnswerLost(f"{failure}; an earlier attempt may have been applied")
+        return OutcomeUnknown(f"{failure}; an earlier attempt may have been applied")
     return failure

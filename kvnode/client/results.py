@@ -39,6 +39,15 @@ class KVPair:
     ttl: str = ""
     """The key's TTL, such as ``1h30m0s``. Empty if it has none, or if the read did not request it."""
 
+    @property
+    def text(self) -> str:
+        """The value, decoded as UTF-8. Raises ``UnicodeDecodeError`` if it is binary."""
+        return self.value.decode()
+
+    def json(self) -> Any:
+        """Return the value, parsed as JSON. Raises ``ValueError`` if it is not JSON."""
+        return json.loads(self.value)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Answer(Generic[T]):
@@ -138,7 +147,7 @@ _STATUS = {0: "none", 1: "alive", 2: "leaving", 3: "left", 4: "failed"}
 
 
 @contextmanager
-def _expecting(wanted: str, content: bytes | str, *, is_shown: bool = True) -> Iterator[None]:
+def expecting(wanted: str, content: bytes | str, *, is_shown: bool = True) -> Iterator[None]:
     """Turn any parse error into a ``RemoteProtocolError`` that names the ``wanted`` content."""
     try:
         yield
@@ -149,26 +158,26 @@ def _expecting(wanted: str, content: bytes | str, *, is_shown: bool = True) -> I
 
 def parse_pairs(body: bytes) -> tuple[KVPair, ...]:
     """Parse the response to a KV read."""
-    with _expecting("pairs", body, is_shown=False):
+    with expecting("pairs", body, is_shown=False):
         return tuple(_pair(item) for item in _array(body))
 
 
 def parse_results(body: bytes) -> tuple[KVPair, ...]:
     """Parse the response to a committed transaction."""
-    with _expecting("results", body, is_shown=False):
+    with expecting("results", body, is_shown=False):
         return tuple(_pair(item["KV"]) for item in json.loads(body)["Results"] or ())
 
 
 def parse_failures(body: bytes) -> TransactionFailed:
     """Parse the response to a transaction that was rolled back."""
-    with _expecting("failures", body, is_shown=False):
+    with expecting("failures", body, is_shown=False):
         items = json.loads(body)["Errors"]
         return TransactionFailed(tuple((int(i["OpIndex"]), str(i["What"])) for i in items))
 
 
 def parse_revisions(body: bytes) -> tuple[Revision, ...]:
     """Parse the response to ``?history``."""
-    with _expecting("revisions", body, is_shown=False):
+    with expecting("revisions", body, is_shown=False):
         return tuple(
             Revision(
                 index=int(item["Index"]), by=item["By"] or "", pair=_optional_pair(item["Entry"])
@@ -179,7 +188,7 @@ def parse_revisions(body: bytes) -> tuple[Revision, ...]:
 
 def parse_change(event_id: str, data: str) -> Change:
     """Parse the data of an event of a change feed."""
-    with _expecting("a change", data, is_shown=False):
+    with expecting("a change", data, is_shown=False):
         item = json.loads(data)
         return Change(
             event_id=event_id,
@@ -193,7 +202,7 @@ def parse_change(event_id: str, data: str) -> Change:
 
 def parse_entry(data: str) -> Change:
     """Parse an entry of the state that a change feed begins with."""
-    with _expecting("an entry", data, is_shown=False):
+    with expecting("an entry", data, is_shown=False):
         pair = _pair(json.loads(data))
     return Change(
         event_id="", index=pair.modify_index, key=pair.key, by="initial", new=pair, old=None
@@ -202,32 +211,32 @@ def parse_entry(data: str) -> Change:
 
 def parse_compacted(data: str) -> Compacted:
     """Parse the final event of a feed whose position has been compacted."""
-    with _expecting("a last event", data):
+    with expecting("a last event", data):
         item = json.loads(data)
         return Compacted(int(item["Index"]), int(item["Oldest"]), int(item["Newest"]))
 
 
 def parse_keys(body: bytes) -> tuple[str, ...]:
     """Parse the response to ``?keys``."""
-    with _expecting("a list of keys", body):
+    with expecting("a list of keys", body):
         return tuple(str(item) for item in _array(body))
 
 
-def parse_truth(body: bytes) -> bool:
+def parse_boolean(body: bytes) -> bool:
     """Parse the ``true`` or ``false`` of a write."""
-    with _expecting("true or false", body):
+    with expecting("true or false", body):
         return {b"true": True, b"false": False}[body.strip()]
 
 
 def parse_number(body: bytes) -> int:
     """Parse an integer."""
-    with _expecting("a number", body):
+    with expecting("a number", body):
         return int(body)
 
 
 def parse_text(body: bytes) -> str:
     """Parse one JSON string."""
-    with _expecting("a string", body):
+    with expecting("a string", body):
         text = json.loads(body)
         if isinstance(text, str):
             return text
@@ -236,13 +245,13 @@ def parse_text(body: bytes) -> str:
 
 def parse_session(body: bytes) -> str:
     """Parse the response to creating a session, and return its ID."""
-    with _expecting("a session", body):
+    with expecting("a session", body):
         return str(json.loads(body)["ID"])
 
 
 def parse_token(body: bytes) -> tuple[str, float]:
     """Parse the response to a login, and return the token's secret and its lifetime in seconds."""
-    with _expecting("an ACL token", body, is_shown=False):
+    with expecting("an ACL token", body, is_shown=False):
         token = json.loads(body)
         secret, expires = str(token["SecretID"]), token.get("ExpirationTime")
         if not expires:
@@ -253,19 +262,19 @@ def parse_token(body: bytes) -> tuple[str, float]:
 
 def parse_object(body: bytes) -> dict[str, Any]:
     """Parse one JSON object."""
-    with _expecting("a JSON object", body):
+    with expecting("a JSON object", body):
         return dict(json.loads(body))
 
 
 def parse_members(body: bytes) -> tuple[Member, ...]:
     """Parse ``/v1/agent/members``, and sort the members by name."""
-    with _expecting("a list of members", body):
+    with expecting("a list of members", body):
         return tuple(sorted(map(_member, _array(body)), key=lambda member: member.name))
 
 
 def parse_peers(body: bytes) -> tuple[RaftPeer, ...]:
     """Parse ``/v1/operator/raft/configuration``, sorted by name."""
-    with _expecting("a configuration", body):
+    with expecting("a configuration", body):
         return tuple(sorted(map(_peer, json.loads(body)["Servers"]), key=lambda peer: peer.name))
 
 

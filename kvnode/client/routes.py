@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Mapping, Sequence
-from typing import Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
 from urllib.parse import quote, urlencode
 
 from yarl import URL
@@ -15,6 +16,8 @@ from kvnode.text.decoding import trim
 Consistency = Literal["default", "consistent", "stale"]
 Query = Sequence[tuple[str, str]]
 
+DEFAULT_WAIT_S = 300.0
+"""The server's wait time for a blocking query without ``wait``."""
 _ROUTE_SUFFIX = re.compile(r"/(v1|ui)(/.*)?$")
 """A path after the base address, present when the user copied the URL of the web UI or of a route."""
 _NORMALIZED_SEGMENT = re.compile(r"//|/\.\.?(/|$)")
@@ -41,6 +44,15 @@ class Reply(NamedTuple):
         """The JSON array in the body, or ``[]`` if the status is not 200, as for a missing key."""
         return self.body if self.status == 200 else b"[]"
 
+    @property
+    def text(self) -> str:
+        """The body, decoded as UTF-8."""
+        return self.body.decode()
+
+    def json(self) -> Any:
+        """Return the body, parsed as JSON."""
+        return json.loads(self.body)
+
 
 def raw_value(value: bytes | str) -> bytes:
     """Return the bytes to store for a value. A string is encoded as UTF-8.
@@ -51,7 +63,7 @@ def raw_value(value: bytes | str) -> bytes:
     if isinstance(value, str):
         return value.encode()
     if not isinstance(value, (bytes, bytearray, memoryview, type(None))):
-        raise TypeError(f"a value must be bytes or str, not {type(value).__name__}; see json.dumps")
+        raise TypeError(f"a value must be bytes or str, not {type(value).__name__}; see put_json")
     return value
 
 
@@ -84,7 +96,7 @@ def route_url(base: URL, path: str, query: Query = ()) -> URL:
     return URL(f"{url}?{urlencode(query, errors='surrogateescape', safe='/:')}", encoded=True)
 
 
-def shown(url: URL) -> str:
+def display_url(url: URL) -> str:
     """Return a URL for messages, without its credentials, query and trailing slash."""
     return str(url.with_query(None).with_user(None)).rstrip("/")
 
@@ -105,7 +117,7 @@ def kv_path(key: str) -> str:
     return "/v1/kv/" + quote(key, safe="/", errors="surrogateescape")
 
 
-def named(key: str) -> str:
+def require_key(key: str) -> str:
     """Return the key after checking that it is not empty.
 
     Raises:
@@ -132,3 +144,26 @@ def make_query(
 def milliseconds(seconds: float | None) -> str | None:
     """Format a duration for a query parameter."""
     return None if seconds is None else f"{round(seconds * 1000)}ms"
+
+
+def blocking_query(index: int | None, wait_s: float) -> tuple[list[tuple[str, str]], float]:
+    """Return the parameters of a read that blocks if ``index`` is given, and its maximum wait time."""
+    if index is None:
+        return [], 0.0
+    return make_query(index=index, wait=milliseconds(wait_s or None)), wait_s or DEFAULT_WAIT_S
+
+
+def path_segment(name: str, what: str) -> str:
+    """Percent-encode a name or an ID for use in a path.
+
+    Raises:
+        BadRequest: The name is empty or consists of dots, so the path would be that of another route.
+    """
+    if name in ("", ".", ".."):
+        raise BadRequest(f"{name!r} is not a valid {what}")
+    return quote(name, safe="", errors="surrogateescape")
+
+
+def string_list(strings: str | Sequence[str]) -> list[str]:
+    """Return a list of strings. A single string is one item, not a sequence of characters."""
+    return [strings] if isinstance(strings, str) else list(strings)

@@ -11,10 +11,10 @@ from typing import IO, Any, Final
 import aiohttp
 
 from kvnode.client.connections import Connections, from_exception
-from kvnode.client.failures import from_answer
+from kvnode.client.failures import error_from_response
 from kvnode.client.origin import is_success, number_in
 from kvnode.client.results import RestoreReport, Skipped
-from kvnode.client.routes import route_url, shown
+from kvnode.client.routes import display_url, route_url
 from kvnode.errors import KvnodeError, PeerUnreachable, RemoteProtocolError
 
 PIECE_BYTES: Final = 256 << 10
@@ -128,11 +128,11 @@ async def _send_to_any(
             ) as response:
                 if not is_success(response.status, response.headers):
                     text = await response.read()
-                    raise from_answer(response.url, response.status, response.headers, text)
+                    raise error_from_response(response.url, response.status, response.headers, text)
                 index: int = await receive(response)
                 return index
         except (aiohttp.ClientError, TimeoutError) as error:
-            failure = from_exception(error, shown(base))
+            failure = from_exception(error, display_url(base))
             if not isinstance(failure, PeerUnreachable) or failure.took_effect != "no":
                 raise failure from error
     raise failure

@@ -23,6 +23,7 @@ from typing import (
     TypeVar,
 )
 
+from kvnode.client.catalog_results import ServiceInstance
 from kvnode.client.client import KvnodeClient
 from kvnode.client.feed import ChangeFeed
 from kvnode.client.loop_thread import LoopThread
@@ -140,6 +141,10 @@ class SyncChangeFeed(SyncIterator[Change]):
 
     _items: ChangeFeed
 
+    def catch_up(self) -> tuple[Change, ...]:
+        """Wait until the feed is ``ready``, and return the changes up to that point."""
+        return self._thread.run(self._items.catch_up())
+
     @property
     def position(self) -> str:  # noqa: D102
         return self._items.position
@@ -221,6 +226,7 @@ class SyncKvnodeClient:
     get_as_of = _blocking(KvnodeClient.get_as_of)
 
     put = _blocking(KvnodeClient.put)
+    put_json = _blocking(KvnodeClient.put_json)
     add = _blocking(KvnodeClient.add)
     copy = _blocking(KvnodeClient.copy)
     move = _blocking(KvnodeClient.move)
@@ -231,7 +237,35 @@ class SyncKvnodeClient:
     lock = _blocking_context(KvnodeClient.lock)
     election = _blocking_context(KvnodeClient.election)
     session = _blocking_context(KvnodeClient.session)
+    sessions = _blocking(KvnodeClient.sessions)
+    destroy_session = _blocking(KvnodeClient.destroy_session)
+    live_config = _blocking_context(KvnodeClient.live_config)
 
+    service = _blocking_context(KvnodeClient.service)
+    services = _blocking(KvnodeClient.services)
+    nodes = _blocking(KvnodeClient.nodes)
+    instances = _blocking(KvnodeClient.instances)
+    read_instances = _blocking(KvnodeClient.read_instances)
+    checks = _blocking(KvnodeClient.checks)
+    register_service = _blocking(KvnodeClient.register_service)
+    deregister_service = _blocking(KvnodeClient.deregister_service)
+    update_check = _blocking(KvnodeClient.update_check)
+    set_maintenance = _blocking(KvnodeClient.set_maintenance)
+    catalog_register = _blocking(KvnodeClient.catalog_register)
+    catalog_deregister = _blocking(KvnodeClient.catalog_deregister)
+
+    acl_bootstrap = _blocking(KvnodeClient.acl_bootstrap)
+    acl_list = _blocking(KvnodeClient.acl_list)
+    acl_get = _blocking(KvnodeClient.acl_get)
+    acl_create = _blocking(KvnodeClient.acl_create)
+    acl_update = _blocking(KvnodeClient.acl_update)
+    acl_delete = _blocking(KvnodeClient.acl_delete)
+    acl_clone_token = _blocking(KvnodeClient.acl_clone_token)
+    acl_self = _blocking(KvnodeClient.acl_self)
+    login = _blocking(KvnodeClient.login)
+    logout = _blocking(KvnodeClient.logout)
+
+    request = _blocking(KvnodeClient.request)
     leader = _blocking(KvnodeClient.leader)
     members = _blocking(KvnodeClient.members)
     raft_peers = _blocking(KvnodeClient.raft_peers)
@@ -254,6 +288,13 @@ class SyncKvnodeClient:
     def watch_election(self, *args: Any, **kwargs: Any) -> SyncIterator[str]:  # noqa: D102
         client, thread = self._running()
         return SyncIterator(self, thread, client.watch_election(*args, **kwargs))
+
+    @_same_signature(KvnodeClient.watch_instances)
+    def watch_instances(  # noqa: D102
+        self, *args: Any, **kwargs: Any
+    ) -> SyncIterator[tuple[ServiceInstance, ...]]:
+        client, thread = self._running()
+        return SyncIterator(self, thread, client.watch_instances(*args, **kwargs))
 
     @_same_signature(KvnodeClient.transaction)
     def transaction(self) -> Transaction[tuple[KVPair, ...]]:  # noqa: D102

@@ -485,3 +485,17 @@ async def test_retried_blocking_query_waits_only_for_the_remaining_time() -> Non
     first, second = (int(request.query["wait"].removesuffix("ms")) for request in seen)
     assert 0 < second < first == 60_000
     assert seen[1].query["index"] == "3"
+
+
+async def test_waiting_for_an_unreachable_cluster_is_logged_once(
+    refusing: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvnode.client.requester._LOG_AFTER_S", 0)
+    async with KvnodeClient(refusing) as client:
+        waiting = asyncio.gather(client.get("a"), client.get("b"))
+        while not caplog.messages:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        waiting.cancel()
+        await asyncio.gather(waiting, return_exceptions=True)
+    (message,) = caplog.messages
+    assert f"{refusing}: cannot connect: Connection refused; retrying for up to" in message

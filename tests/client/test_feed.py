@@ -298,3 +298,16 @@ def test_events_do_not_depend_on_where_the_stream_is_cut(cuts: list[int]) -> Non
     assert (found[1].name, found[1].id) == ("set", "5")
     assert found[2] == Event("", "", "a\nb", "")
     assert len(found) == 3
+
+
+async def test_catch_up_returns_the_initial_state_once_after_an_interruption() -> None:
+    def entry(key: str) -> bytes:
+        pair = {"Key": key, "Value": None, "Flags": 0, "LockIndex": 0, "CreateIndex": 1,
+                "ModifyIndex": 1}  # fmt: skip
+        return f"event: entry\ndata: {json.dumps(pair)}\n\n".encode()
+
+    ready = b"event: ready\nid: 4\ndata: {}\n\n"
+    node = Node(sending(entry("a"), entry("deleted")), sending(entry("a"), ready, change("5", "b")))
+    async with serving(node) as client, client.changes(initial=True) as feed:
+        assert [each.key for each in await feed.catch_up()] == ["a"]
+        assert (await anext(feed)).key == "b"

@@ -17,7 +17,7 @@ from kvnode.errors import BadRequest, LockLost, Timeout, TransactionFailed
 
 async def end_session(kv: KvnodeClient, session_id: str) -> None:
     """Destroy a session, as an operator or its expiry would."""
-    await kv.requester.ask("PUT", f"/v1/session/destroy/{session_id}")
+    await kv.requester.request("PUT", f"/v1/session/destroy/{session_id}")
 
 
 async def test_a_lock_has_one_holder_and_leaves_nothing(kv: KvnodeClient) -> None:
@@ -43,7 +43,7 @@ async def test_waiter_acquires_the_lock_after_its_release(kv: KvnodeClient) -> N
 
     async with kv.lock("deploy") as lock:
         waiting = asyncio.create_task(wait())
-        while (await kv.requester.ask("GET", "/v1/session/list")).body.count(b"LockDelay") < 2:  # noqa: ASYNC110
+        while (await kv.requester.request("GET", "/v1/session/list")).body.count(b"LockDelay") < 2:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
     assert await waiting > lock.index
 
@@ -52,7 +52,7 @@ async def test_lock_acquired_during_cancellation_is_released(
     kv: KvnodeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise the lock would be unavailable for the lock-delay."""
-    send = kv.requester.ask
+    send = kv.requester.request
 
     async def hold() -> None:
         async with kv.lock("deploy"):
@@ -65,7 +65,7 @@ async def test_lock_acquired_during_cancellation_is_released(
         return reply
 
     with monkeypatch.context() as patch:
-        patch.setattr(kv.requester, "ask", ask_and_give_up)
+        patch.setattr(kv.requester, "request", ask_and_give_up)
         waiting = asyncio.create_task(hold())
         with pytest.raises(asyncio.CancelledError):
             await waiting
@@ -196,14 +196,14 @@ async def test_slow_session_creation_is_followed_by_a_renewal(
     kv: KvnodeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Creation is slow while the cluster has no leader, which uses up part of the TTL."""
-    send = kv.requester.ask
+    send = kv.requester.request
 
     async def ask_late(method: str, path: str, **options: Any) -> Reply:
         if path.endswith("/create"):
             await asyncio.sleep(0.6)
         return await send(method, path, **options)
 
-    monkeypatch.setattr(kv.requester, "ask", ask_late)
+    monkeypatch.setattr(kv.requester, "request", ask_late)
     lease = Lease(kv, name="", ttl_s=1.5, delete=False, lock_delay_s=0)
     started = asyncio.get_running_loop().time()
     await lease.begin()

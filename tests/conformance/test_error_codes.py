@@ -6,7 +6,7 @@ import pytest
 from yarl import URL
 
 from kvnode import errors
-from kvnode.client.failures import from_answer
+from kvnode.client.failures import error_from_response
 from kvnode.http.documentation import lines
 from kvnode.net.error_codes import ERROR_HEADER, ErrorCode
 from tests.conformance.wire import Kv
@@ -85,5 +85,5 @@ def test_client_prefers_the_code_to_the_message(
     code: str | None, message: str, expected: type[Exception], took_effect: str | None
 ) -> None:
     headers = {"X-Kvnode-Node": "n1"} | ({ERROR_HEADER: code} if code else {})
-    error = from_answer(URL("http://127.0.0.1/v1/kv/a"), 500, headers, message.encode())
+    error = error_from_response(URL("http://127.0.0.1/v1/kv/a"), 500, headers, message.encode())
     assert (type(error), getattr(error, "took_effect", None)) == (expected, took_effect)

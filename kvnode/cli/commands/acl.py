@@ -127,7 +127,7 @@ async def _bind(
             yield str(item.get("BindName")), "made"
     for rule in known.keys() - {_rule(item) for item in wanted}:
         if rule[0] in methods:
-            await kv.requester.ask("DELETE", f"/v1/acl/binding-rule/{known[rule]}", safe=True)
+            await kv.requester.request("DELETE", f"/v1/acl/binding-rule/{known[rule]}", safe=True)
             yield rule[2], "deleted"
 
 
@@ -139,14 +139,14 @@ def _rule(item: Item) -> tuple[str, ...]:
 
 
 async def _list(kv: KvnodeClient, route: str) -> list[Item]:
-    reply = await kv.requester.ask("GET", f"/v1/acl/{route}", safe=True)
+    reply = await kv.requester.request("GET", f"/v1/acl/{route}", safe=True)
     found: list[Item] = json.loads(reply.body) or []
     return found
 
 
 async def _put(kv: KvnodeClient, route: str, known: str | None, item: Item) -> None:
     path = f"/v1/acl/{route}" + (f"/{quote(known, safe='')}" if known else "")
-    await kv.requester.ask("PUT", path, body=json.dumps(item).encode())
+    await kv.requester.request("PUT", path, body=json.dumps(item).encode())
 
 
 async def _token_with_secret(cluster: Cluster, secret: str) -> Item:

@@ -97,7 +97,7 @@ def set_config(
         found = await request_object(kv, _CONFIGURATION)
         body = json.dumps(found | changes).encode()
         query = [("cas", str(found["ModifyIndex"]))]
-        reply = await kv.requester.ask("PUT", _CONFIGURATION, query, body=body)
+        reply = await kv.requester.request("PUT", _CONFIGURATION, query, body=body)
         return reply.body.strip() == b"true"
 
     failure = "the parameters were changed concurrently; check them and try again"

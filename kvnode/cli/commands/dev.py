@@ -380,7 +380,7 @@ async def _leader(addresses: Sequence[str], ca_file: str) -> str:
         for ordinal, address in enumerate(addresses):
             async with KvnodeClient(address, timeout_s=1.0, tls=tls, patient=False) as client:
                 with suppress(KvnodeError):
-                    await client.requester.ask("GET", "/health/leader", safe=True)
+                    await client.requester.request("GET", "/health/leader", safe=True)
                     return f"kvnode-{ordinal}"
         await asyncio.sleep(0.1)
 
@@ -394,7 +394,7 @@ async def _probe(addresses: Sequence[str], ca_file: str) -> tuple[list[str], tup
             address, timeout_s=_PROBE_TIMEOUT_S, tls=tls, token=token, patient=False
         ) as client:
             try:
-                await client.requester.ask("GET", "/health/live", safe=True)
+                await client.requester.request("GET", "/health/live", safe=True)
             except KvnodeError:
                 return None
             with suppress(KvnodeError):
@@ -419,7 +419,7 @@ async def _itself_if_leader(client: KvnodeClient) -> tuple[RaftPeer]:
         KvnodeError: The node is not the leader.
     """
     deadline = asyncio.get_running_loop().time() + 1.0
-    reply = await client.requester.ask("GET", "/health/leader", safe=True, deadline=deadline)
+    reply = await client.requester.request("GET", "/health/leader", safe=True, deadline=deadline)
     name = reply.headers["X-Kvnode-Node"]
     return (RaftPeer(name=name, node_id="", address="", leader=True, voter=True, last_index=0),)
 

@@ -74,7 +74,7 @@ def txn(
         fail(str(error), code=2)
     try:
         reply = cluster.ask(
-            lambda kv: kv.requester.ask("PUT", "/v1/txn", body=operations, once=True)
+            lambda kv: kv.requester.request("PUT", "/v1/txn", body=operations, once=True)
         )
     except TransactionFailed as error:
         fail(f"nothing was changed: {error}")

@@ -150,7 +150,7 @@ def _lock(target: Target, arguments: list[str], options: Mapping[str, str]) -> i
     client = KvnodeClient(
         target.addresses, timeout_s=target.timeout_s, tls=target.tls, token=target.token
     )
-    client.requester.be_plain()
+    client.requester.use_plain_sender()
     return run_locked(
         client,
         arguments[0],

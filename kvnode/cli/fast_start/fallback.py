@@ -37,14 +37,14 @@ def continue_with_client(request: FastRequest, first: FastResponse | Failure) ->
         requester = _Requester(request, first)
         is_read = request.method == "GET"
         try:
-            return await requester.ask(
+            return await requester.request(
                 request.method,
                 request.path,
                 request.query,
                 body=request.body,
                 safe=is_read,
                 once=not is_read,
-                missing_is_an_answer=is_read,
+                allow_missing=is_read,
                 deadline=asyncio.get_running_loop().time() + left_s,
             )
         finally:
@@ -66,7 +66,7 @@ class _Requester(Requester):
             idempotent=True,
             token=request.target.token,
         )
-        self.be_plain()
+        self.use_plain_sender()
         self._key = request.key
         self._first: FastResponse | Failure | None = first
 

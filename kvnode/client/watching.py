@@ -1,0 +1,36 @@
+"""Follows a resource with blocking queries."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from typing import Final, TypeVar
+
+from kvnode.client.results import Answer
+from kvnode.errors import NotNow
+
+T = TypeVar("T")
+
+WAIT_S: Final = 30.0
+"""The wait time of one blocking query."""
+RETRY_S: Final = 1.0
+
+
+async def watch(read: Callable[[int | None], Awaitable[Answer[T]]]) -> AsyncGenerator[T, None]:
+    """Yield the value that ``read(index)`` returns, and then each different one.
+
+    Temporary failures are retried indefinitely.
+    """
+    last: Answer[T] | None = None
+    index = None
+    while True:
+        try:
+            current = await read(index)
+        except NotNow:
+            index = None
+            await asyncio.sleep(RETRY_S)
+            continue
+        index = max(1, current.index)  # 0 would not block
+        if last is None or current.value != last.value:
+            yield current.value
+        last = current
