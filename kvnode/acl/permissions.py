@@ -110,6 +110,14 @@ def _set_check(check: Check, catalog: CatalogReader, *, is_covered: bool) -> Ite
         yield _of_check(catalog, replaced)
     if not is_covered or not check.service_id:
         yield _of_check(catalog, check)
+    node, service_id = check.definition.alias_node, check.definition.alias_service
+    if check.is_local and node:  # an alias reveals the health of its target
+        yield Permission("node", Access.READ, node.encode())
+        if service_id:
+            target = catalog.service(node, service_id)
+            yield Permission(
+                "service", Access.READ, (target.name if target else service_id).encode()
+            )
 
 
 def _set_node(

@@ -23,11 +23,11 @@ from kvnode.agent.background import background
 from kvnode.agent.bootstrap import decide_bootstrap
 from kvnode.agent.catalog_entry import CatalogEntry
 from kvnode.agent.change_times import ChangeTimes
+from kvnode.agent.checks.runner import CheckRunner
 from kvnode.agent.configured_services import ConfiguredServices
 from kvnode.agent.disk_space import DiskSpaceMonitor, reserve_bytes
 from kvnode.agent.file_limit import file_bounds, raise_file_limit
 from kvnode.agent.heal_corruption import heal
-from kvnode.agent.health_checks import CheckRunner
 from kvnode.agent.kubernetes_services import KubernetesServices
 from kvnode.agent.leader_label import LeaderLabel
 from kvnode.agent.loop_monitor import LoopMonitor
@@ -241,6 +241,7 @@ class Agent:
             stack.callback(stall_monitor.close)
             times = ChangeTimes(replica)
             gaps = AclGaps(config, lambda: security.secrets, lambda: replica.status().members)
+            checks = CheckRunner(replica, config.node_name, files.probes)
 
             self._http = http = HttpServer(
                 HttpContext(
@@ -261,7 +262,9 @@ class Agent:
                     leave=self._leave,
                     follow_log=self._logs.follow,
                     changed_at=times.find,
+                    local_health=checks.local,
                     collectors=(
+                        checks,
                         DiskCollector(journal, data_dir, space),
                         MemoryCollector(
                             lambda: {"log": replica.raft.log.bytes, **_engine_of(replica).memory()}
@@ -284,7 +287,6 @@ class Agent:
             stall_monitor.start()  # not earlier: startup may block the loop, but serves no client yet
             await stack.enter_async_context(background(times.run(), "times of changes"))
             await stack.enter_async_context(background(gaps.run(), "ACL gaps"))
-            checks = CheckRunner(replica, config.node_name)
             stack.push_async_callback(checks.close)
             checks.start()
             self._services = services = ConfiguredServices(

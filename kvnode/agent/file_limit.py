@@ -1,7 +1,7 @@
 """Raises the limit on open files, and reserves some descriptors for the node itself.
 
 A node that cannot open its next file must stop (RC-8), so clients could stop it by opening enough
-connections. Client and peer connections are therefore capped below the limit.
+connections. Client, peer and health check connections are therefore capped below the limit.
 """
 
 from __future__ import annotations
@@ -24,6 +24,8 @@ _MANY_PEERS_MAX = 2048
 _MANY_PEERS_DIVISOR = 64
 _HANDSHAKES_MAX = 256
 _HANDSHAKES_DIVISOR = 32
+_PROBES_MAX = 8192
+_PROBES_DIVISOR = 16
 _LOW_LIMIT = 4096
 
 
@@ -40,6 +42,8 @@ class FileBounds(NamedTuple):
     """The number of connections per port that are not counted elsewhere yet, such as pending TLS
     handshakes.
     """
+    probes: int
+    """Concurrent health check probes."""
 
 
 def file_bounds(limit: int) -> FileBounds:
@@ -48,8 +52,9 @@ def file_bounds(limit: int) -> FileBounds:
     few, many = limit // _PEERS_DIVISOR, limit // _MANY_PEERS_DIVISOR
     peers = max(16, min(_PEERS_MAX, few), min(_MANY_PEERS_MAX, many))
     handshakes = max(8, min(_HANDSHAKES_MAX, limit // _HANDSHAKES_DIVISOR))
-    rest = limit - own - peers - 2 * handshakes
-    return FileBounds(max(1, rest // 2, rest - REJECTED_CONNECTIONS_MAX), peers, handshakes)
+    probes = min(_PROBES_MAX, limit // _PROBES_DIVISOR)
+    rest = limit - own - peers - 2 * handshakes - probes
+    return FileBounds(max(1, rest // 2, rest - REJECTED_CONNECTIONS_MAX), peers, handshakes, probes)
 
 
 def raise_file_limit() -> int:

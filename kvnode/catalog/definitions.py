@@ -22,7 +22,6 @@ from kvnode.net.api_error import ApiError
 from kvnode.store.commands.catalog import Deregister, Register
 from kvnode.store.encoding.catalog import (
     CRITICAL,
-    MEMBER_CHECK,
     MEMBER_SERVICE,
     PASSING,
     WARNING,
@@ -33,6 +32,7 @@ from kvnode.store.encoding.catalog import (
     Record,
     Service,
     fold,
+    is_membership_check,
 )
 
 STATUSES: Final = (PASSING, WARNING, CRITICAL)
@@ -144,8 +144,8 @@ def check_registration(document: Any, node: str) -> Register:
 
 def _agent_check(check: Check, service_id: str) -> Check:
     """Attach a check of this agent to its service, if it has one, and validate it."""
-    if fold(check.check_id) == fold(MEMBER_CHECK):
-        raise ApiError(400, f'Invalid check: the ID "{MEMBER_CHECK}" is reserved for the cluster')
+    if is_membership_check(check.check_id):
+        raise ApiError(400, f'Invalid check: the ID "{check.check_id}" is reserved for the cluster')
     check = check._replace(service_id=service_id)
     check_limits(check)
     return check
@@ -204,19 +204,43 @@ def _check(members: JsonFields, definition: CheckDefinition, node: str, default_
 
 
 def _kind(definition: CheckDefinition) -> str:
-    has_target = bool(definition.http or definition.tcp)
+    """Return the type of an agent's check, or raise an ``ApiError`` if its fields conflict."""
+    kinds = _target_kinds(definition)
     if definition.interval_ns and definition.ttl_ns:
         raise ApiError(400, "Invalid check: Interval and TTL cannot both be specified")
-    if has_target and not definition.interval_ns:
+    if kinds and kinds != ["alias"] and not definition.interval_ns:
         raise ApiError(400, _INTERVAL)
-    if not has_target and not definition.ttl_ns:
+    if len(kinds) > 1 and kinds != [
+        "http",
+        "tcp",
+    ]:  # released versions accept that pair, and use HTTP
+        raise ApiError(
+            400,
+            f"Invalid check: it can have only one type, but has fields for {' and '.join(kinds)}",
+        )
+    if kinds == ["alias"] and definition.ttl_ns:
+        raise ApiError(400, "Invalid check: TTL must be not be set for Alias checks")  # sic
+    if not kinds and not definition.ttl_ns:
         raise ApiError(400, "Invalid check: TTL must be > 0 for TTL checks")
-    if definition.http:
-        return "http"
-    return "tcp" if definition.tcp else "ttl"
+    return kinds[0] if kinds else "ttl"
 
 
-def _definition(members: JsonFields) -> CheckDefinition:
+def _target_kinds(definition: CheckDefinition) -> list[str]:
+    """Return the check types for which a definition has a target."""
+    targets = {
+        "http": definition.http,
+        "tcp": definition.tcp,
+        "udp": definition.udp,
+        "grpc": definition.grpc,
+        "h2ping": definition.h2ping,
+        "alias": definition.alias_node or definition.alias_service,
+    }
+    return [kind for kind, target in targets.items() if target]
+
+
+def _definition(members: JsonFields, *, is_local: bool = True) -> CheckDefinition:
+    grpc, h2ping = members.text("GRPC"), members.text("H2PING")
+    defaults_to_tls = is_local and members.get("H2PingUseTLS") is None
     headers = members.typed("Header", dict, "map[string][]string") or {}
     limits.CHECK_HEADERS.check(len(headers))
     return CheckDefinition(
@@ -238,6 +262,14 @@ def _definition(members: JsonFields) -> CheckDefinition:
         members.boolean("DisableRedirects"),
         members.text("TLSServerName"),
         members.boolean("TCPUseTLS"),
+        udp=members.text("UDP"),
+        grpc=grpc,
+        # A TLS flag without its target is dropped, so that the check needs no higher feature level.
+        grpc_use_tls=bool(grpc) and members.boolean("GRPCUseTLS"),
+        h2ping=h2ping,
+        h2ping_use_tls=bool(h2ping) and (members.boolean("H2PingUseTLS") or defaults_to_tls),
+        alias_node=members.text("AliasNode"),
+        alias_service=members.text("AliasService"),
     )
 
 
@@ -330,9 +362,10 @@ def _check_catalog_service(service: Service) -> None:
 def _catalog_check(fields: FieldChecker, members: JsonFields, node: Node) -> Check:
     name = members.text("Name")
     definition = _definition(
-        _object_fields(fields, members.get("Definition"), known.CATALOG_DEFINITION, ".Definition")
+        _object_fields(fields, members.get("Definition"), known.CATALOG_DEFINITION, ".Definition"),
+        is_local=False,
     )
-    kind = "http" if definition.http else "tcp" if definition.tcp else ""
+    kind = next(iter(_target_kinds(definition)), "")
     return Check(
         members.text("Node") or node.name,
         members.text("CheckID") or name,
@@ -486,4 +519,4 @@ def targets_member_record(command: Deregister) -> bool:
 
     The agent API ignores such a request, as in Consul, whose agents do not manage these records.
     """
-    return fold(command.service_id) == b"consul" or fold(command.check_id) == b"serfhealth"
+    return fold(command.service_id) == b"consul" or is_membership_check(command.check_id)

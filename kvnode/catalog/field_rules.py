@@ -122,20 +122,13 @@ NO_SCRIPTS: Final = (
 )
 _SCRIPTS: Final = frozenset({"script", "scriptargs", "args"})
 _UNSUPPORTED_CHECKS: Final = {
-    "GRPC": "gRPC checks",
-    "H2PING": "HTTP/2 ping checks (H2PING)",
-    "UDP": "UDP checks",
     "OSService": "OS service checks (OSService)",
     "DockerContainerID": "Docker checks",
-    "AliasNode": "alias checks",
-    "AliasService": "alias checks",
 }
 _REJECTED_CHECK_FIELDS: Final = {
     name: f"Invalid check: {kind} are not implemented" for name, kind in _UNSUPPORTED_CHECKS.items()
 } | dict.fromkeys(("Script", "ScriptArgs", "Args"), NO_SCRIPTS)
 _UNSUPPORTED_CHECK_OPTIONS: Final = {
-    "GRPCUseTLS": "it belongs to gRPC checks, which are rejected",
-    "H2PingUseTLS": "it belongs to HTTP/2 ping checks, which are rejected",
     "Shell": "it belongs to Docker checks, which are rejected",
 }
 _PROXIED: Final = dict.fromkeys(
@@ -144,7 +137,8 @@ _PROXIED: Final = dict.fromkeys(
 )
 _PROBE_FIELDS: Final = (
     "HTTP Method Header Body DisableRedirects TLSSkipVerify TLSServerName TCP TCPUseTLS Interval "
-    "Timeout TTL DeregisterCriticalServiceAfter "
+    "Timeout TTL DeregisterCriticalServiceAfter UDP GRPC GRPCUseTLS H2PING H2PingUseTLS AliasNode "
+    "AliasService "
 )
 THRESHOLDS: Final = ("SuccessBeforePassing", "FailuresBeforeWarning", "FailuresBeforeCritical")
 

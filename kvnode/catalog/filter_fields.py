@@ -152,9 +152,14 @@ CHECK: Final = object_of(
     _INDEXES,
     ServiceTags=TEXTS,
     Definition=object_of(
-        "Interval Timeout DeregisterCriticalServiceAfter HTTP Method Body TCP",
+        "Interval Timeout DeregisterCriticalServiceAfter HTTP Method Body TLSServerName TCP UDP "
+        "H2PING GRPC AliasNode AliasService",
         "TTL",
         TLSSkipVerify=BOOLEAN,
+        DisableRedirects=BOOLEAN,
+        TCPUseTLS=BOOLEAN,
+        H2PingUseTLS=BOOLEAN,
+        GRPCUseTLS=BOOLEAN,
         Header=map_of(TEXTS),
     ),
 )

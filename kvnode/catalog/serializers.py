@@ -153,6 +153,13 @@ def _definition_json(definition: CheckDefinition) -> Json:
         "DisableRedirects": definition.disable_redirects,
         "TCP": definition.tcp,
         "TCPUseTLS": definition.tcp_use_tls,
+        "UDP": definition.udp,
+        "H2PING": definition.h2ping,
+        "H2PingUseTLS": definition.h2ping_use_tls,
+        "GRPC": definition.grpc,
+        "GRPCUseTLS": definition.grpc_use_tls,
+        "AliasNode": definition.alias_node,
+        "AliasService": definition.alias_service,
         "TTL": definition.ttl_ns,
     }
     return {name: value for name, value in fields.items() if value}

@@ -8,7 +8,7 @@ from typing import Final
 from kvnode import limits
 from kvnode.feature_levels import as_written
 from kvnode.gocompat.go_text import quote
-from kvnode.store.encoding.catalog import MEMBER_CHECK, Check, Node, Record, Service, fold
+from kvnode.store.encoding.catalog import Check, Node, Record, Service, fold, is_membership_check
 from kvnode.store.encoding.results import pack
 
 NODE_MAINTENANCE: Final = "_node_maintenance"
@@ -66,6 +66,8 @@ def _validate_service(service: Service) -> None:
 def _validate_check(check: Check) -> None:
     limits.NAME.check_text(check.node)
     limits.NAME.check_text(check.service_id)
+    limits.NAME.check_text(check.definition.alias_node)
+    limits.NAME.check_text(check.definition.alias_service)
     limits.CHECK_NAME.check_text(check.check_id)
     limits.CHECK_NAME.check_text(check.name)
     limits.CHECK_HEADERS.check(sum(len(values) or 1 for _, values in check.definition.header))
@@ -79,7 +81,9 @@ def _validate_owner(check: Check) -> None:
     check would make the node look as if it were in maintenance already, so maintenance would have no effect.
     """
     check_id = fold(check.check_id)
-    if check_id in (fold(MEMBER_CHECK), fold(NODE_MAINTENANCE)) and check.service_id:
+    if check.service_id and (
+        is_membership_check(check.check_id) or check_id == fold(NODE_MAINTENANCE)
+    ):
         raise ValueError(f"the ID {quote(check.check_id)} is reserved for a check of the node")
     is_own = bool(check.service_id) and check_id == fold(SERVICE_MAINTENANCE + check.service_id)
     if check_id.startswith(fold(SERVICE_MAINTENANCE)) and not is_own:

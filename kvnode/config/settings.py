@@ -727,6 +727,14 @@ class Config:
         bounds=(0, 86_400),
         consul_json=("session_ttl_min",),
     )
+    node_unreachable_s: float = _timing(
+        5.0,
+        "Time without contact with the leader after which a member's services leave DNS and "
+        "`?passing` results. Sessions are not affected. It does not apply to a member that shut down "
+        "gracefully, or if it is not below node_failure_s.",
+        unit="s",
+        bounds=(1, 86_400),
+    )
     node_failure_s: float = _timing(
         60.0,
         "Time without contact with the leader after which a member's serfHealth check becomes "

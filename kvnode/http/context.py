@@ -9,6 +9,7 @@ from typing import Final
 
 from prometheus_client.registry import Collector
 
+from kvnode.catalog.local_health import LocalHealth
 from kvnode.config import Config
 from kvnode.net.addresses import Address
 from kvnode.replica.facade import ReplicaFacade
@@ -128,5 +129,7 @@ class HttpContext:
     """Called for each connection whose TLS handshake failed."""
     changed_at: Callable[[int], float | None] = lambda _: None
     """Returns the approximate Unix time at which an index was committed, or None if it is unknown."""
+    local_health: LocalHealth = field(default_factory=LocalHealth)
+    """The results of this node's checks that are not in the catalog."""
     collectors: tuple[Collector, ...] = field(default=())
     """Additional metric collectors, which are read on each scrape."""

@@ -28,7 +28,8 @@ Resolve = Callable[[Address], Awaitable[list[Address]]]
 class ThreadResolver:
     """Runs ``getaddrinfo`` in a limited number of threads. Belongs to one event loop."""
 
-    def __init__(self) -> None:
+    def __init__(self, lookups_max: int = LOOKUPS_MAX) -> None:
+        self._lookups_max = lookups_max
         self._waiting: dict[str, asyncio.Future[list[str] | OSError]] = {}
 
     async def __call__(self, address: Address) -> list[Address]:
@@ -48,9 +49,9 @@ class ThreadResolver:
         future = self._waiting.get(host)
         if future is not None:
             return future
-        if len(self._waiting) >= LOOKUPS_MAX:
+        if len(self._waiting) >= self._lookups_max:
             raise PeerUnreachable(
-                f"cannot resolve {host}: {LOOKUPS_MAX} lookups are stuck", took_effect="no"
+                f"cannot resolve {host}: {self._lookups_max} lookups are stuck", took_effect="no"
             )
         loop = asyncio.get_running_loop()
         future = self._waiting[host] = loop.create_future()

@@ -91,11 +91,9 @@ LOOK = {"HTTP": "http://127.0.0.1/", "Interval": "10s"}
         (service, {"Namespace": "team"}, "Namespace"),
         (service, {"Tag": ["a"]}, "Tag"),
         (service, {"Check": LOOK | {"Intervall": "1s"}}, "Intervall"),
-        (check, {"UDP": "h:1", "Interval": "1s"}, "UDP"),
-        (check, {"H2PING": "h:1", "Interval": "1s"}, "H2PING"),
         (check, {"OSService": "sshd", "Interval": "1s"}, "OSService"),
         (catalog, {"Service": {"Service": "s", "Ports": [1]}}, "Ports"),
-        (catalog, {"Check": {"Name": "c", "Definition": {"UDP": "h:1"}}}, "UDP"),
+        (catalog, {"Check": {"Name": "c", "Definition": {"OSService": "x"}}}, "OSService"),
         (catalog, {"NodeMetas": {"a": "b"}}, "NodeMetas"),
     ],
 )
@@ -125,13 +123,39 @@ def test_thresholds_are_ignored_for_a_ttl_check() -> None:
     assert found.definition == CheckDefinition(ttl_ns=10**10)
 
 
+@pytest.mark.parametrize(
+    ("given", "kind", "use_tls"),
+    [
+        ({"UDP": "h:1"}, "udp", False),
+        ({"GRPC": "h:1"}, "grpc", False),
+        ({"grpc": "h:1/s", "grpc_use_tls": True}, "grpc", True),
+        ({"H2PING": "h:1"}, "h2ping", True),
+        ({"h2ping": "h:1", "h2ping_use_tls": False}, "h2ping", False),
+        ({"alias_service": "db", "Interval": ""}, "alias", False),
+    ],
+)
+def test_newer_check_types_require_feature_level_two(
+    given: dict[str, Any], kind: str, use_tls: bool
+) -> None:
+    command = check(**{"Interval": "1s"} | given)
+    [parsed] = command.checks
+    assert (parsed.type, level_of(command)) == (kind, 2)
+    assert (parsed.definition.grpc_use_tls or parsed.definition.h2ping_use_tls) == use_tls
+    with pytest.raises(ApiError, match=f"has fields for http and {kind}"):
+        check(**given | LOOK)
+
+
+def test_tls_flags_of_other_check_types_do_not_raise_the_feature_level() -> None:
+    assert level_of(check(**LOOK, GRPCUseTLS=True, H2PingUseTLS=True)) == 0
+
+
 def test_only_effective_thresholds_raise_the_feature_level() -> None:
     """Version 0.1.0 has no thresholds, so a threshold of 1 must not require a newer version."""
     given = {"disable_redirects": True, "tls_server_name": "h", "FailuresBeforeCritical": 3}
     definition = (
         check(**LOOK, **given, SuccessBeforePassing=2, FailuresBeforeWarning=1).checks[0].definition
     )
-    assert definition[10:] == (True, "h", False, 2, 1, 3)
+    assert definition[10:16] == (True, "h", False, 2, 1, 3)
     assert level_of(definition) == 1
     ones = dict.fromkeys(field_rules.THRESHOLDS, 1)
     assert level_of(check(**LOOK, **ones).checks[0].definition) == 0

@@ -13,7 +13,7 @@ from typing import NamedTuple
 import pytest
 from aiohttp import web
 
-from kvnode.agent.health_checks import CheckRunner
+from kvnode.agent.checks.prober import Prober
 from kvnode.client import ClientTls, KvnodeClient
 from kvnode.config import Config
 from kvnode.errors import ApiServerFailed, PeerUnreachable
@@ -145,12 +145,12 @@ async def test_health_checks_trust_the_system_cas(
     made: CertificateFiles, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("SSL_CERT_FILE", made.trusted)
-    runner = CheckRunner(None, "n")  # type: ignore[arg-type]  # unused by a probe
+    prober = Prober()
     async with serving(made) as port:
         definition = CheckDefinition(http=f"https://127.0.0.1:{port}/")
         check = Check("n", "c", name="c", type="http", definition=definition)
-        found = await runner.probe(check)
-    await runner.close()
+        found = await prober.probe(check)
+    await prober.close()
     assert found.status == PASSING, found.output
 
 

@@ -39,6 +39,7 @@ from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import (
     MEMBER_CHECK,
     MEMBER_SERVICE,
+    UNREACHABLE_CHECK,
     Check,
     CheckDefinition,
     Node,
@@ -57,7 +58,7 @@ _CONSUL_AGENT_REASON: Final = (
 _is_consul_meta_key: Final = re.compile(r"(?!consul-)[A-Za-z0-9_-]{1,128}").fullmatch
 _CONSUL_META_VALUE_BYTES: Final = 512
 _CONSUL_META_PAIRS: Final = 64
-_UNSUPPORTED_CHECKS: Final = (b"GRPC", b"UDP", b"H2PING", b"OSService", b"ScriptArgs")
+_UNSUPPORTED_CHECKS: Final = (b"OSService", b"ScriptArgs")
 """Fields of a check definition that kvnode does not store."""
 
 
@@ -149,6 +150,13 @@ def _check_fields(check: Check) -> Fields:
             b"SuccessBeforePassing": definition.success_before_passing,
             b"FailuresBeforeWarning": definition.failures_before_warning,
             b"FailuresBeforeCritical": definition.failures_before_critical,
+            b"UDP": definition.udp,
+            b"H2PING": definition.h2ping,
+            b"H2PingUseTLS": definition.h2ping_use_tls,
+            b"GRPC": definition.grpc,
+            b"GRPCUseTLS": definition.grpc_use_tls,
+            b"AliasNode": definition.alias_node,
+            b"AliasService": definition.alias_service,
         },
         **({EXTRA: {b"Local": True}} if check.is_local else {}),
         **indexes(check),
@@ -246,7 +254,7 @@ class CatalogRecordReader:
                 raise BadArchive(f"a check of {name[:60]!r} names another node")
             found.checks[fold(each.check_id)] = each
             if any(map(_map_field(check, b"Definition").get, _UNSUPPORTED_CHECKS)):
-                reason = "kvnode stores only HTTP, TCP and TTL definitions"
+                reason = "kvnode has no script or OS service checks"
                 self._omissions.add("check definition", reason, f"{name}/{each.check_id}")
 
     def _omit(self, node: str, service: Fields, check: Fields, reason: str) -> None:
@@ -268,6 +276,7 @@ class CatalogRecordReader:
         if is_member:
             found.services.pop(fold(MEMBER_SERVICE), None)
             found.checks.pop(fold(MEMBER_CHECK), None)
+            found.checks.pop(fold(UNREACHABLE_CHECK), None)
         checks = []
         for check in found.checks.values():
             if check.service_id and fold(check.service_id) not in found.services:
@@ -363,6 +372,13 @@ def _check(fields: Fields, node: str) -> Check:
             number(definition, b"SuccessBeforePassing", 0, INT64_MAX),
             number(definition, b"FailuresBeforeWarning", 0, INT64_MAX),
             number(definition, b"FailuresBeforeCritical", 0, INT64_MAX),
+            udp=text(definition, b"UDP"),
+            h2ping=text(definition, b"H2PING"),
+            h2ping_use_tls=definition.get(b"H2PingUseTLS") is True,
+            grpc=text(definition, b"GRPC"),
+            grpc_use_tls=definition.get(b"GRPCUseTLS") is True,
+            alias_node=text(definition, b"AliasNode"),
+            alias_service=text(definition, b"AliasService"),
         ),
         is_local=b"Local" in extra(fields),
         create_index=create_index,

@@ -41,7 +41,7 @@ from kvnode.process.build_info import is_compiled
 from kvnode.raft.types import Index
 from kvnode.replica.facade import MemberStatus, Status
 from kvnode.replica.futures import wait_for
-from kvnode.store.encoding.catalog import MEMBER_CHECK, MEMBER_SERVICE
+from kvnode.store.encoding.catalog import MEMBER_SERVICE, is_membership_check
 from kvnode.store.readable import ReadableStore
 from kvnode.store.view import View
 
@@ -434,9 +434,9 @@ def _count_registered(name: str, view: View) -> tuple[int, Items]:
     def counts() -> Iterator[tuple[str, int] | None]:
         monitors = ttls = checks = services = 0
         for check in catalog.each_check(name):
-            if check is not None and check.check_id != MEMBER_CHECK:
+            if check is not None and not is_membership_check(check.check_id):
                 checks += 1
-                monitors += bool(check.definition.http or check.definition.tcp)
+                monitors += bool(check.definition.interval_ns)
                 ttls += bool(check.definition.ttl_ns)
             yield None
         for service in catalog.each_service(name):

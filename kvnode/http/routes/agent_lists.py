@@ -11,6 +11,7 @@ from kvnode.acl.filtered_store import has_permission, unfiltered_catalog
 from kvnode.acl.permissions import Permission, read_permission
 from kvnode.acl.rules import Access
 from kvnode.catalog.filters import Filter
+from kvnode.catalog.local_health import LocalHealth
 from kvnode.catalog.serializers import agent_check_json, agent_service_json
 from kvnode.http.listing.json_stream import ARRAY, PRETTY_ARRAY, Body
 from kvnode.http.messages import (
@@ -29,13 +30,13 @@ from kvnode.scheduling.steps import Steps
 from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.encoding.catalog import (
     CRITICAL,
-    MEMBER_CHECK,
     MEMBER_SERVICE,
     PASSING,
     WARNING,
     Check,
     Service,
     fold,
+    is_membership_check,
 )
 from kvnode.store.readable import DataVersion, ReadableStore
 from kvnode.store.view import View
@@ -55,6 +56,9 @@ class AgentQuery(NamedTuple):
     pretty: bool
     matches: Filter | None
     """The filter expression, which is applied to each item of a list."""
+    local: LocalHealth
+    local_key: object
+    """See ``LocalHealth.cache_key``."""
 
 
 def _is_own(service: Service) -> bool:
@@ -95,13 +99,13 @@ def checks(wanted: AgentQuery, view: View) -> Iterator[tuple[str, Any] | None]:
     for check in unfiltered_catalog(view).each_check(wanted.node):
         if (
             check is not None
-            and check.check_id != MEMBER_CHECK
+            and not is_membership_check(check.check_id)
             and has_permission(view, read_permission(check))
         ):
             found[check.check_id] = check
         yield None
     for name, check in sorted(found.items()):
-        yield name, agent_check_json(check)
+        yield name, agent_check_json(wanted.local.latest(check))
 
 
 def service(wanted: AgentQuery, catalog: CatalogReader) -> Response:
@@ -126,8 +130,10 @@ def service_digest(document: Any) -> str:
     return f"{zlib.crc32(dump_json(document)):08x}{zlib.adler32(dump_json(document)):08x}"
 
 
-def _node_checks(wanted: AgentQuery, catalog: CatalogReader) -> list[Check]:
-    return [check for check in catalog.checks_of(wanted.node, "") if check.check_id != MEMBER_CHECK]
+def _checks_of(wanted: AgentQuery, catalog: CatalogReader, service_id: str = "") -> list[Check]:
+    """Return the checks of a service, or else those of the node, with their latest results."""
+    stored = catalog.checks_of(wanted.node, service_id)
+    return [wanted.local.latest(one) for one in stored if not is_membership_check(one.check_id)]
 
 
 def _worst(found: set[str]) -> str:
@@ -152,8 +158,8 @@ def health_of_id(wanted: AgentQuery, catalog: CatalogReader) -> Response:
     if service is None:
         missing = dump_json({"AggregatedStatus": CRITICAL, "Service": None, "Checks": None})
         return _health_response(wanted, f"ServiceId {wanted.name} not found", missing)
-    own = catalog.checks_of(wanted.node, service.service_id)
-    state = _state(service, own + _node_checks(wanted, catalog))
+    own = _checks_of(wanted, catalog, service.service_id)
+    state = _state(service, own + _checks_of(wanted, catalog))
     return _health_response(wanted, state["AggregatedStatus"], dump_json(state))
 
 
@@ -183,11 +189,11 @@ class _HealthOfName(NamedTuple):
 
     def _steps(self, catalog: CatalogReader, body: Body) -> Steps[int]:
         query = self.wanted
-        of_node = _node_checks(query, catalog)
+        of_node = _checks_of(query, catalog)
         found: set[str] = set()
         for service in catalog.each_service_named(query.node, query.name):
             if service is not None:
-                own = catalog.checks_of(query.node, service.service_id)
+                own = _checks_of(query, catalog, service.service_id)
                 state = _state(service, own + of_node)
                 found.add(state["AggregatedStatus"])
                 if not query.as_text:

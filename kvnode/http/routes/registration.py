@@ -13,11 +13,13 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final
 
-from kvnode.acl.filtered_store import unfiltered_catalog
+from kvnode.acl.filtered_store import has_permission, unfiltered_catalog
+from kvnode.acl.permissions import PERMISSIONS
 from kvnode.acl.rules import Access
 from kvnode.catalog import definitions as bodies
 from kvnode.catalog.filter_fields import CHECK, SERVICE, Field
 from kvnode.catalog.filters import parse_filter
+from kvnode.catalog.local_health import LocalHealth
 from kvnode.catalog.validation import NODE_MAINTENANCE, SERVICE_MAINTENANCE
 from kvnode.errors import BadRequest
 from kvnode.gocompat.go_text import FALSE, TRUE, quote
@@ -69,7 +71,8 @@ _HASH: Final = Parameter(
 class RegistrationRoutes:
     """The handlers that register services and checks, and that read those of this node."""
 
-    def __init__(self, settings: HttpSettings) -> None:
+    def __init__(self, settings: HttpSettings, local_health: LocalHealth) -> None:
+        self._local_health = local_health
         self._node, self._datacenter = settings.node_name, settings.datacenter
         self._written = 0
         """The index of the latest registration through this node."""
@@ -164,7 +167,7 @@ class RegistrationRoutes:
             return 0, items if query.matches is None else items.kept(query.matches)
 
         listing = Listing(
-            Document((members, options.first("filter")), read, options.pretty),
+            Document((members, options.first("filter"), query.local_key), read, options.pretty),
             lambda listed: Response(200, VARY + JSON_TYPE, listed.body),
         )
         return self._local(options, lambda _store: listing)
@@ -180,6 +183,8 @@ class RegistrationRoutes:
             or request.headers.get("Accept", "").startswith("text/plain"),
             options.pretty,
             parse_filter(expression, item) if expression else None,
+            self._local_health,
+            self._local_health.cache_key(),
         )
 
     def service(self, request: Request) -> Read:
@@ -251,21 +256,34 @@ class RegistrationRoutes:
             raise ApiError(500, f"{what} missing")
         return _DONE if bodies.targets_member_record(command) else self._write(command)
 
-    def report(self, status: str, request: Request) -> Write:
+    def report(self, status: str, request: Request) -> Write | Read:
         """Set the status of a TTL check and restart its TTL."""
         return self._report(
             request, status, bodies.truncate_output(request.options.first("note") or "")
         )
 
-    def update_check(self, request: Request) -> Write:
+    def update_check(self, request: Request) -> Write | Read:
         """Set the status and output of a TTL check and restart its TTL."""
         return self._report(request, *bodies.status_update(request.body))
 
-    def _report(self, request: Request, status: str, output: str) -> Write:
+    def _report(self, request: Request, status: str, output: str) -> Write | Read:
         check_id = _name(request)
         if not check_id:
             raise _no_ttl("")
-        return self._write(UpdateCheck(self._node, check_id, "ttl", status, output))
+        command = UpdateCheck(self._node, check_id, "ttl", status, output)
+        write = self._write(command)
+        if not self._local_health.is_isolated:
+            return write
+
+        def note_locally(store: ReadableStore) -> Write:
+            """The write will probably fail, but this node's own reports can still follow the update."""
+            check = unfiltered_catalog(store).check(self._node, check_id)
+            permissions = PERMISSIONS[UpdateCheck](command, store)
+            if check is not None and all(has_permission(store, one) for one in permissions):
+                self._local_health.note_heartbeat(check, status, output)
+            return write
+
+        return self._local(request.options, note_locally)
 
     # -- maintenance ----------------------------------------------------------------------------------
 

@@ -44,7 +44,7 @@ def build_routes(
         *SessionRoutes(settings).routes(),
         *TxnRoute(settings).routes(),
         *CatalogRoutes(settings, shared).routes(),
-        *RegistrationRoutes(settings).routes(),
+        *RegistrationRoutes(settings, context.local_health).routes(),
         *QueryRoutes(replica, access, settings).routes(),
         *EventRoutes(settings).routes(),
         *SnapshotRoutes(context, registry).routes(),

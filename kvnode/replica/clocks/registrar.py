@@ -4,12 +4,16 @@ Every member is a catalog node with the service ``consul`` and the check ``serfH
 reconciles the catalog with the membership several times per second, so a deleted registration is
 restored.
 
-A member's check becomes critical once the leader has not heard from it for ``node_failure_s``, and
-passes again after a short period of continuous contact. The time is measured by the leader's clock and
-restarts with each new leader. The timeout is deliberately long, because a critical check invalidates
-the sessions created through that node. Their clients usually run elsewhere, and should not lose their
-locks when a node restarts or its pod moves. The locks of a dead *client* are released by the session's
-TTL.
+A member that stops responding fails in two stages, both timed by the leader's clock:
+
+1. After ``node_unreachable_s`` it gets the critical check ``_node_unreachable``, which takes its services
+   out of rotation. No session can be bound to that check, because it exists only while it is critical. A
+   member that announced its shutdown skips this stage, so a rolling restart changes no service's health.
+2. After ``node_failure_s``, ``serfHealth`` becomes critical. This timeout is long, and restarts with each
+   new leader, because it invalidates the sessions created through that node. Their clients usually run
+   elsewhere, and should not lose their locks when a node restarts or its pod moves.
+
+Both are undone after a short period of continuous contact.
 
 A member that leaves is deregistered, which invalidates its sessions that have the default check.
 Sessions without checks do not depend on a node, and survive.
@@ -28,13 +32,22 @@ from kvnode.replica.node import NodeContext
 from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.catalog import Deregister, Register
-from kvnode.store.encoding.catalog import CRITICAL, MEMBER_CHECK, PASSING, Check, Service
+from kvnode.store.encoding.catalog import (
+    CRITICAL,
+    MEMBER_CHECK,
+    PASSING,
+    UNREACHABLE_CHECK,
+    Check,
+    Service,
+)
 from kvnode.store.encoding.catalog import Node as CatalogNode
 
 SERVICE: Final = "consul"
 """The service that every server registers, under the name that Consul's clients expect."""
 RECOVERY_S: Final = 1.0
 """A member must be continuously reachable for this long before it is healthy again."""
+UNREACHABLE_LEVEL: Final = 2
+"""The feature level that ``_node_unreachable`` requires. An older leader would never remove it."""
 ROUND_S: Final = 0.25
 """The interval between reconciliation rounds."""
 SETTLED_S: Final = 5.0
@@ -54,15 +67,21 @@ _LOST: Final = "Agent not live or unreachable"
 class _Contact:
     """How long the members with one name have been continuously reachable or unreachable."""
 
-    __slots__ = ("heard_s", "silent_s")
+    __slots__ = ("has_responded", "heard_s", "is_restarting", "silent_s")
 
     def __init__(self) -> None:
         self.heard_s = 0.0
         self.silent_s = 0.0
+        """Starts one election timeout after the last response, or after the start of the term."""
+        self.has_responded = False
+        """Whether the member has responded to this leader. Until then it is only presumed reachable."""
+        self.is_restarting = False
+        """Whether the member has announced its shutdown and has not recovered since."""
 
-    def add(self, step_s: float, *, heard: bool) -> None:
-        self.heard_s = self.heard_s + step_s if heard else 0.0
-        self.silent_s = 0.0 if heard else self.silent_s + step_s
+    def add(self, step_s: float, *, is_reachable: bool, is_stopping: bool) -> None:
+        self.heard_s = self.heard_s + step_s if is_reachable and self.has_responded else 0.0
+        self.silent_s = 0.0 if is_reachable else self.silent_s + step_s
+        self.is_restarting = is_stopping or (self.is_restarting and self.heard_s < RECOVERY_S)
 
 
 class Registrar:
@@ -81,6 +100,8 @@ class Registrar:
         """The names of nodes for which a proposal is in flight."""
         self._round_at = 0.0
         """The time of the previous round, by the leader's clock."""
+        self._first_tick = 0
+        """The Raft tick at which this node became the leader."""
         self._rounds = 0
         self._has_changed = self._is_sweeping = False
         self._swept: CatalogNode | None = None
@@ -90,6 +111,7 @@ class Registrar:
         """Restart every member's failure timeout, because this node has become the leader."""
         self.stop()
         self._round_at = self._clock.now
+        self._first_tick = self._node.raft.ticks
         self.members_changed()
         if not self._node.raft.is_transferring:
             self._register_new_members()
@@ -120,18 +142,50 @@ class Registrar:
         self._round_at = self._clock.now
         catalog, named = self._node.store.catalog(), self._members()
         self._contacts = {name: self._contacts.get(name, _Contact()) for name in named}
-        is_reachable = self._node.raft.is_reachable
         for number, (name, members) in enumerate(named.items()):
             contact = self._contacts[name]
-            contact.add(step_s, heard=any(is_reachable(member.node_id) for member in members))
+            self._observe(contact, members, step_s)
             if contact.heard_s > SETTLED_S and not self._is_due(number, len(named)):
                 continue
             command = self._register(name, members, catalog, self._status(name, catalog))
             if not _is_registered(command, catalog):
                 self._propose(name, command)
+            self._update_unreachable_check(name, catalog)
         if self._is_sweeping or self._rounds % SWEEP_ROUNDS == 0:
             self._sweep(catalog, named)
         self._rounds += 1
+
+    def _observe(self, contact: _Contact, members: list[Member], step_s: float) -> None:
+        raft = self._node.raft
+        is_reachable = is_stopping = False
+        for member in members:
+            hello = self._book.hello_of(member.node_id)
+            is_stopping |= hello is not None and hello.stopping
+            is_reachable |= raft.is_reachable(member.node_id)
+            if not contact.has_responded:
+                heard_tick = raft.ticks - raft.ticks_since_heard(member.node_id)
+                contact.has_responded = heard_tick > self._first_tick
+        contact.add(step_s, is_reachable=is_reachable, is_stopping=is_stopping)
+
+    def _update_unreachable_check(self, name: str, catalog: CatalogReader) -> None:
+        contact = self._contacts[name]
+        if catalog.check(name, UNREACHABLE_CHECK) is not None:
+            if contact.heard_s >= RECOVERY_S:
+                self._propose(name, Deregister(name, check_id=UNREACHABLE_CHECK))
+        elif self._is_unreachable(contact) and self._node.store.level() >= UNREACHABLE_LEVEL:
+            check = Check(
+                name, UNREACHABLE_CHECK, "Node Unreachable", CRITICAL, output=_LOST, is_local=True
+            )
+            self._propose(name, Register(name, checks=(check,)))
+
+    def _is_unreachable(self, contact: _Contact) -> bool:
+        settings = self._node.settings
+        limit_s = settings.node_unreachable_s
+        if not contact.silent_s or contact.is_restarting or limit_s >= settings.node_failure_s:
+            return False
+        if not contact.has_responded:  # it may have been silent under the previous leader too
+            limit_s /= 2
+        return contact.silent_s + settings.election_timeout_ms / 1000 >= limit_s
 
     def _sweep(self, catalog: CatalogReader, named: dict[str, list[Member]]) -> None:
         """Scan the next page of catalog nodes, and deregister former members."""
@@ -219,7 +273,9 @@ class Registrar:
             return
         self._pending.add(name)
         if isinstance(command, Register) and command.checks[0].status == CRITICAL:
-            self._node.trace("member_lost", {"member": name, "term": self._node.raft.term})
+            is_lost = command.checks[0].check_id == MEMBER_CHECK
+            event = "member_lost" if is_lost else "member_unreachable"
+            self._node.trace(event, {"member": name, "term": self._node.raft.term})
         done = self._clock.in_this_term(lambda _succeeded: self._pending.discard(name))
         self._propose_now(command, done)
 

@@ -184,7 +184,7 @@ class UpdateCheck(NamedTuple):
     node: NonEmptyName
     check_id: NonEmptyName
     type: str
-    """The type that the check must have: ``ttl``, ``http`` or ``tcp``."""
+    """The type that the check must have, such as ``ttl`` or ``http``."""
     status: str
     output: str
 

@@ -38,6 +38,8 @@ WARNING: Final = "warning"
 CRITICAL: Final = "critical"
 MEMBER_CHECK: Final = "serfHealth"
 """The check that every member has, and that sessions are bound to by default."""
+UNREACHABLE_CHECK: Final = "_node_unreachable"
+"""A critical check that a member has only while the leader cannot reach it. No session is bound to it."""
 MEMBER_SERVICE: Final = "consul"
 """Name and ID of the service that is registered for every member."""
 
@@ -95,6 +97,13 @@ class Service(NamedTuple):
     success_before_passing=1,
     failures_before_warning=1,
     failures_before_critical=1,
+    udp=2,
+    grpc=2,
+    grpc_use_tls=2,
+    h2ping=2,
+    h2ping_use_tls=2,
+    alias_node=2,
+    alias_service=2,
 )
 class CheckDefinition(NamedTuple):
     """The target and schedule of a health check. All defaults mean that the status is updated
@@ -124,6 +133,18 @@ class CheckDefinition(NamedTuple):
     failures_before_warning: Int63 = 0
     """Consecutive failures before the status becomes ``warning``. 0 skips that status."""
     failures_before_critical: Int63 = 0
+    udp: str = ""
+    """``host:port``."""
+    grpc: str = ""
+    """``host:port`` or ``host:port/service``."""
+    grpc_use_tls: bool = False
+    h2ping: str = ""
+    """``host:port``."""
+    h2ping_use_tls: bool = False
+    alias_node: Name = ""
+    """The node whose health an alias check follows. Empty means the check's own node."""
+    alias_service: Name = ""
+    """The ID of the service that an alias check follows. Empty means only the node."""
 
 
 class Check(NamedTuple):
@@ -142,7 +163,7 @@ class Check(NamedTuple):
     service_name: str = ""
     service_tags: tuple[str, ...] = ()
     type: str = ""
-    """``ttl``, ``http``, ``tcp``, ``maintenance`` or empty."""
+    """``ttl``, ``http``, ``tcp``, ``udp``, ``grpc``, ``h2ping``, ``alias``, ``maintenance`` or empty."""
     definition: CheckDefinition = CheckDefinition()
     is_local: bool = False
     """True if the check was registered through the agent API or by the leader. The cluster runs such a
@@ -186,6 +207,11 @@ class AnyRecord(NamedTuple):
 def fold(*names: str) -> bytes:
     """Lowercase the ASCII letters of the names and join them with NUL, for use in a raw key."""
     return b"\0".join([name.encode("utf-8", "surrogateescape").lower() for name in names])
+
+
+def is_membership_check(check_id: str) -> bool:
+    """Whether the leader maintains this check for members. The agent API neither lists nor changes it."""
+    return fold(check_id) in (fold(MEMBER_CHECK), fold(UNREACHABLE_CHECK))
 
 
 def node_key(node: str) -> bytes:

@@ -82,6 +82,8 @@ async def test_external_nodes_are_restored_with_their_services_and_checks(node: 
     service = {"ID": "pg-1", "Service": "pg", "Tags": ["x"], "Port": 5432}
     looks = {"HTTP": "http://h/", "Interval": "5s", "Header": {"X": ["1"]}, "TCP": "h:1"}
     looks |= {"DisableRedirects": True, "TLSServerName": "n", "TCPUseTLS": True}
+    looks |= {"UDP": "h:2", "GRPC": "h:3", "GRPCUseTLS": True, "AliasNode": "a"}
+    looks |= {"H2PING": "h:4", "H2PingUseTLS": True, "AliasService": "s"}
     check = {"CheckID": "c", "Name": "c", "ServiceID": "pg-1", "Definition": looks}
     await register(Service=service | {"TaggedAddresses": address}, Check=check)
     await register(Check={"CheckID": "n", "Name": "n", "Status": "passing"})

@@ -6,13 +6,14 @@ from typing import Any
 
 import pytest
 
+from kvnode.feature_levels import LEVEL
 from kvnode.replica.clocks.check_timers import DEREGISTER_MIN_S
 from kvnode.replica.clocks.deadlines import Deadlines
 from kvnode.replica.clocks.registrar import ROUND_S, SETTLED_S, STABLE_PER_ROUND
 from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
 from kvnode.store.commands.sessions import KvLock, SessionCreate
-from kvnode.store.encoding.catalog import Check, CheckDefinition, Node, Service
+from kvnode.store.encoding.catalog import UNREACHABLE_CHECK, Check, CheckDefinition, Node, Service
 from kvnode.store.encoding.records import RELEASE
 from kvnode.store.results import Refused
 from tests.replica.harness import Cluster, Machine
@@ -151,6 +152,75 @@ def test_new_leader_restarts_the_failure_timeout_of_a_member() -> None:
     cluster.run(3.0)
     assert status(new, "n4") == "passing"
     cluster.until(lambda: status(new, "n4") == "critical", 10.0)
+
+
+def is_unreachable(machine: Machine, node: str) -> bool:
+    return status(machine, node, UNREACHABLE_CHECK) == "critical"
+
+
+def upgraded_cluster(count: int = 3, **settings: Any) -> tuple[Cluster, Machine]:
+    cluster = Cluster(count, finalize_after_s=0.5, **settings)
+    for machine in cluster.machines:
+        machine.level = LEVEL
+    leader = cluster.found().led_by(0)
+    cluster.until(lambda: leader.replica.store.level() == LEVEL)
+    return cluster, leader
+
+
+def test_dead_member_is_unhealthy_within_seconds_and_keeps_its_sessions() -> None:
+    cluster, leader = upgraded_cluster()
+    ask(cluster, leader, session(ONE, "n2", "serfHealth"))
+    cluster.machines[2].kill()
+    cluster.run(4.0)
+    assert not is_unreachable(leader, "n2")
+    cluster.until(lambda: is_unreachable(leader, "n2"), 2.0)
+    assert leader.replica.store.session(ONE) is not None
+    assert ask(cluster, leader, session(TWO, "n2", "serfHealth")) is True
+    cluster.machines[2].start()
+    cluster.until(lambda: not status(leader, "n2", UNREACHABLE_CHECK), 5.0)
+    assert_consistent(cluster)
+
+
+def test_leader_change_does_not_double_the_time_to_detect_a_dead_member() -> None:
+    cluster, leader = upgraded_cluster(5)
+    cluster.machines[4].kill()
+    cluster.run(4.0)
+    leader.kill()
+    observer = cluster.machines[1]
+    cluster.until(lambda: is_unreachable(observer, "n4") and is_unreachable(observer, "n0"), 6.0)
+
+
+def test_new_leader_does_not_revive_a_dead_member() -> None:
+    """A new leader presumes for one election timeout that all members are reachable."""
+    cluster, leader = upgraded_cluster(node_failure_s=6.0, election_timeout_ms=2000)
+    cluster.machines[2].kill()
+    cluster.until(lambda: status(leader, "n2") == "critical")
+    index = leader.replica.store.catalog().newest_index()
+    leader = cluster.hand_over(1)
+    cluster.run(4.0)
+    assert leader.replica.store.catalog().newest_index() == index
+
+
+def test_graceful_restart_of_the_leader_changes_no_health() -> None:
+    cluster, leader = upgraded_cluster()
+    observer = cluster.machines[1]
+    cluster.run(1.0)
+    index = observer.replica.store.catalog().newest_index()
+    leader.replica.stop(leader.kill)
+    cluster.run(12.0)
+    leader.start()
+    cluster.run(3.0)
+    assert observer.replica.store.catalog().newest_index() == index
+    leader.kill()
+    cluster.until(lambda: is_unreachable(observer, "n0"), 7.0)
+
+
+def test_unreachable_check_is_not_used_before_the_upgrade_is_finalized() -> None:
+    cluster, leader = start_cluster()
+    assert leader.replica.store.level() < LEVEL
+    cluster.machines[2].kill()
+    cluster.run(7.0)
+    assert not is_unreachable(leader, "n2")
 
 
 def test_removed_member_is_deregistered_and_sessions_without_checks_survive() -> None:

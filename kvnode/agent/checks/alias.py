@@ -1,0 +1,75 @@
+"""Alias checks, whose status is the worst among the checks of another service or node."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvnode.agent.checks.results import ProbeResult
+from kvnode.catalog.local_health import LocalHealth
+from kvnode.gocompat.go_text import quote
+from kvnode.store.catalog_reads import CatalogReader
+from kvnode.store.encoding.catalog import (
+    CRITICAL,
+    PASSING,
+    WARNING,
+    Check,
+    fold,
+    is_membership_check,
+)
+
+_SEVERITY: Final = {CRITICAL: 0, WARNING: 1}
+
+
+class AliasEvaluator:
+    """Evaluates the alias checks of one node. It caches what it reads, so use it only briefly."""
+
+    def __init__(self, node: str, local: LocalHealth) -> None:
+        self._node = node
+        self._local = local
+        self._worst: dict[tuple[str, str], list[Check]] = {}
+
+    def evaluate(self, alias: Check, catalog: CatalogReader) -> ProbeResult:
+        """Return the result of an alias check.
+
+        Unlike in Consul, the output does not quote that of the failing check, which the alias's readers
+        may not be allowed to see.
+        """
+        node, service_id = alias.definition.alias_node or self._node, alias.definition.alias_service
+        if service_id and catalog.service(node, service_id) is None:
+            return ProbeResult(CRITICAL, f"Service {service_id} could not be found on node {node}")
+        if catalog.node(node) is None:
+            return ProbeResult(CRITICAL, f"Node {node} could not be found")
+        own_key = fold(alias.node, alias.check_id)
+        checks = [
+            check
+            for owner in dict.fromkeys(("", service_id))
+            for check in self._worst_checks(catalog, node, owner)
+            if fold(check.node, check.check_id) != own_key
+        ]
+        if not checks:
+            return ProbeResult(PASSING, "No checks found.")
+        worst = min(checks, key=_severity)
+        if worst.status not in _SEVERITY:
+            return ProbeResult(PASSING, "All checks passing.")
+        return ProbeResult(
+            worst.status, f"Aliased check {quote(worst.name)} failing: {worst.status}"
+        )
+
+    def _worst_checks(self, catalog: CatalogReader, node: str, service_id: str) -> list[Check]:
+        """Return the two worst checks of a service or node, because one may be the alias itself."""
+        if (node, service_id) not in self._worst:
+            checks = catalog.checks_of(node, service_id)
+            if fold(node) == fold(self._node):
+                # Node-level aliases would depend on each other, and could never recover.
+                checks = [
+                    self._local.latest(check)
+                    for check in checks
+                    if not is_membership_check(check.check_id)
+                    and (service_id or check.type != "alias")
+                ]
+            self._worst[node, service_id] = sorted(checks, key=_severity)[:2]
+        return self._worst[node, service_id]
+
+
+def _severity(check: Check) -> int:
+    return _SEVERITY.get(check.status, len(_SEVERITY))

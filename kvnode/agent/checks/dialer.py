@@ -1,0 +1,122 @@
+"""Resolves the targets of probes and connects to them, with one socket at a time."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import ssl
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from typing import Final, TypeVar
+
+from kvnode.errors import PeerUnreachable
+from kvnode.net.addresses import Address, parse_address
+from kvnode.store.encoding.catalog import CheckDefinition
+from kvnode.tls.ssl_context import trusting_context
+from kvnode.transport.resolve import ThreadResolver
+
+TIMEOUT_S: Final = 10.0
+"""The timeout of a check that defines none, as in Consul."""
+LOOKUPS_MAX: Final = 256
+"""The number of distinct host names that are resolved concurrently."""
+_ATTEMPT_MIN_S: Final = 2.0
+
+T = TypeVar("T")
+Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+
+
+def timeout_s(definition: CheckDefinition) -> float:
+    """Return the time limit of a check's probes."""
+    return definition.timeout_ns / 1e9 or TIMEOUT_S
+
+
+def attempt_timeout_s(definition: CheckDefinition) -> float:
+    """Return how long to wait for one address of a host before trying the next."""
+    return max(_ATTEMPT_MIN_S, timeout_s(definition) / 2)
+
+
+def parse_target(target: str) -> Address:
+    """Parse ``host:port``. As in Go, an empty host is the local machine."""
+    is_local = target.startswith(":") and target.count(":") == 1
+    return parse_address(f"localhost{target}" if is_local else target)
+
+
+class Dialer:
+    """Opens the connections of all probes. Failures are raised as ``OSError``."""
+
+    def __init__(self) -> None:
+        # The event loop's resolver has only a few threads, which names that hang would exhaust.
+        self._resolver = ThreadResolver(LOOKUPS_MAX)
+        self._contexts: dict[tuple[bool, str], ssl.SSLContext] = {}
+        self._loading = asyncio.Lock()
+
+    async def resolve(self, address: Address) -> list[Address]:
+        """Return the IP addresses of a host, at least one. Results are not cached."""
+        if address.host == "localhost":
+            return [Address("127.0.0.1", address.port), Address("::1", address.port)]
+        try:
+            return await self._resolver(address)
+        except PeerUnreachable as error:
+            raise OSError(str(error)) from error
+
+    async def tls_context(self, definition: CheckDefinition, protocol: str = "") -> ssl.SSLContext:
+        """Return the TLS context of a check. It offers ``protocol`` through ALPN."""
+        key = definition.tls_skip_verify, protocol
+        async with self._loading:
+            if key not in self._contexts:
+                context = await asyncio.to_thread(trusting_context)
+                if definition.tls_skip_verify:
+                    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+                if protocol:
+                    context.set_alpn_protocols([protocol])
+                self._contexts[key] = context
+        return self._contexts[key]
+
+    @asynccontextmanager
+    async def connect(
+        self, target: str, definition: CheckDefinition, *, use_tls: bool, protocol: str = ""
+    ) -> AsyncIterator[Streams]:
+        """Open a TCP connection to the first address of ``target`` that accepts one."""
+        address = parse_target(target)
+        context = await self.tls_context(definition, protocol) if use_tls else None
+        name = (definition.tls_server_name or address.host) if use_tls else None
+        reader, writer = await _first_success(
+            await self.resolve(address),
+            lambda ip: asyncio.open_connection(*ip, ssl=context, server_hostname=name),
+            attempt_timeout_s(definition),
+        )
+        try:
+            yield reader, writer
+        finally:
+            writer.transport.abort()  # a TLS shutdown would hold the socket until the server responds
+
+    async def send_datagram(self, target: str) -> None:
+        """Send an empty UDP datagram and wait for a response. Raises ``OSError`` if the port is closed."""
+        await _first_success(await self.resolve(parse_target(target)), _exchange_datagram, None)
+
+
+async def _first_success(
+    addresses: list[Address], attempt: Callable[[Address], Awaitable[T]], limit_s: float | None
+) -> T:
+    """Try the addresses in order, each but the last for at most ``limit_s``. Raise the first error."""
+    errors: list[OSError] = []
+    for address in addresses:
+        try:
+            async with asyncio.timeout(None if address is addresses[-1] else limit_s):
+                return await attempt(address)
+        except OSError as error:
+            errors.append(error)
+    try:
+        raise errors[0]
+    finally:
+        errors.clear()  # the traceback refers to this frame, which would be a reference cycle
+
+
+async def _exchange_datagram(address: Address) -> None:
+    family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
+    # Use a plain socket, because asyncio's transports drop empty datagrams before Python 3.13.
+    with socket.socket(family, socket.SOCK_DGRAM) as udp:
+        udp.setblocking(False)
+        udp.connect(address)
+        udp.send(b"")
+        await asyncio.get_running_loop().sock_recv(udp, 1)

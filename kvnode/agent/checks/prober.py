@@ -1,0 +1,89 @@
+"""Runs one probe of an HTTP, TCP, UDP, gRPC or HTTP/2 ping check."""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+from typing import Final
+
+from kvnode.agent.checks import http
+from kvnode.agent.checks.dialer import Dialer, timeout_s
+from kvnode.agent.checks.results import ProbeResult
+from kvnode.catalog.definitions import OUTPUT_MAX
+from kvnode.store.encoding.catalog import CRITICAL, PASSING, Check
+
+PROBED_TYPES: Final = frozenset({"http", "tcp", "udp", "grpc", "h2ping"})
+OUTPUT_LENGTH_MAX: Final = 2 * OUTPUT_MAX
+"""Characters of output that are stored: ``OUTPUT_MAX`` for a response body, and as many for the rest."""
+
+
+def describe(check: Check) -> str:
+    """Return the type and the target of a check, as its output states them."""
+    definition = check.definition
+    match check.type:
+        case "http":
+            return http.describe(definition)
+        case "udp":
+            return f"UDP connect {definition.udp}"
+        case "grpc":
+            return f"gRPC check {definition.grpc}"
+        case "h2ping":
+            return f"HTTP2 ping {definition.h2ping}"
+        case _:
+            return f"TCP{'+TLS' if definition.tcp_use_tls else ''} connect {definition.tcp}"
+
+
+def no_response(check: Check, waited_s: float, note: str = "") -> ProbeResult:
+    """Return the result of a probe that has timed out."""
+    if check.type == "udp":  # servers need not respond to an empty datagram
+        return _result(PASSING, f"{describe(check)}: Success")
+    return _result(CRITICAL, f"{describe(check)}: no response within {waited_s:g} s{note}")
+
+
+def _result(status: str, output: str) -> ProbeResult:
+    """Truncate an output, and replace surrogates, which stand for invalid bytes in a status line."""
+    return ProbeResult(status, output[:OUTPUT_LENGTH_MAX].encode(errors="replace").decode())
+
+
+class Prober:
+    """Probes the targets of checks. Each probe uses a new connection."""
+
+    def __init__(self) -> None:
+        self._dialer = Dialer()
+        self._http = http.HttpProber(self._dialer)
+        self._has_http2 = False
+
+    async def close(self) -> None:
+        """Release the HTTP client."""
+        await self._http.close()
+
+    async def probe(self, check: Check) -> ProbeResult:
+        """Run a check once, within its timeout. A failure is returned as a critical result."""
+        if check.type in ("grpc", "h2ping") and not self._has_http2:
+            # The import would block the event loop for tens of milliseconds.
+            await asyncio.to_thread(importlib.import_module, "kvnode.agent.checks.http2")
+            self._has_http2 = True
+        limit_s = timeout_s(check.definition)
+        deadline = asyncio.timeout(limit_s)
+        try:
+            async with deadline:
+                return _result(*await self._probe(check, deadline))
+        except (OSError, ValueError) as error:
+            if deadline.expired():
+                return no_response(check, limit_s)
+            return _result(CRITICAL, f"{describe(check)}: {str(error) or type(error).__name__}")
+
+    async def _probe(self, check: Check, deadline: asyncio.Timeout) -> ProbeResult:
+        definition, dialer = check.definition, self._dialer
+        if check.type == "http":
+            return await self._http.probe(definition, deadline)
+        if check.type in ("grpc", "h2ping"):
+            from kvnode.agent.checks.http2 import check_grpc, ping
+
+            return await (check_grpc if check.type == "grpc" else ping)(dialer, definition)
+        if check.type == "udp":
+            await dialer.send_datagram(definition.udp)
+        else:
+            async with dialer.connect(definition.tcp, definition, use_tls=definition.tcp_use_tls):
+                pass
+        return ProbeResult(PASSING, f"{describe(check)}: Success")

@@ -1,0 +1,94 @@
+"""Writes the results of probes to the catalog.
+
+Only changes are written: a new status immediately, and a new output at most every few minutes. Stable
+services therefore add nothing to the log. Until the local store has a result, it stays in ``LocalHealth``
+and the write is retried.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from math import inf
+from typing import Final
+
+from kvnode.agent.checks.results import ProbeResult
+from kvnode.catalog.local_health import LocalHealth
+from kvnode.errors import KvnodeError
+from kvnode.replica.facade import ReplicaFacade
+from kvnode.replica.futures import wait_for
+from kvnode.store.commands.catalog import UpdateCheck
+from kvnode.store.encoding.catalog import Check
+
+OUTPUT_PAUSE_S: Final = 300.0
+"""Minimum time between two writes of a new output with an unchanged status."""
+WRITES_MAX: Final = 256
+"""Concurrent writes, so that a mass failure does not fill the replica's request queue."""
+RETRY_S: Final = 1.0
+APPLY_POLL_S: Final = 0.05
+
+
+class ResultRecorder:
+    """Records the results of one node's checks, with at most one write in flight per check."""
+
+    def __init__(self, replica: ReplicaFacade, local: LocalHealth) -> None:
+        self._replica = replica
+        self._unsaved = local.unsaved
+        self._changed_at: dict[str, float] = {}
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._writes = asyncio.Semaphore(WRITES_MAX)
+
+    def record(self, check: Check, result: ProbeResult) -> None:
+        """Record a result, unless the check has been removed or redefined."""
+        stored = self._stored(check)
+        if stored is None:
+            return
+        check_id, loop = check.check_id, asyncio.get_running_loop()
+        latest = self._unsaved.get(check_id, stored)
+        is_recent = loop.time() - self._changed_at.get(check_id, -inf) < OUTPUT_PAUSE_S
+        if latest.status == result.status and (is_recent or latest.output == result.output):
+            return
+        self._changed_at[check_id] = loop.time()
+        self._unsaved[check_id] = stored._replace(status=result.status, output=result.output)
+        if check_id not in self._tasks:
+            self._tasks[check_id] = loop.create_task(self._save(check_id), name="check result")
+
+    def forget(self, check_id: str) -> None:
+        """Drop the state of a check that was removed or redefined."""
+        self._changed_at.pop(check_id, None)
+        self._unsaved.pop(check_id, None)
+
+    async def close(self) -> None:
+        """Abandon the unsaved results."""
+        tasks = list(self._tasks.values())
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    def _stored(self, check: Check) -> Check | None:
+        stored = self._replica.store.catalog().check(check.node, check.check_id)
+        is_same = stored is not None and stored.is_local and stored.definition == check.definition
+        return stored if is_same else None
+
+    async def _save(self, check_id: str) -> None:
+        try:
+            while check_id in self._unsaved:
+                try:
+                    async with self._writes:
+                        await self._write_latest(check_id)
+                except KvnodeError:
+                    await asyncio.sleep(RETRY_S)
+        finally:
+            del self._tasks[check_id]
+
+    async def _write_latest(self, check_id: str) -> None:
+        check = self._unsaved.get(check_id)
+        if check is None:
+            return
+        if self._stored(check) is not None:
+            command = UpdateCheck(check.node, check_id, check.type, check.status, check.output)
+            result = await wait_for(partial(self._replica.write, command))
+            while self._replica.store.data_index < result.index:  # noqa: ASYNC110  # a follower lags
+                await asyncio.sleep(APPLY_POLL_S)
+        if self._unsaved.get(check_id) is check:
+            del self._unsaved[check_id]

@@ -1,0 +1,228 @@
+"""Schedules the checks that one node owns, and exports how punctually they run.
+
+The checks are defined in the replicated catalog. One task follows the definitions, another starts the
+probes that are due, and each probe runs in a task of its own.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import partial
+from math import inf
+from typing import Final
+
+import structlog
+from prometheus_client import Histogram
+from prometheus_client.core import GaugeMetricFamily, Metric
+from prometheus_client.registry import Collector
+
+from kvnode.agent.checks import slots
+from kvnode.agent.checks.alias import AliasEvaluator
+from kvnode.agent.checks.prober import PROBED_TYPES, Prober, no_response
+from kvnode.agent.checks.recorder import ResultRecorder
+from kvnode.agent.checks.results import ProbeResult, ResultCounter
+from kvnode.catalog.local_health import LocalHealth
+from kvnode.errors import KvnodeError
+from kvnode.replica.clocks.deadlines import Deadlines
+from kvnode.replica.facade import ReplicaFacade
+from kvnode.store.encoding.catalog import CHECK_INDEX, Check
+
+_LOG = structlog.get_logger("kvnode.checks")
+
+INTERVAL_MIN_S: Final = 1.0
+"""The shortest interval of a check, and the interval of alias checks."""
+TICK_S: Final = 0.05
+"""The interval at which due probes are started."""
+STARTS_AT_ONCE: Final = 16
+"""The number of probes that start in one event-loop iteration."""
+POLL_S: Final = 0.25
+"""The interval at which the catalog is polled for changed checks."""
+PAGE_SIZE: Final = 200
+"""The number of checks that are read in one event-loop iteration."""
+REST_S: Final = 0.05
+"""The minimum pause before checks are read again, per page that was read. Any check change in the
+cluster triggers a reread, which would otherwise take much of this node's time.
+"""
+_LATENESS_BUCKETS_S: Final = (0.1, 0.25, 0.5, 1, 2.5, 10, 60)
+_ABORTED: Final = " (aborted early, because the node's limit on concurrent probes was reached)"
+
+
+@dataclass(slots=True)
+class _Scheduled:
+    """A check and its scheduling state."""
+
+    check: Check
+    counter: ResultCounter
+    due: float
+    """The time at which the next or the current probe should start."""
+    is_slow: bool = False
+    """Whether the previous probe took longer than ``slots.QUICK_S``."""
+    task: asyncio.Task[None] | None = None
+
+
+class CheckRunner(Collector):
+    """Runs the checks that one node owns.
+
+    Attributes:
+        local: The results that are newer than the catalog.
+    """
+
+    def __init__(self, replica: ReplicaFacade, node: str, probes_max: int) -> None:
+        """Create the runner, for up to ``probes_max`` concurrent probes. They begin with ``start``."""
+        self._replica = replica
+        self._node = node
+        self.local = LocalHealth()
+        self._prober = Prober()
+        self._slots = slots.ProbeSlots(probes_max)
+        self._recorder = ResultRecorder(replica, self.local)
+        self._aliases = AliasEvaluator(node, self.local)
+        self._scheduled: dict[str, _Scheduled] = {}
+        self._deadlines = Deadlines[str]()
+        self._has_checks = asyncio.Event()
+        self._checks_index = -1
+        """The index of the check table when it was last read."""
+        self._next_refresh = -inf
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._probing = 0
+        self._lateness = Histogram(
+            "kvnode_check_lateness_seconds",
+            "Delay from the scheduled time of a health check's probe to its start.",
+            buckets=_LATENESS_BUCKETS_S,
+            registry=None,
+        )
+
+    def start(self) -> None:
+        """Start to schedule checks."""
+        self._tasks.add(asyncio.create_task(self._follow_catalog(), name="check definitions"))
+        self._tasks.add(asyncio.create_task(self._start_probes(), name="checks"))
+
+    async def close(self) -> None:
+        """Cancel all probes. Idempotent."""
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._recorder.close()
+        await self._prober.close()
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield the metrics of this node's checks."""
+        for family in self._lateness.collect():
+            family.samples = [one for one in family.samples if not one.name.endswith("_created")]
+            yield family
+        for name, text, value in (
+            ("probes_running", "Health check probes in progress.", self._probing),
+            ("probes_waiting", "Probes delayed by the limit on concurrent probes.", self._slots.waiting),
+            ("results_unsaved", "Check results not yet in the catalog.", len(self.local.unsaved)),
+        ):  # fmt: skip
+            yield GaugeMetricFamily(f"kvnode_check_{name}", text, value=value)
+
+    # -- definitions --------------------------------------------------------------------------------
+
+    async def _follow_catalog(self) -> None:
+        while True:
+            self.local.set_isolated(self._replica.isolation.is_isolated)
+            self._aliases = AliasEvaluator(self._node, self.local)
+            try:
+                await self._refresh(asyncio.get_running_loop().time())
+            except KvnodeError as error:
+                # The store cannot be read now; the replica handles that.
+                _LOG.warning("checks_not_read", error=str(error))
+            await asyncio.sleep(POLL_S)
+
+    async def _refresh(self, now: float) -> None:
+        """Reread the checks if any has changed. The next call picks up changes made during the read."""
+        index = self._replica.store.catalog().index(CHECK_INDEX)
+        if index == self._checks_index or now < self._next_refresh:
+            return
+        removed = set(self._scheduled)
+        last, rest_s = None, 0.0
+        while True:
+            page = self._replica.store.catalog().checks_after(last, PAGE_SIZE, self._node)
+            for check in page:
+                if check.is_local and (check.type in PROBED_TYPES or check.type == "alias"):
+                    removed.discard(check.check_id)
+                    self._schedule(check)
+            if len(page) < PAGE_SIZE:
+                break
+            last, rest_s = page[-1], rest_s + REST_S
+            await asyncio.sleep(0)
+        for check_id in removed:
+            self._unschedule(check_id)
+        self._checks_index, self._next_refresh = index, now + rest_s
+
+    def _schedule(self, check: Check) -> None:
+        if (entry := self._scheduled.get(check.check_id)) is not None:
+            before = entry.check
+            if (before.definition, before.create_index) == (check.definition, check.create_index):
+                return
+            self._unschedule(check.check_id)
+        # Start at a random time within the first interval, so that checks do not all run together.
+        due = asyncio.get_running_loop().time() + random.uniform(0, _interval_s(check))
+        self._scheduled[check.check_id] = _Scheduled(check, ResultCounter(check), due)
+        self._deadlines.set(check.check_id, due)
+        self._has_checks.set()
+
+    def _unschedule(self, check_id: str) -> None:
+        entry = self._scheduled.pop(check_id)
+        self._deadlines.drop(check_id)
+        self._recorder.forget(check_id)
+        if entry.task is not None:
+            entry.task.cancel()
+        if not self._scheduled:
+            self._has_checks.clear()
+
+    # -- probes -------------------------------------------------------------------------------------
+
+    async def _start_probes(self) -> None:
+        loop = asyncio.get_running_loop()
+        while await self._has_checks.wait():
+            self._slots.abort_overdue(loop.time())
+            due = self._deadlines.take_due(loop.time(), STARTS_AT_ONCE)
+            for check_id in due:
+                entry = self._scheduled[check_id]
+                entry.task = loop.create_task(self._run_once(entry), name=f"check {check_id}")
+                self._tasks.add(entry.task)
+                entry.task.add_done_callback(partial(self._on_probe_done, entry))
+            await asyncio.sleep(0 if len(due) == STARTS_AT_ONCE else TICK_S)
+
+    def _on_probe_done(self, entry: _Scheduled, task: asyncio.Task[None]) -> None:
+        """Schedule the next probe. Those that fell due while this one ran are skipped."""
+        self._tasks.discard(task)
+        check_id, entry.task = entry.check.check_id, None
+        if not task.cancelled() and task.exception() is not None:
+            _LOG.error("check_failed", check=check_id, exc_info=task.exception())
+        if self._scheduled.get(check_id) is entry:
+            interval_s, elapsed_s = _interval_s(entry.check), task.get_loop().time() - entry.due
+            entry.due += (elapsed_s // interval_s + 1) * interval_s
+            self._deadlines.set(check_id, entry.due)
+
+    async def _run_once(self, entry: _Scheduled) -> None:
+        check = entry.check
+        if check.type == "alias":
+            result = self._aliases.evaluate(check, self._replica.store.catalog())
+        else:
+            try:
+                result = await self._slots.run(partial(self._probe, entry), is_slow=entry.is_slow)
+            except TimeoutError:
+                result = no_response(check, slots.LONG_S, _ABORTED)
+        if (accepted := entry.counter.count(result)) is not None:
+            self._recorder.record(check, accepted)
+
+    async def _probe(self, entry: _Scheduled) -> ProbeResult:
+        loop = asyncio.get_running_loop()
+        started_at = loop.time()
+        self._lateness.observe(started_at - entry.due)
+        self._probing += 1
+        try:
+            return await self._prober.probe(entry.check)
+        finally:
+            self._probing -= 1
+            entry.is_slow = loop.time() - started_at >= slots.QUICK_S
+
+
+def _interval_s(check: Check) -> float:
+    is_alias = check.type == "alias"
+    return max(INTERVAL_MIN_S, 0 if is_alias else check.definition.interval_ns / 1e9)

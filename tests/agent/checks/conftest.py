@@ -1,0 +1,105 @@
+"""Targets for probes, and a runner on a fake replica."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import suppress
+from typing import Any
+
+import pytest
+
+from kvnode.agent.checks import runner as runner_module
+from kvnode.agent.checks.prober import Prober
+from kvnode.agent.checks.runner import CheckRunner
+from kvnode.store.commands.base import Command
+from kvnode.store.encoding.catalog import Check, CheckDefinition
+from tests.http.fake_replica import FakeReplica
+
+NODE = "kvnode-0"
+OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
+FAILED = b"HTTP/1.1 500 X\r\nContent-Length: 0\r\n\r\n"
+
+
+def check(kind: str, target: str, **fields: Any) -> Check:
+    definition = CheckDefinition(**{kind: target}, interval_ns=1, **fields)
+    return Check(NODE, "c", "c", type=kind, definition=definition, is_local=True)
+
+
+def write(replica: FakeReplica, command: Command) -> None:
+    replica.write(command, lambda _result, _error: None)
+
+
+def status(replica: FakeReplica, check_id: str = "c") -> str:
+    stored = replica.store.catalog().check(NODE, check_id)
+    return stored.status if stored is not None else ""
+
+
+async def until(condition: Callable[[], object]) -> None:
+    async with asyncio.timeout(30):
+        while not condition():  # noqa: ASYNC110  # another task changes the condition
+            await asyncio.sleep(0.005)
+
+
+class Target:
+    """A server that sends a preset response on each connection, and records the request heads."""
+
+    def __init__(self) -> None:
+        self.response = OK
+        self.responses: Iterator[bytes] = iter(())
+        """Responses that are sent before the default one."""
+        self.rest = b""
+        """Sent after the response, in a separate write."""
+        self.hangs = False
+        """Whether the connection stays open until the client closes it."""
+        self.requests: list[bytes] = []
+        self.port = 0
+
+    @property
+    def url(self) -> str:
+        return f"http://127.0.0.1:{self.port}/"
+
+    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        try:
+            with suppress(asyncio.IncompleteReadError, OSError):
+                self.requests.append(await reader.readuntil(b"\r\n\r\n"))
+                writer.write(next(self.responses, self.response))
+                if self.rest:
+                    await asyncio.sleep(0.02)
+                    writer.write(self.rest)
+                await writer.drain()
+                if self.hangs:
+                    await reader.read()
+        finally:
+            writer.close()
+
+
+@pytest.fixture
+async def target() -> AsyncIterator[Target]:
+    target = Target()
+    async with await asyncio.start_server(target.serve, "127.0.0.1", 0) as server:
+        target.port = server.sockets[0].getsockname()[1]
+        yield target
+
+
+@pytest.fixture
+async def prober() -> AsyncIterator[Prober]:
+    prober = Prober()
+    yield prober
+    await prober.close()
+
+
+@pytest.fixture
+async def replica() -> FakeReplica:
+    return FakeReplica()
+
+
+@pytest.fixture
+async def runner(
+    replica: FakeReplica, monkeypatch: pytest.MonkeyPatch
+) -> AsyncIterator[CheckRunner]:
+    for name in ("INTERVAL_MIN_S", "POLL_S", "TICK_S"):
+        monkeypatch.setattr(runner_module, name, 0.01)
+    runner = CheckRunner(replica, NODE, 8)
+    yield runner
+    await runner.close()

@@ -1,0 +1,41 @@
+"""Alias checks follow the worst check of their target."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvnode.agent.checks.runner import CheckRunner
+from kvnode.catalog.definitions import check_registration
+from kvnode.store.commands.catalog import Deregister, Register
+from kvnode.store.encoding.catalog import Check, Node, Service
+from tests.agent.checks.conftest import NODE, status, until, write
+from tests.http.fake_replica import FakeReplica
+
+
+@pytest.mark.parametrize("node", [NODE, "other"])
+async def test_alias_follows_a_service_and_its_node(
+    replica: FakeReplica, runner: CheckRunner, node: str
+) -> None:
+    async def expect(wanted: str) -> None:
+        await until(lambda: status(replica) == status(replica, "twin") == wanted)
+
+    write(replica, Register("other", Node("", "other", "h")))
+    write(replica, Register(node, service=Service(node, "db", "db")))
+    for name in ("c", "twin"):  # node-level aliases start critical, and must not keep each other so
+        body = {"Name": name, "AliasService": "db", "AliasNode": "" if node == NODE else node}
+        write(replica, check_registration(body, NODE))
+    runner.start()
+    await expect("passing")
+    write(replica, Register(node, checks=(Check(node, "a", "a", "warning", service_id="db"),)))
+    await expect("warning")
+    write(
+        replica, Register(node, checks=(Check(node, "disk", "disk", "critical", output="secret"),))
+    )
+    await expect("critical")
+    assert (
+        replica.store.catalog().check(NODE, "c").output == 'Aliased check "disk" failing: critical'
+    )
+    write(replica, Deregister(node, check_id="disk"))
+    await expect("warning")
+    write(replica, Deregister(node, service_id="db"))
+    await expect("critical")

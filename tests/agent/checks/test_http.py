@@ -1,0 +1,124 @@
+"""HTTP probes against real sockets."""
+
+from __future__ import annotations
+
+import gzip
+
+import pytest
+
+from kvnode.agent.checks.http import BODY_BYTES_MAX
+from kvnode.agent.checks.prober import Prober
+from tests.agent.checks.conftest import Target, check
+
+
+@pytest.mark.parametrize(
+    ("code", "status"),
+    [(200, "passing"), (204, "passing"), (429, "warning"), (404, "critical"), (503, "critical")],
+)
+async def test_status_code_determines_the_check_status(
+    prober: Prober, target: Target, code: int, status: str
+) -> None:
+    target.response = b"HTTP/1.1 %d X\r\n\r\n" % code
+    result = await prober.probe(check("http", target.url))
+    assert result == (status, f"HTTP GET {target.url}: {code} X Output: ")
+
+
+async def test_request_is_the_one_that_consul_sends(prober: Prober, target: Target) -> None:
+    url = f"http://:{target.port}/a%2Fb/../é?q=%7E+x#fragment"
+    await prober.probe(check("http", url, method="put", body="hi", header=(("X-A", ("1", "2")),)))
+    line, *headers = target.requests[0].decode().strip().split("\r\n")
+    assert line == "PUT /a%2Fb/../%C3%A9?q=%7E+x HTTP/1.1"
+    assert sorted(headers) == [
+        "Accept-Encoding: gzip",
+        "Accept: text/plain, text/*, */*",
+        "Connection: close",
+        "Content-Length: 2",
+        f"Host: localhost:{target.port}",
+        "User-Agent: Consul Health Check",
+        "X-A: 1",
+        "X-A: 2",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("header", "sent"),
+    [((), b"Basic dTpwQHNz"), ((("authorization", ("Bearer t",)),), b"Bearer t")],
+)
+async def test_url_password_is_hidden_and_yields_to_a_header(
+    prober: Prober, target: Target, header: object, sent: bytes
+) -> None:
+    result = await prober.probe(
+        check("http", target.url.replace("//", "//u:p%40ss@"), header=header)
+    )
+    assert result == (
+        "passing",
+        f"HTTP GET http://u:***@127.0.0.1:{target.port}/: 200 OK Output: ok",
+    )
+    assert target.requests[0].count(b"uthorization: ") == 1
+    assert sent in target.requests[0]
+
+
+@pytest.mark.parametrize(
+    ("headers", "first", "rest", "output"),
+    [
+        (b"Content-Encoding: gzip\r\n", gzip.compress(b"fine"), b"", "fine"),
+        (b"Content-Encoding: gzip\r\n", b"corrupt", b"", ""),
+        (b"Content-Encoding: br\r\n", b"raw", b"", "raw"),
+        (b"", b"first ", b"second", "first second"),
+        (b"X-Large: %b\r\n" % (b"x" * 60_000), b"ok", b"", "ok"),
+        (b"Content-Length: 9\r\n", b"short", b"", "short"),
+        (b"", b"x" * 99_999, b"end", "x" * 4093 + "end"),
+        (
+            b"Content-Encoding: gzip\r\n",
+            gzip.compress(b"x" * BODY_BYTES_MAX + b"y"),
+            b"",
+            "x" * 4096,
+        ),
+    ],
+    ids=["gzip", "corrupt", "unknown", "two-writes", "header", "incomplete", "tail", "limit"],
+)
+async def test_output_is_the_end_of_the_decoded_body(
+    prober: Prober, target: Target, headers: bytes, first: bytes, rest: bytes, output: str
+) -> None:
+    target.response, target.rest = b"HTTP/1.1 200 OK\r\n%b\r\n%b" % (headers, first), rest
+    result = await prober.probe(check("http", target.url))
+    assert result == ("passing", f"HTTP GET {target.url}: 200 OK Output: {output}")
+
+
+async def test_invalid_bytes_in_the_status_line_are_replaced(
+    prober: Prober, target: Target
+) -> None:
+    target.response = b"HTTP/1.1 200 \xe9\r\n\r\n"
+    assert (await prober.probe(check("http", target.url))).output.endswith(": 200 ? Output: ")
+
+
+async def test_timeout_is_critical_only_before_the_status_code(
+    prober: Prober, target: Target
+) -> None:
+    target.hangs, target.response = True, b"HTTP/1.1 200 OK\r\n\r\npart"
+    for timeout_s in (0.2, 1, 10):  # a paused machine may miss a short timeout
+        result = await prober.probe(check("http", target.url, timeout_ns=int(timeout_s * 1e9)))
+        if result.status == "passing":
+            break
+    assert result == ("passing", f"HTTP GET {target.url}: 200 OK Output: part")
+    target.response = b""
+    result = await prober.probe(check("http", target.url, timeout_ns=50_000_000))
+    assert result == ("critical", f"HTTP GET {target.url}: no response within 0.05 s")
+
+
+async def test_cookies_are_not_passed_to_other_checks(prober: Prober, target: Target) -> None:
+    target.response = b"HTTP/1.1 204 X\r\nSet-Cookie: session=secret; Path=/\r\n\r\n"
+    url = f"http://localhost:{target.port}/"  # aiohttp stores no cookies for IP addresses
+    await prober.probe(check("http", url + "a", header=(("Cookie", ("own=1",)),)))
+    await prober.probe(check("http", url + "b"))
+    assert b"Cookie: own=1\r\n" in target.requests[0]
+    assert b"cookie" not in target.requests[1].lower()
+
+
+async def test_redirects_are_followed_unless_disabled(prober: Prober, target: Target) -> None:
+    target.response = b"HTTP/1.1 302 Found\r\nLocation: /x\r\nContent-Length: 0\r\n\r\n"
+    result = await prober.probe(check("http", target.url, disable_redirects=True))
+    assert result == ("critical", f"HTTP GET {target.url}: 302 Found Output: ")
+    result = await prober.probe(check("http", target.url))
+    assert result == ("critical", f"HTTP GET {target.url}: stopped after 10 redirects")
+    assert len(target.requests) == 11

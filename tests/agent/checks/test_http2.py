@@ -1,0 +1,69 @@
+"""gRPC and HTTP/2 ping probes against the reference implementation of gRPC."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from kvnode.agent.checks.prober import Prober
+from tests.agent.checks.conftest import Target, check
+
+
+@pytest.fixture(scope="module")
+def addresses() -> Iterator[list[str]]:
+    """The plain and the TLS address of a server. It is a process, because gRPC's threads break forks."""
+    command = [sys.executable, "-m", "tests.agent.checks.grpc_server"]
+    with subprocess.Popen(
+        command,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+        cwd=Path(__file__).parents[3],
+    ) as server:
+        assert server.stdout is not None
+        yield [f"127.0.0.1:{port}" for port in server.stdout.readline().split()]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("service", "status", "output"),
+    [
+        ("", "passing", "gRPC check {}: success"),
+        ("/" + "x" * 200, "passing", "gRPC check {}: success"),
+        ("/down", "critical", "gRPC {} serving status: NOT_SERVING"),
+        ("/new", "critical", "gRPC {} serving status: UNKNOWN"),
+        ("/missing", "critical", "rpc error: code = NotFound desc = "),
+    ],
+    ids=["server", "service", "down", "unknown", "missing"],
+)
+async def test_only_a_serving_grpc_service_passes(
+    prober: Prober, addresses: list[str], service: str, status: str, output: str
+) -> None:
+    target = addresses[0] + service
+    assert await prober.probe(check("grpc", target)) == (status, output.format(target))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["grpc", "h2ping"])
+async def test_tls_must_match_the_server_and_is_verified(
+    prober: Prober, addresses: list[str], kind: str
+) -> None:
+    async def passes(address: str, use_tls: bool, skip_verify: bool = True) -> bool:
+        fields = {f"{kind}_use_tls": use_tls, "tls_skip_verify": skip_verify}
+        return (await prober.probe(check(kind, address, **fields))).status == "passing"
+
+    plain, secure = addresses
+    assert await passes(plain, False)
+    assert await passes(secure, True)
+    assert not await passes(secure, True, skip_verify=False)
+    assert not await passes(plain, True)
+    assert not await passes(secure, False)
+
+
+@pytest.mark.parametrize("kind", ["grpc", "h2ping"])
+async def test_http1_server_is_critical(prober: Prober, target: Target, kind: str) -> None:
+    assert (await prober.probe(check(kind, f"127.0.0.1:{target.port}"))).status == "critical"

@@ -1,0 +1,93 @@
+"""TCP and UDP probes, and the failures that all types of probe share."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import ssl
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from kvnode.agent.checks import dialer
+from kvnode.agent.checks.prober import PROBED_TYPES, Prober
+from kvnode.net.addresses import Address
+from kvnode.tls.authority import make_ca, make_certificate
+from kvnode.tls.ssl_context import trusting_context
+from tests.agent.checks.conftest import Target, check
+
+
+@pytest.mark.parametrize("kind", sorted(PROBED_TYPES))
+async def test_closed_port_and_invalid_address_are_critical(prober: Prober, kind: str) -> None:
+    # A bound TCP socket that does not listen refuses connections. So does a connected UDP socket.
+    with socket.socket(type=socket.SOCK_DGRAM if kind == "udp" else socket.SOCK_STREAM) as closed:
+        closed.bind(("127.0.0.1", 0))
+        if kind == "udp":
+            closed.connect(closed.getsockname())
+        address = f"{'http://' if kind == 'http' else ''}127.0.0.1:{closed.getsockname()[1]}"
+        for target in (address, "nonsense", "http://", "http://[::1", "ftp://h/"):
+            assert (await prober.probe(check(kind, target))).status == "critical"
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost", ""])
+async def test_open_tcp_port_passes(prober: Prober, target: Target, host: str) -> None:
+    address = f"{host}:{target.port}"
+    assert await prober.probe(check("tcp", address)) == (
+        "passing",
+        f"TCP connect {address}: Success",
+    )
+
+
+@pytest.mark.parametrize("kind", ["tcp", "http"])
+async def test_every_address_of_a_name_is_tried(
+    prober: Prober, target: Target, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    async def resolve(_dialer: object, address: Address) -> list[Address]:
+        return [Address(host, address.port) for host in ("127.0.0.2", "127.0.0.1")]
+
+    monkeypatch.setattr(dialer.Dialer, "resolve", resolve)
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.2", target.port))
+        address = f"{'http://' if kind == 'http' else ''}db.test:{target.port}"
+        assert (await prober.probe(check(kind, address))).status == "passing"
+
+
+@pytest.mark.parametrize("responds", [True, False])
+async def test_open_udp_port_passes_even_without_a_response(prober: Prober, responds: bool) -> None:
+    with socket.socket(type=socket.SOCK_DGRAM) as server:
+        server.bind(("127.0.0.1", 0))
+        server.setblocking(False)
+        address = f"127.0.0.1:{server.getsockname()[1]}"
+        timeout_ns = 3600 * 10**9 if responds else 50_000_000
+        probe = asyncio.create_task(prober.probe(check("udp", address, timeout_ns=timeout_ns)))
+        _, client = await asyncio.get_running_loop().sock_recvfrom(server, 1)
+        if responds:
+            server.sendto(b"hello", client)
+        assert await probe == ("passing", f"UDP connect {address}: Success")
+
+
+@pytest.mark.parametrize("kind", ["tcp", "http"])
+async def test_certificate_is_verified_against_the_configured_name(
+    prober: Prober, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, kind: str
+) -> None:
+    authority = make_ca()
+    pair = make_certificate(authority, "db", ("db.example",))
+    for name, content in (("ca", authority.cert), ("cert", pair.cert), ("key", pair.key)):
+        (tmp_path / name).write_bytes(content)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(tmp_path / "cert", tmp_path / "key")
+    monkeypatch.setattr(dialer, "trusting_context", partial(trusting_context, str(tmp_path / "ca")))
+    server = await asyncio.start_server(Target().serve, "127.0.0.1", 0, ssl=context)
+    address = (
+        f"{'https://' if kind == 'http' else ''}127.0.0.1:{server.sockets[0].getsockname()[1]}"
+    )
+
+    async def status(**fields: object) -> str:
+        return (await prober.probe(check(kind, address, tcp_use_tls=True, **fields))).status
+
+    assert await status() == "critical"
+    assert await status(tls_server_name="db.example") == "passing"
+    assert await status(tls_skip_verify=True) == "passing"
+    assert await status(tls_server_name="other.example") == "critical"
+    server.close()
