@@ -39,15 +39,13 @@ def read_file_keys(
     """
     found: dict[str, Value] = {}
     ranks: dict[str, int] = {}
-    https: Value = 0
     for key, raw in _flattened(document, "", where):
         place = f"{key} in {where}"
         keys[key] = FileValue(raw, place)
         if key == "acl_datacenter":
             raw = True  # naming an ACL datacenter enables ACLs, regardless of acl.enabled
         elif key == "ports.https":
-            https = convert(SETTINGS["http_port"], raw, place)
-            continue
+            continue  # see apply_listeners
         setting, rank = _BY_KEY.get(key, (None, 0))
         if setting is None:
             _report_unknown(key, raw, place, notices)
@@ -59,13 +57,16 @@ def read_file_keys(
             )
         elif rank >= ranks.get(setting.name, 0):
             found[setting.name], ranks[setting.name] = convert(setting, raw, place), rank
-    _apply_https_port(found, https, where, notices)
     return found
 
 
-def apply_listener_addresses(found: dict[str, Value], keys: dict[str, FileValue]) -> None:
-    """Apply Consul's rules for ``addresses`` to the merged settings of all files."""
+def apply_listeners(
+    found: dict[str, Value], keys: dict[str, FileValue], notices: list[Notice]
+) -> None:
+    """Apply Consul's rules for ``ports.https`` and ``addresses`` to the merged settings of all files."""
     https, http = keys.get("ports.https"), keys.get("addresses.http")
+    if https is not None:
+        _apply_https_port(found, https, notices)
     if https is None or found.get("http_port") != convert(SETTINGS["http_port"], *https):
         keys.pop("addresses.https", None)  # there is no such listener
     elif "addresses.https" in keys:
@@ -96,17 +97,16 @@ def merge_files(found: dict[str, Value], more: Mapping[str, Value]) -> None:
         found[name] = concatenate_unique(found.get(name, ()), value) if adds else value
 
 
-def _apply_https_port(
-    found: dict[str, Value], https: Value, where: str, notices: list[Notice]
-) -> None:
+def _apply_https_port(found: dict[str, Value], https: FileValue, notices: list[Notice]) -> None:
     """Apply ``ports.https``. kvnode has one HTTP port, which takes this value if ``ports.http`` is -1."""
-    if not isinstance(https, int) or https <= 0:
+    port = convert(SETTINGS["http_port"], *https)
+    if not isinstance(port, int) or port <= 0:
         return
     if found.get("http_port") == -1:
-        found["http_port"] = https
-    elif found.get("http_port", SETTINGS["http_port"].default) != https:
+        found["http_port"] = port
+    elif found.get("http_port", SETTINGS["http_port"].default) != port:
         detail = (
-            f"ports.https in {where}: kvnode has one port, --http-port, which serves HTTPS if a "
+            f"{https.place}: kvnode has one port, --http-port, which serves HTTPS if a "
             "certificate is configured"
         )
         notices.append(Notice("member_ignored", detail))

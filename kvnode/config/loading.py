@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from kvnode.config.declaration import Value
 from kvnode.config.definitions import Definition, take_definitions
-from kvnode.config.file_keys import apply_listener_addresses, merge_files, read_file_keys
+from kvnode.config.file_keys import apply_listeners, merge_files, read_file_keys
 from kvnode.config.files import parse_document, read_documents
 from kvnode.config.flags import read_flags
 from kvnode.config.notices import Notice
@@ -81,6 +81,7 @@ def load(argv: Sequence[str], environ: Mapping[str, str]) -> LoadedConfig:
     _check_acl(config, given)
     _check_https_port(config, keys)
     check_protections(keys, config)
+    _report_implied_tls(config, given, keys, notices)
     return LoadedConfig(config, tuple(notices), frozenset(given), tuple(definitions))
 
 
@@ -154,7 +155,7 @@ def _read_files(
     texts += [("-hcl", text) for text in where.hcl]
     for name, text in texts:
         read(parse_document(text.encode(), name, "hcl"), name)
-    apply_listener_addresses(found, keys)
+    apply_listeners(found, keys, notices)
     return found
 
 
@@ -251,6 +252,27 @@ def _check_https_port(config: Config, keys: Mapping[str, FileValue]) -> None:
             f"{https.place}: this port would serve plain HTTP; set --tls-cert-file and --tls-key-file, and "
             "leave --tls-http on"
         )
+
+
+def _report_implied_tls(
+    config: Config, given: Mapping[str, Value], keys: Mapping[str, FileValue], notices: list[Notice]
+) -> None:
+    """Report where the TLS keys of a Consul file close more than they do in Consul."""
+    certificate = next(filter(None, map(keys.get, SETTINGS["tls_cert_file"].consul_json)), None)
+    if certificate is None or not config.tls_cert_file:
+        return
+    https = keys.get("ports.https")
+    has_https = https is not None and convert(SETTINGS["http_port"], *https) not in (0, -1)
+    if config.http_port >= 0 and not has_https and "tls_http" not in given:
+        clients = " --tls-verify-clients=false" if config.tls_verify_clients else ""
+        detail = (
+            f"{certificate.place}: port {config.http_port} serves only HTTPS, whereas Consul serves plain "
+            f"HTTP without ports.https; set --tls-http to confirm this, or --tls-http=false{clients}"
+        )
+        notices.append(Notice("https_implied", detail))
+    if config.tls_verify_clients and "dns_port" not in given:
+        detail = "DNS is off, because HTTP clients need a certificate; set --dns-port to serve it"
+        notices.append(Notice("dns_not_served", detail))
 
 
 def _check_tls(config: Config) -> None:

@@ -6,8 +6,8 @@ import ipaddress
 import os
 import re
 
+from kvnode.config.address_templates import expand_address_templates
 from kvnode.config.declaration import Setting
-from kvnode.config.interfaces import resolve_address_template
 from kvnode.errors import SettingError
 from kvnode.net.addresses import parse_address
 from kvnode.text.decoding import parse_duration_s, trim
@@ -34,8 +34,8 @@ def validate_string(setting: Setting, raw: str, where: str) -> str:
     if setting.form == "whole":
         return raw
     text = trim(raw)
-    if text.startswith("{{") and setting.form in ("host", "hosts", "address"):
-        return resolve_address_template(text, where)
+    if setting.form in ("host", "hosts", "address"):
+        text = expand_address_templates(text, where)
     if setting.form == "path":
         if raw != text and os.path.lexists(raw):
             return raw  # the name of an existing file can end in a space

@@ -8,6 +8,7 @@ from contextlib import suppress
 from math import inf
 from typing import Any
 
+from kvnode.config.address_templates import expand_address_templates
 from kvnode.config.declaration import Setting, Value
 from kvnode.config.string_formats import is_unicode, validate_string
 from kvnode.errors import SettingError
@@ -95,12 +96,12 @@ def _list(setting: Setting, raw: Any, where: str) -> tuple[str, ...]:
     if setting.form in ("pair", "ttl", "header") and isinstance(raw, dict):
         raw = [f"{key}:{value}" if isinstance(value, str) else value for key, value in raw.items()]
     if isinstance(raw, str):
-        parts = _split(setting, raw)
+        parts = _split(setting, raw, where)
     elif isinstance(raw, list | tuple) and all(isinstance(part, str) for part in raw):
         # A template may have joined several addresses into one item. Other lists are already split.
         parts = list(raw)
         if setting.form == "address":
-            parts = [part for text in raw for part in _split(setting, text)]
+            parts = [part for text in raw for part in _split(setting, text, where)]
     else:
         shown = type(raw).__name__ if setting.secret else repr(raw)
         raise SettingError(f"{where}: expected a list of strings, not {shown}")
@@ -109,7 +110,7 @@ def _list(setting: Setting, raw: Any, where: str) -> tuple[str, ...]:
     )
 
 
-def _split(setting: Setting, raw: str) -> list[str]:
+def _split(setting: Setting, raw: str, where: str) -> list[str]:
     """Split a string into list items. Addresses are separated by commas or whitespace."""
     match setting.form:
         case "whole" | "header":
@@ -120,6 +121,7 @@ def _split(setting: Setting, raw: str) -> list[str]:
             parts = trim(raw).split(",")
             parts = parts if all(":" in part for part in parts) else [raw]
         case _:
+            raw = expand_address_templates(raw, where) if setting.form == "address" else raw
             parts = [raw] if _is_cloud_join(raw) else re.split(r"[,\s]", trim(raw))
     return [part for part in parts if part.strip()]
 

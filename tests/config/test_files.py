@@ -211,3 +211,21 @@ def test_typographic_quotes_and_spaces_are_named_in_the_error(
 ) -> None:
     with pytest.raises(SettingError, match=odd):
         read(tmp_path / name, text)
+
+
+@pytest.mark.parametrize(
+    ("more", "events"),
+    [
+        ((), ["https_implied"]),
+        (("-hcl=verify_incoming = true",), ["https_implied", "dns_not_served"]),
+        (("--tls-http=false",), []),
+        (("-hcl=ports { http = -1 }", "-hcl=ports { https = 8501 }"), []),
+    ],
+)
+def test_https_that_consul_would_not_serve_is_reported(
+    more: tuple[str, ...], events: list[str]
+) -> None:
+    tls = '-hcl=tls { defaults { ca_file = "a" cert_file = "c" key_file = "k" } }'
+    loaded = load(["--data-dir=d", tls, *more], {})
+    assert [notice.event for notice in loaded.notices] == events
+    assert loaded.config.http_port > 0

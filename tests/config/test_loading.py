@@ -311,7 +311,7 @@ def test_consul_tls_keys_are_mapped(tmp_path: Path) -> None:
         file.write_text(json.dumps(document))
         loaded = load((*DIR, f"--config-file={file}"), {})
         found = loaded.config
-        assert loaded.notices == ()
+        assert [notice.event for notice in loaded.notices] == ["https_implied", "dns_not_served"]
         assert (found.tls_cert_file, found.tls_key_file, found.tls_ca_file) == ("c", "k", "a")
         assert found.tls_verify_clients
         assert found.peer_secret.startswith("pUqJ")
