@@ -10,10 +10,12 @@ from typing import Final, TypeVar
 
 from kvnode.acl.models import AuthMethod
 from kvnode.auth import jwts, token_review
+from kvnode.auth.cluster_issuer import fetch_any_keys
 from kvnode.auth.fetch import FetchError
 from kvnode.auth.identity import Identity, LoginError
 from kvnode.auth.key_sets import KeySet, KeySets
 from kvnode.auth.method_config import JwtConfig, MethodConfig, load_config
+from kvnode.config import Config
 from kvnode.errors import Overloaded
 from kvnode.gocompat.go_text import quote
 
@@ -51,8 +53,8 @@ class _LoginQueue:
 class Authenticator:
     """The state that the logins of one node share."""
 
-    def __init__(self) -> None:
-        self._key_sets = KeySets()
+    def __init__(self, settings: Config) -> None:
+        self._key_sets = KeySets(partial(fetch_any_keys, settings))
         self._reviews = _LoginQueue(_REVIEWS_MAX)
         self._thread = _LoginQueue(1)
 

@@ -23,6 +23,7 @@ STALE_S: Final = 3600.0
 """While the issuer cannot be reached, its keys are used up to this age."""
 PAUSE_S: Final = 5.0
 """The minimum time between the end of one request to an issuer and the start of the next."""
+DISCOVERY_PATH: Final = "/.well-known/openid-configuration"
 _SOURCES_MAX: Final = 100
 _PUBLIC_PARAMETERS: Final = ("kty", "kid", "alg", "crv", "x", "y", "n", "e")
 """Private and symmetric key material in a JWK is never loaded."""
@@ -54,7 +55,16 @@ async def fetch_keys(source: KeySource) -> KeySet:
         FetchError: A request failed, or a response is malformed.
     """
     url, issuer = await _discover(source) if source.is_issuer else (source.url, None)
-    entries = (await fetch_json(url, source.ca_pem)).get("keys")
+    return await load_keys(await fetch_json(url, source.ca_pem), issuer)
+
+
+async def load_keys(jwks: dict[str, Any], issuer: str | None) -> KeySet:
+    """Load the signing keys of a JWKS.
+
+    Raises:
+        FetchError: The document is malformed or too large.
+    """
+    entries = jwks.get("keys")
     if not isinstance(entries, list):
         raise FetchError("the response is not a JWKS")
     try:
@@ -66,7 +76,7 @@ async def fetch_keys(source: KeySource) -> KeySet:
 
 async def _discover(source: KeySource) -> tuple[str, str]:
     """Return the JWKS URL and the issuer name from the OIDC discovery document."""
-    location = f"{source.url.rstrip('/')}/.well-known/openid-configuration"
+    location = source.url.rstrip("/") + DISCOVERY_PATH
     document = await fetch_json(location, source.ca_pem)
     url, issuer = document.get("jwks_uri"), document.get("issuer")
     if not (isinstance(url, str) and isinstance(issuer, str) and issuer):

@@ -26,12 +26,13 @@ _LEEWAYS_S: Final = {"ClockSkewLeeway": 60.0, "ExpirationLeeway": 150.0, "NotBef
 """The default of each leeway in seconds, as in Consul."""
 _CA_OF_URL: Final = {"JWKSURL": "JWKSCACert", "OIDCDiscoveryURL": "OIDCDiscoveryCACert"}
 _MAPPINGS: Final = ("ClaimMappings", "ListClaimMappings")
+_KUBERNETES_REQUIRED: Final = ("Host", "CACert", "ServiceAccountJWT")
 _FIELDS: Final = {
     "jwt": (
         *("JWTSupportedAlgs", "JWTValidationPubKeys", "BoundAudiences", "BoundIssuer"),
         *(*_CA_OF_URL, *_CA_OF_URL.values(), *_MAPPINGS, *_LEEWAYS_S),
     ),
-    "kubernetes": ("Host", "CACert", "ServiceAccountJWT"),
+    "kubernetes": (*_KUBERNETES_REQUIRED, "BoundAudiences"),
 }
 METHOD_TYPES: Final = tuple(_FIELDS)
 
@@ -60,6 +61,8 @@ class KubernetesConfig(NamedTuple):
     url: str
     ca_pem: str
     reviewer_token: str
+    audiences: tuple[str, ...] = ()
+    """The accepted audiences. If empty, they are the API server's and ``kvnode``."""
 
 
 MethodConfig = JwtConfig | KubernetesConfig
@@ -153,7 +156,7 @@ def _check_url(name: str, url: str) -> None:
 
 
 def _kubernetes_config(fields: Mapping[str, Any]) -> KubernetesConfig:
-    for name in _FIELDS["kubernetes"]:
+    for name in _KUBERNETES_REQUIRED:
         if name not in fields:
             raise ValueError(f"Config.{name} is required")
     host = _string(fields, "Host").strip().rstrip("/")
@@ -161,6 +164,7 @@ def _kubernetes_config(fields: Mapping[str, Any]) -> KubernetesConfig:
         host if "://" in host else f"https://{host}",
         _ca(fields, "CACert"),
         _string(fields, "ServiceAccountJWT").strip(),
+        _strings(fields, "BoundAudiences"),
     )
 
 

@@ -63,8 +63,10 @@ _WRITE: Final = (PRETTY, DC)
 _OF_METHOD: Final = Parameter("authmethod", "Only rules of this auth method.")
 _TOKEN_TTL_MIN_NS: Final = 10**9
 """The minimum ``MaxTokenTTL``. It catches a number of seconds where nanoseconds are expected."""
-_POLICY_BINDING_LEVEL: Final = 2
-"""The feature level of ``BindType: policy``. Earlier releases fail a login that such a rule selects."""
+_EXTENSIONS_LEVEL: Final = 2
+"""The feature level of ``BindType: policy``, and of ``BoundAudiences`` in a Kubernetes method. Earlier
+releases fail a login that uses either.
+"""
 
 
 class _VerifiedLogin(NamedTuple):
@@ -85,7 +87,7 @@ class LoginRoutes:
         self._replica = replica
         self._rows = AclRows(replica)
         self._access = access
-        self._authenticator = Authenticator()
+        self._authenticator = Authenticator(settings)
         self._tokens = TokenWriter(replica)
         self._datacenter = settings.datacenter
 
@@ -228,6 +230,8 @@ class LoginRoutes:
                 raise acl_requests.failed("AuthMethod", error) from error
             except ValueError as error:
                 raise ApiError(500, f"Invalid Auth Method: {error}") from error
+            if kind == "kubernetes" and "boundaudiences" in map(str.lower, config):
+                _require_level("BoundAudiences in a Kubernetes method", self._replica.store.level())
             method = given._replace(type=kind, config=json.dumps(config, sort_keys=True))
             return plan_put(existing, method, method_json)
 
@@ -347,6 +351,14 @@ def _read_method(members: JsonFields, name_in_path: str) -> AuthMethod:
     return method
 
 
+def _require_level(feature: str, level: int) -> None:
+    if level < _EXTENSIONS_LEVEL:
+        raise LevelTooLow(
+            f"{feature} needs kvnode {release_of(_EXTENSIONS_LEVEL)} on all members "
+            "and a finalized upgrade (kvnode operator upgrade status)"
+        )
+
+
 def _check_rule(engine: Engine, rule: BindingRule, level: int) -> None:
     """Reject a binding rule that could never work, or that needs more than the feature level ``level``."""
     if not rule.method:
@@ -360,11 +372,8 @@ def _check_rule(engine: Engine, rule: BindingRule, level: int) -> None:
         raise ApiError(500, f"invalid Binding Rule: Selector is invalid: {error}") from error
     if rule.bind_type not in BIND_TYPES:
         raise ApiError(500, f"Invalid Binding Rule: unknown BindType {quote(rule.bind_type)}")
-    if rule.bind_type == "policy" and level < _POLICY_BINDING_LEVEL:
-        raise LevelTooLow(
-            f'BindType "policy" needs kvnode {release_of(_POLICY_BINDING_LEVEL)} on all members '
-            "and a finalized upgrade (kvnode operator upgrade status)"
-        )
+    if rule.bind_type == "policy":
+        _require_level('BindType "policy"', level)
     if not rule.bind_name:
         raise ApiError(500, "Invalid Binding Rule: no BindName is set")
     if rule.bind_variable and rule.bind_type != TEMPLATED:
