@@ -107,6 +107,12 @@ class Authorizer:
         found = names.find(name) if names is not None else None
         return self._default(resource, access, name) if found is None else found >= access
 
+    def has_rule_for(self, resource: str, access: Access, name: bytes) -> bool:
+        """Like ``allows``, but the default policy does not count."""
+        names = self._names.get(resource)
+        found = names.find(name) if names is not None else None
+        return found is not None and found >= access
+
     def allows_below(self, prefix: bytes, access: Access) -> bool:
         """Whether ``access`` is allowed for every possible key under ``prefix``."""
         names = self._names.get("key")

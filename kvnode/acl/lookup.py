@@ -13,6 +13,7 @@ from typing import Final, TypeVar
 from kvnode.acl.models import (
     KINDS,
     MANAGEMENT_ID,
+    READ_ONLY_ID,
     SECRET,
     AuthMethod,
     BindingRule,
@@ -35,26 +36,39 @@ from kvnode.acl.templates import rules_for
 from kvnode.errors import PermissionDenied
 from kvnode.gocompat.go_text import quote
 from kvnode.store.commands.acl import AclRow, read_acl_row, read_acl_rows
+from kvnode.store.commands.cluster import read_level
 from kvnode.store.engine import RowSource
 
 D = TypeVar("D", Token, Policy, Role, AuthMethod, BindingRule)
 N = TypeVar("N", Policy, Role)
 
+
+def _rules_for_everything(access: str) -> str:
+    return "".join(
+        [
+            f'{resource}_prefix "" {{\n\tpolicy = "{access}"\n'
+            + (f'\tintentions = "{access}"\n' if resource == "service" else "")
+            + "}\n"
+            for resource in NAMED
+        ]
+        + [f'{resource} = "{access}"\n' for resource in UNNAMED]
+    )
+
+
 MANAGEMENT: Final = Policy(
     MANAGEMENT_ID,
     "global-management",
     "Builtin Policy that grants unlimited access",
-    "".join(
-        [
-            f'{resource}_prefix "" {{\n\tpolicy = "write"\n'
-            + ('\tintentions = "write"\n' if resource == "service" else "")
-            + "}\n"
-            for resource in NAMED
-        ]
-        + [f'{resource} = "write"\n' for resource in UNNAMED]
-    ),
+    _rules_for_everything("write"),
 )
-"""The built-in management policy, which is not stored."""
+READ_ONLY: Final = Policy(
+    READ_ONLY_ID,
+    "builtin/global-read-only",
+    "Builtin Policy that grants unlimited read-only access to all components",
+    _rules_for_everything("read"),
+)
+_READ_ONLY_LEVEL: Final = 2
+"""The feature level from which ``READ_ONLY`` exists. Earlier releases ignore a link to it."""
 _DISCOVERY_RULES: Final = (
     Rule("node", "", True, Access.READ),
     Rule("service", "", True, Access.READ),
@@ -166,9 +180,21 @@ def find(source: RowSource, kind: type[D], row_id: str) -> D | None:
     return None if row is None else from_row(kind, row)
 
 
+def built_in_policies(source: RowSource) -> list[Policy]:
+    """Return the policies that exist without a row. A restore from Consul stores its read-only policy."""
+    is_stored = read_acl_row(source.get, KINDS[Policy], READ_ONLY_ID) is not None
+    if is_stored or read_level(source.get) < _READ_ONLY_LEVEL:
+        return [MANAGEMENT]
+    return [MANAGEMENT, READ_ONLY]
+
+
 def find_policy(source: RowSource, policy_id: str) -> Policy | None:
-    """Return a policy by ID, including the built-in one."""
-    return MANAGEMENT if policy_id == MANAGEMENT_ID else find(source, Policy, policy_id)
+    """Return a policy by ID, including the built-in ones."""
+    if policy_id == MANAGEMENT_ID:
+        return MANAGEMENT
+    if policy_id == READ_ONLY_ID and READ_ONLY in built_in_policies(source):
+        return READ_ONLY
+    return find(source, Policy, policy_id)
 
 
 def find_all(source: RowSource, kind: type[D], since: str = "") -> Iterator[D]:
@@ -178,9 +204,10 @@ def find_all(source: RowSource, kind: type[D], since: str = "") -> Iterator[D]:
 
 
 def find_named(source: RowSource, kind: type[N], name: str) -> N | None:
-    """Return the policy or role with a name, including the built-in policy. This scans all of them."""
-    if name == MANAGEMENT.name and isinstance(MANAGEMENT, kind):
-        return MANAGEMENT
+    """Return the policy or role with a name, including the built-in policies. This scans all of them."""
+    for policy in built_in_policies(source):
+        if policy.name == name and isinstance(policy, kind):
+            return policy
     needle = json.dumps(name).encode()  # only rows that contain the name are decoded
     for row in read_acl_rows(source, KINDS[kind]):
         if needle in row.document and (found := from_row(kind, row)).name == name:
@@ -205,7 +232,8 @@ class NameIndex:
 
     @cached_property
     def _ids(self) -> dict[str, str]:
-        ids = {MANAGEMENT.name: MANAGEMENT_ID} if self._kind is Policy else {}
+        built_in = built_in_policies(self._source) if self._kind is Policy else []
+        ids = {policy.name: policy.row_id for policy in built_in}
         for row in read_acl_rows(self._source, KINDS[self._kind]):
             if match := _NAME.search(row.document):  # avoids decoding the rules
                 ids.setdefault(json.loads(match[1]), row.row_id)

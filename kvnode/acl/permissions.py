@@ -13,7 +13,7 @@ from kvnode.errors import PermissionDenied
 from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.commands.acl import AclWrite
 from kvnode.store.commands.base import Command
-from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
+from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck, missing_service_message
 from kvnode.store.commands.catalog_txn import as_deregister, as_register, find_record
 from kvnode.store.commands.cluster import AutopilotSet, EventFire
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
@@ -22,7 +22,7 @@ from kvnode.store.commands.sessions import KvLock, KvPut, KvUnlock, SessionCreat
 from kvnode.store.commands.txn import WRITING_VERBS, Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import Check, Node, Record, Service, fold, service_key
 from kvnode.store.readable import ReadableStore
-from kvnode.store.results import TxnOutcome
+from kvnode.store.results import RefusalReason, Refused, TxnOutcome
 
 
 class Permission(NamedTuple):
@@ -33,10 +33,21 @@ class Permission(NamedTuple):
     name: bytes = b""
     below: bool = False
     """Require the access for every key that starts with ``name``."""
+    alternative: tuple[str, bytes] | None = None
+    """The type and name of another resource. A rule that grants the same access to it is enough too."""
+
+    def as_granted(self, authorizer: Authorizer) -> Permission:
+        """Return the alternative if a rule grants it, and otherwise this permission."""
+        other = self.alternative
+        if other is not None and authorizer.has_rule_for(other[0], self.access, other[1]):
+            return Permission(other[0], self.access, other[1])
+        return self
 
     def is_met(self, authorizer: Authorizer) -> bool:
         """Whether the rules grant this permission. ``list`` is required only under the key-list policy."""
         if self.access is Access.LIST and not authorizer.requires_list:
+            return True
+        if self.alternative is not None and self.as_granted(authorizer).alternative is None:
             return True
         if self.below:
             return authorizer.allows_below(self.name, self.access)
@@ -151,19 +162,20 @@ def _of_check(catalog: CatalogReader, check: Check) -> Permission:
 
 
 def _deregister(command: Deregister, store: ReadableStore) -> Iterator[Permission]:
+    """Require write on the service or on its node, which allows removing the whole node anyway."""
     catalog = CatalogReader(store.engine)
-    if command.service_id:
-        service = catalog.service(command.node, command.service_id)
-        if service is not None:
-            yield Permission("service", Access.WRITE, service.name.encode())
-            return
-    elif command.check_id:
-        check = catalog.check(command.node, command.check_id)
-        if check is not None:
-            yield _of_check(catalog, check)
-            return
     node = catalog.node(command.node)
-    yield _of_node(command.node if node is None else node.name)
+    of_node = _of_node(command.node if node is None else node.name)
+    service_id = command.service_id
+    if not service_id and command.check_id:
+        check = catalog.check(command.node, command.check_id)
+        service_id = "" if check is None else check.service_id
+    service = catalog.service(command.node, service_id) if service_id else None
+    if service is None:
+        yield of_node
+    else:
+        name = service.name.encode()
+        yield Permission("service", Access.WRITE, name, alternative=("node", of_node.name))
 
 
 def _update_check(command: UpdateCheck, store: ReadableStore) -> Iterator[Permission]:
@@ -201,22 +213,27 @@ def depends_on_records(command: Command, store: ReadableStore) -> bool:
     return isinstance(command, (Register, Deregister, UpdateCheck))
 
 
-def result_if_absent(authorizer: Authorizer, command: Command, store: ReadableStore) -> bool | None:
-    """Return the result of deregistering or updating a service or check that does not exist.
+def result_if_absent(
+    authorizer: Authorizer, command: Command, store: ReadableStore
+) -> bool | Refused | None:
+    """Return the result of a command for a service or check that does not exist.
 
     Proposing such a command needs ``node:write``, because the ID could be registered before it is applied. A
     token that manages services gets the result without a log entry instead, so that an application learns
     that its registration is gone. Returns None in every other case.
     """
-    if not isinstance(command, (Deregister, UpdateCheck)):
+    if not authorizer.allows_any("service", Access.WRITE):
         return None
     catalog = CatalogReader(store.engine)
     if isinstance(command, Deregister) and command.service_id:
-        is_absent = catalog.service(command.node, command.service_id) is None
-    else:
-        is_absent = bool(command.check_id) and not catalog.check(command.node, command.check_id)
-    if is_absent and authorizer.allows_any("service", Access.WRITE):
-        return isinstance(command, Deregister)
+        return True if catalog.service(command.node, command.service_id) is None else None
+    if isinstance(command, (Deregister, UpdateCheck)):
+        is_absent = command.check_id and catalog.check(command.node, command.check_id) is None
+        return isinstance(command, Deregister) if is_absent else None
+    if isinstance(command, Register) and command.record is None and command.service is None:
+        for check in command.checks:
+            if check.service_id and catalog.service(command.node, check.service_id) is None:
+                return Refused(RefusalReason.REGISTRY, key=missing_service_message(check).encode())
     return None
 
 

@@ -61,6 +61,7 @@ from kvnode.http.context import HttpContext, HttpSettings
 from kvnode.http.server.server import HttpServer
 from kvnode.kubernetes import ApiServer
 from kvnode.net.addresses import Address
+from kvnode.net.api_error import ApiError
 from kvnode.ports import Hello
 from kvnode.process.build_info import is_compiled
 from kvnode.process.logs import Logs
@@ -105,7 +106,7 @@ class Agent:
         self._security: Security | None = None
         self._http: HttpServer | None = None
         self._dns_addresses: list[Address] = []
-        self._reloads: set[asyncio.Task[None]] = set()
+        self._reloads: set[asyncio.Task[list[str]]] = set()
         """The running reload tasks. The event loop keeps only weak references to tasks."""
 
     async def run(self) -> int:  # noqa: PLR0915  # linear wiring of the components
@@ -258,7 +259,7 @@ class Agent:
                     pod_addresses=self._discovery.lookup,
                     notes=lambda: self._notes() | gaps.notes(),
                     dns_addresses=lambda: self._dns_addresses,
-                    reload=self._reload,
+                    reload=self._reload_or_raise,
                     leave=self._leave,
                     follow_log=self._logs.follow,
                     changed_at=times.find,
@@ -419,22 +420,33 @@ class Agent:
         self._reloads.add(task)
         task.add_done_callback(self._reloads.discard)
 
-    async def _reload(self) -> None:
-        """Reload the log level, the log file, certificates, secrets, services and checks."""
+    async def _reload_or_raise(self) -> None:
+        if problems := await self._reload():
+            raise ApiError(500, "\n".join(problems))
+
+    async def _reload(self) -> list[str]:
+        """Reload the log level, the log file, certificates, secrets, services and checks.
+
+        Returns:
+            A message for each part that did not take effect.
+        """
         try:
             loaded = self._reload_config()
         except SettingError as error:
             _LOG.error("reload_refused", error=str(error))
-            return
+            return [f"the configuration was not reloaded: {error}"]
         problem = self._logs.reopen()
         self._logs.set_level(loaded.config.log_level)
         if self._http is not None:
             self._http.reload_tokens(loaded.config)
         if self._security is not None:
             await self._security.poll(again=True)
+        problems = [problem] if problem else []
         if self._services is not None:
             self._services.change(loaded.definitions)
+            problems += await self._services.wait(self._config.request_timeout_s)
         _LOG.info("settings_reloaded", log_level=loaded.config.log_level, problem=problem)
+        return problems
 
     async def _leave(self) -> None:
         """Leave the cluster permanently, then stop. A single-node cluster only stops."""

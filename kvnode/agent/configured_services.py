@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -23,7 +24,7 @@ from kvnode.disk.files import OsFileSystem
 from kvnode.errors import BadRequest, KvnodeError, LevelTooLow
 from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import ReplicaFacade
-from kvnode.replica.futures import wait_for
+from kvnode.replica.futures import catch_up, wait_for
 from kvnode.store.commands.base import check_command
 from kvnode.store.commands.catalog import Deregister, Register
 from kvnode.store.encoding.catalog import fold
@@ -58,29 +59,51 @@ class ConfiguredServices:
         self._changed = asyncio.Event()
         self._invalid: set[Named] = set()
         """The definitions that are invalid."""
+        self._attempted = asyncio.Event()
+        """Set when the first attempt to apply the current definitions has ended."""
+        self._rejections: list[str] = []
+        self._delay = ""
+        """The error that ended the last attempt, or empty if it was completed."""
 
     def change(self, definitions: Sequence[Definition]) -> None:
         """Apply new definitions after a reload."""
         self._definitions = definitions
+        self._attempted.clear()
         self._changed.set()
+
+    async def wait(self, timeout_s: float) -> list[str]:
+        """Wait until this node's catalog reflects the definitions. Return the reasons why it does not."""
+        try:
+            async with asyncio.timeout(timeout_s):
+                await self._attempted.wait()
+        except TimeoutError:
+            delay = f"the cluster did not respond within {timeout_s:g} s"
+        else:
+            delay = self._delay
+        pending = f"services and checks are not registered yet, and the node keeps trying: {delay}"
+        return [*self._rejections, pending] if delay else list(self._rejections)
 
     async def run(self) -> None:
         """Synchronize the catalog now and after each reload, until cancelled."""
         while True:
             self._changed.clear()
+            self._rejections.clear()
             waiting = list(self._valid_definitions())
             named = {name for _, command in waiting for name in _registration_ids(command)}
-            problem = ""
             while not self._changed.is_set():
+                delay = ""
                 try:
                     await self._apply(waiting, named)
-                    break
                 except KvnodeError as error:
-                    if str(error) != problem:
-                        problem = str(error)
-                        _LOG.info("configured_services_delayed", reason=problem)
-                    await asyncio.sleep(RETRY_S)
-            await self._changed.wait()
+                    delay = str(error) or type(error).__name__
+                    if delay != self._delay:
+                        _LOG.info("configured_services_delayed", reason=delay)
+                self._delay = delay
+                if not self._changed.is_set():
+                    self._attempted.set()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(RETRY_S if delay else None):
+                        await self._changed.wait()
 
     async def _apply(self, waiting: list[tuple[Definition, Register]], named: set[Named]) -> None:
         """Register the pending definitions, and deregister those that are no longer configured.
@@ -109,13 +132,13 @@ class ConfiguredServices:
                 level_error = error
                 continue
             except BadRequest as error:  # it exceeds a limit, so a retry would fail too
-                _warn(definition, str(error))
+                self._reject(definition, str(error))
                 waiting.remove(pending)
                 continue
             if isinstance(result.value, Refused):
                 if level_error is not None:  # it may be a check of a service that is still pending
                     continue
-                _warn(definition, result.value.key.decode("utf-8", "replace"))
+                self._reject(definition, result.value.key.decode("utf-8", "replace"))
             waiting.remove(pending)
         obsolete = {name for name in before - named if not self._is_invalid(*name)}
         for kind, row_id in sorted(obsolete):
@@ -126,6 +149,7 @@ class ConfiguredServices:
             )
             await wait_for(partial(self._replica.write, removal))
         await asyncio.to_thread(self._write_configured_ids, named | before - obsolete)
+        await catch_up(self._replica)  # a follower can apply a write after its acknowledgement
         if level_error is not None:
             raise level_error
 
@@ -158,11 +182,17 @@ class ConfiguredServices:
                 check_command(command)
             except (ApiError, BadRequest, TypeError, ValueError) as error:
                 no_scripts = "script checks are not implemented"
-                _warn(definition, no_scripts if str(error) == NO_SCRIPTS else str(error))
+                self._reject(definition, no_scripts if str(error) == NO_SCRIPTS else str(error))
                 self._invalid.add((definition.kind, _folded(str(_name_of(definition)))))
             else:
                 # Restarting the node does not change the service's health.
                 yield definition, command._replace(keep_status=True)
+
+    def _reject(self, definition: Definition, reason: str) -> None:
+        """Report a definition that was not registered. The node keeps running, because it holds data."""
+        kind, name, file = definition.kind, _name_of(definition), definition.where
+        _LOG.warning(f"{kind}_not_registered", name=name, file=file, reason=reason)
+        self._rejections.append(f"the {kind} {name} in {file} was not registered: {reason}")
 
     def _read_configured_ids(self) -> set[Named]:
         path = f"{self._directory}/{FILE}"
@@ -189,14 +219,6 @@ def _registration_ids(command: Register) -> Iterator[Named]:
 
 def _folded(name: str) -> str:
     return fold(name).decode("utf-8", "surrogateescape")
-
-
-def _warn(definition: Definition, reason: str) -> None:
-    """Log a definition that was not registered. The node keeps running, because it holds cluster data."""
-    name = _name_of(definition)
-    _LOG.warning(
-        f"{definition.kind}_not_registered", name=name, file=definition.where, reason=reason
-    )
 
 
 def _name_of(definition: Definition) -> Any:

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
-from kvnode.acl.lookup import NameIndex
+from kvnode.acl.lookup import READ_ONLY, NameIndex
 from kvnode.acl.models import BIND_TYPES, TEMPLATED, BindingRule, Grants, Policy, Role
 from kvnode.acl.templates import is_identity_name, template_variable
 from kvnode.auth.identity import LoginError
@@ -87,7 +87,9 @@ def _bind(rule: BindingRule, variables: Mapping[str, str]) -> Binding:
         return Binding(TEMPLATED, rule.bind_name, template_variable(rule.bind_name, variable))
     is_link = rule.bind_type in ("role", "policy")
     name = _interpolate(rule.bind_name, variables, lower=not is_link)
-    if not (_is_link_name(name) if is_link else is_identity_name(name)):
+    # Only the rule itself can name the built-in policy: a claim must not select it.
+    is_built_in = (rule.bind_type, rule.bind_name) == ("policy", READ_ONLY.name)
+    if not (is_built_in or (_is_link_name(name) if is_link else is_identity_name(name))):
         problem = f"computed {quote(rule.bind_type)} bind name for bind target is invalid"
         raise ValueError(f"{problem}: {quote(name[:300])}")
     return Binding(rule.bind_type, name)

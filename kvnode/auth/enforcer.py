@@ -157,8 +157,10 @@ class AccessControl:
         """Return the store, filtered by the ACLs of the DNS token or else the default token."""
         return self.store(self.agent_tokens.secrets[DNS])
 
-    def check(self, caller: Caller, needs: Iterable[Permission]) -> None:
-        """Authorize the permissions that a route declares, and write them to the audit log.
+    def check(
+        self, caller: Caller, needs: Iterable[Permission], *, is_audited: bool = True
+    ) -> None:
+        """Authorize the permissions that a route declares, and log them if ``is_audited``.
 
         Raises:
             PermissionDenied: A permission is missing.
@@ -167,7 +169,7 @@ class AccessControl:
         for permission in needs:  # one at a time: a route may parse the body to find the next one
             permission.require(self._find(caller.secret).authorizer)
             required.append(permission)
-        if required:
+        if required and is_audited:
             self.audit.granted(caller, self._find(caller.secret).token.row_id, required)
 
     def allows(self, secret: str, need: Permission) -> bool:
@@ -206,7 +208,8 @@ class AccessControl:
             for permission in used:
                 permission.require(found.authorizer)
         if self.audit.logs_all_writes:
-            self.audit.granted(caller, found.token.row_id, used)
+            granted = [permission.as_granted(found.authorizer) for permission in used]
+            self.audit.granted(caller, found.token.row_id, granted)
         if idempotent is not None:
             inner = idempotent._replace(command=inner, scope=found.scope if is_scoped else b"")
         # Without ACL rows nothing can have changed, and a cluster at level 0 does not know ``Permitted``.

@@ -15,7 +15,7 @@ from typing import Any, Final
 from kvnode import limits
 from kvnode.catalog import field_rules as known
 from kvnode.catalog.field_rules import FieldChecker
-from kvnode.catalog.validation import validate
+from kvnode.catalog.validation import WEIGHT_MAX, effective_weights, validate
 from kvnode.gocompat.go_json import JsonFields, load
 from kvnode.gocompat.go_text import parse_duration_ns
 from kvnode.net.api_error import ApiError
@@ -279,7 +279,7 @@ def _check_weights(service: Service) -> None:
         raise ApiError(400, "Invalid Weights: Passing must be greater than 0")
     if warning < 0:
         raise ApiError(400, "Invalid Weights: Warning must be greater or equal than 0")
-    if max(passing, warning) > 65535:
+    if max(passing, warning) > WEIGHT_MAX:
         raise ApiError(400, "Invalid Weights: DNS Weight must be between 0 and 65535")
 
 
@@ -347,7 +347,8 @@ def _catalog_service(fields: FieldChecker, members: JsonFields, node: str) -> Se
         return None
     inner = _object_fields(fields, value, known.CATALOG_SERVICE, ".Service")
     name = inner.text("Service")
-    return _service(fields, inner, node, inner.text("ID") or name, name)
+    service = _service(fields, inner, node, inner.text("ID") or name, name)
+    return service._replace(weights=effective_weights(service))
 
 
 def _check_catalog_service(service: Service) -> None:
@@ -412,9 +413,7 @@ def txn_record(fields: FieldChecker, kind: str, operation: JsonFields) -> tuple[
         parsed = _object_fields(fields, value, known.CATALOG_SERVICE, ".Service")
         name = parsed.text("Service")
         service = _service(fields, parsed, node, parsed.text("ID"), name)
-        if service.weights == (0, 0):
-            service = service._replace(weights=(1, 1))
-        return service, parsed.uint("ModifyIndex")
+        return service._replace(weights=effective_weights(service)), parsed.uint("ModifyIndex")
     parsed = _object_fields(fields, value, known.CATALOG_CHECK, ".Check")
     check = _catalog_check(fields, parsed, Node("", "", ""))._replace(type="")  # as in Consul
     return check, parsed.uint("ModifyIndex")

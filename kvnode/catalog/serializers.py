@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
+from kvnode.catalog.validation import effective_weights
 from kvnode.gocompat.go_text import format_duration
 from kvnode.store.catalog_reads import Instance
 from kvnode.store.encoding.catalog import Check, CheckDefinition, Node, Pairs, Service
@@ -69,7 +70,8 @@ def _tagged(member: str, service: Service) -> Json:
 
 
 def _weights(service: Service) -> Json:
-    return {"Passing": service.weights[0], "Warning": service.weights[1]}
+    passing, warning = effective_weights(service)
+    return {"Passing": passing, "Warning": warning}
 
 
 def service_json(service: Service) -> Json:

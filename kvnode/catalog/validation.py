@@ -15,6 +15,17 @@ NODE_MAINTENANCE: Final = "_node_maintenance"
 """The ID of the check that puts a node into maintenance mode."""
 SERVICE_MAINTENANCE: Final = "_service_maintenance:"
 """The prefix of the ID of the check that puts a service into maintenance mode. The service ID follows."""
+WEIGHT_MAX: Final = 65535
+"""The largest weight that fits into an SRV record."""
+
+
+def effective_weights(service: Service) -> tuple[int, int]:
+    """Return a service's weights, or the defaults if they are invalid, as Consul's catalog does.
+
+    Go clients send 0 and 0 for weights that are not set, and earlier releases stored that.
+    """
+    passing, warning = service.weights
+    return service.weights if 1 <= passing <= WEIGHT_MAX and 0 <= warning <= WEIGHT_MAX else (1, 1)
 
 
 def validate(record: Record) -> None:

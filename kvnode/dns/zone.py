@@ -11,6 +11,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final, NamedTuple
 
 from kvnode.catalog.prepared_queries import PreparedQuery
+from kvnode.catalog.validation import effective_weights
 from kvnode.dns import wire
 from kvnode.dns.catalog import CatalogCache, HealthyInstances
 from kvnode.dns.settings import DnsSettings
@@ -493,7 +494,7 @@ def _weight(instance: Instance) -> int:
     states = {check.status for check in instance.checks}
     if not states <= {PASSING, WARNING}:
         return 1
-    return instance.service.weights[WARNING in states]
+    return effective_weights(instance.service)[WARNING in states]
 
 
 def _address_of(text: str) -> str:

@@ -116,10 +116,10 @@ class HttpContext:
     dns_addresses: Callable[[], Sequence[Address]] = tuple
     """Returns the IP addresses and the port on which the DNS server listens, if it runs."""
     reload: Callable[[], Awaitable[None]] | None = None
-    """Implements ``PUT /v1/agent/reload``. If None, the route returns an error."""
-    follow_log: Callable[[str, bool], AsyncGenerator[bytes, None]] | None = None
-    """Streams new log lines, one per chunk, given the lowest level (``trace`` … ``error``) and whether
-    to use JSON. If None, the monitor route returns an error.
+    """Implements ``PUT /v1/agent/reload``, and may raise ``ApiError``. If None, the route fails."""
+    follow_log: Callable[[str, bool, bool], AsyncGenerator[bytes, None]] | None = None
+    """Streams new log lines, given the lowest level (``trace`` … ``error``), whether to use JSON, and
+    whether to include the audit log. If None, the monitor route returns an error.
     """
     leave: Callable[[], Awaitable[None]] | None = None
     """Implements ``PUT /v1/agent/leave``. It returns as soon as the node has begun to leave."""

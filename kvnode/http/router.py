@@ -15,7 +15,7 @@ from kvnode.http.conditions import ineffective_condition
 from kvnode.http.messages import VARY, Response, own_text, text
 from kvnode.http.operations import Operation, Request
 from kvnode.http.parameters import Parameter
-from kvnode.http.paths import redirect, resolve
+from kvnode.http.paths import redirect, resolve, unquote
 from kvnode.store.readable import ReadableStore
 
 Handler = Callable[[Request], Operation | Response | Coroutine[Any, Any, Response | Stream]]
@@ -52,6 +52,8 @@ class Route(NamedTuple):
     """The summary in ``/openapi.json`` and the manual. The default is the handler docstring's first
     line.
     """
+    is_verbatim: bool = False
+    """True if the rest of the path is an ID or a name that is not normalized, such as ``a://b``."""
 
     @property
     def v1(self) -> bool:
@@ -97,6 +99,8 @@ class Router:
     ) -> RouteMatch | tuple[str, Response]:
         """Return the matching route, or a metrics label and the response if no handler is needed."""
         path = resolve(method, raw_path, raw_query)
+        if isinstance(path, Response) and path.status in {301, 307}:
+            path = self._verbatim_path(method, raw_path) or path
         if isinstance(path, Response):
             return "redirect" if path.status in {301, 307} else "bad_path", path
         methods = self._lookup(path)
@@ -122,6 +126,19 @@ class Router:
         if not path.startswith(("/v1/", "/kv/")):
             return ""
         return ineffective_condition(method, raw_query, self._declared[method, path])
+
+    def _verbatim_path(self, method: str, raw_path: bytes) -> bytes | None:
+        """Return the decoded path if its route takes a name that normalizing would change.
+
+        A read whose name begins with an unescaped slash is redirected as in Consul, because that is
+        usually a doubled separator. A write is not, because it would change another entry.
+        """
+        path = unquote(raw_path) or b""
+        route = (self._lookup(path) or {}).get(method)
+        if route is None or not route.is_verbatim:
+            return None
+        is_doubled = raw_path.startswith(route.path.encode() + b"/")
+        return None if is_doubled and method == "GET" else path
 
     def _lookup(self, path: bytes) -> dict[str, Route] | None:
         found = self._paths.get(path)

@@ -163,9 +163,9 @@ class Runner:
         """Return the store, filtered by the current ACLs of a token."""
         return self._replica.store if self._access is None else self._access.store(secret)
 
-    async def authorize(self, route: Route, request: Request) -> None:
+    async def authorize(self, route: Route, request: Request, *, is_audited: bool = True) -> None:
         """Check that the caller has the permissions that a route declares in addition to those for its
-        data.
+        data. A preliminary check turns ``is_audited`` off, so that the request is logged as granted once.
 
         Raises:
             PermissionDenied: A permission is missing, or the route has no ``needs``.
@@ -191,11 +191,15 @@ class Runner:
         ):  # the leader performs it without checking the token again
             await wait_for(partial(self._replica.read, Consistency.CONSISTENT))
         try:
-            access.check(request.caller, route.needs(request, self._replica.store))
+            access.check(
+                request.caller, route.needs(request, self._replica.store), is_audited=is_audited
+            )
         except PermissionDenied:  # this node's ACLs may be out of date
             await wait_for(partial(self._replica.read, Consistency.CONSISTENT))
             try:
-                access.check(request.caller, route.needs(request, self._replica.store))
+                access.check(
+                    request.caller, route.needs(request, self._replica.store), is_audited=is_audited
+                )
             except PermissionDenied as denied:
                 access.refused(request.caller, denied)
                 raise

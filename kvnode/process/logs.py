@@ -61,12 +61,13 @@ class _Tee:
 class LogFollower:
     """A client that streams the log. If it reads too slowly, lines are dropped and it gets their count."""
 
-    __slots__ = ("_has_lines", "_lines", "_loop", "as_json", "level", "missed")
+    __slots__ = ("_has_lines", "_lines", "_loop", "as_json", "level", "missed", "with_audit")
 
-    def __init__(self, level: int, *, as_json: bool) -> None:
+    def __init__(self, level: int, *, as_json: bool, with_audit: bool = True) -> None:
         """Follow events at ``level`` or above. Must be called on the event loop that reads the lines."""
         self.level = level
         self.as_json = as_json
+        self.with_audit = with_audit
         self.missed = 0
         self._lines: deque[bytes] = deque()
         self._has_lines = asyncio.Event()
@@ -178,14 +179,17 @@ class Logs:
             return f"{self._path}: {error.strerror}"
         return ""
 
-    async def follow(self, level: str, as_json: bool) -> AsyncGenerator[bytes, None]:
+    async def follow(
+        self, level: str, as_json: bool, with_audit: bool = True
+    ) -> AsyncGenerator[bytes, None]:
         """Yield new log lines, one or more at a time, until the generator is closed.
 
         Args:
             level: The minimum level, independent of the log's own level.
             as_json: Whether each line is a JSON object instead of human-readable text.
+            with_audit: Whether to include the audit log (``access_*``), which names keys and identities.
         """
-        follower = LogFollower(_LEVELS[level], as_json=as_json)
+        follower = LogFollower(_LEVELS[level], as_json=as_json, with_audit=with_audit)
         self._followers.append(follower)
         self._configure()
         try:
@@ -217,8 +221,9 @@ class Logs:
         return record.levelno >= self._level
 
     def _show(self, number: int, event: MutableMapping[str, Any]) -> None:
+        is_audit = str(event.get("event")).startswith("access_")
         for follower in list(self._followers):
-            if number >= follower.level:
+            if number >= follower.level and (follower.with_audit or not is_audit):
                 follower.put(_line(event, as_json=follower.as_json))
 
     def close(self) -> None:

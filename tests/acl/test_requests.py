@@ -48,7 +48,7 @@ async def test_invalid_field_is_rejected_by_name_and_nothing_is_written(ruled):
         ("token", {"ExpirationTTL": 10**400}, "decoding failed"),
         ("token", {"ExpirationTTL": 300, "ExpirationTime": soon}, "cannot both be set"),
         ("token", {"ExpirationTime": "0001-02-01T00:00:00Z"}, "before CreateTime"),
-        ("token", {"ExpirationTime": "9999-12-31T23:59:59-23:00"}, "more than 24h"),
+        ("token", {"ExpirationTime": "9999-12-31T23:59:59-23:00"}, "more than 2562047h"),
         ("token", {"ExpirationTime": "2030-01-01"}, "no time zone"),
         (f"token/{token}", {"ExpirationTTL": "1h"}, "Cannot change expiration time"),
         (f"token/{token}", {"ExpirationTime": soon}, "Cannot change expiration time"),

@@ -152,3 +152,21 @@ async def test_definition_with_a_value_that_json_lacks_is_skipped(replica, tmp_p
         while not found(replica)[0] - {"consul"}:  # noqa: ASYNC110
             await asyncio.sleep(0.005)
     assert found(replica)[0] - {"consul"} == {"good"}
+
+
+async def test_reload_waits_for_the_registrations_and_reports_failures(
+    replica: FakeReplica, tmp_path: Path
+) -> None:
+    services = ConfiguredServices(replica, NODE, str(tmp_path), ())
+    async with background(services.run(), "services"):
+        services.change(read(HCL, tmp_path))
+        rejected = await services.wait(10)
+        assert found(replica) == (IDS, CHECKS)
+        assert sorted(message.split()[2] for message in rejected) == ["lost", "meshed", "scripted"]
+        replica.write_error = NoLeader("no leader", took_effect="no")
+        services.change(())
+        assert "keeps trying" in (await services.wait(10))[0]
+        replica.write_error = None
+        services.change(())
+        assert await services.wait(10) == []
+        assert found(replica) == (set(), set())

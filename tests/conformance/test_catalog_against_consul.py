@@ -46,6 +46,11 @@ class RegistrySide(Side):
             text = INDEX.sub(lambda match: b"%b %d" % (match[1], self.rename(int(match[2]))), text)
         if response.status >= 400:  # Consul reports index 1 and no known leader
             headers = {n: v for n, v in headers.items() if not n.startswith("x-consul-")}
+        # Consul's index stays behind when a node is removed or its metadata changes, so that a blocking
+        # query misses the change.
+        is_missing = text in (b"null", b'{"Node":null,"Services":null}')
+        if is_missing or target.startswith("/v1/health/state/critical?node-meta"):
+            headers.pop("x-consul-index", None)
         if "x-consul-index" in headers:
             headers["x-consul-index"] = str(self.rename(int(headers["x-consul-index"])))
         return response, (response.status, headers, text)

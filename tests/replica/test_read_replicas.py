@@ -9,6 +9,8 @@ import pytest
 from kvnode.errors import MembershipRefused
 from kvnode.raft.types import Member, Membership, NodeId
 from kvnode.replica.facade import Consistency
+from kvnode.store.commands.catalog import Register
+from kvnode.store.encoding.catalog import Service
 from tests.replica.harness import Cluster, Completion, Machine
 
 
@@ -246,3 +248,17 @@ def test_membership_without_read_replicas_encodes_as_in_older_versions() -> None
     assert Membership.decode(with_reader.encode()) == with_reader
     assert with_reader.with_voter(NodeId("b")).read_replicas == frozenset()
     assert with_reader.without(NodeId("b")).read_replicas == frozenset()
+
+
+def test_read_replica_is_not_an_instance_of_the_service_consul(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("kvnode.replica.clocks.registrar.SWEEP_ROUNDS", 8)
+    cluster, leader, reader = start()
+    name, catalog = reader.replica.status().name, leader.replica.store.catalog
+    cluster.until(lambda: catalog().node(name))
+    assert catalog().service(name, "consul") is None
+    as_released = Register(name, service=Service(name, "consul", "consul"))
+    leader.replica.write(as_released, lambda *_: None)
+    cluster.until(lambda: catalog().service(name, "consul"))
+    cluster.until(lambda: catalog().service(name, "consul") is None)

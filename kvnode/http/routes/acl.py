@@ -20,7 +20,15 @@ from typing import Any, Final
 
 from kvnode import limits
 from kvnode.acl import sizes
-from kvnode.acl.lookup import MANAGEMENT, find, find_all, find_named, find_policy
+from kvnode.acl.lookup import (
+    MANAGEMENT,
+    READ_ONLY,
+    built_in_policies,
+    find,
+    find_all,
+    find_named,
+    find_policy,
+)
 from kvnode.acl.models import (
     ANONYMOUS_ID,
     BOOTSTRAP,
@@ -68,6 +76,7 @@ from kvnode.store.engine import Engine
 from kvnode.store.view import View
 
 _NO_POLICY: Final = "Requested policy does not exist: ACL not found"
+_BUILT_IN_NAMES: Final = {policy.row_id: policy.name for policy in (MANAGEMENT, READ_ONLY)}
 _WRITE: Final = (PRETTY, DC)
 _TOKEN_FILTERS: Final = (
     Parameter("policy", "Only tokens that link the policy with this ID."),
@@ -349,7 +358,7 @@ class AclRoutes:
             "policies",
             lambda view: (
                 policy_json(policy, rules=False)
-                for policy in chain([MANAGEMENT], find_all(view, Policy))
+                for policy in chain(built_in_policies(view), find_all(view, Policy))
             ),
         )
 
@@ -372,8 +381,8 @@ class AclRoutes:
         """Create or update a policy."""
         fields = acl_requests.decode_body(request.body, "Policy")
         row_id, is_new = acl_requests.row_id(fields, request, "Policy", "policy")
-        if row_id == MANAGEMENT_ID:
-            message = "Changing the Rules for the builtin global-management policy"
+        if row_id in _BUILT_IN_NAMES:
+            message = f"Changing the Rules for the builtin {_BUILT_IN_NAMES[row_id]} policy"
             raise ApiError(500, f"{message} is not permitted")
 
         def plan(engine: Engine) -> AclChange | Steps[AclChange]:
@@ -388,8 +397,10 @@ class AclRoutes:
     def delete_policy(self, request: Request) -> Read:
         """Delete a policy. Tokens and roles that link it lose its rules."""
         row_id = acl_requests.require_id(request, "policy")
-        if row_id == MANAGEMENT_ID:
-            message = "Delete operation not permitted on the builtin global-management policy"
+        if row_id in _BUILT_IN_NAMES:
+            message = (
+                f"Delete operation not permitted on the builtin {_BUILT_IN_NAMES[row_id]} policy"
+            )
             raise ApiError(500, message)
         return self._rows.change(lambda _: AclChange((), [(KINDS[Policy], row_id)], lambda _: True))
 

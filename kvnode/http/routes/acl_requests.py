@@ -11,8 +11,8 @@ from typing import Any, Final, TypeVar
 
 from kvnode import limits
 from kvnode.acl import sizes
-from kvnode.acl.lookup import NameIndex, find_named, read_rules
-from kvnode.acl.models import KINDS, MANAGEMENT_ID, Grants, Policy, Role, Token
+from kvnode.acl.lookup import NameIndex, built_in_policies, find_named, read_rules
+from kvnode.acl.models import KINDS, Grants, Policy, Role, Token
 from kvnode.acl.templates import ALLOWED_CHARACTERS, is_identity_name, template_variable
 from kvnode.gocompat.go_json import JsonFields, load
 from kvnode.gocompat.go_text import INT64_MAX, format_duration, parse_duration_ns, quote
@@ -26,7 +26,6 @@ D = TypeVar("D", Policy, Role)
 _is_name: Final = re.compile(r"[A-Za-z0-9\-_]{1,128}").fullmatch
 is_id: Final = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}").fullmatch
 _TTL_MIN_NS: Final = 60 * 10**9
-_TTL_MAX_NS: Final = 24 * 3600 * 10**9
 _ZERO_TIME: Final = datetime(1, 1, 1, tzinfo=UTC)
 """Go's clients send this for a time that is not set."""
 
@@ -200,7 +199,7 @@ def read_expiry(members: JsonFields, now: datetime) -> str:
     """Return the expiration time of a new token as it is stored, or "" if it does not expire.
 
     Raises:
-        ApiError: The lifetime is malformed, shorter than a minute, or longer than a day.
+        ApiError: The lifetime is malformed, shorter than a minute, or longer than Go's longest duration.
     """
     ttl_ns, at = _expiration(members)
     if at is not None:
@@ -213,8 +212,8 @@ def read_expiry(members: JsonFields, now: datetime) -> str:
         return ""
     if ttl_ns < 0:
         raise ApiError(500, f"Token Expiration TTL '{format_duration(ttl_ns)}' should be > 0")
-    if not _TTL_MIN_NS <= ttl_ns <= _TTL_MAX_NS:
-        word, limit = ("less", _TTL_MIN_NS) if ttl_ns < _TTL_MIN_NS else ("more", _TTL_MAX_NS)
+    if not _TTL_MIN_NS <= ttl_ns <= INT64_MAX:
+        word, limit = ("less", _TTL_MIN_NS) if ttl_ns < _TTL_MIN_NS else ("more", INT64_MAX)
         problem = f"ExpirationTime cannot be {word} than {format_duration(limit)} in the future"
         raise ApiError(500, f"{problem} (was {format_duration(ttl_ns)})")
     return stamp(now + timedelta(microseconds=ttl_ns // 1000))
@@ -333,6 +332,7 @@ def checked_variable(template: str, name: str) -> str:
 def _links(members: JsonFields, field: str, engine: Engine, kind: type[D]) -> tuple[str, ...]:
     """Return the IDs of the policies or roles that a list names by ID or by name."""
     word, names = KINDS[kind], NameIndex(engine, kind)
+    built_in = [each.row_id for each in built_in_policies(engine) if KINDS[type(each)] == word]
     ids: dict[str, None] = {}
     for link in _objects(members, field, kind.__name__):
         linked = limited_text(link, "ID", limits.ACL_NAME)
@@ -341,7 +341,7 @@ def _links(members: JsonFields, field: str, engine: Engine, kind: type[D]) -> tu
             linked = names.find(name)
             if not linked:
                 raise ApiError(500, f"No such ACL {word} with name {quote(name)}")
-        is_known = linked in ids or (kind is Policy and linked == MANAGEMENT_ID)
+        is_known = linked in ids or linked in built_in
         if not is_known and read_acl_row(engine.get, word, linked) is None:
             raise ApiError(500, f"No such ACL {word} with ID {quote(linked)}")
         ids[linked] = None

@@ -66,7 +66,7 @@ _LOG_LEVELS: Final = {
     "error": "error",
 }
 _MEMBERS: Final = (
-    Parameter("wan", "Append the datacenter to each name.", FLAG),
+    Parameter("wan", "List only the servers, and append the datacenter to each name.", FLAG),
     Parameter("segment", "Only `_all` is accepted, because there are no network segments."),
     FILTER,
 )
@@ -103,6 +103,8 @@ class AgentRoutes:
             route_permissions.agent(Access.READ, node),
             route_permissions.agent(Access.WRITE, node),
         )
+        # Version 0.2.0 required operator:read for the log.
+        follows = Permission("agent", Access.READ, node.encode(), alternative=("operator", b""))
         return (
             Route(
                 "GET",
@@ -126,13 +128,7 @@ class AgentRoutes:
             Route("GET", agent + "metrics", self.metrics, _METRICS, needs=reads),
             Route("GET", agent + "host", self.host, needs=route_permissions.OPERATOR_READ),
             Route("GET", agent + "version", self.version, needs=reads),
-            Route(
-                "GET",
-                agent + "monitor",
-                self.monitor,
-                _MONITOR,
-                needs=route_permissions.OPERATOR_READ,
-            ),
+            Route("GET", agent + "monitor", self.monitor, _MONITOR, needs=lambda *_: (follows,)),
             Route("PUT", agent + "reload", self.reload, needs=writes),
             Route("PUT", agent + "leave", self.leave, needs=writes),
             Route("PUT", agent + "join/", self.join, _JOIN, namespaced=True, needs=writes),
@@ -153,9 +149,10 @@ class AgentRoutes:
         return json_response(self._replica.status().leader_address)
 
     def peers(self, request: Request) -> Response:
-        """List the members' peer addresses."""
+        """List the servers' peer addresses."""
         request.options.validated()
-        return json_response([member.address for member in self._replica.status().members])
+        members = self._replica.status().members
+        return json_response([member.address for member in members if not member.read_replica])
 
     def own(self, request: Request) -> Read:
         """Read this node's configuration, membership and statistics."""
@@ -177,7 +174,7 @@ class AgentRoutes:
                 "NodeID": settings.node_id or status.node_id,
                 "Revision": __version__,
                 "BuildDate": BUILD_DATE,
-                "Server": True,
+                "Server": self._is_server(status),
                 "Version": CONSUL_VERSION,
                 "SessionTTLMin": settings.session_ttl_min_ns,
             },
@@ -193,6 +190,11 @@ class AgentRoutes:
             "Meta": dict(node_meta(settings.node_meta)),
             "xDS": None,
         }
+
+    def _is_server(self, status: Status) -> bool:
+        """Whether this node is not a read replica, which Consul's clients see as a client agent."""
+        roles = (m.read_replica for m in status.members if m.node_id == status.node_id)
+        return not next(roles, self._settings.read_replica)
 
     def _debug_config(self) -> dict[str, Any]:
         """Return the part of Consul's runtime configuration that clients such as Nomad read."""
@@ -226,6 +228,8 @@ class AgentRoutes:
         def list_members(store: ReadableStore, *_: object) -> Response:
             listed = []
             for member in self._replica.status().members:
+                if suffix and member.read_replica:  # the WAN pool has only servers
+                    continue
                 document = self._member(member)
                 document["Name"] += suffix
                 permission = Permission(
@@ -304,7 +308,7 @@ class AgentRoutes:
         return json_response(host.collect())
 
     async def monitor(self, request: Request) -> Stream:
-        """Stream the node's log."""
+        """Stream the node's log. Its audit events require `operator:read`."""
         options = request.options
         requested = options.first("loglevel") or "info"
         level = _LOG_LEVELS.get(requested.lower())
@@ -312,7 +316,8 @@ class AgentRoutes:
             raise ApiError(400, f"Unknown log level: {requested}")
         if self._follow_log is None:
             raise ApiError(500, "log streaming is not available on this node")
-        chunks = self._follow_log(level, "logjson" in options.values)
+        with_audit = has_permission(request.store(), Permission("operator", Access.READ))
+        chunks = self._follow_log(level, "logjson" in options.values, with_audit)
         return Stream(200, VARY + TEXT_TYPE, chunks, endless=True)
 
     def _member(self, member: MemberStatus) -> dict[str, Any]:
@@ -323,7 +328,7 @@ class AgentRoutes:
             "Addr": host,
             "Port": port,
             "Tags": {
-                "role": "consul",
+                "role": "node" if member.read_replica else "consul",
                 "dc": settings.datacenter,
                 "id": member.node_id,
                 "port": str(port),
@@ -363,7 +368,7 @@ class AgentRoutes:
         """Describe this node before it has joined a cluster."""
         me = MemberStatus(
             status.node_id, status.name, "", "", voter=False, leader=False, connected=True,
-            match_index=Index(0),
+            match_index=Index(0), read_replica=self._settings.read_replica,
         )  # fmt: skip
         return self._member(me) | {"Status": 0}
 
@@ -392,7 +397,7 @@ class AgentRoutes:
                 "known_datacenters": "1",
                 "leader": "true" if leading else "false",
                 "leader_addr": status.leader_address,
-                "server": "true",
+                "server": "true" if self._is_server(status) else "false",
             },
             "raft": {
                 "applied_index": str(status.applied_index),

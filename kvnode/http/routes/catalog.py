@@ -252,10 +252,8 @@ def _absent_index(catalog: CatalogReader, _wanted: CatalogQuery) -> int:
     return catalog.index(EXTINCTION_INDEX) or catalog.index(NODE_INDEX, SERVICE_INDEX)
 
 
-def _node_index(catalog: CatalogReader, wanted: CatalogQuery) -> int:
-    if catalog.node(wanted.name) is None:
-        return 0
-    return catalog.index(NODE_INDEX, SERVICE_INDEX)
+def _state_index(catalog: CatalogReader, query: CatalogQuery) -> int:
+    return catalog.index(CHECK_INDEX, NODE_INDEX) if query.node_meta else catalog.index(CHECK_INDEX)
 
 
 def _checks_index(catalog: CatalogReader, wanted: CatalogQuery) -> int:
@@ -308,15 +306,15 @@ KINDS: Final = (
     CatalogRead("/v1/catalog/connect/", "List mesh-capable instances (always empty)",
          _nothing, INSTANCE, _absent_index, _on_any, _INSTANCES, _SERVICE),
     CatalogRead("/v1/catalog/node/", "Read a node with its services",
-         _node, SERVICE, _node_index, _on_any, _ANY, _NODE),
+         _node, SERVICE, _of(NODE_INDEX, SERVICE_INDEX), _on_any, _ANY, _NODE),
     CatalogRead("/v1/catalog/node-services/", "Read a node with a list of its services",
-         _node_services, SERVICE, _node_index, _on_any, _ANY, _NODE),
+         _node_services, SERVICE, _of(NODE_INDEX, SERVICE_INDEX), _on_any, _ANY, _NODE),
     CatalogRead("/v1/health/node/", "List a node's checks",
          _health_node, CHECK, _of(CHECK_INDEX), _on(CHECK_INDEX), _ANY, _NODE),
     CatalogRead("/v1/health/checks/", "List the checks of a service",
          _health_checks, CHECK, _checks_index, _on(CHECK_INDEX), _NODES, _SERVICE),
     CatalogRead("/v1/health/state/", "List the checks in a state",
-         _health_state, CHECK, _of(CHECK_INDEX), _on(CHECK_INDEX), _NODES, "check state"),
+         _health_state, CHECK, _state_index, _on(CHECK_INDEX), _NODES, "check state"),
     CatalogRead("/v1/health/service/", "List a service's instances with their checks",
          _health_service, HEALTH, _health_index, _on_service, (_PASSING, *_INSTANCES, _CACHED),
          _SERVICE),
@@ -356,6 +354,7 @@ class CatalogRoutes:
                     namespaced=True,
                     needs=data_permissions_only,
                     summary=kind.summary,
+                    is_verbatim=True,
                 )
                 for kind in KINDS
             ),

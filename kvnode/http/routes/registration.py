@@ -114,7 +114,11 @@ class RegistrationRoutes:
         }
         return tuple(
             [
-                each._replace(namespaced=True, needs=needs.get(each.path, data_permissions_only))
+                each._replace(
+                    namespaced=True,
+                    is_verbatim=True,
+                    needs=needs.get(each.path, data_permissions_only),
+                )
                 for each in declared
             ]
         )

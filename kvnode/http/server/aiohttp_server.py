@@ -244,7 +244,9 @@ class AiohttpHandler:
         """
         if found.route.upload:
             # Authorize before the upload uses disk space.
-            await self._runner.authorize(found.route, _to_request(request, found, b""))
+            await self._runner.authorize(
+                found.route, _to_request(request, found, b""), is_audited=False
+            )
             async with self._uploads.receive(request) as upload:
                 handler.begin(waits=True)
                 return await self._run(request, found, b"", upload)

@@ -195,6 +195,10 @@ class Registrar:
         ]
         for name in former_members:
             self._propose(name, Deregister(name, keeps_unbound=True))
+        for node in page:  # earlier releases registered the service on read replicas too
+            is_agent = node.name in named and self._is_agent(named[node.name])
+            if is_agent and catalog.service(node.name, SERVICE) is not None:
+                self._propose(node.name, Deregister(node.name, service_id=SERVICE))
         # Repeat this page until its former members are gone. A proposal may fail, or be skipped because
         # another one for the same node is in flight.
         if not former_members:
@@ -253,7 +257,13 @@ class Registrar:
             output=_ALIVE if status == PASSING else _LOST,
             is_local=True,
         )
-        return Register(name, node, service, (check,), forced=True)
+        return Register(
+            name, node, None if self._is_agent(members) else service, (check,), forced=True
+        )
+
+    def _is_agent(self, members: list[Member]) -> bool:
+        """Whether a name belongs to a read replica, which Consul's clients must not take for a server."""
+        return all(member.node_id in self._node.raft.membership.read_replicas for member in members)
 
     def _preferred_member(self, members: list[Member]) -> Member:
         is_reachable = self._node.raft.is_reachable
@@ -291,10 +301,9 @@ def _is_registered(command: Register, catalog: CatalogReader) -> bool:
     """Whether the catalog already contains everything that the command would register."""
     node, service, check = command.record, command.service, command.checks[0]
     assert node is not None
-    assert service is not None
     return (
         _same(catalog.node(command.node), node)
-        and _same(catalog.service(command.node, service.service_id), service)
+        and (service is None or _same(catalog.service(command.node, service.service_id), service))
         and _same(catalog.check(command.node, check.check_id), check)
     )
 

@@ -368,7 +368,7 @@ def set_check(batch: Batch, index: int, check: Check, *, keep_status: bool = Fal
     if check.service_id:
         service = CatalogReader(batch).service(check.node, check.service_id)
         if service is None:
-            raise RegistrationError(_NO_SERVICE, _no_service(check))
+            raise RegistrationError(_NO_SERVICE, missing_service_message(check))
         check = check._replace(service_name=service.name, service_tags=service.tags)
     if keep_status and found is not None:
         check = check._replace(status=found.status, output=found.output)
@@ -386,7 +386,8 @@ def set_check(batch: Batch, index: int, check: Check, *, keep_status: bool = Fal
     yield from _check_touched(batch, index, check)
 
 
-def _no_service(check: Check) -> str:
+def missing_service_message(check: Check) -> str:
+    """Return the error message for a check whose service does not exist."""
     if check.is_local:
         return f"ServiceID {_quoted(check.service_id)} does not exist"
     return f"failed inserting check: {_NO_SERVICE} on node {_quoted(check.node)}"
