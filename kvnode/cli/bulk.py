@@ -1,9 +1,11 @@
-"""Bulk reads and writes. Writes use one transaction if they fit, and separate requests otherwise."""
+"""Bulk reads and writes. Writes use one transaction if they fit, and concurrent batches otherwise."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+import json
+from base64 import b64encode
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -11,15 +13,25 @@ from kvnode.cli.output import print_message, progress
 from kvnode.cli.streams import is_outcome_unknown
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.client import Consistency
+from kvnode.client.results import parse_results
 from kvnode.errors import BadRequest, KvnodeError, TransactionFailed, ValueTooLarge
 from kvnode.formats import Item
 
 CONCURRENT_WRITES: Final = 16
-"""The number of concurrent writes."""
+"""The number of concurrent requests that write a single key."""
+CONCURRENT_BATCHES: Final = 4
+"""Enough to keep the leader busy during a sync. More would only delay the writes of other clients."""
+BATCHED_VALUE_BYTES_MAX: Final = 16_384
+"""A larger value is sent in its own request, which avoids base64 and JSON."""
+BATCH_RESULT_BYTES_MAX: Final = 16_000
+"""The server retains a result of up to 16 KiB, so such a batch can be retried after a leader change."""
 PAGE: Final = 500
 TXN_OPS_MAX: Final = 128
 TXN_BYTES_MAX: Final = 524_288
 """The default transaction limits of kvnode and Consul."""
+
+Change = Item | KVPair
+"""An item to store, or a pair to delete unless it has changed since it was read."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,79 +107,176 @@ async def write_all(
     kv: KvnodeClient, items: Sequence[Item], removed: Sequence[KVPair] = ()
 ) -> None:
     """Store ``items``, and delete the pairs in ``removed`` unless they have changed since they were
-    read.
+    read. Nothing is deleted unless all items are stored.
 
     Raises:
-        KvnodeError: Not everything was written. If no transaction was used, stderr reports the
+        KvnodeError: Not everything was written. If several requests were used, stderr reports the
             progress.
     """
-    if not items and not removed:
+    changes: list[Change] = [*items, *removed]
+    if not changes or await _write_atomically(kv, changes):
         return
-    if await _write_atomically(kv, items, removed):
-        return
-    if len(items) + len(removed) > 1:
-        print_message("too large for one transaction; writing each key separately")
-    await _store(kv, items)
-    for pair in removed:
-        if not await kv.delete(pair.key, cas=pair.modify_index):
-            print_message(f"{pair.key} was changed concurrently and is kept")
+    if len(changes) > 1:
+        print_message("too large for one transaction; writing in batches")
+    kv.requester.use_pool()
+    for part, doing, done in ((items, "importing", "imported"), (removed, "removing", "removed")):
+        if part:
+            with progress(doing, len(part)) as advance:
+                await _BatchWriter(kv, part, done, advance).run()
 
 
-async def _write_atomically(
-    kv: KvnodeClient, items: Sequence[Item], removed: Sequence[KVPair]
-) -> bool:
+async def _write_atomically(kv: KvnodeClient, changes: Sequence[Change]) -> bool:
     """Write everything in one transaction. Return False, with nothing written, if it does not fit."""
-    # Values are sent in base64.
-    size = sum(200 + 2 * len(i.key.encode(errors="replace")) + len(i.value) * 4 // 3 for i in items)
-    if len(items) + len(removed) > TXN_OPS_MAX or size > TXN_BYTES_MAX:
+    if len(changes) > TXN_OPS_MAX or sum(map(_request_bytes, changes)) > TXN_BYTES_MAX:
         return False
-    if any(item.key.startswith("/") or not _is_text(item.key) for item in items):
-        return False  # JSON cannot carry these keys; a single write reports the problem
-    transaction = kv.transaction()
-    for item in items:
-        transaction.put(item.key, item.value, flags=item.flags)
-    for pair in removed:
-        transaction.delete(pair.key, cas=pair.modify_index)
+    if not all(_fits_json(change.key) for change in changes):
+        return False
     try:
-        await transaction.commit()
+        await _commit(kv, changes)
     except ValueTooLarge:
         return False
     except TransactionFailed as error:
-        keys = [item.key for item in items] + [pair.key for pair in removed]
-        why = "; ".join(f"{keys[position]}: {why}" for position, why in error.failures)
+        why = "; ".join(f"{changes[position].key}: {why}" for position, why in error.failures)
         raise BadRequest(f"nothing was written: {why}") from error
     return True
 
 
-def _is_text(key: str) -> bool:
-    return not any("\ud800" <= character <= "\udfff" for character in key)
+async def _commit(kv: KvnodeClient, changes: Sequence[Change]) -> None:
+    """Send one transaction. Unlike ``kv.transaction()``, this does not decode a result for every key."""
+    body = json.dumps([{"KV": _operation(change)} for change in changes], separators=(",", ":"))
+    reply = await kv.requester.request("PUT", "/v1/txn", body=body.encode(), once=True)
+    if not reply.body.startswith(b'{"Results":[{'):
+        parse_results(reply.body)  # raises if the response is from another kind of server
 
 
-async def _store(kv: KvnodeClient, items: Sequence[Item]) -> None:
-    stored = 0
-    waiting = iter(items)
-    kv.requester.use_pool()
+def _operation(change: Change) -> dict[str, str | int]:
+    if not isinstance(change, Item):
+        return {"Verb": "delete-cas", "Key": change.key, "Index": change.modify_index}
+    value = b64encode(change.value).decode()
+    if change.flags:
+        return {"Verb": "set", "Key": change.key, "Value": value, "Flags": change.flags}
+    return {"Verb": "set", "Key": change.key, "Value": value}
 
-    async def work() -> None:
-        nonlocal stored
-        for item in waiting:
-            try:
-                await kv.put(item.key, item.value, flags=item.flags)
-            except KvnodeError as error:
-                outcome = "may have been, too" if is_outcome_unknown(error) else "was not"
-                # "At least", because other writes are still in flight.
-                print_message(
-                    f"at least {stored} of {len(items)} keys were imported; {item.key} {outcome}"
-                )
-                raise
-            stored += 1
-            advance(1)
 
-    with progress("importing", len(items)) as advance:
+def _request_bytes(change: Change) -> int:
+    """Estimate the size of an operation in a transaction's body, where values are in base64."""
+    value_bytes = len(change.value) if isinstance(change, Item) else 0
+    return 200 + 2 * len(change.key.encode(errors="replace")) + value_bytes * 4 // 3
+
+
+def _fits_json(key: str) -> bool:
+    """Whether a transaction can carry the key. Otherwise a single write stores it or reports why not."""
+    try:
+        key.encode()
+    except UnicodeEncodeError:
+        return False
+    return not key.startswith("/")
+
+
+def _is_batchable(change: Change) -> bool:
+    is_large = isinstance(change, Item) and len(change.value) > BATCHED_VALUE_BYTES_MAX
+    return not is_large and _fits_json(change.key)
+
+
+def batches(changes: Iterable[Change]) -> Iterator[list[Change]]:
+    """Group changes, in order, into transactions within the limits on the request and the result."""
+    batch: list[Change] = []
+    request_bytes = result_bytes = 0
+    for change in changes:
+        request = _request_bytes(change)
+        result = len(change.key.encode()) + 100  # flags, indexes, session and TTL
+        if batch and (
+            len(batch) == TXN_OPS_MAX
+            or request_bytes + request > TXN_BYTES_MAX
+            or result_bytes + result > BATCH_RESULT_BYTES_MAX
+        ):
+            yield batch
+            batch, request_bytes, result_bytes = [], 0, 0
+        batch.append(change)
+        request_bytes += request
+        result_bytes += result
+    if batch:
+        yield batch
+
+
+class _BatchWriter:
+    """Applies changes to distinct keys in concurrent transactions, and stops at the first failure.
+
+    A rejected transaction has no effect, so it is split until a single key remains. That adapts to a
+    server with lower limits, and finds the key that is denied, invalid or concurrently changed.
+    """
+
+    def __init__(
+        self, kv: KvnodeClient, changes: Sequence[Change], verb: str, advance: Callable[[int], None]
+    ) -> None:
+        self._kv = kv
+        self._changes = changes
+        self._verb = verb
+        self._advance = advance
+        self._written = 0
+        self._ops_max = TXN_OPS_MAX
+        """Lowered after a rejection, so that later batches are split before they are sent."""
+
+    async def run(self) -> None:
+        """Apply all changes."""
+        singles = ([change] for change in self._changes if not _is_batchable(change))
+        await self._write_concurrently(singles, CONCURRENT_WRITES)
+        grouped = batches(filter(_is_batchable, self._changes))
+        await self._write_concurrently(grouped, CONCURRENT_BATCHES)
+
+    async def _write_concurrently(self, pending: Iterator[list[Change]], workers: int) -> None:
+        async def work() -> None:
+            for batch in pending:
+                await self._write(batch)
+
         try:
             async with asyncio.TaskGroup() as group:
-                for _ in range(min(CONCURRENT_WRITES, len(items))):
+                for _ in range(workers):
                     group.create_task(work())
         except ExceptionGroup as failed:
             # Not ``except*``: before Python 3.11.4, an error raised there is wrapped in a new group.
             raise failed.exceptions[0] from None
+
+    async def _write(self, batch: list[Change]) -> None:
+        try:
+            if await self._try_transaction(batch):
+                self._written += len(batch)
+                self._advance(len(batch))
+                return
+            if len(batch) == 1:
+                await self._write_one(batch[0])
+                self._advance(1)
+                return
+        except KvnodeError as error:
+            self._report(batch, error)
+            raise
+        await self._write(batch[: len(batch) // 2])
+        await self._write(batch[len(batch) // 2 :])
+
+    async def _try_transaction(self, batch: list[Change]) -> bool:
+        """Commit a batch. Return False if it certainly had no effect and needs smaller requests."""
+        if len(batch) > self._ops_max or not _is_batchable(batch[0]):
+            return False
+        try:
+            await _commit(self._kv, batch)
+        except TransactionFailed:
+            return False
+        except BadRequest:
+            self._ops_max = min(self._ops_max, (len(batch) + 1) // 2 if len(batch) > 1 else 0)
+            return False
+        return True
+
+    async def _write_one(self, change: Change) -> None:
+        if isinstance(change, Item):
+            await self._kv.put(change.key, change.value, flags=change.flags)
+        elif not await self._kv.delete(change.key, cas=change.modify_index):
+            print_message(f"{change.key} was changed concurrently and is kept")
+            return
+        self._written += 1
+
+    def _report(self, batch: list[Change], error: KvnodeError) -> None:
+        subject = batch[0].key if len(batch) == 1 else f"the batch that starts at {batch[0].key}"
+        outcome = "may have been, too" if is_outcome_unknown(error) else "was not"
+        # "At least", because other requests are still in flight.
+        count = f"at least {self._written} of {len(self._changes)}"
+        print_message(f"{count} keys were {self._verb}; {subject} {outcome}")

@@ -89,7 +89,7 @@ def import_(
 
     Reads .env, .properties, .ini, YAML, TOML, JSON, ConfigMaps, Secrets and Consul exports. Nested
     names are joined with slashes. All input is validated first, and then written in one transaction if
-    it fits. Otherwise the command warns and writes the keys separately, so a failure leaves a partial
+    it fits. Otherwise the command warns and writes the keys in batches, so a failure leaves a partial
     import.
 
     Examples: kvnode kv import @app.json · kvnode kv import --prefix app/ settings.yaml color=red ·
