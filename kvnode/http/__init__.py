@@ -9,9 +9,8 @@ Request flow
 ------------
 ::
 
-    socket ─► fast path (GET, PUT, POST, DELETE of keys) ─► kv.parse ──────────┐
-                 │                                                             ▼
-                 └──► aiohttp server (every route) ─► router ─► handler ─► runner ─► replica
+    socket ─► parser ─► router ─┬─► fast path (plain requests) ─┬─► handler ─► runner ─► replica
+                                └─► aiohttp server (the rest) ──┘
 
 Declaring a route
 -----------------
@@ -29,7 +28,7 @@ takes a ``Request`` and returns an operation, which ``runner`` executes::
   staleness, blocking (``watch``), headers and errors.
 - ``Write(command, answer)`` replicates the command and passes its result to ``respond``.
 - ``ReplicaCall(ask, answer)`` calls another method of the replica, for example to renew a session.
-- A handler that needs several steps is a coroutine that returns a ``Response`` or a ``Stream``.
+- A handler that needs several steps is a coroutine function that returns a ``Response`` or a ``Stream``.
 - A handler rejects an invalid request by raising ``ApiError``.
 
 The declared parameters and the first line of the handler's docstring appear in ``/openapi.json`` and in

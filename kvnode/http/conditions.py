@@ -37,6 +37,8 @@ def ineffective_condition(method: str, query: bytes, declared: AbstractSet[str])
         query: The query string as received.
         declared: The names of the route's parameters.
     """
+    if query == b"stale" or query == b"consistent":  # the common case
+        return ""
     if _MALFORMED.search(query) and (name := _dropped(query, declared)):
         return _error(name, "its value has a semicolon or an invalid % escape; percent-encode it")
     values = parse_options(query).values

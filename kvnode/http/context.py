@@ -68,7 +68,7 @@ class HttpSettings(Config):
     pods_timeout_s: float = 3.0
     """The time limit for discovering the pods."""
     fast_path: bool = True
-    """Whether to serve the KV routes without aiohttp. This affects only speed."""
+    """Whether to serve plain requests without aiohttp. This affects only speed."""
 
     @property
     def node_header(self) -> str:

@@ -65,6 +65,8 @@ _STATUS_LINES: Final = {
 def encode(response: Response, more: bytes) -> bytes:
     """Serialize a response, with the additional header lines ``more``."""
     line, head, body = _STATUS_LINES[response.status], response.head, response.body
+    if response.status == 204 or response.status == 304:  # these have no body (RFC 9110 §8.6)
+        return b"%b%b%b\r\n" % (line, head, more)
     return b"%b%b%bContent-Length: %d\r\n\r\n%b" % (line, head, more, len(body), body)
 
 

@@ -7,7 +7,8 @@ OPTIONS, 404, 405 and unsupported parameters (``conditions``) are handled here, 
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Iterable
-from typing import Any, NamedTuple
+from inspect import iscoroutinefunction
+from typing import Any, Final, NamedTuple, final
 
 from kvnode.acl.permissions import Permission
 from kvnode.http.bodies import Stream
@@ -18,8 +19,11 @@ from kvnode.http.parameters import Parameter
 from kvnode.http.paths import redirect, resolve, unquote
 from kvnode.store.readable import ReadableStore
 
-Handler = Callable[[Request], Operation | Response | Coroutine[Any, Any, Response | Stream]]
-"""Returns an operation for the runner, a response, or a coroutine if the request takes several steps."""
+HandlerResult = Operation | Response | Coroutine[Any, Any, Response | Stream]
+Handler = Callable[[Request], HandlerResult]
+"""Returns an operation for the runner, a response, or a coroutine if the request takes several steps.
+Only a coroutine function may return a ``Stream``.
+"""
 
 _ORDER = ("GET", "PUT", "POST", "DELETE")
 """The order of the methods in ``Allow``."""
@@ -61,19 +65,33 @@ class Route(NamedTuple):
         return self.path.startswith("/v1/")
 
 
-class RouteMatch(NamedTuple):
-    """A route together with the path and query that matched it."""
+@final
+class RouteMatch:
+    """A route together with the path that matched it."""
 
-    route: Route
-    path: bytes
-    """The decoded and normalized path."""
-    query: bytes
-    """The query string as received."""
+    __slots__ = ("may_stream", "path", "rest", "route")
 
-    @property
-    def rest(self) -> bytes:
+    def __init__(self, route: Route, path: bytes, rest: bytes, may_stream: bool) -> None:
+        self.route: Final = route
+        self.path: Final = path
+        """The decoded and normalized path."""
+        self.rest: Final = rest
         """The part of the path after the route's prefix."""
-        return self.path[len(self.route.path.encode()) :]
+        self.may_stream: Final = may_stream
+        """Whether the request or the response may be streamed."""
+
+
+@final
+class _Target:
+    """A route with the properties that each request needs."""
+
+    def __init__(self, route: Route) -> None:
+        self.route: Final = route
+        self.prefix_bytes: Final = len(route.path.encode())
+        self.may_stream: Final = route.upload or iscoroutinefunction(route.handler)
+        self.declared: Final = frozenset([parameter.name for parameter in route.parameters])
+        self.checks_query: Final = route.path.startswith(("/v1/", "/kv/"))
+        """False for the web UI and the probes, which may receive parameters meant for other systems."""
 
 
 class Router:
@@ -82,17 +100,25 @@ class Router:
     def __init__(self, routes: Iterable[Route]) -> None:
         """Index the routes."""
         self.routes = tuple(routes)
-        self._paths: dict[bytes, dict[str, Route]] = {}
+        self._paths: dict[bytes, dict[str, _Target]] = {}
         for route in self.routes:
             methods = self._paths.setdefault(route.path.encode(), {})
             assert route.method not in methods, "two routes with one path and method"
-            methods[route.method] = route
-        self._declared = {
-            (route.method, route.path): frozenset([one.name for one in route.parameters])
-            for route in self.routes
+            methods[route.method] = _Target(route)
+        self._prefixes = {
+            path: methods
+            for path, methods in self._paths.items()
+            if path.endswith(b"/") and path != b"/"
         }
-        prefixes = [path for path in self._paths if path.endswith(b"/") and path != b"/"]
-        self._prefixes = sorted(prefixes, key=len, reverse=True)
+        self._prefix_bytes_max = max(map(len, self._prefixes), default=0)
+        self._innermost = frozenset(
+            [
+                path
+                for path in self._prefixes
+                if sum(each.startswith(path) for each in self._prefixes) == 1
+            ]
+        )
+        """The prefixes that no longer prefix continues."""
 
     def find(
         self, method: str, raw_path: bytes, raw_query: bytes
@@ -108,24 +134,22 @@ class Router:
             if path + b"/" in self._prefixes:
                 return "redirect", redirect(method, path + b"/", raw_query)
             return "unknown", _unknown(path)
-        any_route = next(iter(methods.values()))
+        target = methods.get(method)
+        if target is None and method == "HEAD" and not path.startswith(b"/v1/"):
+            target = methods.get("GET")
+        if target is not None:
+            route = target.route
+            if raw_query and target.checks_query:
+                error = ineffective_condition(route.method, raw_query, target.declared)
+                if error:
+                    return route.path, text(400, error) if route.v1 else own_text(400, error)
+            return RouteMatch(route, path, path[target.prefix_bytes :], target.may_stream)
+        any_route = next(iter(methods.values())).route
         label, v1 = any_route.path, any_route.v1
-        route = methods.get("GET" if method == "HEAD" and not v1 else method)
-        if route is not None:
-            if raw_query and (error := self.query_error(route.method, route.path, raw_query)):
-                return label, (text if v1 else own_text)(400, error)
-            return RouteMatch(route, path, raw_query)
         allow = b"Allow: %b\r\n" % _allow(methods, v1=v1).encode()
         if method == "OPTIONS":
             return label, Response(200, (VARY if v1 else b"") + allow)
         return label, text(405, f"method {method} not allowed", head=allow, v1=v1)
-
-    def query_error(self, method: str, path: str, raw_query: bytes) -> str:
-        """Return why the route with this method and path rejects a query string, or an empty string."""
-        # The web UI and the probes may receive parameters that are meant for other systems.
-        if not path.startswith(("/v1/", "/kv/")):
-            return ""
-        return ineffective_condition(method, raw_query, self._declared[method, path])
 
     def _verbatim_path(self, method: str, raw_path: bytes) -> bytes | None:
         """Return the decoded path if its route takes a name that normalizing would change.
@@ -134,27 +158,32 @@ class Router:
         usually a doubled separator. A write is not, because it would change another entry.
         """
         path = unquote(raw_path) or b""
-        route = (self._lookup(path) or {}).get(method)
-        if route is None or not route.is_verbatim:
+        target = (self._lookup(path) or {}).get(method)
+        if target is None or not target.route.is_verbatim:
             return None
-        is_doubled = raw_path.startswith(route.path.encode() + b"/")
+        is_doubled = raw_path.startswith(target.route.path.encode() + b"/")
         return None if is_doubled and method == "GET" else path
 
-    def _lookup(self, path: bytes) -> dict[str, Route] | None:
+    def _lookup(self, path: bytes) -> dict[str, _Target] | None:
+        """Return the routes of an exact path, or else those of its longest prefix."""
         found = self._paths.get(path)
         if found is not None:
             return found
-        for prefix in self._prefixes:
-            if path.startswith(prefix):
-                return self._paths[prefix]
-        return None
+        end = path.find(b"/", 1) + 1
+        while 0 < end <= self._prefix_bytes_max:
+            prefix = path[:end]
+            found = self._prefixes.get(prefix, found)
+            if prefix in self._innermost:
+                break
+            end = path.find(b"/", end) + 1
+        return found
 
 
-def _allow(methods: dict[str, Route], *, v1: bool) -> str:
+def _allow(methods: dict[str, _Target], *, v1: bool) -> str:
     """Return the value of ``Allow``: OPTIONS first, no spaces."""
     listed = ["OPTIONS"]
     for method in _ORDER:
-        if method in methods and methods[method].listed:
+        if method in methods and methods[method].route.listed:
             listed.append(method)
             if method == "GET" and not v1:
                 listed.append("HEAD")

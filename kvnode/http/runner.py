@@ -1,13 +1,13 @@
 """Executes the operation that a route handler returns, and builds the response.
 
-Both servers use ``Runner.start``, which works with callbacks and creates no task or future.
-``Runner.run`` wraps it in a coroutine for the aiohttp server.
+The fast path calls ``Runner.dispatch``, which works with callbacks and normally creates no task or future.
+``Runner.run`` does the same as a coroutine.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, Final
 
@@ -32,8 +32,8 @@ from kvnode.http.messages import VARY, Respond, Response, prettified
 from kvnode.http.operations import Listing, Operation, Read, ReadResult, ReplicaCall, Request, Write
 from kvnode.http.parameters import DC, IDEMPOTENCY_KEY
 from kvnode.http.query_options import LOCAL, QueryOptions, reject_namespace
-from kvnode.http.route_permissions import OPERATOR_WRITE, no_permission
-from kvnode.http.router import Route
+from kvnode.http.route_permissions import OPERATOR_WRITE, data_permissions_only, no_permission
+from kvnode.http.router import HandlerResult, Route
 from kvnode.net.api_error import ApiError
 from kvnode.ports import Done
 from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
@@ -78,6 +78,72 @@ class Runner:
         """None if ACLs are disabled."""
         self._revocations = revocations
         self._long_responses = WorkQueue(settings.list_budget_s)
+        self._whole_store: Callable[[], ReadableStore] = lambda: replica.store
+
+    def store_of(self, secret: str) -> Callable[[], ReadableStore]:
+        """Return the value of ``Request.store`` for a token."""
+        return self._whole_store if self._access is None else self._filtered_store_of(secret)
+
+    def _filtered_store_of(self, secret: str) -> Callable[[], ReadableStore]:
+        return lambda: self._store(secret)
+
+    def dispatch(
+        self, route: Route, request: Request, respond: Respond, may_read_now: bool
+    ) -> BlockingQuery | asyncio.Task[Response | Stream] | None:
+        """Authorize a request, call its route's handler, and start the operation.
+
+        Args:
+            route: The route that matched.
+            request: The complete request.
+            respond: Receives the response, possibly during this call, unless a task is returned.
+            may_read_now: Whether a read that need not wait is performed during this call.
+
+        Returns:
+            The handle of a blocking query (see ``start``), the task of a request that takes several steps,
+            or None.
+
+        Raises:
+            ApiError: The request is invalid.
+            KvnodeError: The request failed.
+        """
+        _check_namespace(route, request)
+        access = self._access
+        if access is not None and not self._is_allowed_now(access, route, request):
+            return asyncio.create_task(self.run(route, request))
+        operation = self._call_handler(route, request)
+        if isinstance(operation, Response):
+            respond(operation)
+            return None
+        if not isinstance(operation, (Read, Write, ReplicaCall)):
+            task: asyncio.Task[Response | Stream] = asyncio.create_task(operation)
+            if access is not None:
+                task.add_done_callback(partial(self._audit_task, route, request))
+            return task
+        caller = ANONYMOUS_CALLER if access is None else request.caller
+        stamp = None if request.method == "GET" else self._stamp(route, request)
+        if may_read_now and isinstance(operation, Read) and operation.watch is None:
+            view = self._replica.read_now(operation.options.consistency)
+            if view is not None:
+                self._read(operation, respond, caller, view, None)
+                return None
+        return self.start(operation, respond, stamp, caller)
+
+    def _is_allowed_now(self, access: AccessControl, route: Route, request: Request) -> bool:
+        """Authorize a request if that needs no contact with the leader. Otherwise ``authorize`` decides."""
+        needs = route.needs
+        if needs is no_permission:
+            return True
+        if needs is None or needs is OPERATOR_WRITE:
+            return False
+        is_stale = bool(request.query) and request.options.consistency is Consistency.STALE
+        if is_stale and not access.is_current(request.secret):
+            return False
+        if needs is not data_permissions_only:
+            try:
+                access.check(request.caller, needs(request, self._replica.store))
+            except PermissionDenied:
+                return False
+        return True
 
     async def run(self, route: Route, request: Request) -> Response | Stream:
         """Authorize a request, call its route's handler, and wait for the response.
@@ -86,42 +152,64 @@ class Runner:
             ApiError: The request is invalid.
             KvnodeError: The request failed.
         """
-        if route.namespaced:
-            reject_namespace(request.headers)
-            if request.options.enterprise:
-                raise ApiError(400, request.options.enterprise)
+        _check_namespace(route, request)
         await self.authorize(route, request)
-        try:
-            return await self._handle(route, request)
-        except PermissionDenied as denied:
-            if (
-                self._access is not None and route.needs is not no_permission
-            ):  # a login logs its own failure
-                self._access.refused(request.caller, denied)
-            raise
+        operation = self._call_handler(route, request)
+        response: Response | Stream
+        if isinstance(operation, Response):
+            response = operation
+        elif isinstance(operation, (Read, Write, ReplicaCall)):
+            response = await self._wait_for(operation, route, request)
+        else:
+            try:
+                response = await operation
+            except PermissionDenied as denied:
+                self._audit_denial(route, request, denied)
+                raise
+        if request.options.pretty and isinstance(response, Response):
+            return prettified(response)
+        return self._guarded(response, route, request) if isinstance(response, Stream) else response
 
-    async def _handle(self, route: Route, request: Request) -> Response | Stream:
-        request = request._replace(store=partial(self._store, request.secret))
-        operation = route.handler(request)
-        if self._access is not None and isinstance(operation, Read):
+    def _call_handler(self, route: Route, request: Request) -> HandlerResult:
+        """Call the handler of an authorized request."""
+        try:
+            operation = route.handler(request)
+        except PermissionDenied as denied:
+            self._audit_denial(route, request, denied)
+            raise
+        is_guarded = self._access is not None and route.needs is not data_permissions_only
+        if is_guarded and isinstance(operation, Read):
             operation = self._reauthorized(route, request, operation)
-        if DC in route.parameters:  # errors of the handler take precedence, as in Consul
+        # Errors of the handler take precedence, as in Consul.
+        if request.query and "dc" in request.options.values and DC in route.parameters:
             try:
                 request.options.check_datacenter(self._settings.datacenter)
             except ApiError:
                 if isinstance(operation, Coroutine):
                     operation.close()  # it was never started
                 raise
-        response: Response | Stream
-        if isinstance(operation, Response):
-            response = operation
-        elif isinstance(operation, Coroutine):
-            response = await operation
-        else:
-            response = await self._wait_for(operation, route, request)
-        if request.options.pretty and isinstance(response, Response):
-            return prettified(response)
-        return self._guarded(response, route, request) if isinstance(response, Stream) else response
+        return operation
+
+    def _audit_denial(self, route: Route, request: Request, denied: PermissionDenied) -> None:
+        if (
+            self._access is not None and route.needs is not no_permission
+        ):  # a login logs its own failure
+            self._access.refused(request.caller, denied)
+
+    def _audit_task(
+        self, route: Route, request: Request, task: asyncio.Task[Response | Stream]
+    ) -> None:
+        if not task.cancelled() and isinstance(error := task.exception(), PermissionDenied):
+            self._audit_denial(route, request, error)
+
+    def _stamp(self, route: Route, request: Request) -> Stamp | None:
+        """Return the stamp for the request's ``Idempotency-Key``, if it has one and the route takes it."""
+        key = request.headers.get(idempotency.HEADER)
+        if key is None or IDEMPOTENCY_KEY not in route.parameters:
+            return None
+        return idempotency.make_stamp(
+            key, request.method, request.path, request.query, request.body, self._settings
+        )
 
     def _guarded(self, stream: Stream, route: Route, request: Request) -> Stream:
         """End an endless stream when its token loses the permissions that the route declares.
@@ -138,14 +226,7 @@ class Runner:
         return stream._replace(chunks=chunks)
 
     async def _wait_for(self, operation: Operation, route: Route, request: Request) -> Response:
-        stamp: Stamp | None = None
-        key = (
-            request.headers.get(idempotency.HEADER) if IDEMPOTENCY_KEY in route.parameters else None
-        )
-        if key is not None:
-            stamp = idempotency.make_stamp(
-                key, request.method, request.path, request.query, request.body, self._settings
-            )
+        stamp = self._stamp(route, request)
         future: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
 
         def respond(response: Response) -> None:
@@ -266,15 +347,6 @@ class Runner:
         else:
             operation.call(self._replica, self._result_callback(operation, respond, caller))
         return None
-
-    def respond_now(self, operation: Operation, respond: Respond, caller: Caller) -> bool:
-        """Run a read immediately if it need not wait. Return False if the caller must use ``start``."""
-        if not isinstance(operation, Read) or operation.watch is not None:
-            return False
-        view = self._replica.read_now(operation.options.consistency)
-        if view is not None:
-            self._read(operation, respond, caller, view, None)
-        return view is not None
 
     def _write(
         self, access: AccessControl, caller: Caller, write: Write, command: Command, respond: Respond,
@@ -442,6 +514,14 @@ class Runner:
         except Exception as failure:  # noqa: BLE001
             response = errors.error_response(failure, v1=operation.v1, write=writes)
         respond(response)
+
+
+def _check_namespace(route: Route, request: Request) -> None:
+    """Reject a request that selects a namespace or a partition."""
+    if route.namespaced:
+        reject_namespace(request.headers)
+        if request.query and request.options.enterprise:
+            raise ApiError(400, request.options.enterprise)
 
 
 def _respond_in_steps(steps: Steps[Response], v1: bool, respond: Respond) -> Steps[None]:

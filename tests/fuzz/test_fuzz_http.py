@@ -25,7 +25,7 @@ from kvnode.http.paths import resolve
 from kvnode.http.query_options import parse_options
 from kvnode.http.query_string import encode_query, parse_query
 from kvnode.http.routes import kv
-from kvnode.http.server.headers import parse_header_block
+from kvnode.http.server.headers import HeadParser, RequestHead
 from kvnode.store.commands.base import Command, check_command
 from kvnode.store.commands.idempotency import Idempotent
 from kvnode.store.commands.sessions import SessionCreate
@@ -280,7 +280,9 @@ class Shell:
         """Deliver the fragments and EOF, and return the responses and stored commands."""
         self.replica.commands.clear()
         socket = Socket()
-        first = socket.protocol = self.fast_server.make_connection()
+        recorder = self.server.recorder
+        before = sum(recorder.counts.values()) - recorder.fast
+        socket.protocol = self.fast_server.make_connection()
         socket.protocol.connection_made(socket)
         for part in parts:
             if waits_for_majority or not socket.reading:
@@ -295,7 +297,7 @@ class Shell:
         await self.turns(socket)
         socket.close()
         await self.turns(socket)
-        is_lean = socket.protocol is first
+        is_lean = sum(recorder.counts.values()) - recorder.fast == before
         stored = [without_session_id(command) for command in self.replica.commands]
         return Exchange(bytes(socket.written), stored, is_lean)
 
@@ -361,7 +363,6 @@ def run_connections(seed: int, cases: int) -> None:
             whole = await lean.talk([data])
             split = await lean.talk(pieces(rng, data))
             other = await full.talk([data]) if rng.random() < 0.3 else whole
-            # A connection can return to the fast path only if the client waits for its responses.
             parts = [part for each in requests for part in pieces(rng, each)]
             patient = (
                 await lean.talk(parts, waits_for_majority=True) if len(requests) > 2 else whole
@@ -400,15 +401,13 @@ async def close(*shells: Shell) -> None:
 def agree(one: Exchange, other: Exchange) -> bool:
     """Return whether two deliveries of the same bytes stored the same commands.
 
-    The aiohttp server may stop earlier if it reports an error, because it drops requests that arrive in
-    the same fragment as invalid data. The fast path must match exactly, except for oversized headers:
-    it may hand the connection to aiohttp before it knows their size.
+    A request with a body may be rejected before it has arrived completely, which closes the connection.
     """
     fewer, more = sorted((one, other), key=lambda reported: len(reported.stored))
     if fewer.stored == more.stored:
         return True
     status = last_status(fewer.answer)
-    if fewer.is_lean and status not in (414, 431):
+    if fewer.is_lean:
         return False
     return fewer.stored == more.stored[: len(fewer.stored)] and status >= 400
 
@@ -491,10 +490,11 @@ def golang_case(rng: random.Random) -> None:
             assert shown.isprintable(), shown
     assert quote(word).isprintable()
     resolve(rng.choice(("GET", "PUT")), b"/" + raw, raw)
-    facts = parse_header_block(
-        mutate(rng, b"Host: x\r\nContent-Length: 12\r\nConnection: close\r\n")
-    )
-    assert facts is None or 0 <= facts.length < 10**10
+    block = mutate(rng, b"Host: x\r\nContent-Length: 12\r\nConnection: close").partition(
+        b"\r\n\r\n"
+    )[0]
+    head = HeadParser().parse(mutate(rng, b"GET /a HTTP/1.1"), block + b"\r\n\r\n")
+    assert head.headers.length >= 0 if isinstance(head, RequestHead) else head.status == 400
 
 
 @pytest.mark.parametrize("case", [parse_case, golang_case])

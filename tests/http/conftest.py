@@ -34,8 +34,8 @@ Start = Callable[..., Awaitable[Node]]
 @pytest.fixture
 def hurried(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shorten the linger time after a half-close, for tests that wait until the connection is released."""
-    for shell in ("fast_path", "aiohttp_server"):
-        monkeypatch.setattr(f"kvnode.http.server.{shell}.LINGER_S", 0.1)
+    monkeypatch.setattr("kvnode.http.server.fast_path.LINGER_S", 0.1)
+    monkeypatch.setattr("kvnode.http.server.fast_path._SWEEP_S", 0.02)
 
 
 @pytest.fixture(params=["alone", "in-batches"])

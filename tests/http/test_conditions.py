@@ -53,7 +53,6 @@ async def test_routine_parameters_are_accepted(node: Node) -> None:
         "/v1/coordinate/nodes?segment=a",
     ):
         assert (await node.wire("GET", target)).status == 200, target
-    assert node.server.recorder.fast == 2
 
 
 @pytest.mark.parametrize("header", ["X-Consul-Namespace", "X-Consul-Partition"])

@@ -86,14 +86,14 @@ async def test_read_is_rejected_with_retry_after_when_response_buffers_are_full(
 
 
 @pytest.mark.parametrize("patient", [False, True])
-async def test_slow_headers_time_out_in_the_aiohttp_server(
+async def test_slow_headers_time_out(
     start: Start, monkeypatch: pytest.MonkeyPatch, patient: bool
 ) -> None:
-    """By itself, aiohttp waits forever, so slow clients could use up all connections.
+    """Otherwise slow clients could use up all connections.
 
     Further bytes must not trigger a connection reset, or the client might never see the response.
     """
-    monkeypatch.setattr("kvnode.http.server.aiohttp_server.LINGER_S", 60.0 if patient else 0.1)
+    monkeypatch.setattr("kvnode.http.server.fast_path.LINGER_S", 60.0 if patient else 0.1)
     node = await start(receive_timeout_s=0.3)
     reader, writer = await node.connect()
     writer.write(b"GET /v1/status/leader HTTP/1.1\r\nHost: x\r\n")
@@ -129,7 +129,7 @@ async def test_header_timeout_does_not_include_keep_alive_idle_time(start: Start
     assert (await asyncio.wait_for(reader.read(), 5)).startswith(b"HTTP/1.1 408 ")
 
 
-async def test_oversized_headers_are_rejected_in_the_aiohttp_server(start: Start) -> None:
+async def test_oversized_headers_are_rejected(start: Start) -> None:
     """The total size is limited, in addition to the length and number of lines."""
     node = await start(header_bytes_max=4000, url_bytes_max=1000)
     reader, writer = await node.connect()

@@ -1,8 +1,5 @@
 """The KV routes, ``/v1/kv/…`` and ``/kv/…``.
 
-``parse`` turns a request into an operation. This module uses no task, future or server library, so the
-fast path and the aiohttp server share all of it.
-
 ``/v1/kv`` is Consul's API. ``/kv`` is a simpler one for use with curl: request and response bodies are
 the raw value, and the status reports the outcome. The features that Consul lacks are in ``kv_extra``.
 """
@@ -122,7 +119,7 @@ _DELETES: Final = (
 
 
 class KeyRoutes:
-    """The KV routes as the aiohttp server serves them."""
+    """The handlers for keys."""
 
     def __init__(self, settings: HttpSettings) -> None:
         self._settings = settings

@@ -1,60 +1,53 @@
-"""The fast path, which serves the KV routes directly from the socket and hands everything else to
-aiohttp.
+"""The fast path, which owns every connection and serves plain requests directly from the socket.
 
-Every connection starts here. A simple request (GET, PUT, POST or DELETE under one of the two KV
-prefixes, HTTP/1.1, with a known length) is handled with callbacks, without a task or a future. On any
-other request, the connection and its unread bytes go to aiohttp. It returns with a later KV request.
-
-Only unambiguous requests are accepted (see ``headers``), so the two parsers never disagree about where
-a message ends.
+A plain request is a GET, PUT, POST or DELETE in HTTP/1.1, whose body has a known length and whose handler
+is not a coroutine function. It starts in ``FastPathConnection._begin`` and ends in
+``FastPathExchange.respond``, normally without a task or a future. Any other request is delegated to aiohttp.
 """
 
 from __future__ import annotations
 
 import asyncio
+import re
 from collections import deque
 from collections.abc import Callable
 from email.utils import formatdate
 from typing import Final, cast
 
-from kvnode.auth.audit import ANONYMOUS_CALLER, Caller
 from kvnode.errors import Overloaded
-from kvnode.http import errors, idempotency
+from kvnode.http import errors
 from kvnode.http.admission import LARGE_RESPONSE_BYTES, LINGER_S, AdmissionControl
 from kvnode.http.blocking import BlockingQuery
+from kvnode.http.bodies import Stream
 from kvnode.http.context import HttpSettings
 from kvnode.http.messages import Response, encode, encode_head, prettified, with_deny_policy
-from kvnode.http.paths import resolve
+from kvnode.http.operations import Request
 from kvnode.http.query_options import parse_options, secret_of
 from kvnode.http.request_counters import RequestCounters
-from kvnode.http.router import Router
-from kvnode.http.routes import health, kv
+from kvnode.http.router import RouteMatch, Router
 from kvnode.http.runner import Runner
-from kvnode.http.server.aiohttp_server import AiohttpConnection
-from kvnode.http.server.busy_poll import BusyPoller
+from kvnode.http.server.delegation import DelegatedRequest
 from kvnode.http.server.headers import (
     HEADERS_TOO_LARGE,
     PART_OF_END,
     SLOW,
     URL_TOO_LONG,
-    ParsedHeaders,
+    HeadParser,
+    RequestHead,
+    bad_request,
+    check_start,
     configured_head,
-    parse_header_block,
 )
-from kvnode.http.server.io_batching import PROBE, SMALL_BYTES, IoBatcher, is_batchable
-from kvnode.http.server.perimeter import Perimeter
+from kvnode.http.server.io_batching import SMALL_BYTES, IoBatcher, StartQueue, is_batchable
 from kvnode.http.server.rate_limit import ClientLimits, address_of
+from kvnode.http.server.screening import WRITES, Screening, is_probe, may_block
+from kvnode.store.encoding.records import named
 
-_METHODS: Final = {b"GET": "GET", b"PUT": "PUT", b"POST": "POST", b"DELETE": "DELETE"}
-_STARTS: Final = tuple(
-    method + b" " + prefix for method in _METHODS for prefix in (kv.V1_PREFIX, kv.OWN_PREFIX)
-)
-_LIVE: Final = b"/health/live"
+_METHODS: Final = frozenset({"GET", "PUT", "POST", "DELETE"})
 _BATCH_THRESHOLD: Final = 64
 """Above this many requests in progress, new ones are batched, because thousands may arrive in one
 iteration.
 """
-_START_BYTES: Final = max(map(len, _STARTS))
 _BUFFER_PAUSE_BYTES: Final = 64 * 1024
 """Reading pauses when more than this is buffered behind requests in progress."""
 _WRITE_HIGH_BYTES: Final = 64 * 1024
@@ -64,8 +57,12 @@ _SWEEP_S = 0.5
 _REJECTED_TIMEOUT_S = 5.0
 """How long a connection above the limit stays open to receive its error."""
 _NEVER: Final = float("inf")
-_OVERLOAD_EXEMPT: Final = (PROBE, b"GET /metrics ")
-"""Requests that are served even under overload, so that probes and monitoring keep working."""
+_RESPONSE_S: Final = 0.000012
+"""The estimated CPU time that sending a response takes in a later event-loop iteration."""
+_DELEGATED_S: Final = 0.0002
+"""The estimated CPU time that aiohttp spends on a request in later iterations."""
+_MALFORMED_BODY: Final = bad_request("the request's body is malformed; nothing was stored")
+_NOT_LINE_END: Final = re.compile(rb"[^\r\n]|\Z")
 
 
 def _piece(data: bytes | bytearray, start: int, stop: int) -> bytes:
@@ -81,31 +78,31 @@ class FastPathServer:
         self,
         settings: HttpSettings,
         router: Router,
+        screening: Screening,
         runner: Runner,
         recorder: RequestCounters,
         admission_control: AdmissionControl,
         clients: ClientLimits | None,
-        hand_over_to: Callable[[], AiohttpConnection],
+        make_delegate: Callable[[DelegatedRequest], asyncio.Protocol],
     ) -> None:
-        """``hand_over_to`` creates the aiohttp server's protocol, which takes over counting the
-        connection.
-        """
+        """``make_delegate`` creates the aiohttp server's protocol for one request."""
         self.settings = settings
         self.router = router
         self.runner = runner
         self.recorder = recorder
         self.admission_control = admission_control
         self.clients = clients
-        self.hand_over_to = hand_over_to
+        self.make_delegate = make_delegate
         self.connections: set[FastPathConnection] = set()
         self.closing = False
-        self.perimeter = Perimeter(settings)
+        self.screening = screening
+        self.parser = HeadParser()
         self._configured_head = configured_head(settings.http_response_headers)
         self._denies = settings.denies
         self._loop = asyncio.get_running_loop()
         self.time = self._loop.time
         self.batches = IoBatcher(self._loop)
-        self.polling = BusyPoller(self._loop.call_soon)
+        self.starts = StartQueue(self._loop, settings.list_budget_s)
         self._node = settings.node_header.encode("latin-1", "replace")
         self._common = b""
         """The header lines of every response. The sweep refreshes their date."""
@@ -141,20 +138,6 @@ class FastPathServer:
         """Create the protocol for a new connection."""
         return FastPathConnection(self)
 
-    def take_back(self, transport: asyncio.Transport, client: str, data: bytes) -> bool:
-        """Take a connection back from the aiohttp server if ``data`` begins a KV request.
-
-        The connection has already been counted, also toward the limit of ``client``.
-        """
-        if self.closing or not data.startswith(_STARTS):
-            return False
-        connection = FastPathConnection(self)
-        connection.client = client
-        transport.set_protocol(connection)
-        connection.attach(transport)
-        connection.data_received(data)
-        return True
-
     def begin_close(self) -> None:
         """Close the idle connections. The others close after their pending responses."""
         self.closing = True
@@ -177,27 +160,64 @@ class FastPathServer:
 class FastPathExchange:
     """A request in progress on a connection, and its response once that is ready."""
 
-    __slots__ = ("connection", "label", "method", "parked", "response", "size", "started")
+    __slots__ = ("connection", "head", "label", "parked", "response", "size", "started", "task")
 
     def __init__(
-        self, connection: FastPathConnection, method: str, label: str, size: int, now: float
+        self, connection: FastPathConnection, head: RequestHead, label: str, size: int, now: float
     ) -> None:
         self.connection = connection
-        self.method = method
+        self.head = head
         self.label = label
         self.size = size
         self.started = now
         self.response: Response | None = None
         self.parked: BlockingQuery | None = None
         """The handle of a blocking query."""
+        self.task: asyncio.Task[Response | Stream] | None = None
+        """The task of a request that takes several steps."""
+
+    @property
+    def waits(self) -> bool:
+        """Whether the request may take minutes."""
+        return self.parked is not None or (self.task is not None and may_block(self.head.query))
 
     def give_up(self) -> None:
-        """Cancel a blocking query after a disconnect. Other operations run to completion."""
-        if self.parked is not None and self.response is None:
-            server = self.connection.fast_server
-            server.runner.cancel(self.parked)
-            server.admission_control.leave()
-            server.admission_control.body_bytes -= self.size
+        """Cancel a blocking query or a task after a disconnect. Other operations run to completion."""
+        if self.task is not None:
+            self.task.cancel()
+        elif self.parked is not None and self.response is None:
+            self.connection.fast_server.runner.cancel(self.parked)
+            self._leave()
+
+    def _leave(self) -> None:
+        admission = self.connection.fast_server.admission_control
+        admission.leave()
+        admission.body_bytes -= self.size
+
+    def finish_task(self, task: asyncio.Task[Response | Stream]) -> None:
+        """Accept the result of the request's task."""
+        self.task = None
+        if task.cancelled():
+            self._leave()
+            if not self.connection.is_lost:
+                self.connection.abort()
+            return
+        error = task.exception()
+        if error is not None:
+            self.fail(error)
+        elif isinstance(response := task.result(), Response):
+            self.responder()(response)
+        else:
+            self.fail(TypeError("a handler that returns a stream must be a coroutine function"))
+
+    def fail(self, error: BaseException) -> None:
+        """Respond with an error."""
+        self.respond(_error_response(error, self.head))
+
+    def responder(self) -> Callable[[Response], None]:
+        """Return the function that accepts the handler's response."""
+        query = self.head.query
+        return self.respond_prettified if query and parse_options(query).pretty else self.respond
 
     def respond_prettified(self, response: Response) -> None:
         """Accept the response to a ``?pretty`` request."""
@@ -210,14 +230,13 @@ class FastPathExchange:
         server = connection.fast_server
         admission = server.admission_control
         if len(response.body) > LARGE_RESPONSE_BYTES and not connection.is_lost:
-            v1, write = self.label.startswith("/v1/"), self.method != "GET"
+            v1, write = self.label.startswith("/v1/"), self.head.method != "GET"
             response = errors.admit(response, admission, v1=v1, write=write)
         self.response = response
-        admission.leave()
-        admission.body_bytes -= self.size
+        self._leave()
         now = server.time()
         recorder = server.recorder
-        recorder.observe(self.label, self.method, response.status, now - self.started)
+        recorder.observe(self.label, self.head.method, response.status, now - self.started)
         recorder.fast += 1
         try:
             connection.flush(now)
@@ -226,8 +245,15 @@ class FastPathExchange:
             raise
 
 
+def _error_response(error: BaseException, head: RequestHead) -> Response:
+    """Build an error response in the format of the requested route."""
+    return errors.error_response(
+        error, v1=head.path.startswith(b"/v1"), write=head.method in WRITES
+    )
+
+
 class FastPathConnection(asyncio.Protocol):
-    """A client connection, until it closes or is handed to the aiohttp server.
+    """A client connection.
 
     Pipelined reads may run concurrently. A write waits for all earlier requests and blocks all later
     ones, so that a client sees its own writes in order (RFC 9112 §9.3.2). Responses are sent in request
@@ -239,12 +265,15 @@ class FastPathConnection(asyncio.Protocol):
         "_blocked",
         "_buffer",
         "_consuming",
+        "_delegated",
         "_eof",
+        "_has_turn",
         "_held",
+        "_is_queued",
+        "_lacks_certificate",
         "_last",
         "_leaving",
         "_need",
-        "_needs_aiohttp",
         "_outgoing",
         "_owed",
         "_pending",
@@ -252,7 +281,6 @@ class FastPathConnection(asyncio.Protocol):
         "_received",
         "_receiving",
         "_refusal",
-        "_restricted",
         "_transport",
         "_write_in_progress",
         "_writing_paused",
@@ -285,8 +313,12 @@ class FastPathConnection(asyncio.Protocol):
         self._consuming = False
         self._eof = False
         """True after a half-close. Complete requests in the buffer are still served."""
-        self._needs_aiohttp = False
-        """True if the next request must go to the aiohttp server."""
+        self._delegated: DelegatedRequest | None = None
+        """The request that aiohttp is serving. No other request is in progress meanwhile."""
+        self._is_queued = False
+        """True while the next request waits in the server's ``StartQueue``."""
+        self._has_turn = False
+        """True if the ``StartQueue`` has granted the start of the next request."""
         self._last = False
         """True if no further request is accepted. The connection closes after the pending responses."""
         self._leaving = False
@@ -299,43 +331,35 @@ class FastPathConnection(asyncio.Protocol):
         self._writing_paused = False
         self._write_in_progress = False
         self._refusal: Overloaded | None = None
-        self._restricted = False
-        """The client lacks a required certificate or is restricted, so the aiohttp server must check it."""
+        self._lacks_certificate = False
+        """The client lacks a required certificate, so the aiohttp server must check its requests."""
         self.client = ""
         """The client's address if the connection counts toward a per-client limit, otherwise empty."""
         self._address = ""
-        """The client's address for the audit log, looked up by the first request that needs it."""
         self._transport: asyncio.Transport = cast("asyncio.Transport", None)
 
     # --- transport callbacks ---------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Count the connection. If it exceeds a limit, its first request gets an error."""
-        self.attach(cast("asyncio.Transport", transport))
         server = self.fast_server
+        self._transport = cast("asyncio.Transport", transport)
+        self._address = address_of(transport)
+        server.connections.add(self)
+        self.deadline = server.time() + server.settings.idle_timeout_s
         admission = server.admission_control
         admission.connections += 1
         self._transport.set_write_buffer_limits(high=_WRITE_HIGH_BYTES)
-        self._restricted = server.settings.clients_verified and not self._transport.get_extra_info(
-            "peercert"
-        )
-        if not server.perimeter.is_default:
-            self._restricted |= server.perimeter.restricts_keys(address_of(transport))
+        if server.settings.clients_verified:
+            self._lacks_certificate = not transport.get_extra_info("peercert")
         self._refusal = admission.check_connection_limit()
         if self._refusal is None and server.clients is not None:
-            address = address_of(transport)
-            self._refusal = server.clients.connect(address)
-            self.client = address if self._refusal is None else ""
+            self._refusal = server.clients.connect(self._address)
+            self.client = self._address if self._refusal is None else ""
         if self._refusal is not None and admission.is_crowded:
             self.abort()
         elif self._refusal is not None:
             self.deadline = server.time() + _REJECTED_TIMEOUT_S
-
-    def attach(self, transport: asyncio.Transport) -> None:
-        """Start waiting for requests on a transport."""
-        self._transport = transport
-        self.fast_server.connections.add(self)
-        self.deadline = self.fast_server.time() + self.fast_server.settings.idle_timeout_s
 
     def connection_lost(self, exc: BaseException | None) -> None:
         """Release the connection. Writes in progress continue, and their responses are discarded."""
@@ -346,6 +370,7 @@ class FastPathConnection(asyncio.Protocol):
                 self._release(exchange.response)
             exchange.give_up()
         self._pending.clear()
+        self._drop_delegated()
         self.fast_server.connections.discard(self)
         self.fast_server.admission_control.connections -= 1
         if self.client and self.fast_server.clients is not None:
@@ -357,14 +382,13 @@ class FastPathConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Process received bytes, or defer them to a batch if many connections are active."""
         server = self.fast_server
-        server.polling.asked()
         is_crowded = (
             server.batches.is_worthwhile or server.admission_control.requests > _BATCH_THRESHOLD
         )
         if is_crowded and not self._received and is_batchable(data):
             self._received = data
             server.batches.add(self._read, self.abort)
-        else:  # process both together, because the earlier bytes may hand the connection over
+        else:
             data, self._received = self._received + data, b""
             self._process(data)
 
@@ -376,7 +400,7 @@ class FastPathConnection(asyncio.Protocol):
 
     def _process(self, data: bytes) -> None:
         """Start the requests that these bytes complete."""
-        if self._last:
+        if self._last and self._delegated is None:
             return
         buffer = self._buffer
         if not buffer:
@@ -386,7 +410,7 @@ class FastPathConnection(asyncio.Protocol):
         if self._blocked or len(buffer) < self._need:
             self._count_received(len(buffer))
             if self._blocked and len(buffer) > _BUFFER_PAUSE_BYTES:
-                self._pause_reading()
+                self.pause_reading()
         else:
             self._consume(buffer)
 
@@ -394,30 +418,49 @@ class FastPathConnection(asyncio.Protocol):
         """After a half-close, respond to the requests that arrived completely."""
         self._read()
         self._send()
-        protocol = self._transport.get_protocol()
-        if protocol is not self:  # the aiohttp server has taken the connection
-            return bool(cast("asyncio.Protocol", protocol).eof_received())
         self._eof = True
-        if self._pending and all(exchange.parked is not None for exchange in self._pending):
-            # A client that half-closes during a blocking query has most likely gone, so close soon.
-            self.deadline = self.fast_server.time() + LINGER_S
-        if not (self._pending or self._writing_paused or self._leaving):
+        if self._is_busy():
+            self.check_half_close()
+        elif not (self._writing_paused or self._leaving):
             # Closing takes 10 µs, and thousands of clients may disconnect at the same moment.
             self.fast_server.batches.add(self.finish, self.abort)
         return not self._leaving
 
+    def _is_busy(self) -> bool:
+        """Return whether a request is in progress or waits for its start."""
+        return bool(self._pending) or self._delegated is not None or self._is_queued
+
+    def check_half_close(self) -> None:
+        """Close a half-closed connection soon if its requests cannot finish or may take minutes.
+
+        A client that half-closes during a blocking query has most likely gone.
+        """
+        if not self._eof or self._is_queued or self._leaving or self.deadline != _NEVER:
+            return
+        delegated = self._delegated
+        if delegated is not None and not delegated.has_arrived:
+            self._close_when_sent(self.fast_server.time())
+        elif all(each.waits for each in self._pending) if delegated is None else delegated.waits:
+            self.deadline = self.fast_server.time() + LINGER_S
+
     def pause_writing(self) -> None:
         """Apply backpressure: start no further requests while the client does not read."""
         self._writing_paused = True
+        if self._delegated is not None:
+            self._delegated.pause_writing()  # the aiohttp server applies its own limits
+            return
         now = self.fast_server.time()
         self.deadline = now + self.fast_server.settings.write_timeout_s
         self.fast_server.admission_control.mark_slow(self, now, self.abort)
         self._count_unsent(self._transport.get_write_buffer_size())
-        self._pause_reading()
+        self.pause_reading()
 
     def resume_writing(self) -> None:
         """Resume after the client has read its responses."""
         self._writing_paused = False
+        if self._delegated is not None:
+            self._delegated.resume_writing()
+            return
         self.fast_server.admission_control.clear_slow(self)
         self._count_unsent(0)
         if not self._leaving:
@@ -428,7 +471,7 @@ class FastPathConnection(asyncio.Protocol):
     def _consume(self, data: bytes | bytearray) -> None:
         """Start every complete request that may start, and buffer the rest."""
         self._consuming = True
-        self._blocked = self._needs_aiohttp = False
+        self._blocked = False
         self._need = used = 0
         size = len(data)
         while used < size:
@@ -445,81 +488,102 @@ class FastPathConnection(asyncio.Protocol):
             self._buffer = bytearray(data[used:] if used else data)
         if self._held or self._buffer:
             self._count_received(len(self._buffer))
-        if not self._pending and not self.is_lost:
+        if self._is_busy():
+            self.check_half_close()
+        elif not self.is_lost:
             self._advance(self.fast_server.time(), consumed=True)
 
     def _start_request(self, data: bytes | bytearray, at: int, size: int) -> int:
-        """Start the request at offset ``at`` and return its length, or return 0 if it cannot start here
-        now.
-        """
-        pending = self._pending
-        settings = self.fast_server.settings
+        """Start the request at offset ``at``. Return the number of bytes consumed, or 0 to wait."""
+        pending, server = self._pending, self.fast_server
+        settings = server.settings
+        if self._delegated is not None:
+            return self._feed(self._delegated, data, at, size)
         if self._last:
             return 0
-        if self._writing_paused or len(pending) >= settings.pipeline_max:
-            self._blocked = True
-            return 0
-        if self._refusal is not None:
-            return self._reject_connection(data, at)
-        if self._restricted or not settings.fast_path:
-            return self._leave_to_aiohttp()
+        if self._writing_paused or self._is_queued or len(pending) >= settings.pipeline_max:
+            return self._wait()
+        if data[at] == 13 or data[at] == 10:  # empty lines may precede a request (RFC 9112 §2.2)
+            start = _NOT_LINE_END.search(data, at)
+            assert start is not None, "the pattern matches at the end"
+            return start.start() - at
         end = data.find(b"\r\n\r\n", at)
         if end < 0:
             return self._wait_for_headers(data, at, size)
-        line_end = data.find(b"\r\n", at)
+        line_end, body_at = data.find(b"\r\n", at), end + 4
         if line_end - at > settings.url_bytes_max:
-            return self._reject(URL_TOO_LONG)
+            return self._reject_malformed(URL_TOO_LONG)
         if end - line_end > settings.header_bytes_max:
-            return self._reject(HEADERS_TOO_LARGE)
-        parts = _piece(data, at, line_end).split(b" ")
-        headers = parse_header_block(_piece(data, line_end + 2, end + 2))
-        if headers is None or len(parts) != 3 or parts[2] != b"HTTP/1.1":
-            return self._leave_to_aiohttp()
-        raw_method, target, _ = parts
-        method = _METHODS.get(raw_method)
-        length = headers.length
-        if target == _LIVE and method == "GET" and not (length or at or pending):
-            self._serve_liveness(headers)
-            return end + 4
-        if (
-            method is None
-            or not (target.startswith(kv.V1_PREFIX) or target.startswith(kv.OWN_PREFIX))  # noqa: PIE810
-            or length > settings.value_bytes_max  # aiohttp drains the body before it closes
-        ):
-            return self._leave_to_aiohttp()
-        query = target.partition(b"?")[2]
-        if query and query != b"stale" and query != b"consistent":
-            route = "/v1/kv/" if target.startswith(kv.V1_PREFIX) else "/kv/"
-            if self.fast_server.router.query_error(method, route, query):
-                return self._leave_to_aiohttp()
-        if pending and (method != "GET" or self._write_in_progress):
-            self._blocked = True
-            return 0
-        body_at = end + 4
-        if length:
-            if body_at + length > size:
-                self._need = body_at - at + length
-                return self._admit_part(data, at)
-            body = _piece(data, body_at, body_at + length)
-        else:
-            body = b""
-        self._begin(method, target, body, headers)
-        return body_at + length - at
+            return self._reject_malformed(HEADERS_TOO_LARGE)
+        head = server.parser.parse(_piece(data, at, line_end), _piece(data, line_end + 2, body_at))
+        if isinstance(head, Response):
+            return self._reject_malformed(head)
+        if self._refusal is not None and not is_probe(head.path):
+            return self._reject(_error_response(self._refusal, head))
+        found = server.router.find(head.method, head.path, head.query)
+        if not self._is_plain(head, found):
+            if pending or not self._may_start(head, _DELEGATED_S):
+                return self._wait()
+            return body_at - at if self._delegate(head, found) else self._wait()
+        if pending and (head.method != "GET" or self._write_in_progress):
+            return self._wait()
+        stop = body_at + head.headers.length
+        if stop > size:
+            self._need = stop - at
+            return self._admit_part(data, at)
+        if not self._may_start(head, _RESPONSE_S):
+            return self._wait()
+        self._begin(head, found, _piece(data, body_at, stop) if stop > body_at else b"")
+        return stop - at
+
+    def _wait(self) -> int:
+        """Leave the next request in the buffer until ``_advance`` tries it again."""
+        self._blocked = True
+        return 0
+
+    def _is_plain(self, head: RequestHead, found: RouteMatch | tuple[str, Response]) -> bool:
+        """Return whether the fast path can serve a request."""
+        server, headers = self.fast_server, head.headers
+        if not (server.settings.fast_path and headers.is_plain and head.method in _METHODS):
+            return False
+        if head.is_http10 or self._lacks_certificate:
+            return False
+        if not isinstance(found, RouteMatch):
+            return not headers.length
+        # aiohttp discards an oversized body before it closes the connection.
+        fits = not headers.length or headers.length <= server.screening.body_bytes_max(found.route)
+        return fits and not found.may_stream
+
+    def _may_start(self, head: RequestHead, later_s: float) -> bool:
+        """Return whether this iteration has time to start a request. If not, queue the connection."""
+        starts = self.fast_server.starts
+        if self._has_turn or starts.may_start(later_s) or head.path.startswith(b"/health"):
+            self._has_turn = False
+            return True
+        self._is_queued = True
+        self.deadline = _NEVER
+        starts.add(later_s, self._take_turn, self.abort)
+        return False
+
+    def _take_turn(self) -> None:
+        """Start the request that has waited in the ``StartQueue``."""
+        self._is_queued = False
+        self._has_turn = True
+        if not self.is_lost:
+            self._advance(self.fast_server.time())
 
     def _wait_for_headers(self, data: bytes | bytearray, at: int, size: int) -> int:
-        """Wait for the rest of incomplete headers, unless they are too long or meant for aiohttp."""
-        start = bytes(data[at : at + _START_BYTES])
-        if not any(start.startswith(known) or known.startswith(start) for known in _STARTS):
-            return self._leave_to_aiohttp()
+        """Wait for the rest of incomplete headers, unless they are already too long or malformed."""
         settings = self.fast_server.settings
         line_end = data.find(b"\r\n", at)
         if line_end < 0:
             line_end = size - data.endswith(b"\r")
         if line_end - at > settings.url_bytes_max:
-            return self._reject(URL_TOO_LONG)
+            return self._reject_malformed(URL_TOO_LONG)
         if size - line_end > settings.header_bytes_max + PART_OF_END:
-            return self._reject(HEADERS_TOO_LARGE)
-        return self._admit_part(data, at)
+            return self._reject_malformed(HEADERS_TOO_LARGE)
+        error = check_start(_piece(data, at, size))
+        return self._admit_part(data, at) if error is None else self._reject_malformed(error)
 
     def _admit_part(self, data: bytes | bytearray, at: int) -> int:
         """Wait for the rest of a request, unless too many bytes are buffered already (RC-67)."""
@@ -527,79 +591,112 @@ class FastPathConnection(asyncio.Protocol):
         if admission.body_bytes >= admission.bytes_max:
             overload = admission.refusal()
             if overload is not None and not self._pending:
-                v1 = b" /kv/" not in data[at : at + _START_BYTES]
+                v1 = b" /kv/" not in data[at : at + len(b"DELETE /kv/")]
                 return self._reject(errors.error_response(overload, v1=v1, write=True))
         return 0
 
-    def _leave_to_aiohttp(self) -> int:
-        self._needs_aiohttp = True
-        self._blocked = bool(self._pending)
-        return 0
-
-    def _serve_liveness(self, facts: ParsedHeaders) -> None:
-        """Serve the liveness probe here, because aiohttp would need three more iterations of a busy
-        loop.
-        """
-        self._open_exchange("GET", "/health/live", 0, is_last=facts.close).respond(health.LIVE)
-        self._send()
-
-    def _open_exchange(
-        self, method: str, label: str, size: int, *, is_last: bool
-    ) -> FastPathExchange:
-        """Count a complete request and reserve its place in the response order."""
-        server = self.fast_server
-        server.admission_control.enter()
-        server.admission_control.body_bytes += size
-        exchange = FastPathExchange(self, method, label, size, server.time())
-        self._pending.append(exchange)
-        self._write_in_progress = method != "GET"
+    def _open(self, head: RequestHead) -> None:
+        """Update the connection's state for a request that starts."""
+        self._write_in_progress = head.method != "GET"
         self._receiving = False
         self.deadline = _NEVER
-        if is_last or server.closing:
+        if head.headers.close or self.fast_server.closing or self._refusal is not None:
             self._last = True
-        return exchange
 
-    def _begin(self, method: str, target: bytes, body: bytes, facts: ParsedHeaders) -> None:
-        """Start a complete request."""
+    def _begin(
+        self, head: RequestHead, found: RouteMatch | tuple[str, Response], body: bytes
+    ) -> None:
+        """Start a complete request, and reserve its place in the response order."""
         server = self.fast_server
         admission = server.admission_control
-        overload = admission.refusal()
-        v1 = target.startswith(kv.V1_PREFIX)
-        label, is_last = "/v1/kv/" if v1 else "/kv/", facts.close or overload is not None
-        exchange = self._open_exchange(method, label, len(body), is_last=is_last)
-        if overload is not None:
-            exchange.respond(errors.error_response(overload, v1=v1, write=self._write_in_progress))
-            return
-        path, _, query = target.partition(b"?")
+        overload = None if is_probe(head.path) else admission.refusal()
+        label = found.route.path if isinstance(found, RouteMatch) else found[0]
+        exchange = FastPathExchange(self, head, label, len(body), server.time())
+        admission.enter()
+        admission.body_bytes += len(body)
+        self._pending.append(exchange)
+        self._open(head)
         try:
-            caller = ANONYMOUS_CALLER
-            if server.settings.acl_enabled:
-                self._address = self._address or address_of(self._transport)
-                caller = Caller(secret_of(query, facts.secret), self._address, method, label)
-            if server.clients is not None:
-                server.clients.admit(self.client, caller.secret, write=self._write_in_progress)
-            operation = kv.parse(method, path, query, body, server.settings)
-            if isinstance(operation, Response):
-                exchange.respond(operation)
-                return
-            stamp = None
-            if facts.once and self._write_in_progress:
-                resolved = resolve(method, path, query)
-                assert isinstance(resolved, bytes), "kv.parse has accepted the path"
-                key = facts.once.decode("latin-1")
-                stamp = idempotency.make_stamp(key, method, resolved, query, body, server.settings)
-            respond = exchange.respond
-            if b"pretty" in query and parse_options(query).pretty:
-                respond = exchange.respond_prettified
-            is_alone = admission.requests == 1 and not server.batches.is_due
-            if is_alone and server.runner.respond_now(operation, respond, caller):
-                server.batches.begin()  # further requests in this iteration take the normal path
+            if overload is not None:
+                self._last = True
+                exchange.fail(overload)
+            elif isinstance(found, RouteMatch):
+                self._dispatch(exchange, found, body)
             else:
-                exchange.parked = server.runner.start(operation, respond, stamp, caller)
+                exchange.respond(found[1])
         except Exception as error:  # a bug must fail one request, not the whole connection
             if exchange.response is not None:
                 raise  # sending the response failed
-            exchange.respond(errors.error_response(error, v1=v1, write=method != "GET"))
+            exchange.fail(error)
+        if label == "/health/live":
+            self._send()  # a batch could delay the probe by several iterations of a busy loop
+
+    def _dispatch(self, exchange: FastPathExchange, found: RouteMatch, body: bytes) -> None:
+        """Call the route's handler, and start its operation."""
+        server, head = self.fast_server, exchange.head
+        runner, headers = server.runner, head.headers
+        secret = secret_of(head.query, headers.secret) if head.query else headers.secret
+        server.screening.check(head, found.path, secret, self._address)
+        request = named(Request, (
+            head.method, found.path, head.query, headers.fields, body, None, found.rest, secret,
+            runner.store_of(secret), self._address, exchange.label,
+        ))  # fmt: skip
+        is_alone = server.admission_control.requests == 1 and not server.batches.is_due
+        handle = runner.dispatch(found.route, request, exchange.responder(), is_alone)
+        if isinstance(handle, asyncio.Task):
+            exchange.task = handle
+            handle.add_done_callback(exchange.finish_task)
+        else:
+            exchange.parked = handle
+        if is_alone and exchange.response is not None:
+            server.batches.begin()  # further requests in this iteration are batched
+
+    # --- delegated requests ----------------------------------------------------------------
+
+    def _delegate(self, head: RequestHead, found: RouteMatch | tuple[str, Response]) -> bool:
+        """Pass a request to the aiohttp server. Return False if the client must read responses first."""
+        self._send()
+        if self._writing_paused:
+            return False
+        self._open(head)
+        self.resume_reading()
+        self._delegated = DelegatedRequest(self, self._transport, head, found, is_last=self._last)
+        self._delegated.start(self.fast_server.make_delegate)
+        return True
+
+    def _feed(
+        self, delegated: DelegatedRequest, data: bytes | bytearray, at: int, size: int
+    ) -> int:
+        """Pass the body of a delegated request to aiohttp, and return the number of bytes consumed."""
+        if delegated.has_arrived:
+            return self._wait()
+        count = delegated.feed(_piece(data, at, size))
+        if count >= 0:
+            return count
+        if delegated.has_responded:
+            self.end_delegation(keep_alive=False)
+            return 0
+        self._drop_delegated()
+        self.resume_reading()
+        return self._reject_malformed(_MALFORMED_BODY)
+
+    def end_delegation(self, *, keep_alive: bool) -> None:
+        """Continue with the next request after aiohttp has finished, or close the connection."""
+        self._drop_delegated()
+        self._last = self._last or not keep_alive
+        if self._writing_paused:
+            self.pause_writing()
+        elif not self._consuming:
+            self._advance(self.fast_server.time())
+
+    def _drop_delegated(self) -> None:
+        delegated, self._delegated = self._delegated, None
+        if delegated is not None:
+            delegated.disconnect()
+            # Canceling a handler takes 40 µs, and thousands of clients may disconnect at the same moment.
+            self.fast_server.starts.add(_DELEGATED_S / 4, delegated.release, self.abort)
+
+    # --- responses -------------------------------------------------------------------------
 
     def flush(self, now: float) -> None:
         """Write the finished responses at the front of the queue."""
@@ -635,8 +732,6 @@ class FastPathConnection(asyncio.Protocol):
             else:
                 self._send()
                 self._transport.write(data)
-                if not self.fast_server.admission_control.requests:
-                    self.fast_server.polling.answered()
         if self._writing_paused:
             self._count_unsent(self._transport.get_write_buffer_size())
         if not self._consuming:
@@ -662,17 +757,13 @@ class FastPathConnection(asyncio.Protocol):
         if self._buffer and self._blocked and not consumed:
             self._consume(self._buffer)
             return
-        if self._pending:
-            return
-        if self._needs_aiohttp:
-            self._hand_over()
+        if self._is_busy():
+            self.check_half_close()
             return
         if self._last or self._eof:
             self._close_when_sent(now)
             return
-        if self._reading_paused:
-            self._reading_paused = False
-            self._transport.resume_reading()
+        self.resume_reading()
         if not self._buffer:
             self._receiving = False
             if self._refusal is None:
@@ -681,7 +772,14 @@ class FastPathConnection(asyncio.Protocol):
             self._receiving = True
             self.deadline = now + self.fast_server.settings.receive_timeout_s
 
-    def _pause_reading(self) -> None:
+    def resume_reading(self) -> None:
+        """Continue reading from the socket."""
+        if self._reading_paused and not self._leaving:
+            self._reading_paused = False
+            self._transport.resume_reading()
+
+    def pause_reading(self) -> None:
+        """Stop reading from the socket."""
         if not self._reading_paused and not self._leaving:
             self._reading_paused = True
             self._transport.pause_reading()
@@ -709,39 +807,16 @@ class FastPathConnection(asyncio.Protocol):
         """The number of response bytes that are still buffered."""
         return self._transport.get_write_buffer_size() + len(self._outgoing)
 
-    def _hand_over(self) -> None:
-        """Hand the connection and all unconsumed bytes to the aiohttp server."""
-        self._send()
-        if self._writing_paused:
-            return  # aiohttp would not know that writing is paused, so wait until the client reads
-        server = self.fast_server
-        data = bytes(self._buffer) + self._received
-        self._buffer = bytearray()
-        self._received = b""
-        self._count_received(0)
-        server.connections.discard(self)
-        self.deadline = _NEVER
-        self._last = self._leaving = self.is_lost = True
-        transport = self._transport
-        if self._reading_paused:
-            transport.resume_reading()
-        protocol = server.hand_over_to()
-        protocol.once = self._refusal is not None
-        protocol.client = self.client
-        if server.settings.fast_path and not (self._restricted or protocol.once):
-            protocol.give_back = server.take_back
-        transport.set_protocol(protocol)
-        protocol.connection_made(transport)
-        protocol.data_received(data)
-        server.batches.is_worthwhile |= protocol.is_waiting  # thousands of handovers also take long
-        if self._eof and not protocol.eof_received():
-            transport.close()
+    def _reject_malformed(self, response: Response) -> int:
+        """Count and reject a request that is not valid HTTP or has oversized headers."""
+        if not self._pending:
+            self.fast_server.recorder.observe("bad_request", "OTHER", response.status, 0.0)
+        return self._reject(response)
 
     def _reject(self, response: Response) -> int:
         """Send an error for a request that is not accepted at all, and close the connection."""
         if self._pending:
-            self._blocked = True  # responses are sent in order, so try again after the pending ones
-            return 0
+            return self._wait()  # responses are sent in order
         self._last = True
         self._leaving = True
         self._send()
@@ -753,19 +828,6 @@ class FastPathConnection(asyncio.Protocol):
         else:
             transport.close()
         return 0
-
-    def _reject_connection(self, data: bytes | bytearray, at: int) -> int:
-        """Reject a connection that exceeds a limit, in the error format of the requested route."""
-        line_end = data.find(b"\r\n", at)
-        if line_end < 0:
-            return 0
-        assert self._refusal is not None, "called for refused connections only"
-        line = bytes(data[at:line_end])
-        if line.startswith(_OVERLOAD_EXEMPT):
-            return self._leave_to_aiohttp()  # aiohttp serves this one request and then closes
-        v1 = b" /v1/" in line
-        write = not line.startswith((b"GET ", b"HEAD ", b"OPTIONS "))
-        return self._reject(errors.error_response(self._refusal, v1=v1, write=write))
 
     def _close_when_sent(self, now: float) -> None:
         """Close once the transport has written everything, or at the latest after the write timeout."""
@@ -788,8 +850,10 @@ class FastPathConnection(asyncio.Protocol):
     def finish(self) -> None:
         """Accept no further requests, and close after the pending responses."""
         self._read()
+        if self._is_queued:
+            return  # a request has arrived, and the connection closes after its response
         self._last = True
-        if not (self._pending or self._leaving or self.is_lost):
+        if not (self._is_busy() or self._leaving or self.is_lost):
             self._close_when_sent(self.fast_server.time())
 
     def abort(self) -> None:

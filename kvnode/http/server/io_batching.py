@@ -83,6 +83,39 @@ class IoBatcher:
                 self._loop.call_soon(self._run)
 
 
+class StartQueue:
+    """Limits the time per event-loop iteration in which requests are started. The others wait in order."""
+
+    def __init__(self, loop: Scheduler, budget_s: float) -> None:
+        self._loop = loop
+        self._budget = TimeBudget(budget_s, loop)
+        self._waiting: deque[tuple[float, _Step]] = deque()
+
+    def may_start(self, later_s: float) -> bool:
+        """Return whether a request may start now. It will cost ``later_s`` in later iterations."""
+        return not self._waiting and self._budget.has_time(later_s)
+
+    def add(self, later_s: float, start: Callable[[], None], abort: Callable[[], None]) -> None:
+        """Queue a request that may not start now. ``abort`` is called if ``start`` raises."""
+        if not self._waiting:
+            self._loop.call_soon(self._run)
+        self._waiting.append((later_s, (start, abort)))
+
+    def _run(self) -> None:
+        waiting = self._waiting
+        try:
+            while waiting and self._budget.has_time(waiting[0][0]):
+                try:
+                    _run_step(
+                        waiting[0][1]
+                    )  # still queued, so that ``add`` schedules no second run
+                finally:
+                    waiting.popleft()
+        finally:
+            if waiting:
+                self._loop.call_soon(self._run)
+
+
 def _run_step(item: _Step) -> None:
     step, abort = item
     try:

@@ -1,8 +1,4 @@
-"""Restrictions that apply to a request before ACLs do: blocked endpoints, write sources, browser origins.
-
-Only the aiohttp server evaluates them. The fast path hands over every request with a browser's ``Origin`` or
-``Sec-Fetch-Site`` header, and every connection for which ``Perimeter.restricts_keys`` is true.
-"""
+"""Restrictions that apply to a request before ACLs do: blocked endpoints, write sources, browser origins."""
 
 from __future__ import annotations
 
@@ -20,7 +16,6 @@ _SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 _KEYS: Final = b"/v1/kv/"
 _ALIASES: Final = ((b"/kv/", _KEYS), (b"/v1/watch/", _KEYS), (b"/metrics", b"/v1/agent/metrics"))
 """kvnode's own paths, each with the Consul path that serves the same data. Blocking that one blocks both."""
-_FAST_PATHS: Final = (_KEYS, b"/kv/", b"/health/live")
 _ORIGIN_SHOWN_MAX: Final = 200
 
 
@@ -31,20 +26,11 @@ class Perimeter:
         self._blocked = tuple(prefix.encode() for prefix in config.http_block_endpoints)
         self._writers = [ipaddress.ip_network(cidr) for cidr in config.http_allow_write_from]
         self._origins = frozenset(config.http_allowed_origins)
-        self._blocks_fast_path = any(
-            path.startswith(prefix) or prefix.startswith(path)
-            for prefix in self._blocked
-            for path in _FAST_PATHS
-        )
 
     @property
     def is_default(self) -> bool:
         """Whether no endpoint is blocked and every address may write."""
         return not self._blocked and not self._writers
-
-    def restricts_keys(self, address: str) -> bool:
-        """Whether ``check`` could reject a fast-path request of a client that is not a browser."""
-        return self._blocks_fast_path or not self._may_write(address)
 
     def check(self, method: str, path: bytes, headers: Mapping[str, str], address: str) -> None:
         """Check a request before its body is read. ``path`` is decoded and normalized.

@@ -21,6 +21,7 @@ from kvnode.http.runner import Runner
 from kvnode.http.server.aiohttp_server import AiohttpHandler
 from kvnode.http.server.fast_path import FastPathServer
 from kvnode.http.server.rate_limit import ClientLimits
+from kvnode.http.server.screening import Screening
 from kvnode.store.readable import ReadableStore
 from kvnode.tls.listener import HandshakeRejection, TlsListener
 from kvnode.tls.plain import PlainListener
@@ -107,19 +108,14 @@ class HttpServer:
         self.clients = (
             ClientLimits(settings, self.recorder, access) if settings.limits_clients else None
         )
+        screening = Screening(settings, self.clients)
         self._app = AiohttpHandler(
-            settings, self.router, runner, self.recorder, self.admission_control, self.clients
+            settings, screening, runner, self.recorder, self.admission_control
         )
-        self._web_server = self._app.build_server()
         self._fast_server = FastPathServer(
-            settings,
-            self.router,
-            runner,
-            self.recorder,
-            self.admission_control,
-            self.clients,
-            self._web_server,
-        )
+            settings, self.router, screening, runner, self.recorder, self.admission_control, self.clients,
+            self._app.make_protocol,
+        )  # fmt: skip
         self._server: PlainListener | TlsListener | None = None
         self._tls, self._tls_refused = context.tls, context.tls_refused
 
@@ -183,14 +179,13 @@ class HttpServer:
         self._app.begin_close()
         self._fast_server.begin_close()
         self._blocking.close()
-        self._web_server.pre_shutdown()
         deadline = asyncio.get_running_loop().time() + self._settings.shutdown_s / 2
         await self.admission_control.wait_idle(self._settings.shutdown_s / 2)
         await self._wait_sent(deadline)
+        await self._app.close()
         self._fast_server.close()
         if isinstance(self._server, TlsListener):
             await self._server.wait_closed()
-        await self._web_server.shutdown(timeout=0.1)
         self._server = None
 
     async def _wait_sent(self, deadline: float) -> None:
@@ -205,6 +200,4 @@ class HttpServer:
             await asyncio.sleep(_UNSENT_POLL_S)
 
     def _unsent_bytes(self) -> int:
-        transports = [connection.transport for connection in self._web_server.connections]
-        sizes = [one.get_write_buffer_size() for one in transports if one is not None]
-        return self.admission_control.response_bytes + self._fast_server.unsent_bytes + sum(sizes)
+        return self.admission_control.response_bytes + self._fast_server.unsent_bytes

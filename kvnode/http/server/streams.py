@@ -48,6 +48,7 @@ class Streams:
         reply: web.StreamResponse,
         stream: Stream,
         cut: Callable[[], None],
+        route: str,
     ) -> None:
         """Send the headers and all chunks. Only ``CancelledError`` is raised.
 
@@ -56,6 +57,7 @@ class Streams:
             reply: The aiohttp response, not yet prepared.
             stream: The source of the chunks, which is always closed afterwards.
             cut: Aborts the connection.
+            route: The route's path, for the log.
         """
         try:
             await reply.prepare(request)
@@ -71,7 +73,7 @@ class Streams:
         except TimeoutError:
             cut()
         except Exception as error:  # noqa: BLE001  # the status was sent, so we can only abort
-            _LOG.error("http_stream_failed", path=request.path, exc_info=error)
+            _LOG.error("http_stream_failed", path=route, exc_info=error)
             cut()
         finally:
             await stream.chunks.aclose()

@@ -40,35 +40,34 @@ async def until_closed(reader: asyncio.StreamReader) -> bytes:
         return b""
 
 
-async def test_only_kv_requests_use_the_fast_path(node: Node) -> None:
-    await talk(node, request("PUT", "/v1/kv/a", b"1") + request("GET", "/kv/a"), 2)
-    assert node.server.recorder.fast == 2
-    await talk(node, request("GET", "/v1/status/leader"))
-    assert node.server.recorder.fast == 2
-
-
 STATUS = request("GET", "/v1/status/leader")
 SESSION = request("PUT", "/v1/session/create", b'{"Name": "n"}')
 CHUNKED = (
     request("PUT", "/v1/txn", None, b"Transfer-Encoding: chunked\r\n") + b"2\r\n[]\r\n0\r\n\r\n"
 )
+DELEGATED = request("GET", "/health/leader")
 
 
-@pytest.mark.parametrize(
-    ("pieces", "settings", "comes_back"),
-    [
-        ([STATUS], {}, True),
-        ([STATUS], {"client_connections_max": 1, "http_connections_max": 1}, True),
-        ([SESSION[:-13], SESSION[-13:]], {}, True),
-        ([STATUS], {"fast_path": False}, False),
-        ([STATUS[:30], STATUS[30:]], {}, False),
-        ([CHUNKED], {}, False),
-    ],
-)
-async def test_connection_returns_to_the_fast_path_if_request_boundaries_are_known(
-    start: Start, pieces: list[bytes], settings: dict, comes_back: bool
+async def test_plain_requests_use_the_fast_path(node: Node) -> None:
+    plain = [
+        request("PUT", "/v1/kv/a", b"1"),
+        request("GET", "/kv/a", extra=b"Connection: Upgrade\r\nUpgrade: h2c\r\n"),
+        request("GET", "/v1/health/service/s?passing", extra=b"Sec-Fetch-Site: none\r\n"),
+        request("PUT", "/v1/txn", b"[]"),
+        SESSION,
+        STATUS,
+        request("GET", "/nothing"),
+    ]
+    responses = await talk(node, b"".join(plain), len(plain))
+    assert [response.status for response in responses] == [200] * 6 + [404]
+    assert node.server.recorder.fast == len(plain)
+
+
+@pytest.mark.parametrize("pieces", [[DELEGATED], [DELEGATED[:30], DELEGATED[30:]], [CHUNKED]])
+async def test_connection_stays_on_the_fast_path_after_a_delegated_request(
+    start: Start, pieces: list[bytes]
 ) -> None:
-    node = await start(**settings)
+    node = await start(client_connections_max=1, http_connections_max=1)
     reader, writer = await node.connect()
     for number in range(3):
         for piece in pieces:
@@ -76,11 +75,10 @@ async def test_connection_returns_to_the_fast_path_if_request_boundaries_are_kno
             for _ in range(5):
                 await asyncio.sleep(0)
         assert (await read_wire_response(reader)).status == 200
-        await until(lambda: all(each._is_idle() for each in node.server._web_server.connections))
         writer.write(request("PUT", "/v1/kv/a", b"%d" % number))
         assert (await read_wire_response(reader)).body == b"true"
         assert node.server.admission_control.connections == 1
-    assert node.server.recorder.fast == (3 if comes_back else 0)
+    assert node.server.recorder.fast == 3
     writer.close()
     await until(lambda: not node.server.admission_control.connections)
     assert (await talk(node, request("GET", "/kv/a")))[0].body == b"2"
@@ -233,40 +231,27 @@ async def test_reading_pauses_while_requests_are_queued(start: Start) -> None:
     writer.close()
 
 
-async def test_other_request_hands_the_connection_to_aiohttp(node: Node) -> None:
-    """The handover also works in the middle of a pipeline, and includes all later bytes."""
+async def test_request_may_be_delegated_in_the_middle_of_a_pipeline(node: Node) -> None:
     data = (
         request("PUT", "/v1/kv/a", b"1")
-        + request("GET", "/v1/status/leader")
+        + request("GET", "/v1/status/leader", extra=b"Expect: 100-continue\r\n")
         + request("GET", "/v1/kv/a?raw")
         + request("PUT", "/v1/kv/a", b"22")
         + request("GET", "/kv/a")
     )
     responses = await talk(node, data, 5)
     assert [a.body for a in responses] == [b"true", b'"10.0.0.1:8300"', b"1", b"true", b"22"]
-    assert node.server.recorder.fast == 1
+    assert node.server.recorder.fast == 4
 
 
-@pytest.mark.parametrize("at", [1, 4, 5, 12, 30])
-async def test_request_for_aiohttp_may_arrive_split(node: Node, at: int) -> None:
-    reader, writer = await node.connect()
-    message = request("GET", "/v1/status/leader")
-    writer.write(message[:at])
-    await writer.drain()
-    await asyncio.sleep(0.01)
-    writer.write(message[at:])
-    assert (await read_wire_response(reader)).status == 200
-    writer.close()
-
-
-async def test_handover_waits_for_earlier_responses(node: Node) -> None:
+async def test_delegation_waits_for_earlier_responses(node: Node) -> None:
     node.replica.held = []
     reader, writer = await node.connect()
-    writer.write(request("PUT", "/v1/kv/a", b"1") + request("GET", "/v1/status/leader"))
+    writer.write(request("PUT", "/v1/kv/a", b"1") + CHUNKED)
     await until(lambda: node.replica.commands)
     node.replica.release()
     assert (await read_wire_response(reader)).body == b"true"
-    assert (await read_wire_response(reader)).body == b'"10.0.0.1:8300"'
+    assert (await read_wire_response(reader)).status == 200
     writer.close()
 
 
@@ -348,8 +333,7 @@ async def test_a_malformed_request_stores_nothing(node: Node, data: bytes) -> No
     writer.write(data)
     writer.write_eof()
     raw = await until_closed(reader)
-    # A request line without a version is HTTP/0.9, and so is the response.
-    assert raw == b"" or raw.startswith((b"HTTP/1.1 400", b"HTTP/1.0 400", b"HTTP/0.9 400"))
+    assert raw.startswith(b"HTTP/1.1 400")
     writer.close()
     assert node.replica.commands == []
 

@@ -12,7 +12,6 @@ from itertools import pairwise
 import pytest
 
 from kvnode.http.messages import Response
-from kvnode.http.server.aiohttp_server import ENDINGS_MAX
 from kvnode.http.server.fast_path import FastPathConnection
 from kvnode.http.server.io_batching import SMALL_BYTES, STEPS_MAX, IoBatcher
 from tests.conformance.wire import Wire, read_wire_response
@@ -119,7 +118,6 @@ async def _connect(
 
 
 async def test_data_arriving_while_a_request_waits_for_its_batch_is_not_lost(start: Start) -> None:
-    """This also holds if the aiohttp server handles that request."""
     node = await start()
     reader, _, connection = await _connect(node)
     node.server._fast_server.batches.is_worthwhile = True
@@ -130,7 +128,7 @@ async def test_data_arriving_while_a_request_waits_for_its_batch_is_not_lost(sta
 
 
 @pytest.mark.usefixtures("company")
-async def test_connection_moves_to_aiohttp_only_after_its_client_reads_the_responses(
+async def test_request_is_delegated_only_after_its_client_reads_the_responses(
     start: Start,
 ) -> None:
     """Aiohttp is notified that writing may resume only if it also saw the pause."""
@@ -149,7 +147,7 @@ async def test_connection_moves_to_aiohttp_only_after_its_client_reads_the_respo
         requested += 1
         await _until(lambda: recorder.fast > before and not connection._outgoing)  # noqa: B023
     transport.set_write_buffer_limits(high=transport.get_write_buffer_size())
-    writer.write(get + b"GET /v1/status/leader HTTP/1.1\r\nHost: h\r\n\r\n")
+    writer.write(get + b"GET /health/leader HTTP/1.1\r\nHost: h\r\n\r\n")
     await _until(lambda: connection._writing_paused)
     writer.transport.resume_reading()
     async with asyncio.timeout(10):
@@ -230,33 +228,34 @@ async def test_many_connections_are_closed_a_batch_at_a_time(node: Node, how: st
 
 
 @pytest.mark.parametrize("resets", [False, True], ids=["closed", "reset"])
-@pytest.mark.parametrize("waits", [False, True], ids=["idle", "blocking"])
-async def test_aiohttp_connections_are_closed_a_batch_at_a_time(
-    node: Node, monkeypatch: pytest.MonkeyPatch, waits: bool, resets: bool
+@pytest.mark.usefixtures("hurried")
+async def test_delegated_requests_are_canceled_a_batch_at_a_time(
+    start: Start, resets: bool
 ) -> None:
-    monkeypatch.setattr("kvnode.http.server.aiohttp_server.LINGER_S", 0.0)
-    count, admission_control = 2 * ENDINGS_MAX + 10, node.server.admission_control
-    clients = [await node.connect() for _ in range(count)]
-    for reader, writer in clients:
-        query = b"?index=1000" if waits else b""
-        writer.write(b"GET /v1/health/service/x%b HTTP/1.1\r\nHost: h\r\n\r\n" % query)
-        if not waits:
-            await read_wire_response(reader)
-    await _until(lambda: admission_control.parked == (count if waits else 0))
-    for _, writer in clients:
+    node = await start(fast_path=False)
+    count, admission = 150, node.server.admission_control
+    writers = [(await node.connect())[1] for _ in range(count)]
+    for writer in writers:
+        writer.write(b"GET /v1/health/service/x?index=1000 HTTP/1.1\r\nHost: h\r\n\r\n")
+    await _until(lambda: admission.parked == count)
+    for writer in writers:
         linger = struct.pack("ii", resets, 0)
         writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
         writer.close()
-    assert max(await _closed_per_iteration(node)) <= ENDINGS_MAX
-    await _until(lambda: not admission_control.parked and not admission_control.requests)
+    async with asyncio.timeout(10):
+        while before := admission.parked:
+            await asyncio.sleep(0)
+            assert before - admission.parked < count / 2
+    await _until(lambda: not admission.connections and not admission.requests)
 
 
-@pytest.fixture(params=["/v1/status/leader", "/v1/kv/a"])
+@pytest.fixture(params=["/v1/status/leader", "/v1/kv/a", "/v1/kv/a?raw HTTP/1.0"])
 async def node_and_request(request: pytest.FixtureRequest, start: Start) -> tuple[Node, bytes]:
-    """A node, and a request that succeeds on it: one for the fast path and one for the aiohttp server."""
+    """A node, and a request that succeeds on it: immediately, after a read, or in the aiohttp server."""
     node = await start()
     await node.wire("PUT", "/v1/kv/a", "v")
-    return node, f"GET {request.param} HTTP/1.1\r\nHost: h\r\n\r\n".encode()
+    line = request.param if " " in request.param else request.param + " HTTP/1.1"
+    return node, f"GET {line}\r\nHost: h\r\n\r\n".encode()
 
 
 async def test_request_burst_is_served_across_iterations_and_probes_go_first(
@@ -283,14 +282,12 @@ async def test_request_burst_is_served_across_iterations_and_probes_go_first(
 async def test_waiting_request_is_served_after_its_client_half_closes(
     node_and_request: tuple[Node, bytes],
 ) -> None:
-    """This includes a request that moves the connection back to the fast path."""
     node, get = node_and_request
-    reader, writer = await node.connect()
+    server = node.server._fast_server
+    reader, _, connection = await _connect(node)
     async with asyncio.timeout(10):
-        writer.write(b"GET /v1/status/leader HTTP/1.1\r\nHost: h\r\n\r\n")
-        await read_wire_response(reader)
-        node.server._app.arrivals.is_due = True  # so that its batch never runs
-        writer.write(get)
-        writer.write_eof()
+        server.starts.add(0.0, ignore, ignore)  # so that the request must queue
+        connection.data_received(get)
+        assert connection.eof_received()
         assert (await read_wire_response(reader)).status == 200
         assert await reader.read() == b""

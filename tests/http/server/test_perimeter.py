@@ -90,7 +90,7 @@ async def test_only_listed_networks_may_write(start: Start, fast_path: bool) -> 
     assert (await node.wire("PUT", "/v1/kv/a")).status == 200
     assert node.server.recorder.fast == fast_path
     dual_stack = Perimeter(Config(http_allow_write_from=("10.0.0.0/8",)))
-    assert not dual_stack.restricts_keys("::ffff:10.0.0.1")
+    dual_stack.check("PUT", b"/v1/kv/a", {}, "::ffff:10.0.0.1")
 
 
 async def test_dns_uses_its_own_token(start: Start, fast_path: bool) -> None:

@@ -1,0 +1,58 @@
+"""The checks that both servers apply to a request before they call its handler."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvnode.http.context import HttpSettings
+from kvnode.http.router import Route
+from kvnode.http.server.headers import RequestHead
+from kvnode.http.server.perimeter import Perimeter
+from kvnode.http.server.rate_limit import ClientLimits
+
+WRITES: Final = frozenset({"PUT", "POST", "DELETE"})
+_UNLIMITED: Final = (
+    b"/health",
+    b"/metrics",
+    b"/v1/status/",
+    b"/v1/operator/",
+    b"/v1/session/renew/",
+)
+"""Paths that are exempt from rate limits: probes, operator requests and session renewals."""
+
+
+def is_probe(path: bytes) -> bool:
+    """Whether a path is served even under overload, so that probes and monitoring keep working."""
+    return path.startswith(b"/health") or path.startswith(b"/metrics")  # noqa: PIE810  # faster when compiled
+
+
+def may_block(query: bytes) -> bool:
+    """Whether a query string may belong to a blocking query."""
+    return b"index=" in query or b"hash=" in query
+
+
+class Screening:
+    """Enforces the perimeter, the per-client rate limits and the body size limits."""
+
+    def __init__(self, settings: HttpSettings, clients: ClientLimits | None) -> None:
+        self._perimeter = Perimeter(settings)
+        self._is_restricted = not self._perimeter.is_default
+        self._clients = clients
+        self._value_bytes_max = settings.value_bytes_max
+        self._txn_bytes_max = settings.txn_bytes_max
+
+    def body_bytes_max(self, route: Route) -> int:
+        """Return the size limit of a body that is held in memory."""
+        return self._value_bytes_max if route.large_body else self._txn_bytes_max
+
+    def check(self, head: RequestHead, path: bytes, secret: str, address: str) -> None:
+        """Check a request, and count it toward its client's rate limit. ``path`` is decoded and normalized.
+
+        Raises:
+            ApiError: The node's settings forbid the request.
+            LimitExceeded: The client has exceeded its rate limit.
+        """
+        if self._is_restricted or head.headers.is_from_browser:
+            self._perimeter.check(head.method, path, head.headers.fields, address)
+        if self._clients is not None and not path.startswith(_UNLIMITED):
+            self._clients.admit(address, secret, write=head.method in WRITES)
