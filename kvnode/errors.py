@@ -20,6 +20,7 @@
     │   └── PeerUnreachable         the connection to a peer failed
     │       └── ConnectionRefused   nothing is listening at the address
     ├── LockLost                    the client no longer holds a lock or session
+    ├── NodeFailed                  an embedded node could not start, or has stopped
     ├── SettingError                a flag, environment variable or config field is invalid
     ├── MembershipRefused           a safety check rejected the change; nothing was appended
     ├── ApiServerFailed             a Kubernetes API request failed; not the same as an empty result
@@ -198,6 +199,10 @@ class ConnectionRefused(PeerUnreachable):
 
 class LockLost(KvnodeError):
     """The client has lost a lock or session, so another may hold it. The message gives the reason."""
+
+
+class NodeFailed(KvnodeError):
+    """An embedded node could not start, or is no longer running. The message gives the reason."""
 
 
 class SettingError(KvnodeError):

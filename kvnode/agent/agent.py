@@ -8,7 +8,7 @@ import os
 import random
 import socket
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
@@ -75,6 +75,9 @@ from kvnode.transport.tcp import TcpTransport
 
 _LOG = structlog.get_logger("kvnode.agent")
 
+Observer = Callable[[Replica, int], Coroutine[Any, Any, None]]
+"""A task that runs while the node serves. It is called with the replica and the HTTP port."""
+
 
 class Agent:
     """One run of one node, inside its event loop."""
@@ -86,6 +89,7 @@ class Agent:
         logs: Logs,
         read_again: Callable[[], LoadedConfig],
         definitions: Sequence[Definition] = (),
+        observer: Observer | None = None,
     ) -> None:
         """Store the configuration. Nothing is opened until ``run``.
 
@@ -97,6 +101,7 @@ class Agent:
         self._logs = logs
         self._reload_config = read_again
         self._definitions = definitions
+        self._observer = observer
         self._services: ConfiguredServices | None = None
         self._process = process
         self._replica: Replica | None = None
@@ -309,6 +314,9 @@ class Agent:
                 await stack.enter_async_context(
                     background(service_sync.run(), "kubernetes services")
                 )
+            if self._observer is not None:
+                observe = self._observer(replica, http.port)
+                await stack.enter_async_context(background(observe, "observer"))
             await self._process.stop.wait()
             await self._shut_down(replica, http)
         _LOG.info("node_stopped")

@@ -21,7 +21,7 @@ from pathlib import Path
 import structlog
 
 from kvnode.agent.advice import advice
-from kvnode.agent.agent import Agent
+from kvnode.agent.agent import Agent, Observer
 from kvnode.agent.process import Process
 from kvnode.config import Config, LoadedConfig, SettingError
 from kvnode.errors import BadRequest, CorruptLog, MustStop
@@ -35,12 +35,15 @@ _M_MMAP_THRESHOLD = -3
 _MAPPED_BYTES_MIN = 512 * 1024
 
 
-def run_agent(loaded: LoadedConfig, read_again: Callable[[], LoadedConfig]) -> int:
+def run_agent(
+    loaded: LoadedConfig, read_again: Callable[[], LoadedConfig], observer: Observer | None = None
+) -> int:
     """Run one node until it is told to stop.
 
     Args:
         loaded: The settings, and the notices to log once logging is set up.
         read_again: Reloads the settings on SIGHUP.
+        observer: A task to run while the node serves.
 
     Returns:
         The exit code. After a fatal error the process exits without returning.
@@ -62,7 +65,7 @@ def run_agent(loaded: LoadedConfig, read_again: Callable[[], LoadedConfig]) -> i
             _tune_allocator()
             with _pid_file(config.pid_file), asyncio.Runner(loop_factory=_new_loop()) as runner:
                 process = Process(config, logs)
-                agent = Agent(config, process, logs, read_again, loaded.definitions)
+                agent = Agent(config, process, logs, read_again, loaded.definitions, observer)
                 try:
                     return runner.run(agent.run())
                 except CorruptLog as error:

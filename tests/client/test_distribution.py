@@ -53,19 +53,23 @@ def needed(name: str, found: set[str]) -> set[str]:
 @pytest.fixture(scope="module")
 def wheels(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
     folder = tmp_path_factory.mktemp("wheels")
-    for project in (ROOT, CLIENT):
-        subprocess.run(
-            [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", folder],
-            cwd=project, check=True,
-        )  # fmt: skip
+    sources = tmp_path_factory.mktemp("sdist")
+
+    def build(project: Path, target: str, into: Path) -> None:
+        command = [sys.executable, "-m", "hatchling", "build", "-t", target, "-d", into]
+        subprocess.run(command, cwd=project, check=True)
+
+    build(ROOT, "wheel", folder)
+    # `python -m build` and `uv build` build the wheel from the sdist.
+    build(CLIENT, "sdist", sources)
+    subprocess.run(["tar", "xf", *sources.iterdir()], cwd=sources, check=True)
+    build(next(sources.glob("*/pyproject.toml")).parent, "wheel", folder)
     return {re.sub("-.*", "", path.name): path for path in folder.iterdir()}
 
 
 def test_client_distribution_includes_every_module_that_it_imports() -> None:
-    wheel = tomllib.loads((CLIENT / "pyproject.toml").read_text())["tool"]["hatch"]["build"][
-        "targets"
-    ]["wheel"]
-    copied = {(CLIENT / path).resolve() for path in wheel["force-include"]}
+    build = tomllib.loads((CLIENT / "pyproject.toml").read_text())["tool"]["hatch"]["build"]
+    copied = {(ROOT / "kvnode" / path).resolve() for path in build["hooks"]["custom"]["modules"]}
     source = [file for path in copied for file in (path.rglob("*.py") if path.is_dir() else [path])]
     for file in source:
         for name in re.findall(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import runpy
 import subprocess
 import sys
 from contextlib import suppress
@@ -25,7 +26,9 @@ class Enough(Exception):
     """The README's example follows changes for ever."""
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/reference/python.md"])
+@pytest.mark.parametrize(
+    "page", ["README.md", pytest.param("docs/reference/python.md", marks=pytest.mark.slow)]
+)
 def test_examples_run(address: str, page: str) -> None:
     shown: list[str] = []
 
@@ -57,10 +60,19 @@ def test_leader_election_tutorial_runs(address: str) -> None:
 
 @pytest.mark.slow
 def test_examples_are_typed(tmp_path: Path) -> None:
-    for number, page in enumerate(("README.md", "docs/reference/python.md")):
+    for number, page in enumerate(
+        ("README.md", "docs/reference/python.md", "docs/reference/embedded.md")
+    ):
         (tmp_path / f"example{number}.py").write_text(example(page))
     checked = subprocess.run(
-        [sys.executable, "-m", "mypy", "--strict", "--no-error-summary", tmp_path],
+        [sys.executable, "-m", "mypy", "--strict", "--no-error-summary", tmp_path, "examples"],
         capture_output=True, text=True, check=False, cwd=ROOT,
     )  # fmt: skip
     assert (checked.stdout, checked.returncode) == ("", 0)
+
+
+@pytest.mark.slow
+def test_api_reference_is_current() -> None:
+    """Run ``make docs`` if this fails."""
+    script = runpy.run_path(str(ROOT / "scripts/python_docs.py"))
+    assert script["PAGE"].read_text() == script["page"]()

@@ -19,7 +19,10 @@ from typing import Any
 
 import yaml
 
-PUBLIC_MODULES = ("kvnode.client", "kvnode.errors", "kvnode.replicated")
+PUBLIC_MODULES = (
+    "kvnode.client", "kvnode.embedded", "kvnode.errors", "kvnode.raftos", "kvnode.replicated",
+    "kvnode.testing",
+)  # fmt: skip
 
 
 def http(tree: Path) -> Iterator[str]:

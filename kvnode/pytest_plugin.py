@@ -1,0 +1,61 @@
+"""Fixtures for the tests of applications that use kvnode.
+
+pytest loads this module in every run, so it imports the rest of kvnode only when a fixture is used.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+import pytest
+
+if TYPE_CHECKING:
+    from kvnode.client import SyncKvnodeClient
+    from kvnode.testing import Cluster
+
+
+@pytest.fixture(scope="session")
+def _kvnode_shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    from kvnode.testing import Cluster
+
+    with Cluster(tmp_path_factory.mktemp("kvnode"), size=1) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def kvnode_address(_kvnode_shared: Cluster, monkeypatch: pytest.MonkeyPatch) -> str:
+    """The URL of a temporary kvnode without keys, sessions or services. KVNODE_HTTP_ADDR is set to it."""
+    _kvnode_shared.reset()
+    _set_environment(monkeypatch, _kvnode_shared)
+    return _kvnode_shared.addresses[0]
+
+
+@pytest.fixture
+def kvnode_client(kvnode_address: str) -> Iterator[SyncKvnodeClient]:
+    """A SyncKvnodeClient of the node at kvnode_address."""
+    from kvnode.client import SyncKvnodeClient
+
+    with SyncKvnodeClient(kvnode_address) as client:
+        yield client
+
+
+@pytest.fixture
+def kvnode_cluster(
+    tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Cluster]:
+    """A new cluster of three nodes that can be stopped and paused. KVNODE_HTTP_ADDR lists them."""
+    from kvnode.testing import Cluster
+
+    with Cluster(tmp_path_factory.mktemp("kvnode")) as cluster:
+        _set_environment(monkeypatch, cluster)
+        yield cluster
+
+
+def _set_environment(monkeypatch: pytest.MonkeyPatch, cluster: Cluster) -> None:
+    """Point the application under test at the cluster, and remove the developer's own credentials."""
+    for prefix in ("KVNODE_", "CONSUL_"):
+        for name in ("HTTP_TOKEN", "HTTP_TOKEN_FILE", "HTTP_SSL", "AUTH_METHOD"):
+            monkeypatch.delenv(prefix + name, raising=False)
+    monkeypatch.setenv("KVNODE_HTTP_ADDR", ",".join(cluster.addresses))
+    monkeypatch.setenv("CONSUL_HTTP_ADDR", cluster.addresses[0].removeprefix("http://"))

@@ -1,0 +1,72 @@
+"""The pytest plugin, in a separate pytest run as in an application's project."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+APPLICATION_TESTS = """
+import sys, time
+import pytest
+
+def until(condition):
+    while not condition():
+        time.sleep(0.05)
+
+def test_unused_plugin_imports_nothing_else():
+    assert {name for name in sys.modules if name.startswith(("kvnode", "aiohttp"))} == {
+        "kvnode", "kvnode.pytest_plugin"}
+
+@pytest.mark.parametrize("run", range(2))
+def test_each_test_starts_empty(kvnode_client, run):
+    from kvnode.client import SyncKvnodeClient
+    kv = kvnode_client
+    assert (kv.keys(), kv.sessions(), kv.instances("web")) == ((), (), ())
+    kv.register_service("web")
+    for key in ("held", "delayed"):
+        session = kv.request("PUT", "/v1/session/create").json()["ID"]
+        assert kv.put(key, "", acquire=session)
+    kv.destroy_session(session)  # starts a lock-delay
+    with SyncKvnodeClient() as application:
+        assert application.get("held")
+
+def test_failover(kvnode_cluster):
+    cluster, kv = kvnode_cluster, kvnode_cluster.client
+    first, second, third = cluster.nodes
+    kv.put("app/a", "1")
+    nodes = lambda: [each.node for each in kv.instances("web", passing=False)]
+    with kv.live_config("app/") as config, kv.service("web", ttl=3):
+        assert nodes() == [first.name]
+        first.kill()
+        until(lambda: nodes() in ([second.name], [third.name]))  # the registration has moved
+        second.stop()
+        third.kill()
+        until(lambda: not config.is_current)
+        assert config == {"a": "1"}
+        first.start()
+        second.start()
+        kv.put("app/a", "2")
+        until(lambda: config.is_current and config == {"a": "2"})
+        leader = cluster.leader()
+        leader.pause()
+        assert not leader.is_leader
+        leader.resume()
+    assert nodes() == []
+"""
+
+
+@pytest.mark.slow
+def test_fixtures(tmp_path: Path) -> None:
+    (tmp_path / "test_application.py").write_text(APPLICATION_TESTS)
+    environ = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "KVNODE_ACL_ENABLED": "true"}
+    done = subprocess.run(
+        [sys.executable, "-m", "pytest", "-q", "-W", "error", "-p", "kvnode.pytest_plugin",
+         "--basetemp", tmp_path / "temp"],
+        cwd=tmp_path, env=environ, capture_output=True, text=True, check=False, timeout=240,
+    )  # fmt: skip
+    assert "4 passed" in done.stdout, done.stdout + done.stderr
+    assert done.returncode == 0

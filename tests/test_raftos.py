@@ -1,0 +1,58 @@
+"""raftos's API on one node. tests/test_examples.py covers a cluster."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from kvnode import raftos
+from kvnode.errors import SettingError
+from tests.ports import free_ports
+
+
+def test_unknown_setting_is_rejected() -> None:
+    with pytest.raises(SettingError, match="on_leadr: not a setting"):
+        raftos.configure({"on_leadr": print, "step_down_missed_heartbeats": 3})
+
+
+@pytest.mark.slow
+async def test_replicated_objects_and_callbacks(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    roles: asyncio.Queue[str] = asyncio.Queue()
+    monkeypatch.setattr(raftos.config, "log_path", tmp_path)
+    monkeypatch.setattr(raftos.config, "on_leader", lambda: roles.put("leader"))  # a coroutine
+    monkeypatch.setattr(raftos.config, "on_follower", lambda: roles.put_nowait("follower"))
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    registering = asyncio.create_task(raftos.register(address, cluster=[]))
+    try:
+        value = raftos.Replicated(name="a//b", default=5)
+        assert await value.get() == 5, "an operation waits for the registration"
+        await value.set({1: b"\xff"})
+        assert await value.get() == {1: b"\xff"}
+        await raftos.wait_until_leader(address)
+
+        ages = raftos.ReplicatedDict(name="ages")
+        await asyncio.gather(*(ages.update({name: 1}) for name in "abc"))
+        assert (await ages.pop("a", 0), await ages.pop("a", 0)) == (1, 0)
+        await ages.delete("b")
+        with pytest.raises(KeyError):
+            await ages.delete("b")
+        assert [*await ages.keys(), *await ages.values(), *await ages.items()] == ["c", 1, ("c", 1)]
+        assert (await ages["c"], await ages.length()) == (1, 1)
+
+        jobs = raftos.ReplicatedList(name="jobs")
+        await jobs.append([1])
+        await jobs.extend(range(2))
+        assert (await jobs[:2], await jobs.length()) == ([[1], 0], 3)
+        assert await raftos.ReplicatedList(name="other").get() == []
+        while await roles.get() != "leader":
+            pass
+    finally:
+        await registering
+        raftos.stop()
+    assert await roles.get() == "follower"
+    assert raftos.get_leader() is None
+    await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
