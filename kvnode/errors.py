@@ -91,6 +91,13 @@ class Compacted(BadRequest):
         self.newest = newest
 
 
+class ValuePurged(Compacted):
+    """The value that a key had at the requested index was erased from the history."""
+
+    def __str__(self) -> str:
+        return f"the value at index {self.index} was purged from the history"
+
+
 class TransactionFailed(BadRequest):
     """A condition of a transaction was not met. Nothing was changed.
 

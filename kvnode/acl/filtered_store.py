@@ -135,6 +135,7 @@ _FILTERS: Final[dict[int, RowFilter]] = {
         records.BY_NAME: _always,
         records.BY_SERVICE: _always,
         records.PARAMETERS: _always,
+        records.STAMPS: _always,  # read only for a visible change
     }.items()
 }
 

@@ -18,6 +18,7 @@ from kvnode.store.commands.catalog_txn import as_deregister, as_register, find_r
 from kvnode.store.commands.cluster import AutopilotSet, EventFire
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.commands.kv_extra import KvAdd, KvCopy
+from kvnode.store.commands.purge import PurgeHistory
 from kvnode.store.commands.sessions import KvLock, KvPut, KvUnlock, SessionCreate, SessionDestroy
 from kvnode.store.commands.txn import WRITING_VERBS, Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import Check, Node, Record, Service, fold, service_key
@@ -80,6 +81,12 @@ def _key(command: Any, _: ReadableStore) -> Iterator[Permission]:
 
 def _tree(command: KvDeleteTree, _: ReadableStore) -> Iterator[Permission]:
     yield Permission("key", Access.WRITE, command.prefix, below=True)
+
+
+def _purge(command: PurgeHistory, _: ReadableStore) -> Iterator[Permission]:
+    """Require ``operator:write`` too, because a purge destroys evidence and scans the whole history."""
+    yield Permission("key", Access.WRITE, command.key, below=command.tree)
+    yield Permission("operator", Access.WRITE)
 
 
 def _copy(command: KvCopy, _: ReadableStore) -> Iterator[Permission]:
@@ -188,6 +195,7 @@ PERMISSIONS: Final[dict[type[Command], PermissionsOf]] = {
     **dict.fromkeys((KvSet, KvPut, KvAdd, KvLock, KvUnlock, KvDelete), _key),
     KvDeleteTree: _tree,
     KvCopy: _copy,
+    PurgeHistory: _purge,
     SessionCreate: lambda command, _: iter(
         [Permission("session", Access.WRITE, command.node.encode())]
     ),

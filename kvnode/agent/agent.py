@@ -207,6 +207,7 @@ class Agent:
                 transport=transport,
                 scheduler=loop,
                 lease_clock=_lease_clock(),
+                wall_clock=time.time,
                 rng=random.Random(),
                 discover=self._discovery.discover,
                 tried=self._discovery.tried,

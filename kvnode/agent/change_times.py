@@ -1,4 +1,4 @@
-"""Estimates when an index was committed. The log itself contains no timestamps.
+"""Finds the time at which an index was committed. It is estimated if the history does not have it.
 
 Once per second, the node performs a linearizable read and records the resulting index with the time.
 Entries above that index were committed after the read began, and all others before it completed. This
@@ -88,6 +88,9 @@ class ChangeTimes:
 
     def find(self, index: int) -> float | None:
         """Return the approximate Unix time at which an index was committed, or None if it is unknown."""
+        stamp = self._replica.store.stamp_at(index)
+        if stamp is not None:
+            return stamp.time_us / 1e6
         samples, now = self._marks, self._clock()
         at = bisect_left(samples, index, key=attrgetter("applied"))
         if at == 0 or index > self._replica.store.data_index:

@@ -33,7 +33,7 @@ from kvnode.errors import BadRequest, KvnodeError
 from kvnode.net.cluster_ids import new_successor_id
 from kvnode.ports import LogBase
 from kvnode.raft.types import Entry, EntryKind, HardState, Index, LogId, Member, Membership, Term
-from kvnode.replica.codec import decode
+from kvnode.replica.codec import decode, stamp_of
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.replica.state.recovery import recover
 from kvnode.scheduling.steps import finish
@@ -231,7 +231,8 @@ class Survivor:
             bytes_max = ReplicaSettings().direct_delete_bytes_max
             if tree := finish(store.oversized_tree_delete(entry.index, command, bytes_max)):
                 store.precompute(tree, entry.index)  # a large deletion would not fit into memory
-        store.apply_batch([(entry.index, command)])
+        stamp = b"" if command is None else stamp_of(entry.data)
+        store.apply_batch([(entry.index, command)], {entry.index: stamp})
 
     def _finish_restore(self, index: int, command: RestoreFinish) -> bool:
         """Switch to the staged state. Return False if it is inconsistent.

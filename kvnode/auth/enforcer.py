@@ -35,10 +35,11 @@ from kvnode.config import Config
 from kvnode.errors import BadRequest, PermissionDenied
 from kvnode.limits import HIDDEN_RANGES, LimitError
 from kvnode.replica.facade import ReplicaFacade
-from kvnode.store.commands.acl import Permitted, read_acl_index
+from kvnode.store.commands.acl import AUTHOR_LEVEL, Permitted, read_acl_index
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.idempotency import SCOPE_LEVEL, Idempotent
 from kvnode.store.commands.txn import HIDDEN_LEVEL, Txn, Verb
+from kvnode.store.encoding.history import AUTHOR_BYTES_MAX
 from kvnode.store.results import Result
 
 _CACHED_TOKENS_MAX: Final = 10_000
@@ -212,8 +213,11 @@ class AccessControl:
             self.audit.granted(caller, found.token.row_id, granted)
         if idempotent is not None:
             inner = idempotent._replace(command=inner, scope=found.scope if is_scoped else b"")
+        author = found.token.row_id.encode() if store.level() >= AUTHOR_LEVEL else b""
         # Without ACL rows nothing can have changed, and a cluster at level 0 does not know ``Permitted``.
-        return Permitted(self._as_of, inner) if self._as_of else inner, found.authorizer
+        if self._as_of:
+            inner = Permitted(self._as_of, inner, author[:AUTHOR_BYTES_MAX])
+        return inner, found.authorizer
 
     def result_if_absent(self, secret: str, command: Command) -> Result | None:
         """Return the result of a denied command whose target does not exist; see ``acl.permissions``."""

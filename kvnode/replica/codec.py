@@ -4,6 +4,9 @@ A command is a msgpack array of its type number and its fields. New fields are a
 so that older entries still decode (RC-28), and are omitted while they have that default, so that older
 nodes can decode the entry. An unknown type number stops the node (RC-29). New commands and fields are
 used only once their feature level is in effect (``kvnode.feature_levels``).
+
+From feature level 2 on, the leader prefixes each command in the log with its wall-clock time. The history
+shows that time, and nothing else depends on it.
 """
 
 from __future__ import annotations
@@ -20,12 +23,19 @@ from kvnode.store.commands.base import Command, check_command
 from kvnode.store.commands.idempotency import Idempotent
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.table import IDEMPOTENT_KINDS, KINDS, NUMBERS
+from kvnode.store.encoding.history import STAMP_TIME
 from kvnode.store.encoding.records import KVPair, named
 from kvnode.store.encoding.validation import checker, constructor, is_session_id
 from kvnode.store.results import Refused, Result, TxnError, TxnOutcome, TxnRecord
 
 PAIRS_PER_STEP: Final = 2000
 """Key-value pairs of a transaction result to process per step. Decoding this many takes 2 ms."""
+
+STAMP_LEVEL: Final = 2
+"""The feature level from which entries have a time."""
+_STAMPED: Final = 0xC1
+"""The first byte of an entry with a time. msgpack never uses this byte."""
+_STAMP_END: Final[int] = 1 + STAMP_TIME.size
 
 _packer = msgpack.Packer(use_bin_type=True)
 _pack = _packer.pack
@@ -69,12 +79,24 @@ def _parts(command: Command) -> tuple[Any, ...]:
     return (NUMBERS[kind], *(as_written(command) if kind in _TOUCHED else command))
 
 
+def stamp_prefix(now: float) -> bytes:
+    """Return the prefix for entries that are proposed at this Unix time."""
+    return bytes((_STAMPED,)) + STAMP_TIME.pack(max(0, int(now * 1e6)))
+
+
+def stamp_of(data: bytes) -> bytes:
+    """Return the encoded stamp of a command entry, or empty bytes if it has none."""
+    return data[1:_STAMP_END] if data[0] == _STAMPED else b""
+
+
 def decode(data: bytes) -> Command:
     """Decode a command that this cluster wrote, without validating its fields.
 
     Raises:
         VersionTooOld: The command's type or format is unknown.
     """
+    if data and data[0] == _STAMPED:
+        data = data[_STAMP_END:]
     parts = msgpack.unpackb(data, use_list=False)
     try:
         if type(parts) is tuple and len(parts) == _SET_PARTS and parts[0] == _SET:

@@ -126,12 +126,14 @@ class Replica:
         tried: Callable[[str, str], None] = lambda _address, _problem: None,
         scale: ScaleSource | None = None,
         lease_clock: Callable[[], float] | None = None,
+        wall_clock: Callable[[], float] | None = None,
         on_fatal: Callable[[MustStop], None],
         trace: Callable[[str, dict[str, Any]], None],
     ) -> None:
         """Restore the node from disk. This replays no entries, but is slow if it loads a snapshot.
 
         ``lease_clock`` defaults to the scheduler's clock; see ``LeaderLease`` for a better choice.
+        ``wall_clock`` has the same default, and returns the Unix time that the history shows.
 
         Raises:
             MustStop: The data on disk is inconsistent.
@@ -160,7 +162,7 @@ class Replica:
         self._build_discovery(node, discover, tried)
         self._build_membership(node, scale)
         self._build_expiry(node)
-        self._build_dispatch(node)
+        self._build_dispatch(node, wall_clock or scheduler.time)
         self._build_health_checks(node)
         self._build_driver(node)
         self._connect_store(node)
@@ -285,7 +287,7 @@ class Replica:
             is_closing=lambda: self.intake.closing,
         )
 
-    def _build_dispatch(self, node: NodeContext) -> None:
+    def _build_dispatch(self, node: NodeContext, wall_clock: Callable[[], float]) -> None:
         """Build the components that pass pending requests to the Raft core or to the leader."""
         self.deletions = LargeDeletions(node, self.pending, self.precomputer, self.book.hello_of)
         self.forwarder = Forwarder(
@@ -305,6 +307,7 @@ class Replica:
             refusal=self.upgrade.refusal,
             check_lock=self.sessions.delays.check,
             is_overloaded=self.housekeeper.is_overloaded,
+            wall_clock=wall_clock,
             has_lease=self.lease.holds,
         )
 

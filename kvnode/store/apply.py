@@ -25,6 +25,7 @@ ENTRIES_PER_STEP: Final = 4
 def apply_entries(
     batch: Batch,
     entries: Sequence[tuple[int, Command | None]],
+    stamps: dict[int, bytes],
     expected: int,
     results: list[Result],
     digests: list[int],
@@ -35,13 +36,14 @@ def apply_entries(
     Args:
         batch: Receives the writes.
         entries: Pairs of log index and command. Handlers and results use the data index instead.
+        stamps: The encoded stamp of each entry that has one, by log index.
         expected: The log index that the first entry without a result must have.
         results: One result is appended for each applied entry.
         digests: A ring buffer, by log index, that receives the digest after each entry.
         rows_max: No further entry is started once the batch has written more rows than this.
 
     Returns:
-        The steps of the multi-step entry, which the caller must run, or None.
+        The steps of the multi-step entry, which the caller must run before ``Batch.end_entry``, or None.
 
     Raises:
         InvariantBroken: See ``Store.apply_batch``.
@@ -61,12 +63,14 @@ def apply_entries(
             handler = HANDLERS.get(type(command))
             if handler is None:
                 raise InvariantBroken(f"entry {index} holds an unknown command: {command!r}")
+            batch.begin_entry(stamps.get(index, b""))
             try:
                 outcome = handler(batch, index + offset, command)
             except UNSTORABLE as error:
                 raise unstorable(index, command, error) from error
             if not isinstance(outcome, Result):
                 return outcome
+            batch.end_entry(index + offset)
             results.append(outcome)
         # The batch is not committed yet, but ``Store.digest_at`` ignores slots above the applied index.
         digests[index % ring_size] = batch.digest

@@ -12,20 +12,23 @@ from collections.abc import Callable, Collection, Iterable
 from contextlib import closing
 from heapq import merge
 from itertools import islice
-from operator import attrgetter
 from struct import Struct
 from typing import Any, Final
-from zlib import crc32
 
 from kvnode.scheduling.steps import Steps, finish
 from kvnode.store.changes import Change, KeyChange, TtlChange
 from kvnode.store.encoding.history import (
     CHANGE_OVERHEAD,
     REVISION_HEAD,
-    REVISION_VERSION,
     change_bytes,
     decode_change,
+    decode_inline,
+    encode_change,
+    encode_inline,
     encode_revision,
+    encode_stamp_row,
+    is_inline,
+    stamp_key,
 )
 from kvnode.store.encoding.records import (
     DELAY_ORDER,
@@ -39,6 +42,7 @@ from kvnode.store.encoding.records import (
     TOMBSTONES,
     TREE_TOMBSTONES,
     TTLS,
+    Cause,
     KVPair,
     Meta,
     Session,
@@ -56,11 +60,6 @@ from kvnode.store.encoding.records import (
 from kvnode.store.engine import Rows, RowSource, StagedBatch, Write
 from kvnode.store.results import Result
 
-_COUNTED = tuple(name for name in Meta._fields if name != "applied_index")
-"""The ``Meta`` fields that a batch tracks, and that ``merge`` copies from a fork."""
-
-_counters: Final = attrgetter(*_COUNTED)
-
 _SUMS = ("count", "tree_tombstones", "sessions", "history_rows", "history_bytes")
 _INDEXES = ("kv_index", "tombstones_index", "session_index")
 
@@ -70,14 +69,29 @@ _BLOCK: Final = 512
 _ROWS_PER_STEP: Final = 64
 """Rows examined per step."""
 
+_FORGOTTEN_PER_STEP: Final = 8
+"""Changes trimmed per step."""
+
 _ALIVE_MAX: Final = 256
 """A deleted range with more live rows than this is not reported to the engine as empty."""
 
 _from_bytes: Final = int.from_bytes
 _order: Final = Struct(">Q").pack
 _width: Final = Struct(">I").pack
-_size: Final = Struct("<I").pack
-_revision_head: Final = REVISION_HEAD.pack
+_REVISION_BYTES: Final[int] = REVISION_HEAD.size
+
+_INLINE_CAUSES: Final = sum(
+    1 << cause for cause in (Cause.PUT, Cause.ACQUIRE, Cause.RELEASE, Cause.ADD)
+)
+"""A bit set of the causes whose changes may be inline. They leave a record that leads to the change, and
+they are never precomputed, which happens before the stamp is known.
+"""
+_INLINE_BYTES_MAX: Final = 2048
+"""A change with a larger previous record is indexed, so that scans by index stay cheap."""
+_INDEXED_EVERY: Final = 16
+"""One in this many of the other changes is indexed too, which limits the length of a key's chain. The
+checksum selects them. It covers the leader's time, so a client cannot avoid them.
+"""
 
 
 ApplyPrecomputed = Callable[..., Steps[Any]]
@@ -122,8 +136,10 @@ class Batch:
     __slots__ = (
         "_engine_scan",
         "_history_bytes_max",
+        "_indexed_before",
         "_sorted",
         "changes",
+        "cleared",
         "count",
         "digest",
         "emptied",
@@ -135,6 +151,7 @@ class Batch:
         "history_limit",
         "history_rows",
         "index_offset",
+        "inlined",
         "instances",
         "kv_index",
         "overlay",
@@ -143,6 +160,7 @@ class Batch:
         "session_index",
         "sessions",
         "staged_rows",
+        "stamp",
         "tombstones_index",
         "touched_nodes",
         "tree_tombstones",
@@ -178,6 +196,13 @@ class Batch:
         self.changes: list[Change] = []
         self.emptied: tuple[tuple[bytes, bytes], ...] = ()
         """Large deleted ranges of raw keys. They contain only the rows that ``overlay`` holds."""
+        self.cleared: tuple[tuple[bytes, bytes], ...] = ()
+        """Ranges of trimmed history rows, which no read reaches. They are deleted after the batch."""
+        self.stamp = b""
+        """The encoded stamp of the current entry, or empty if it has none."""
+        self.inlined = 0
+        """The number of inline changes that this batch has recorded."""
+        self._indexed_before = 0
         self.event_fired = 0
         """Index of the last user event in this batch, or 0."""
         self.instances: dict[bytes, bytes] = {}
@@ -193,16 +218,38 @@ class Batch:
         """Return a child batch that reads through this one. Its writes are discarded unless it is
         merged.
         """
-        return Batch(self, self.meta(0))
+        fork = Batch(self, self.meta(0))
+        fork.stamp = self.stamp
+        return fork
+
+    def begin_entry(self, stamp: bytes) -> None:
+        """Start an entry with this encoded stamp, which is empty below feature level 2."""
+        self.stamp = stamp
+        self._indexed_before = self.history_rows - self.inlined
+
+    def end_entry(self, index: int) -> None:
+        """Store the entry's stamp if it has recorded an indexed change."""
+        if self.stamp and self.history_rows - self.inlined > self._indexed_before:
+            raw = stamp_key(index)
+            self.overlay[raw] = encode_stamp_row(raw, self.stamp)
 
     def merge(self, part: Batch) -> None:
-        """Adopt all writes and counters of a forked batch."""
+        """Adopt all writes and counters of a forked batch, which must not have trimmed the history."""
         if self.overlay:
             self.overlay.update(part.overlay)
         else:
             self.overlay = part.overlay  # avoids copying a large overlay
-        for name in _COUNTED:
-            setattr(self, name, getattr(part, name))
+        self.kv_index = part.kv_index
+        self.tombstones_index = part.tombstones_index
+        self.count = part.count
+        self.tree_tombstones = part.tree_tombstones
+        self.digest = part.digest
+        self.session_index = part.session_index
+        self.sessions = part.sessions
+        self.history_floor = part.history_floor
+        self.history_rows = part.history_rows
+        self.history_bytes = part.history_bytes
+        self.inlined += part.inlined
         self.changes += part.changes
         self.emptied += part.emptied
         if part.staged_rows is not None:
@@ -345,29 +392,41 @@ class Batch:
         last cause. Returns False if the history is full; the caller must then call ``restart_history``.
         """
         overlay = self.overlay
-        # This runs for every write, so the functions of ``encoding.history`` are inlined.
-        at = _order(index)
-        raw = b"r" + _width(len(key)) + key + at
-        if overlay.get(raw) is not None:
-            self._record_again(raw, cause)
+        raw = b"c" + _order(index) + key
+        known = overlay.get(raw)
+        if known is not None:
+            self._record_again(raw, known, cause)
             return True
         if old is None:
             old = b""
         size = len(old)
         if self.history_bytes + size > self._history_bytes_max or index <= self.history_floor:
             return False
-        checksum = crc32(raw, (size << 8 | cause) & 0xFFFFFFFF)
-        overlay[raw] = _revision_head(REVISION_VERSION, cause, checksum) + old
-        size += REVISION_HEAD.size
-        overlay[b"c" + at + key] = _size(size)
+        self._write_change(raw, cause, old)
         self.history_rows += 1
-        self.history_bytes += 2 * (9 + len(key)) + size + CHANGE_OVERHEAD
+        self.history_bytes += 2 * len(raw) + _REVISION_BYTES + size + CHANGE_OVERHEAD
         return True
 
-    def _record_again(self, raw: bytes, cause: int) -> None:
-        known = self.overlay[raw]
-        assert known is not None, "an entry cannot trim its own changes"
-        self.overlay[raw] = encode_revision(raw, cause, known[REVISION_HEAD.size :])
+    def _write_change(self, raw: bytes, cause: int, old: bytes) -> None:
+        if self.stamp and _INLINE_CAUSES >> cause & 1 and len(old) <= _INLINE_BYTES_MAX:
+            row = encode_inline(raw, cause, old, self.stamp)
+            if row[2] % _INDEXED_EVERY:  # a byte of the checksum
+                self.overlay[raw] = row
+                self.inlined += 1
+                return
+        by_key = _revision_key_of(raw)
+        self.overlay[by_key] = encode_revision(by_key, cause, old)
+        self.overlay[raw] = encode_change(_REVISION_BYTES + len(old))
+
+    def _record_again(self, raw: bytes, known: bytes, cause: int) -> None:
+        if is_inline(known):
+            self.inlined -= 1
+            self._write_change(raw, cause, decode_inline(raw, known).record)
+            return
+        by_key = _revision_key_of(raw)
+        revision = self.overlay[by_key]
+        assert revision is not None, "an entry cannot trim its own changes"
+        self.overlay[by_key] = encode_revision(by_key, cause, revision[_REVISION_BYTES:])
 
     def restart_history_if_full(self, index: int, start: bytes, stop: bytes) -> Steps[None]:
         """Restart the history now if deleting the keys in ``[start, stop)`` would overflow it.
@@ -378,7 +437,7 @@ class Batch:
         size = self.history_bytes
         with closing(self.scan(start, stop)) as rows:
             for raw, old in rows:
-                if self.overlay and b"r" + _width(len(raw) - 1) + raw[1:] + at in self.overlay:
+                if self.overlay and b"c" + at + raw[1:] in self.overlay:
                     continue
                 if size + len(old) > self._history_bytes_max:
                     yield from self.restart_history(index)
@@ -406,7 +465,8 @@ class Batch:
             if row is None:  # see ``PrecomputedEntry.has_overflowed_history``
                 assert self.staged_rows is not None, "only precomputed changes are undone"
                 continue
-            del self.overlay[b"r" + _width(len(raw) - 9) + raw[9:] + raw[1:9]]
+            if not is_inline(row):
+                del self.overlay[_revision_key_of(raw)]
             self.history_rows -= 1
             self.history_bytes -= change_bytes(raw, decode_change(raw, row))
             yield
@@ -418,18 +478,21 @@ class Batch:
         self.history_limit = limit
         self._history_bytes_max = 2 * limit
 
-    def forget(self, rows: Iterable[tuple[bytes, bytes]]) -> Steps[int]:
-        """Remove the given rows of ``CHANGES`` and their revisions. Return their number."""
-        overlay = self.overlay
-        removed = size = 0
+    def forget(self, rows: Iterable[tuple[bytes, bytes]]) -> Steps[list[bytes]]:
+        """Remove changes from the counters and from ``REVISIONS``, given their rows of ``CHANGES``.
+
+        Returns:
+            The raw keys of those rows, which the caller must delete.
+        """
+        removed: list[bytes] = []
         for raw, row in rows:
-            overlay[raw] = None
-            overlay[b"r" + _width(len(raw) - 9) + raw[9:] + raw[1:9]] = None
-            size += change_bytes(raw, decode_change(raw, row))
-            removed += 1
-            yield
-        self.history_rows -= removed
-        self.history_bytes -= size
+            removed.append(raw)
+            if not is_inline(row):
+                self.overlay[_revision_key_of(raw)] = None
+            self.history_bytes -= change_bytes(raw, decode_change(raw, row))
+            if not len(removed) % _FORGOTTEN_PER_STEP:
+                yield
+        self.history_rows -= len(removed)
         return removed
 
     def add_tombstone(self, table: bytes, key: bytes, index: int) -> None:
@@ -486,19 +549,41 @@ class Batch:
     def scan_in_order(self, start: bytes, stop: bytes) -> Rows:
         """Like ``scan``, but entirely in byte order. It must not be called on a fork."""
         overlay = self.overlay
-        own_rows = [
-            (raw, record)
-            for raw in self._written(start, stop)
-            if (record := overlay[raw]) is not None
-        ]
+        written = self._written(start, stop)
+        own_rows = [(raw, record) for raw in written if (record := overlay[raw]) is not None]
         with closing(self._engine_scan(start, stop)) as rows:
-            yield from merge(own_rows, filter(lambda pair: pair[0] not in overlay, rows))
+            if written:
+                yield from merge(own_rows, filter(lambda pair: pair[0] not in overlay, rows))
+            else:
+                yield from rows
 
     def meta(self, applied_index: int) -> Meta:
         """Return the meta record that describes the state after this batch."""
-        return named(Meta, (applied_index, *_counters(self)))
+        fields = (
+            applied_index,
+            self.kv_index,
+            self.tombstones_index,
+            self.count,
+            self.tree_tombstones,
+            self.digest,
+            self.session_index,
+            self.sessions,
+            self.recording,
+            self.history_floor,
+            self.history_rows,
+            self.history_bytes,
+            self.history_base,
+            self.history_limit,
+            self.index_offset,
+        )
+        return named(Meta, fields)
 
     def writes(self, meta: Meta) -> Collection[Write]:
         """Return all writes for the engine, including the meta record."""
         self.overlay[META_KEY] = encode_meta(meta)
         return self.overlay.items()
+
+
+def _revision_key_of(raw: bytes) -> bytes:
+    """Convert a raw key of ``CHANGES`` to that of ``REVISIONS``."""
+    return b"".join((b"r", _width(len(raw) - 9), raw[9:], raw[1:9]))

@@ -140,6 +140,10 @@ class Engine(ReadableEngine, Protocol):
         """
         ...
 
+    def delete_range(self, start: bytes, stop: bytes) -> None:
+        """Delete the history rows with ``start <= key < stop`` in constant time, as a batch of its own."""
+        ...
+
     def note_empty(self, start: bytes, stop: bytes) -> None:
         """Hint that many rows with ``start <= key < stop`` were deleted and that the range is now empty."""
         ...

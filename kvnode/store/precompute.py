@@ -269,6 +269,7 @@ class PrecomputedTree(PrecomputedEntry):
                 if self._is_recorded:
                     change = change_key(index, raw[1:]), encode_change(revision_size(old))
                     yield from batch.forget([change])
+                    batch.overlay[change[0]] = None
             current = self._engine.get(raw)
             if current is not None:
                 deleted += yield from delete_rows(batch, index, [(raw, current)])

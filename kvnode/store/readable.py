@@ -12,6 +12,7 @@ from kvnode.store.batch import Batch
 from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.commands import cluster, history, idempotency, txn_apply
 from kvnode.store.commands.txn import Txn
+from kvnode.store.encoding.history import Stamp
 from kvnode.store.encoding.records import (
     DELAYS,
     IDEMPOTENCY_COUNT,
@@ -216,6 +217,10 @@ class ReadableStore:
     def as_of(self, key: bytes, index: int) -> KVPair | None:
         """Return a key as it was at an index, see ``history.as_of``."""
         return history.as_of(self.engine, self._meta, key, index)
+
+    def stamp_at(self, index: int) -> Stamp | None:
+        """Return the time and author of an entry that changed a key, see ``history.stamp_at``."""
+        return history.stamp_at(self.engine, self._meta, index)
 
     # --- cluster settings ------------------------------------------------------------------
 

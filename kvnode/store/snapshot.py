@@ -23,8 +23,11 @@ from kvnode.store.encoding.history import (
     change_bytes,
     decode_change,
     decode_change_key,
+    decode_inline,
     decode_revision,
     decode_revision_key,
+    decode_stamp_row,
+    is_inline,
 )
 from kvnode.store.encoding.records import (
     BOUND,
@@ -48,6 +51,7 @@ from kvnode.store.encoding.records import (
     REVISIONS,
     SERVICES,
     SESSIONS,
+    STAMPS,
     TABLES,
     TOMBSTONE_ORDER,
     TOMBSTONES,
@@ -210,7 +214,7 @@ class _Loader:
         self._tables = dict.fromkeys(sorted(TABLES), 0)
         self._digest = 0
         self._locked = 0
-        self._changed = self._revision_bytes = 0
+        self._changed = self._revision_bytes = self._inline = 0
         self._oldest = 1 << 64
         self._timed = 0
         self._bound = 0
@@ -234,14 +238,19 @@ class _Loader:
                 self._bound += len(bound_keys(decode_session(key, value)))
         elif table == CHANGES:
             size = decode_change(key, value)
-            self._revision_bytes -= size
+            index, name = decode_change_key(key)
             self._changed += change_bytes(key, size)
-            self._oldest = min(self._oldest, decode_change_key(key)[0])
+            self._oldest = min(self._oldest, index)
+            if is_inline(value):
+                self._inline += 1
+                _check_old_record(name, decode_inline(key, value).record)
+            else:
+                self._revision_bytes -= size
         elif table == REVISIONS:
             self._revision_bytes += len(value)
-            name, record = decode_revision_key(key)[0], decode_revision(key, value)[1]
-            if record and mark_of(KV + name, record[MARK_BYTES:]) != record[:MARK_BYTES]:
-                raise CorruptLog(f"the old record of {name[:40]!r} does not match its hash")
+            _check_old_record(decode_revision_key(key)[0], decode_revision(key, value).record)
+        elif table == STAMPS:
+            decode_stamp_row(key, value)
         self._tables[table] += 1
         self.batches.put(key, value)
 
@@ -259,7 +268,7 @@ class _Loader:
             ("ordered idempotency keys", tables[IDEMPOTENCY_KEYS], tables[IDEMPOTENCY_ORDER]),
             ("ordered lock-delays", tables[DELAYS], tables[DELAY_ORDER]),
             ("changes", meta.history_rows, tables[CHANGES]),
-            ("changes by key", meta.history_rows, tables[REVISIONS]),
+            ("changes by key", meta.history_rows - self._inline, tables[REVISIONS]),
             ("services by name", tables[SERVICES], tables[BY_NAME]),
             ("checks by service", tables[CHECKS], tables[BY_SERVICE]),
             ("bound sessions", self._bound, tables[BOUND]),
@@ -272,6 +281,11 @@ class _Loader:
             raise CorruptLog("the snapshot's history has the wrong length")
         if self._digest & DIGEST_MASK != meta.digest:
             raise CorruptLog("the snapshot's rows do not add up to its digest")
+
+
+def _check_old_record(key: bytes, record: bytes) -> None:
+    if record and mark_of(KV + key, record[MARK_BYTES:]) != record[:MARK_BYTES]:
+        raise CorruptLog(f"the old record of {key[:40]!r} does not match its hash")
 
 
 def check_empty(engine: Engine) -> None:

@@ -10,7 +10,9 @@ from itertools import islice
 from typing import Final
 
 from kvnode.errors import CorruptLog
+from kvnode.feature_levels import LEVEL
 from kvnode.scheduling.steps import Steps, finish, free
+from kvnode.store import revisions
 from kvnode.store.apply import UNSTORABLE, apply_entries, notify_listeners, unstorable
 from kvnode.store.batch import Batch
 from kvnode.store.changes import (
@@ -90,6 +92,7 @@ class Store(ReadableStore):
 
     __slots__ = (
         "_events",
+        "_level",
         "_meta",
         "_precomputed",
         "_ring",
@@ -128,11 +131,21 @@ class Store(ReadableStore):
         self._ring[self._ring_first % DIGESTS_KEPT] = self._meta.digest
         last_restore = restore.read_restore_record(engine.get, restore.DONE_KEY)
         self.restored_index = last_restore.number if last_restore is not None else 0
+        self._level = 0
+        history.finish_trim(engine, self._meta)
         self.engine = engine
+
+    def level(self) -> int:
+        """Return the cluster's feature level. The highest one is cached, because it is never lowered."""
+        if self._level < LEVEL:
+            self._level = super().level()
+        return self._level
 
     # --- writing ---------------------------------------------------------------------------
 
-    def apply_batch(self, entries: Sequence[tuple[int, Command | None]]) -> list[Result]:
+    def apply_batch(
+        self, entries: Sequence[tuple[int, Command | None]], stamps: dict[int, bytes] | None = None
+    ) -> list[Result]:
         """Apply committed entries and return one result for each.
 
         All writes, the applied index and the digest are committed in one engine batch (RC-6), so a
@@ -143,6 +156,7 @@ class Store(ReadableStore):
             entries: Pairs of index and command, consecutive from ``applied_index + 1``. The first entry
                 of an empty store may have any index. A command of None only advances the applied index,
                 and its result is True.
+            stamps: The encoded stamp of each entry that has one, by log index (feature level 2).
 
         Raises:
             InvariantBroken: An index is out of order, or a command is unknown (RC-29) or cannot be
@@ -150,12 +164,15 @@ class Store(ReadableStore):
             CorruptLog: A stored record is corrupt.
             DiskFailed: The engine failed to write.
         """
-        results = finish(self.applying(entries))
+        results = finish(self.applying(entries, stamps=stamps))
         self.leftovers.clear()
         return results
 
     def applying(
-        self, entries: Sequence[tuple[int, Command | None]], rows_max: int = sys.maxsize
+        self,
+        entries: Sequence[tuple[int, Command | None]],
+        rows_max: int = sys.maxsize,
+        stamps: dict[int, bytes] | None = None,
     ) -> Steps[list[Result]]:
         """Like ``apply_batch``, but in steps, so that the event loop is not blocked.
 
@@ -177,10 +194,13 @@ class Store(ReadableStore):
         self._ring_last = entries[-1][0]
         results: list[Result] = []
         digests = self._ring
+        stamps = stamps or {}
         while len(results) < len(entries) and len(batch.overlay) <= rows_max:
             if results:
                 yield
-            steps = apply_entries(batch, entries, first + len(results), results, digests, rows_max)
+            steps = apply_entries(
+                batch, entries, stamps, first + len(results), results, digests, rows_max
+            )
             if steps is None:
                 continue
             last, command = entries[len(results)]
@@ -189,10 +209,11 @@ class Store(ReadableStore):
                 results.append((yield from steps))
             except UNSTORABLE as error:
                 raise unstorable(last, command, error) from error
+            batch.end_entry(last + batch.index_offset)
             digests[last % DIGESTS_KEPT] = batch.digest
         if precomputed is not None and precomputed.has_overflowed_history(batch):
             self.discard_precomputed()
-            return (yield from self.applying(entries))
+            return (yield from self.applying(entries, stamps=stamps))
         empty = (yield from batch.empty_ranges()) if batch.emptied else ()
         last = entries[len(results) - 1][0]
         meta = batch.meta(last)
@@ -211,6 +232,8 @@ class Store(ReadableStore):
             self.engine.write(list(batch.writes(meta)))
         else:
             yield from self.engine.writing(batch.writes(meta), batch.staged_rows)
+        for start, stop in batch.cleared:
+            self.engine.delete_range(start, stop)
         for start, stop in empty:
             self.engine.note_empty(start, stop)
         is_precomputation_over = precomputed is not None and last >= precomputed.at
@@ -375,8 +398,8 @@ class Store(ReadableStore):
     # --- maintenance -----------------------------------------------------------------------
 
     def trim_bound(self, rows: int, size: int, at_most: int) -> int:
-        """Return the index up to which the history should be trimmed (see ``history.trim_bound``)."""
-        return history.trim_bound(self.engine, self._meta, rows, size, at_most)
+        """Return the index up to which the history should be trimmed (see ``revisions.trim_bound``)."""
+        return revisions.trim_bound(self.engine, self._meta, rows, size, at_most)
 
     def reap_bound(self, upto: int, at_most: int, order: bytes = TOMBSTONE_ORDER) -> int:
         """Return the highest index up to ``upto`` that covers at most ``at_most`` tombstones, or 0.

@@ -196,9 +196,9 @@ def test_recovery_that_is_killed_at_any_step_ends_the_same(
     def take_image() -> None:
         images.append(shutil.copytree(data, tmp_path / f"image-{len(images)}"))
 
-    def apply_batch(store: Store, entries: Any, real: Any = Store.apply_batch) -> Any:
+    def apply_batch(store: Store, entries: Any, *stamps: Any, real: Any = Store.apply_batch) -> Any:
         take_image()
-        return real(store, entries)
+        return real(store, entries, *stamps)
 
     with monkeypatch.context() as patch:
         patch.setattr(Store, "apply_batch", apply_batch)

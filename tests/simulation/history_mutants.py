@@ -10,7 +10,7 @@ from kvnode.store.batch import Batch
 from kvnode.store.commands import history
 from kvnode.store.commands.history import TrimHistory
 from kvnode.store.commands.table import HANDLERS
-from kvnode.store.encoding.history import encode_revision, revision_key
+from kvnode.store.encoding.history import change_key, encode_inline, encode_revision, revision_key
 from kvnode.store.encoding.records import Cause
 from kvnode.store.results import Result
 from tests.simulation.mutant import Mutant, replacing
@@ -31,6 +31,8 @@ def _records_every_step(
     raw = revision_key(key, index)
     if batch.overlay.get(raw):
         batch.overlay[raw] = encode_revision(raw, cause, old or b"")
+    elif batch.overlay.get(raw := change_key(index, key)):
+        batch.overlay[raw] = encode_inline(raw, cause, old or b"", batch.stamp)
     return has_room
 
 

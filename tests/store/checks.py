@@ -21,8 +21,11 @@ from kvnode.store.encoding.history import (
     change_bytes,
     decode_change,
     decode_change_key,
+    decode_inline,
     decode_revision,
     decode_revision_key,
+    decode_stamp_row,
+    is_inline,
 )
 from kvnode.store.encoding.records import (
     ACL,
@@ -52,6 +55,7 @@ from kvnode.store.encoding.records import (
     SERVICES,
     SESSION_ID_CHARACTERS,
     SESSIONS,
+    STAMPS,
     TABLES,
     TOMBSTONE_ORDER,
     TOMBSTONES,
@@ -114,6 +118,7 @@ class _Audit:
         self._restore: dict[bytes, bytes] = {}
         self._changes: set[tuple[bytes, int, int]] = set()
         self._revisions: set[tuple[bytes, int, int]] = set()
+        self._changed_at: set[int] = set()
         self._change_bytes = 0
         self._timed: dict[bytes, bytes] = {}
         self._ttls: dict[bytes, bytes] = {}
@@ -162,6 +167,10 @@ class _Audit:
             self._change(raw, record)
         elif table == REVISIONS:
             self._revision(raw, record)
+        elif table == STAMPS:
+            decode_stamp_row(raw, record)
+            if int.from_bytes(raw[1:], "big") not in self._changed_at:
+                self.problems.append(f"the stamp {raw!r} has no change")
         elif table == TTLS:
             self._ttls[raw[1:]] = record
         elif table == IDEMPOTENCY_KEYS:
@@ -220,7 +229,11 @@ class _Audit:
     def _change(self, raw: bytes, row: bytes) -> None:
         index, key = decode_change_key(raw)
         size = decode_change(raw, row)
-        self._changes.add((key, index, size))
+        self._changed_at.add(index)
+        if is_inline(row):
+            self._old_record(key, index, decode_inline(raw, row).record)
+        else:
+            self._changes.add((key, index, size))
         self._change_bytes += change_bytes(raw, size)
         if not self.meta.history_base < index <= self.meta.kv_index:
             self.problems.append(f"the change of {key!r} at {index} is outside of the window")
@@ -228,7 +241,9 @@ class _Audit:
     def _revision(self, raw: bytes, row: bytes) -> None:
         key, index = decode_revision_key(raw)
         self._revisions.add((key, index, len(row)))
-        old = decode_revision(raw, row)[1]
+        self._old_record(key, index, decode_revision(raw, row).record)
+
+    def _old_record(self, key: bytes, index: int, old: bytes) -> None:
         if old and mark_of(KV + key, old[MARK_BYTES:]) != old[:MARK_BYTES]:
             self.problems.append(f"the old record of {key!r} at {index} does not match its mark")
         if old and decode_key(KV + key, old).modify_index >= index:

@@ -134,6 +134,10 @@ class MemoryEngine:
         yield lambda: None
         return StagedRows(rows)
 
+    def delete_range(self, start: bytes, stop: bytes) -> None:
+        """Delete a range as a batch of its own, which a crash can lose."""
+        self.write([(key, None) for key, _ in self.scan(start, stop)])
+
     def note_empty(self, start: bytes, stop: bytes) -> None:
         """Assert that the range is empty, because the RocksDB engine would delete any remaining rows."""
         left = list(self._rows.irange(start, stop, inclusive=(True, False)))
@@ -149,7 +153,7 @@ class MemoryEngine:
 
     def purge(self, start: bytes, stop: bytes) -> None:
         """Delete a range durably."""
-        self.write([(key, None) for key, _ in self.scan(start, stop)])
+        self.delete_range(start, stop)
         self.flush()
 
     def snapshot(self) -> MemorySnapshot:

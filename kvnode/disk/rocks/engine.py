@@ -404,6 +404,10 @@ class RocksEngine:
         Otherwise every scan there steps over all of them until they are compacted, which an idle engine
         never does.
         """
+        self.delete_range(start, stop)
+
+    def delete_range(self, start: bytes, stop: bytes) -> None:
+        """Write a range tombstone. The range must not contain rows of the row cache."""
         try:
             writes = WriteBatch(raw_mode=True)
             writes.delete_range(start, stop)

@@ -12,7 +12,7 @@ from kvnode.catalog.growth import GrowthGuard
 from kvnode.errors import KvnodeError, NotLeader, NotNow, Overloaded
 from kvnode.ports import JOURNAL_CALLS_MAX, Done
 from kvnode.raft.types import Index
-from kvnode.replica.codec import MAY_BE_NEW, encode
+from kvnode.replica.codec import MAY_BE_NEW, STAMP_LEVEL, encode, stamp_prefix
 from kvnode.replica.facade import LINEARIZABLE
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.forwarding import Forwarder
@@ -93,6 +93,7 @@ class Dispatcher:
         check_lock: Callable[[KvLock | Txn | KvPut | Idempotent], Result | Command],
         is_overloaded: Callable[[], bool],
         has_lease: Callable[[], bool],
+        wall_clock: Callable[[], float],
     ) -> None:
         """Create a dispatcher.
 
@@ -105,6 +106,7 @@ class Dispatcher:
             check_lock: Applies lock-delays to a command. Returns the command to propose, or its result.
             is_overloaded: Whether the apply backlog is too large for further proposals.
             has_lease: Whether this leader currently holds a read lease.
+            wall_clock: Returns the Unix time with which entries are stamped.
         """
         self._node = node
         self._pending = pending
@@ -114,6 +116,7 @@ class Dispatcher:
         self._check_lock = check_lock
         self._is_overloaded = is_overloaded
         self._has_lease = has_lease
+        self._wall_clock = wall_clock
         self.on_report: Callable[[Command, int], None] = lambda _command, _index: None
         """Called with each appended command that may update a health check, and its log index."""
         self._growth = GrowthGuard(node.store)
@@ -246,7 +249,7 @@ class Dispatcher:
                 # The disk is effectively hung. Clients time out and new ones replace them, so the queue
                 # would keep growing.
                 raise Overloaded("the disk cannot keep up")  # noqa: TRY301
-            last = node.raft.propose(data)
+            last = node.raft.propose(self._stamped(data))
         except Overloaded as error:
             for request in batch:
                 pending.finish(request, None, error)
@@ -263,6 +266,13 @@ class Dispatcher:
             command = without_permit(request.command)
             if type(command) in _CHECK_UPDATES:
                 self.on_report(command, first + offset)
+
+    def _stamped(self, commands: list[bytes]) -> list[bytes]:
+        """Prefix encoded commands with the current time, if the feature level allows it."""
+        if self._node.store.level() < STAMP_LEVEL:
+            return commands
+        prefix = stamp_prefix(self._wall_clock())
+        return [prefix + data for data in commands]
 
     def _check(self, batch: list[WriteRequest]) -> tuple[list[WriteRequest], list[bytes]]:
         """Reject locks during a lock-delay (RC-62), commands that a member could not read, and catalog writes
@@ -322,7 +332,7 @@ class Dispatcher:
             pending.finish(request, None, level_error)
             return
         try:
-            position = node.raft.propose([request.data])
+            position = node.raft.propose(self._stamped([request.data]))
         except NotNow as error:
             pending.finish(request, None, error)
             return

@@ -20,7 +20,7 @@ from typing import Final
 
 from kvnode.errors import InvariantBroken, KvnodeError, MustStop
 from kvnode.raft.types import Entry, EntryKind, Index, Role
-from kvnode.replica.codec import decode
+from kvnode.replica.codec import decode, stamp_of
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.pending import PendingRequests
 from kvnode.replica.state.restoring import Rebuilt, Restorer
@@ -86,6 +86,8 @@ class Applier:
         self._applied = applied
         self._work: Steps[None] | None = None
         """The remaining work for the entries that the core has handed over."""
+        self._stamps: dict[int, bytes] = {}
+        """The encoded stamps of those entries, by log index."""
         self._waits_for_worker = False
         self._due = 0
         """Entries up to this index are applied as soon as possible instead of being deferred."""
@@ -193,6 +195,7 @@ class Applier:
         )
         batch: list[tuple[int, Command | None]] = []
         first = size = 0
+        stamps = self._stamps = {}
         membership_changed = False
         for at, (index, term, kind, data) in enumerate(committed):
             if len(batch) == BATCH_ENTRIES_MAX or size >= BATCH_BYTES_MAX or index in alone:
@@ -203,6 +206,7 @@ class Applier:
                 batch.append((index, None))
                 membership_changed |= kind == EntryKind.MEMBERSHIP
                 continue
+            stamps[index] = stamp_of(data)
             own = pending.at(index, term) if pending.has_proposed else None
             command = own.command if own is not None else decode(data)
             if type(command) is RestoreFinish:
@@ -235,7 +239,7 @@ class Applier:
             # Do this first, so that sessions created in this batch are checked against the new members.
             self._before_membership()
         while batch:
-            results = yield from self._node.store.applying(batch, BATCH_ROWS_MAX)
+            results = yield from self._node.store.applying(batch, BATCH_ROWS_MAX, self._stamps)
             if pending.has_proposed:
                 for entry, result in zip(committed, results, strict=False):
                     pending.applied(entry.index, entry.term, result)

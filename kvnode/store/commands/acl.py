@@ -20,6 +20,7 @@ from kvnode.store.batch import Batch
 from kvnode.store.commands.base import HANDLERS, NUMBERS, Command, adds_data, applies
 from kvnode.store.commands.catalog import advance_index
 from kvnode.store.commands.cluster import read_level
+from kvnode.store.encoding.history import AUTHOR_BYTES_MAX
 from kvnode.store.encoding.records import (
     ACL,
     INDEXES,
@@ -29,7 +30,7 @@ from kvnode.store.encoding.records import (
     key_range,
     marked,
 )
-from kvnode.store.encoding.validation import Name, checker
+from kvnode.store.encoding.validation import Name, bytes_between, checker
 from kvnode.store.engine import RowSource, scan_in_chunks
 from kvnode.store.results import Refused, Result
 
@@ -48,6 +49,8 @@ RULES_CHANGED: Final = 11
 """``Refused.reason`` if the ACLs changed after the command was authorized. ``Refused.number`` is the
 index of that change. Only commands above feature level 0 have this result.
 """
+AUTHOR_LEVEL: Final = 2
+"""The feature level that ``Permitted.author`` requires."""
 _VERSION: Final = 1
 _HEAD: Final = Struct("<BQQ")
 """Version, create index and modify index. The document follows."""
@@ -118,7 +121,7 @@ def _is_plain(command: Command) -> bool:
     return kind in NUMBERS and kind not in (AclWrite, Permitted) and checker(kind)(command)
 
 
-@since(1)
+@since(1, author=AUTHOR_LEVEL)
 class Permitted(NamedTuple):
     """Wraps a command that was authorized against the ACLs at index ``as_of``.
 
@@ -127,6 +130,8 @@ class Permitted(NamedTuple):
 
     as_of: int
     command: Annotated[Command, _is_plain]
+    author: Annotated[bytes, bytes_between(0, AUTHOR_BYTES_MAX)] = b""
+    """The accessor ID of the client's token, for the history. Empty below ``AUTHOR_LEVEL``."""
 
 
 @applies(Permitted, 41, adds_data=lambda command: adds_data(command.command))
@@ -135,6 +140,8 @@ def run_permitted(batch: Batch, index: int, command: Permitted) -> Result | Step
     changed = read_acl_index(batch.get)
     if changed > command.as_of:
         return Result(Refused(RULES_CHANGED, changed), index)
+    if batch.stamp:
+        batch.stamp += command.author
     return HANDLERS[type(command.command)](batch, index, command.command)
 
 

@@ -16,39 +16,44 @@ is loaded.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable
 from contextlib import closing
 from itertools import islice
 from typing import Final, NamedTuple
 
-from kvnode.errors import Compacted
+from kvnode.errors import Compacted, ValuePurged
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.commands.base import applies
 from kvnode.store.commands.cluster import read_level
 from kvnode.store.encoding.history import (
     INDEX_MAX,
-    change_bytes,
+    Revision,
+    Stamp,
     change_key,
     change_stop,
-    decode_change,
     decode_change_key,
-    decode_revision,
-    decode_revision_key,
-    revision_key,
+    stamp_key,
 )
 from kvnode.store.encoding.records import (
     CHANGES,
     HISTORY_LIMIT,
     KV,
+    STAMPS,
     KVPair,
     Meta,
     decode_key,
-    key_range,
 )
 from kvnode.store.encoding.validation import Int63
-from kvnode.store.engine import ReadableEngine
+from kvnode.store.engine import Engine, ReadableEngine
 from kvnode.store.results import Result
+from kvnode.store.revisions import RevisionReader
+
+LINKS_MAX: Final = 256
+"""A page of changes ends early once it has followed this many links of chains (see ``store.revisions``)."""
+_RANGE_LEVEL: Final = 2
+"""From this feature level on, a trim deletes ranges. Older versions would not finish it after a crash."""
 
 TRIM_ROWS_MAX: Final = 2000
 """Maximum number of rows that one trim removes, from feature level 1 on. Later entries wait for the
@@ -76,6 +81,11 @@ class HistoryChange(NamedTuple):
     """The previous state, or None if the key did not exist."""
     new: KVPair | None
     """The new state, or None if the key was deleted. ``old`` and ``new`` are never both None."""
+    stamp: Stamp | None = None
+    """None for a change from before feature level 2."""
+    is_old_purged: bool = False
+    is_new_purged: bool = False
+    """Whether the value was erased from ``new``."""
 
 
 class Changes(NamedTuple):
@@ -98,6 +108,10 @@ class KeyRevision(NamedTuple):
     """A ``records.Cause``, or 0 if the change is older than the window."""
     pair: KVPair | None
     """None if the key was deleted."""
+    stamp: Stamp | None = None
+    """None if the change is older than the window or than feature level 2."""
+    is_purged: bool = False
+    """Whether the value was erased from ``pair``."""
 
 
 class Revisions(NamedTuple):
@@ -129,22 +143,38 @@ class TrimHistory(NamedTuple):
 def trim_history(batch: Batch, index: int, command: TrimHistory) -> Steps[Result]:
     """Remove the oldest changes and update the history settings, without advancing any table index."""
     upto = removed_upto = min(command.upto, index)
-    removed = 0
+    level = read_level(batch.get)
+    removed: list[bytes] = []
     if batch.history_rows and upto > batch.history_base:
         start = change_stop(batch.history_base)  # avoid scanning over rows that are already deleted
-        at_most = TRIM_ROWS_MAX if read_level(batch.get) >= 1 else None
         with closing(batch.scan_in_order(start, change_stop(upto))) as rows:
-            removed = yield from batch.forget(islice(rows, at_most))
+            removed = yield from batch.forget(islice(rows, TRIM_ROWS_MAX if level >= 1 else None))
             left = next(rows, None)
         if left is not None:
             removed_upto = decode_change_key(left[0])[0] - 1
             batch.emptied += ((start, left[0]),)  # the next trim begins at the same place
+        stop = start
+        if level >= _RANGE_LEVEL and removed_upto > batch.history_base:
+            stop = change_stop(removed_upto)
+            stamps = stamp_key(batch.history_base + 1), stamp_key(removed_upto + 1)
+            batch.cleared += ((start, stop), stamps)
+        batch.overlay.update(dict.fromkeys(removed[bisect_left(removed, stop) :]))
     batch.history_base = max(batch.history_base, removed_upto)
     if not (command.recording and batch.recording):
         batch.history_floor = index  # the history has a gap up to this entry
     batch.history_floor = max(batch.history_floor, upto)
     batch.limit_history(command.recording, command.bytes_max)
-    return Result(removed, index)
+    return Result(len(removed), index)
+
+
+def finish_trim(engine: Engine, meta: Meta) -> None:
+    """Delete the ranges that a trim has left because the node crashed right after the trim's batch."""
+    base = meta.history_base
+    for start, stop in ((CHANGES, change_stop(base)), (STAMPS, stamp_key(base + 1))):
+        with closing(engine.scan(start, stop)) as rows:
+            is_left = next(rows, None) is not None
+        if is_left:
+            engine.delete_range(start, stop)
 
 
 # --- reading -------------------------------------------------------------------------------------
@@ -190,12 +220,13 @@ def changes(
     start = change_stop(since.index)
     if since.key is not None:
         start = change_key(since.index, since.key) + b"\0"
+    reader = RevisionReader(engine)
     rows: list[_Row] = []
     position = since
     read = size = 0
     complete = whole = True
     with closing(engine.scan(start, change_stop(meta.data_index))) as found:
-        for raw, _ in found:
+        for raw, stored in found:
             index, key = decode_change_key(raw)
             if read >= rows_max or size >= bytes_max:
                 complete, whole = False, index != position.index
@@ -203,10 +234,10 @@ def changes(
             read += 1
             position = Position(index, key)
             if key.startswith(prefix) and (is_visible is None or is_visible(key)):
-                row = _Row(index, key, *_revision(engine, key, index))
-                size += len(row.record)
+                row = _Row(index, key, reader.read(key, index, stored))
+                size += len(row.revision.record)
                 rows.append(row)
-    resolved = _with_new_values(engine, rows, bytes_max)
+    resolved = _with_new_values(reader, rows, bytes_max)
     if len(resolved) < len(rows):
         last = rows[len(resolved) - 1]
         position, complete = Position(last.index, last.key), False
@@ -225,67 +256,52 @@ class _Row(NamedTuple):
 
     index: int  # type: ignore[assignment]  # a field, not tuple.index
     key: bytes
-    cause: int
-    record: bytes
-    """The key's previous record, or empty if the key did not exist."""
-
-    def before(self) -> KVPair | None:
-        """Return the key's state before the change."""
-        return decode_key(KV + self.key, self.record) if self.record else None
+    revision: Revision
 
 
-def _with_new_values(
-    engine: ReadableEngine, rows: list[_Row], bytes_max: int
-) -> list[HistoryChange]:
-    """Look up the new state of each key. Stop at ``bytes_max`` bytes of values, but return at least one."""
-    following: dict[bytes, _Row] = {}
-    next_rows: list[_Row | None] = []
-    for row in reversed(rows):
-        next_rows.append(following.get(row.key))
-        following[row.key] = row
-    resolved: list[HistoryChange] = []
-    size = 0
-    for row, next_row in zip(rows, reversed(next_rows), strict=True):
-        if resolved and size >= bytes_max:
-            break
-        old = row.before()
-        new = _state_after(engine, row.key, row.index) if next_row is None else next_row.before()
-        size += sum(len(pair.value) for pair in (old, new) if pair is not None)
-        resolved.append(HistoryChange(row.index, row.key, row.cause, old, new))
-    return resolved
-
-
-def _state_after(engine: ReadableEngine, key: bytes, index: int) -> KVPair | None:
-    """Return the state of a key after the entry at ``index``."""
-    record = engine.get(KV + key)
-    pair = None if record is None else decode_key(KV + key, record)
-    if pair is not None and pair.modify_index == index:
-        return pair
-    start = revision_key(key, index + 1)
-    with closing(engine.scan(start, revision_key(key, INDEX_MAX))) as found:
-        following = next(found, None)
-    if following is None:
-        return pair
-    record = decode_revision(*following)[1]
+def _pair(key: bytes, record: bytes | None) -> KVPair | None:
     return decode_key(KV + key, record) if record else None
 
 
-def _revision(engine: ReadableEngine, key: bytes, index: int) -> tuple[int, bytes]:
-    """Return the cause of a key's change at ``index``, and its previous record."""
-    raw = revision_key(key, index)
-    row = engine.get(raw)
-    return decode_revision(raw, row if row is not None else b"")
+def _with_new_values(
+    reader: RevisionReader, rows: list[_Row], bytes_max: int
+) -> list[HistoryChange]:
+    """Look up the new state of each key. Stop at ``bytes_max`` or ``LINKS_MAX``, but return at least one."""
+    following: dict[bytes, Revision] = {}
+    successors: list[Revision | None] = []
+    for row in reversed(rows):
+        successors.append(following.get(row.key))
+        following[row.key] = row.revision
+    resolved: list[HistoryChange] = []
+    size = 0
+    for (index, key, before), successor in zip(rows, reversed(successors), strict=True):
+        if resolved and (size >= bytes_max or reader.links >= LINKS_MAX):
+            break
+        after = successor or reader.state_after(key, index)
+        old, new = _pair(key, before.record), _pair(key, after.record)
+        size += sum(len(pair.value) for pair in (old, new) if pair is not None)
+        stamp = reader.stamp(index, before)
+        resolved.append(
+            HistoryChange(
+                index, key, before.cause, old, new, stamp, before.is_purged, after.is_purged
+            )
+        )
+    return resolved
 
 
 def as_of(engine: ReadableEngine, meta: Meta, key: bytes, index: int) -> KVPair | None:
     """Return a key as it was after ``index`` was applied, or None if it did not exist.
 
     Raises:
-        Compacted: The history does not reach back that far, or the index is in the future.
+        Compacted: The history does not reach back that far, the index is in the future, or the value was
+            purged.
         CorruptLog: A row is corrupt.
     """
     check_known(meta, index)
-    return _state_after(engine, key, index)
+    state = RevisionReader(engine).state_after(key, index)
+    if state.is_purged:
+        raise ValuePurged(index, floor(meta), meta.data_index)
+    return _pair(key, state.record)
 
 
 def history(
@@ -295,47 +311,31 @@ def history(
 
     The oldest one can be the key's state at the start of the window, whose cause is unknown.
     """
-    record = engine.get(KV + key)
-    pair = None if record is None else decode_key(KV + key, record)
+    reader = RevisionReader(engine)
+    pair, is_purged = _pair(key, engine.get(KV + key)), False
     found: list[KeyRevision] = []
-    size = 0
-    start, stop = revision_key(key, 0), revision_key(key, INDEX_MAX)
-    with closing(engine.scan(start, stop, reverse=True)) as rows:
-        for raw, row in rows if meta.recording else ():
-            index = decode_revision_key(raw)[1]
-            if index <= meta.history_floor:
-                break  # this row awaits trimming, and changes after it may be missing
-            cause, old = decode_revision(raw, row)
-            former = decode_key(KV + key, old) if old else None
-            if pair is not None or former is not None:
-                if len(found) >= limit or (found and size > bytes_max):
-                    return Revisions(tuple(found), False)
-                found.append(KeyRevision(index, cause, pair))
-                size += len(pair.value) if pair is not None else 0
-            pair = former
+    size, index = 0, INDEX_MAX
+    while True:
+        index = reader.last_indexed(key, index) if pair is None else pair.modify_index
+        if index <= floor(meta):
+            break  # its row may await trimming, but changes after it may be missing
+        revision = reader.read(key, index)
+        if pair is not None or revision.record:
+            if len(found) >= limit or (found and size > bytes_max):
+                return Revisions(tuple(found), False)
+            stamp = reader.stamp(index, revision)
+            found.append(KeyRevision(index, revision.cause, pair, stamp, is_purged))
+            size += len(pair.value) if pair is not None else 0
+        pair, is_purged = _pair(key, revision.record), revision.is_purged
     if pair is not None:
         if len(found) >= limit:
             return Revisions(tuple(found), False)
-        found.append(KeyRevision(pair.modify_index, 0, pair))
+        found.append(KeyRevision(pair.modify_index, 0, pair, None, is_purged))
     return Revisions(tuple(found), True)
 
 
-def trim_bound(engine: ReadableEngine, meta: Meta, rows: int, size: int, at_most: int) -> int:
-    """Return the index up to which a trim frees ``rows`` changes and ``size`` bytes, or 0 for no trim.
-
-    The trim is limited to about ``at_most`` changes, so that it is applied quickly. All changes of one
-    entry leave the window together.
-    """
-    if (rows <= 0 and size <= 0) or not meta.history_rows:
-        return 0
-    start = change_stop(meta.history_base)
-    bound = count = 0
-    with closing(engine.scan(start, key_range(CHANGES, b"")[1])) as found:
-        for raw, row in found:
-            bound = decode_change_key(raw)[0]
-            count += 1
-            rows -= 1
-            size -= change_bytes(raw, decode_change(raw, row))
-            if (rows <= 0 and size <= 0) or count >= at_most:
-                break  # the entry's remaining changes are trimmed too
-    return bound
+def stamp_at(engine: ReadableEngine, meta: Meta, index: int) -> Stamp | None:
+    """Return the time and author of the entry at ``index``, or None if the history does not have them."""
+    if not floor(meta) < index <= meta.kv_index:
+        return None
+    return RevisionReader(engine).stamp_at(index)

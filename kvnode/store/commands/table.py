@@ -14,12 +14,25 @@ from kvnode.store.commands import (
     idempotency,
     kv,
     kv_extra,
+    purge,
     restore,
     sessions,
     txn_apply,
 )
 from kvnode.store.commands.base import HANDLERS, IDEMPOTENT_KINDS, KINDS, NUMBERS
 
-MODULES = (kv, sessions, txn_apply, catalog, cluster, history, kv_extra, idempotency, restore, acl)
+MODULES = (
+    kv,
+    sessions,
+    txn_apply,
+    catalog,
+    cluster,
+    history,
+    kv_extra,
+    idempotency,
+    restore,
+    acl,
+    purge,
+)
 
 __all__ = ["HANDLERS", "IDEMPOTENT_KINDS", "KINDS", "MODULES", "NUMBERS"]

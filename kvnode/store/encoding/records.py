@@ -55,13 +55,15 @@ PARAMETERS: Final = b"p"
 EVENTS: Final = b"v"
 """Recent user events: ``v`` + index as 8 big-endian bytes -> event record (see ``commands.cluster``)."""
 CHANGES: Final = b"c"
-"""History by index: ``c`` + index as 8 big-endian bytes + key -> size of the revision. Several writes
-to a key in one entry count as one change.
+"""History by index: ``c`` + index as 8 big-endian bytes + key -> the revision, or its size. Several
+writes to a key in one entry count as one change.
 """
 REVISIONS: Final = b"r"
 """History by key: ``r`` + key length (4 bytes) + key + index (8 bytes) -> cause and previous record.
-Neither history table is part of the digest (see ``commands.history`` and ``encoding.history``).
+No history table is part of the digest (see ``commands.history`` and ``encoding.history``).
 """
+STAMPS: Final = b"u"
+"""Times and authors of the history: ``u`` + index as 8 big-endian bytes -> stamp."""
 TTLS: Final = b"x"
 """Keys with a TTL: ``x`` + key -> start index and nanoseconds. It is derived from the key records, so
 that a new leader need not read all keys to start the timers.
@@ -100,7 +102,7 @@ RESTORE: Final = b"w"
 marks.
 """
 
-LEVELS: Final = {"ACL": 1, "META_OFFSET_VERSION": 2}
+LEVELS: Final = {"ACL": 1, "STAMPS": 2, "META_OFFSET_VERSION": 2}
 """See ``kvnode.feature_levels``."""
 
 MARKED: Final = frozenset(
@@ -121,7 +123,7 @@ MARKED: Final = frozenset(
 TABLES: Final = (
     MARKED
     | {TOMBSTONE_ORDER, HELD, DELAY_ORDER, CHANGES, REVISIONS, TTLS, IDEMPOTENCY_ORDER}
-    | {BY_NAME, BY_SERVICE, BOUND, RESTORE}
+    | {BY_NAME, BY_SERVICE, BOUND, RESTORE, STAMPS}
 )
 """Every table that this version writes."""
 

@@ -1,0 +1,130 @@
+"""Lookups in the change history (see ``encoding.history``).
+
+A key's changes form a chain: the modify index of a record leads to the change that wrote it, and that change
+holds the previous record. A lookup starts at the nearest later change that is indexed by key, or at the
+current record, and follows the chain back. Deletions are always indexed, so the chain has no gaps.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+from kvnode.errors import CorruptLog
+from kvnode.store.encoding.history import (
+    INDEX_MAX,
+    Revision,
+    Stamp,
+    change_bytes,
+    change_key,
+    change_stop,
+    decode_change,
+    decode_change_key,
+    decode_inline,
+    decode_revision,
+    decode_revision_key,
+    decode_stamp_row,
+    is_inline,
+    parse_stamp,
+    revision_key,
+    stamp_key,
+)
+from kvnode.store.encoding.records import CHANGES, KEY_MODIFY, KEY_MODIFY_AT, KV, Meta, key_range
+from kvnode.store.engine import ReadableEngine
+
+
+class RevisionReader:
+    """Reads revisions from one state of an engine.
+
+    Attributes:
+        links: The number of chain links followed so far, with which callers limit their work.
+    """
+
+    def __init__(self, engine: ReadableEngine) -> None:
+        self._engine = engine
+        self._stamps: dict[int, bytes] = {}
+        self.links = 0
+
+    def read(self, key: bytes, index: int, row: bytes | None = None) -> Revision:
+        """Return the change of a key at ``index``. ``row`` is its row of ``CHANGES``, if it is known.
+
+        Raises:
+            CorruptLog: The change is missing or corrupt.
+        """
+        raw = change_key(index, key)
+        if row is None:
+            row = self._engine.get(raw)
+        if row is None:
+            raise CorruptLog(f"the history lacks the change of {key!r} at index {index}")
+        if is_inline(row):
+            return decode_inline(raw, row)
+        raw = revision_key(key, index)
+        return decode_revision(raw, self._engine.get(raw) or b"")
+
+    def stamp(self, index: int, revision: Revision) -> Stamp | None:
+        """Return the time and author of the change at ``index``, or None if its entry had no stamp."""
+        stamp = revision.stamp or self._stamps.get(index)
+        if stamp is None:
+            stamp = self._stamps[index] = self._entry_stamp(index)
+        return parse_stamp(stamp)
+
+    def stamp_at(self, index: int) -> Stamp | None:
+        """Return the time and author of an entry, or None if the history has no stamped change of it."""
+        stamp = self._entry_stamp(index)
+        if not stamp:
+            with closing(self._engine.scan(change_stop(index - 1), change_stop(index))) as rows:
+                first = next(rows, None)
+            if first is not None and is_inline(first[1]):
+                stamp = decode_inline(first[0], first[1]).stamp
+        return parse_stamp(stamp)
+
+    def _entry_stamp(self, index: int) -> bytes:
+        raw = stamp_key(index)
+        row = self._engine.get(raw)
+        return b"" if row is None else decode_stamp_row(raw, row)
+
+    def state_after(self, key: bytes, index: int) -> Revision:
+        """Return a revision whose record is the key's state after an index within the window."""
+        found = Revision(0, self._engine.get(KV + key) or b"", False, b"")
+        if found.record and _modify_index(found.record) <= index:
+            return found
+        start, stop = revision_key(key, index + 1), revision_key(key, INDEX_MAX)
+        with closing(self._engine.scan(start, stop)) as rows:
+            indexed = next(rows, None)
+        if indexed is not None:
+            found = decode_revision(indexed[0], indexed[1])
+        while found.record and (written_at := _modify_index(found.record)) > index:
+            found = self.read(key, written_at)
+            self.links += 1
+        return found
+
+    def last_indexed(self, key: bytes, before: int) -> int:
+        """Return the index of a key's last indexed change below ``before``, or 0 if there is none."""
+        start, stop = revision_key(key, 0), revision_key(key, before)
+        with closing(self._engine.scan(start, stop, reverse=True)) as rows:
+            last = next(rows, None)
+        return 0 if last is None else decode_revision_key(last[0])[1]
+
+
+def _modify_index(record: bytes) -> int:
+    index: int = KEY_MODIFY.unpack_from(record, KEY_MODIFY_AT)[0]
+    return index
+
+
+def trim_bound(engine: ReadableEngine, meta: Meta, rows: int, size: int, at_most: int) -> int:
+    """Return the index up to which a trim frees ``rows`` changes and ``size`` bytes, or 0 for no trim.
+
+    The trim is limited to about ``at_most`` changes, so that it is applied quickly. All changes of one
+    entry leave the window together.
+    """
+    if (rows <= 0 and size <= 0) or not meta.history_rows:
+        return 0
+    last = b""
+    count = 0
+    with closing(engine.scan(change_stop(meta.history_base), key_range(CHANGES, b"")[1])) as found:
+        for last, row in found:
+            count += 1
+            if size > 0:
+                size -= change_bytes(last, decode_change(last, row))
+            if (count >= rows and size <= 0) or count >= at_most:
+                break  # the entry's remaining changes are trimmed too
+    return decode_change_key(last)[0] if last else 0
