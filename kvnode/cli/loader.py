@@ -16,6 +16,8 @@ _PARTS: Final = {
     "dev": "dev:app",
     "kv": "kv:app",
     "kv history": "changes:history",
+    "kv diff": "changes:diff",
+    "kv purge": "changes:purge",
     "kv rollback": "changes:rollback",
     "kv changes": "changes:changes",
     "kv export": "import_export:export",

@@ -136,6 +136,19 @@ class Keys:
         cas = 0 if now is None else now.modify_index
         return await self.put(key, then.value, flags=then.flags, cas=cas)
 
+    async def purge_history(self, key: str, *, recurse: bool = False) -> int:
+        """Erase the earlier values of a key, or with ``recurse`` of a prefix. Return their number.
+
+        The current value stays, so overwrite or delete the key first. Requires kvnode, and with ACLs also
+        ``operator:write``.
+        """
+        await self.requester.require_kvnode("purging the history")
+        path = "/history/" + kv_path(key if recurse else require_key(key)).removeprefix("/v1/kv/")
+        query = make_query(recurse=recurse)
+        return results.parse_purged(
+            (await self.requester.ask("DELETE", path, query, safe=True)).body
+        )
+
     def changes(
         self,
         prefix: str = "",

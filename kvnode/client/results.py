@@ -117,7 +117,10 @@ class Change:
     new: KVPair | None
     """The pair after the change, or None if the key was deleted."""
     old: KVPair | None
-    """The pair before the change, or None if the key did not exist."""
+    """The pair before the change, or None if the key did not exist. Its value is empty if it was purged."""
+    time: datetime | None = None
+    author: str = ""
+    """See ``Revision``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -129,6 +132,12 @@ class Revision:
     """The operation that created the revision, or empty if that is no longer known."""
     pair: KVPair | None
     """The pair, or None if the key was deleted."""
+    time: datetime | None = None
+    """The leader's time of the change, or None if it is not known."""
+    author: str = ""
+    """The accessor ID of the token that made the change, or empty without ACLs."""
+    purged: bool = False
+    """Whether the value was erased from ``pair``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -180,10 +189,25 @@ def parse_revisions(body: bytes) -> tuple[Revision, ...]:
     with expecting("revisions", body, is_shown=False):
         return tuple(
             Revision(
-                index=int(item["Index"]), by=item["By"] or "", pair=_optional_pair(item["Entry"])
+                index=int(item["Index"]),
+                by=item["By"] or "",
+                pair=_optional_pair(item["Entry"]),
+                time=_change_time(item),
+                author=str(item.get("Author", "")),
+                purged=bool(item.get("Purged")),
             )
             for item in _array(body)
         )
+
+
+def _change_time(item: Any) -> datetime | None:
+    return datetime.fromisoformat(item["Time"]) if "Time" in item else None
+
+
+def parse_purged(body: bytes) -> int:
+    """Parse the response to a purge of the history."""
+    with expecting("a number of purged values", body):
+        return int(json.loads(body)["Purged"])
 
 
 def parse_change(event_id: str, data: str) -> Change:
@@ -197,6 +221,8 @@ def parse_change(event_id: str, data: str) -> Change:
             by=str(item["By"]),
             new=_optional_pair(item["New"]),
             old=_optional_pair(item["Old"]),
+            time=_change_time(item),
+            author=str(item.get("Author", "")),
         )
 
 

@@ -233,6 +233,7 @@ class SyncKvnodeClient:
     delete = _blocking(KvnodeClient.delete)
     delete_tree = _blocking(KvnodeClient.delete_tree)
     roll_back = _blocking(KvnodeClient.roll_back)
+    purge_history = _blocking(KvnodeClient.purge_history)
 
     lock = _blocking_context(KvnodeClient.lock)
     election = _blocking_context(KvnodeClient.election)

@@ -6,11 +6,13 @@ Entries are formatted by hand, because this is the node's hottest serialization 
 from __future__ import annotations
 
 from binascii import b2a_base64
+from time import gmtime
 from typing import Final
 
 from kvnode.gocompat.go_text import format_duration
 from kvnode.http.messages import dump_json, json_string
 from kvnode.store.commands.history import Revisions
+from kvnode.store.encoding.history import Stamp
 from kvnode.store.encoding.records import DELETE, Cause, KVPair, Session
 
 
@@ -73,9 +75,28 @@ def pair_json(pair: KVPair | None) -> bytes:
     return b"null" if pair is None else entry_json(pair)
 
 
+def stamp_json(stamp: Stamp | None) -> bytes:
+    """Encode the fields ``Time`` and ``Author`` as far as they are known, each with a leading comma."""
+    if stamp is None:
+        return b""
+    seconds, microseconds = divmod(stamp.time_us, 1_000_000)
+    time = b',"Time":"%d-%02d-%02dT%02d:%02d:%02d.%03dZ"' % (
+        *gmtime(seconds)[:6],
+        microseconds // 1000,
+    )
+    return b'%b,"Author":%b' % (time, json_string(stamp.author.encode())) if stamp.author else time
+
+
 def revisions_json(revisions: Revisions) -> bytes:
     """Encode revisions as a JSON array, newest first."""
     return b"[%b]" % b",".join(
-        b'{"Index":%d,"By":%b,"Entry":%b}' % (index, cause_json(cause), pair_json(pair))
-        for index, cause, pair in revisions.found
+        b'{"Index":%d,"By":%b,"Entry":%b%b%b}'
+        % (
+            index,
+            cause_json(cause),
+            pair_json(pair),
+            stamp_json(stamp),
+            b',"Purged":true' * is_purged,
+        )
+        for index, cause, pair, stamp, is_purged in revisions.found
     )

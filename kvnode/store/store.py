@@ -228,14 +228,7 @@ class Store(ReadableStore):
             )
         ):
             self.discard_precomputed()
-        if not is_large and batch.staged_rows is None:
-            self.engine.write(list(batch.writes(meta)))
-        else:
-            yield from self.engine.writing(batch.writes(meta), batch.staged_rows)
-        for start, stop in batch.cleared:
-            self.engine.delete_range(start, stop)
-        for start, stop in empty:
-            self.engine.note_empty(start, stop)
+        yield from self._write(batch, meta, empty)
         is_precomputation_over = precomputed is not None and last >= precomputed.at
         if is_precomputation_over:
             self.discard_precomputed()
@@ -249,6 +242,17 @@ class Store(ReadableStore):
         if precomputed is not None and is_precomputation_over:
             self.leftovers.append(precomputed.free())
         return results
+
+    def _write(self, batch: Batch, meta: Meta, empty: Sequence[tuple[bytes, bytes]]) -> Steps[None]:
+        """Commit a batch to the engine. The commit and the range deletions share the last step."""
+        if len(batch.overlay) <= SMALL_BATCH_ROWS_MAX and batch.staged_rows is None:
+            self.engine.write(list(batch.writes(meta)))
+        else:
+            yield from self.engine.writing(batch.writes(meta), batch.staged_rows)
+        for start, stop in batch.cleared:
+            self.engine.delete_range(start, stop)
+        for start, stop in empty:
+            self.engine.note_empty(start, stop)
 
     def _take_effect(self, meta: Meta, first: int) -> None:
         if not self._meta.applied_index:

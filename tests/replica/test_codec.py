@@ -19,6 +19,7 @@ from kvnode.store.commands.history import TrimHistory
 from kvnode.store.commands.idempotency import Idempotent, ReapIdempotencyKeys
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
 from kvnode.store.commands.kv_extra import KvAdd, KvCopy, KvExpire
+from kvnode.store.commands.purge import PurgeHistory
 from kvnode.store.commands.restore import RestoreDrop, RestoreFinish, RestorePiece
 from kvnode.store.commands.sessions import (
     KvLock,
@@ -49,6 +50,8 @@ COMMANDS: list[Command] = [
     KvDeleteTree(b""),
     ReapTombstones(9),
     TrimHistory(9),
+    PurgeHistory(b"k", True),
+    Permitted(7, KvSet(b"k", b"v"), ID.encode()),
     TrimHistory(2**64 - 1, recording=False),
     KvLock(b"k", b"v", ID, 3, 12),
     KvUnlock(b"k", b"v", "any text", 3),
@@ -132,6 +135,7 @@ def test_command_numbers_are_never_reused() -> None:
         22: "RaiseLevel",
         25: "TrimHistory",
         26: "RecordBackup",
+        27: "PurgeHistory",
         30: "KvPut",
         31: "KvAdd",
         32: "KvExpire",

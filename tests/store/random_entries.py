@@ -20,6 +20,7 @@ from kvnode.store.commands.sessions import (
 )
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import CRITICAL, PASSING, Check, Node, Service
+from kvnode.store.encoding.history import STAMP_TIME
 from kvnode.store.encoding.records import DELETE, RELEASE
 
 SESSIONS = [f"{number:08d}-0c4d-4a44-8e0e-5d6f3f1f0a77" for number in range(6)]
@@ -35,6 +36,11 @@ def entries(seed: int, count: int, level: int = 0) -> list[tuple[int, Command | 
     first += [Register(name, Node("", name, "10.0.0.1")) for name in NODES]
     drawn = [_draw(rng, index) for index in range(len(first) + 1, count + 1)]
     return list(enumerate(first + drawn, 1))
+
+
+def stamps(log: list[tuple[int, Command | None]]) -> dict[int, bytes]:
+    """Return a stamp for each entry, with the index as its time."""
+    return {index: STAMP_TIME.pack(index) for index, _ in log}
 
 
 def _draw(rng: random.Random, index: int) -> Command | None:

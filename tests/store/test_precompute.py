@@ -34,7 +34,7 @@ from kvnode.store.results import Result
 from kvnode.store.store import Store
 from tests.store.checks import check
 from tests.store.memory import MemoryEngine
-from tests.store.random_entries import entries
+from tests.store.random_entries import entries, stamps
 from tests.store.restores import HOLDER
 from tests.store.test_steps import Entries, apply_without_pauses, listening, rows
 
@@ -82,7 +82,20 @@ def test_precomputation_writes_the_same_bytes_despite_intervening_entries(
     assert used.count(True) > 50
 
 
-def apply_precomputed(store: Store, log: Entries, rng: random.Random) -> list[Result]:
+def test_precomputation_writes_the_same_bytes_for_stamped_entries(used: list[bool]) -> None:
+    for seed in range(12):
+        log = entries(seed, 250, level=2)
+        expected, store = Store(MemoryEngine()), Store(MemoryEngine())
+        results = expected.apply_batch(log, stamps(log))
+        assert apply_precomputed(store, log, random.Random(seed), stamps(log)) == results
+        assert rows(store) == rows(expected)
+        assert check(store) == []
+    assert used.count(True) > 10
+
+
+def apply_precomputed(
+    store: Store, log: Entries, rng: random.Random, stamped: dict[int, bytes] | None = None
+) -> list[Result]:
     """Apply a log, precomputing each large command partly during the preceding entries."""
     results: list[Result] = []
     large = [index for index, command in log if precomputable(command) is not None]
@@ -99,7 +112,7 @@ def apply_precomputed(store: Store, log: Entries, rng: random.Random) -> list[Re
                 if job is not None:
                     job()
             stop = min(stop, max(start + 1, store.precomputed.at - 1))
-        results += store.apply_batch(log[start:stop])
+        results += store.apply_batch(log[start:stop], stamped)
     return results
 
 
@@ -118,12 +131,13 @@ def test_transaction_with_a_precomputed_tree_writes_the_same_bytes(
         rng = random.Random(seed)
         log = around_a_tree(rng)
         expected, store = Store(MemoryEngine()), Store(MemoryEngine())
-        results = expected.apply_batch(log)
+        stamped = stamps(log) if seed % 2 else None
+        results = expected.apply_batch(log, stamped)
         begun = rng.randrange(30, len(log))
-        store.apply_batch(log[:begun])
+        store.apply_batch(log[:begun], stamped)
         finish(store.precompute(KvDeleteTree(b"a/"), len(log)).steps)
-        store.apply_batch(log[begun:-1])
-        assert store.apply_batch(log[-1:]) == results[-1:]
+        store.apply_batch(log[begun:-1], stamped)
+        assert store.apply_batch(log[-1:], stamped) == results[-1:]
         assert rows(store) == rows(expected)
         assert check(store) == []
     assert used.count(True) > 300

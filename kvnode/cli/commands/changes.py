@@ -1,7 +1,11 @@
-"""``kvnode kv history|rollback|changes``: earlier values of keys, and a feed of changes."""
+"""``kvnode kv history|diff|purge|rollback|changes``: earlier values of keys, and a feed of changes."""
 
 from __future__ import annotations
 
+import re
+from collections.abc import Iterator
+from datetime import datetime
+from difflib import unified_diff
 from typing import Annotated, Any
 
 import typer
@@ -22,7 +26,7 @@ from kvnode.cli.output import (
     preview_value,
     print_message,
 )
-from kvnode.client import Change, KvnodeClient, KVPair
+from kvnode.client import Change, KvnodeClient, KVPair, Revision
 from kvnode.errors import NotNow
 
 _REPORTS_MAX = 20
@@ -39,6 +43,8 @@ def history(
 ) -> None:
     """Print the revisions of a key, newest first. Exits with 1 if there are none.
 
+    The author is the accessor ID of the ACL token that made the change.
+
     Examples: kvnode kv history app/db · kvnode kv history -n 1000 -o json app/db
     """
     found = cluster.ask(lambda kv: kv.history(key, limit=limit))
@@ -48,21 +54,115 @@ def history(
                 "index": revision.index,
                 "by": revision.by,
                 "entry": document(revision.pair),
+                "time": _time(revision.time),
+                "author": revision.author or None,
+                "purged": revision.purged,
             }
             for revision in found.revisions
         ])  # fmt: skip
     elif found.revisions:
-        emit_table(
-            ("index", "by", "flags", "session", "value"),
-            [
-                (r.index, r.by or "?", *_columns(r.pair))
-                for r in found.revisions
-            ],
-        )  # fmt: skip
+        headers = ("index", "by", "flags", "session", "value", "time", "author")
+        emit_table(headers, map(_row, found.revisions))
         if not found.complete:
             print_message(f"older revisions exist; --limit is {limit}")
     if not found.revisions:
         fail(f"no history for {key}; the history starts at index {found.oldest_index}")
+
+
+def _row(revision: Revision) -> tuple[object, ...]:
+    flags, session, value = _columns(revision.pair)
+    shown = "(purged)" if revision.purged else value
+    time, author = _time(revision.time) or "-", revision.author or "-"
+    return revision.index, revision.by or "?", flags, session, shown, time, author
+
+
+def _time(time: datetime | None) -> str | None:
+    return time and time.strftime("%Y-%m-%dT%H:%M:%SZ")
+
+
+def diff(
+    cluster: Cluster,
+    key: Key,
+    old: Annotated[
+        int | None,
+        typer.Argument(min=0, help="Index of the old value. Default: before the latest change."),
+    ] = None,
+    new: Annotated[
+        int | None,
+        typer.Argument(min=0, help="Index of the new value. Default: the current value."),
+    ] = None,
+    output: OutputOption = Output.text,
+) -> None:
+    """Print the difference between two revisions of a key as a unified diff.
+
+    Without an index it shows the latest change, and exits with 1 if the history does not have one.
+
+    Examples: kvnode kv diff app/db · kvnode kv diff app/db 4711 · kvnode kv diff app/db 4711 4800
+    """
+    if old is None:
+        revisions = cluster.ask(lambda kv: kv.history(key, limit=1)).revisions
+        if not revisions or not revisions[0].by:
+            fail(f"the history has no change of {key}")
+        old, new = revisions[0].index - 1, revisions[0].index
+    before = cluster.ask(lambda kv: kv.get_as_of(key, old))
+    after = cluster.ask(lambda kv: kv.get(key) if new is None else kv.get_as_of(key, new))
+    if before is None and after is None:
+        fail(f"{key} did not exist at either index")
+    text = "".join(_diff_lines(before, after))
+    if output is Output.json:
+        emit_json({"old": document(before), "new": document(after), "diff": text})
+    elif text:
+        emit(text.encode())
+    else:
+        print_message("the values are identical")
+
+
+def _diff_lines(before: KVPair | None, after: KVPair | None) -> Iterator[str]:
+    """Yield a unified diff. Control characters are escaped, so that a value cannot drive the terminal."""
+    names = [f"{p.key}@{p.modify_index}" if p else "/dev/null" for p in (before, after)]
+    names = [_escaped(name) for name in names]
+    old, new = (pair.value if pair else b"" for pair in (before, after))
+    if before and after and before.flags != after.flags:
+        yield f"flags: {before.flags} -> {after.flags}\n"
+    if old == new:
+        if before is None or after is None:
+            yield f"--- {names[0]}\n+++ {names[1]}\n"
+        return
+    try:
+        texts = [re.findall(r"[^\n]*\n|[^\n]+", value.decode()) for value in (old, new)]
+    except UnicodeDecodeError:
+        yield f"Binary values {names[0]} and {names[1]} differ\n"
+        return
+    # A missing final newline is usual in values, so it is reported only if it is a difference.
+    marks_end = bool(old and new) and old.endswith(b"\n") != new.endswith(b"\n")
+    for line in unified_diff(texts[0], texts[1], names[0], names[1]):
+        yield _escaped(line.removesuffix("\n")) + "\n"
+        if marks_end and not line.endswith("\n"):
+            yield "\\ No newline at end of value\n"
+
+
+def _escaped(line: str) -> str:
+    return "".join(c if c.isprintable() or c == "\t" else repr(c)[1:-1] for c in line)
+
+
+def purge(
+    cluster: Cluster,
+    key: Annotated[str, typer.Argument(help="The key, or with --recurse a prefix.")],
+    recurse: Annotated[
+        bool, typer.Option("--recurse", help="Purge all keys under the prefix.")
+    ] = False,
+    output: OutputOption = Output.text,
+) -> None:
+    """Erase the earlier values of a key from the history, such as a leaked secret. This cannot be undone.
+
+    The current value stays, so overwrite or delete the key first. Times and authors stay too. Backups are
+    not changed, and the bytes remain in the data directories until they are compacted.
+
+    Examples: kvnode kv purge app/password · kvnode kv purge --recurse app/secrets/
+    """
+    count = cluster.ask(lambda kv: kv.purge_history(key, recurse=recurse))
+    erased = f"{count} earlier value{'' if count == 1 else 's'}"
+    finish(output, f"purged {erased} of {key or 'all keys'}; current values stay", purged=count)
 
 
 def rollback(
@@ -157,6 +257,8 @@ def _change_document(change: Change) -> dict[str, Any]:
         "key": change.key,
         "new": document(change.new),
         "old": document(change.old),
+        "time": _time(change.time),
+        "author": change.author or None,
     }
 
 

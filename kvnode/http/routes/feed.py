@@ -43,7 +43,7 @@ from kvnode.errors import Compacted, InvariantBroken, NotNow, PermissionDenied
 from kvnode.http import errors
 from kvnode.http.bodies import EVENT_STREAM_HEAD, Stream
 from kvnode.http.context import HttpSettings
-from kvnode.http.kv_serializers import cause_json, entry_json, pair_json
+from kvnode.http.kv_serializers import cause_json, entry_json, pair_json, stamp_json
 from kvnode.http.messages import dump_json, json_string
 from kvnode.http.operations import Request
 from kvnode.http.parameters import DC, FLAG, NUMBER, Parameter
@@ -514,13 +514,18 @@ class _Feed:
 
 
 def _change_event(change: HistoryChange) -> bytes:
-    """Encode a change as a server-sent event without its ID."""
-    index, key, cause, old, new = change
-    return b'event: %b\ndata: {"Index":%d,"By":%b,"Key":%b,"New":%b,"Old":%b}\n\n' % (
-        b"delete" if new is None else b"set",
+    """Encode a change as a server-sent event without its ID.
+
+    A change to a purged value has its own type, so that no client mistakes it for an empty value.
+    """
+    index, key, cause, old, new, stamp, is_old_purged, is_new_purged = change
+    return b'event: %b\ndata: {"Index":%d,"By":%b,"Key":%b,"New":%b,"Old":%b%b%b}\n\n' % (
+        b"delete" if new is None else b"purged" if is_new_purged else b"set",
         index,
         cause_json(cause),
         json_string(key),
         pair_json(new),
         pair_json(old),
+        stamp_json(stamp),
+        b',"OldPurged":true' if is_old_purged else b"",
     )

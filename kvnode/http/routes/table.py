@@ -20,6 +20,7 @@ from kvnode.http.routes.health import HealthRoutes
 from kvnode.http.routes.kv import KeyRoutes
 from kvnode.http.routes.operator import OperatorRoutes
 from kvnode.http.routes.pods import PodsRoute
+from kvnode.http.routes.purge import PurgeRoute
 from kvnode.http.routes.queries import QueryRoutes
 from kvnode.http.routes.registration import RegistrationRoutes
 from kvnode.http.routes.root_key import RootKeyRoutes
@@ -52,6 +53,7 @@ def build_routes(
         *AgentTokenRoute(settings.node_name, access.agent_tokens if access else None).routes(),
         *OperatorRoutes(replica, settings).routes(),
         *PodsRoute(context).routes(),
+        *PurgeRoute(settings).routes(),
         *TimesRoute(context.changed_at).routes(),
         *HealthRoutes(context).routes(),
         *AclRoutes(replica, access, settings).routes(),

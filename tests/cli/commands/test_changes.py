@@ -32,11 +32,37 @@ def test_old_values_can_be_read_and_rolled_back(run: Run) -> None:
     assert run("kv", "get", "past").exit_code == 1
 
     lines = run("kv", "history", "past").stdout.splitlines()
-    assert lines[0].split() == ["index", "by", "flags", "session", "value"]
-    assert lines[1].split()[1:] == ["delete", "-", "-", "(deleted)"]
-    assert lines[2].split()[1:] == ["put", "7", "-", "two"]
+    assert lines[0].split() == ["index", "by", "flags", "session", "value", "time", "author"]
+    assert lines[1].split()[1:5] == ["delete", "-", "-", "(deleted)"]
+    assert lines[2].split()[1:5] == ["put", "7", "-", "two"]
     cut = run("kv", "history", "-n", "2", "past")
     assert "older revisions exist" in cut.stderr
+
+
+def test_diff_shows_a_change_until_its_old_value_is_purged(run: Run) -> None:
+    for value in ("user=app\npassword=hunter2", "user=app\npassword=\x1b[0m"):
+        run("kv", "put", "leak", value)
+    new, old = (
+        item["index"] for item in json.loads(run("kv", "history", "leak", "-o", "json").stdout)
+    )
+    assert run("kv", "diff", "leak").stdout.splitlines() == [
+        f"--- leak@{old}",
+        f"+++ leak@{new}",
+        "@@ -1,2 +1,2 @@",
+        " user=app",
+        "-password=hunter2",
+        "+password=\\x1b[0m",
+    ]
+    assert "identical" in run("kv", "diff", "leak", str(new)).stderr
+    assert run("kv", "diff", "leak", str(old - 1), str(old)).stdout.startswith("--- /dev/null")
+    assert run("kv", "diff", "never").exit_code == 1
+
+    assert "purged 1 earlier value of leak" in run("kv", "purge", "leak").stderr
+    assert "(purged)" in run("kv", "history", "leak").stdout
+    for words in (("diff", "leak"), ("rollback", "leak", str(old))):
+        failed = run("kv", *words)
+        assert failed.exit_code == 2
+        assert "was purged" in failed.stderr
 
 
 def test_key_without_history_exits_with_1(run: Run) -> None:

@@ -32,6 +32,22 @@ def test_number_of_changes_is_limited_on_every_node() -> None:
         assert check(store) == []
 
 
+def test_every_node_has_the_leaders_time_of_a_change() -> None:
+    cluster = Cluster(3)
+    for machine in cluster.machines:
+        machine.level = 2
+    node = cluster.found().led_by(0)
+    cluster.until(lambda: node.replica.store.level() == 2)
+    began = node.replica.node.scheduler.time()
+    fill(cluster, cluster.machines[1], 1)
+    ended = node.replica.node.scheduler.time()
+    cluster.run(1.0)
+    index = node.replica.store.kv_index()
+    (stamp,) = {machine.replica.store.stamp_at(index) for machine in cluster.machines}
+    assert stamp is not None
+    assert began - 1e-6 <= stamp.time_us / 1e6 <= ended
+
+
 def test_size_of_the_history_is_limited() -> None:
     cluster, node = start(history_bytes_max=100_000)
     fill(cluster, node, 10, 50_000)

@@ -1,0 +1,45 @@
+"""``DELETE /history/<key>``: erases the earlier values of keys.
+
+This is not a parameter of ``DELETE /v1/kv``, because Consul and older nodes would ignore it and delete
+the key.
+"""
+
+from __future__ import annotations
+
+from kvnode.http import errors
+from kvnode.http.context import HttpSettings
+from kvnode.http.messages import JSON_TYPE, Response
+from kvnode.http.operations import Request, Write
+from kvnode.http.parameters import FLAG, Parameter
+from kvnode.http.route_permissions import data_permissions_only
+from kvnode.http.router import Route
+from kvnode.net.api_error import ApiError
+from kvnode.store.commands.purge import PurgeHistory
+from kvnode.store.results import Result
+
+
+class PurgeRoute:
+    """The handler for ``/history/``."""
+
+    def __init__(self, settings: HttpSettings) -> None:
+        self._settings = settings
+
+    def routes(self) -> tuple[Route, ...]:
+        """Return the purge route."""
+        recurse = Parameter("recurse", "Apply to all keys under the prefix.", FLAG)
+        return (Route("DELETE", "/history/", self.purge, (recurse,), needs=data_permissions_only),)
+
+    def purge(self, request: Request) -> Write:
+        """Erase the earlier values of a key from the history."""
+        key, tree = request.rest, "recurse" in request.options.values
+        if not key and not tree:
+            raise ApiError(400, "Missing key name; add ?recurse to purge all keys")
+        if len(key) > self._settings.key_bytes_max:
+            raise ApiError(400, errors.key_too_long(len(key), self._settings))
+        return Write(PurgeHistory(key, tree), _purged, False)
+
+
+def _purged(result: Result) -> Response:
+    assert isinstance(result.value, int), "a purge returns a number"
+    head = JSON_TYPE + b"X-Kvnode-Index: %d\r\n" % result.index
+    return Response(200, head, b'{"Purged":%d}\n' % result.value)

@@ -1,0 +1,22 @@
+"""``DELETE /history/<key>``."""
+
+from __future__ import annotations
+
+from kvnode.store.commands.kv import KvSet
+from tests.http.conftest import Start
+from tests.http.routes.test_kv_history import apply
+
+
+async def test_purged_value_is_marked_in_the_history_and_gone_from_reads(start: Start) -> None:
+    node = await start()
+    last = apply(node, KvSet(b"a/1", b"secret"), KvSet(b"a/1", b"rotated"))
+    assert (await node.wire("DELETE", "/history/")).status == 400
+    assert (await node.wire("DELETE", "/history/a/")).json == {"Purged": 0}
+    assert (await node.wire("DELETE", "/history/a/?recurse")).json == {"Purged": 1}
+
+    current, purged = (await node.wire("GET", "/v1/kv/a/1?history")).json
+    assert (current["Entry"]["Value"], "Purged" in current) == ("cm90YXRlZA==", False)
+    assert (purged["Entry"]["Value"], purged["Purged"]) == (None, True)
+    response = await node.wire("GET", f"/v1/kv/a/1?as_of={last - 1}")
+    assert response.status == 410
+    assert b"purged" in response.body

@@ -1,0 +1,47 @@
+"""``PurgeHistory`` erases earlier values and keeps the changes."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvnode.errors import ValuePurged
+from kvnode.store.commands.cluster import RaiseLevel
+from kvnode.store.commands.history import TrimHistory
+from kvnode.store.commands.kv import KvDelete, KvSet
+from kvnode.store.commands.purge import PurgeHistory
+from kvnode.store.store import Store
+from tests.store.checks import check
+from tests.store.commands.test_history import all_changes
+from tests.store.test_revisions import apply
+
+
+def test_no_row_contains_a_purged_value(store: Store) -> None:
+    store.apply_batch([(1, KvSet(b"db", b"secret-0")), (2, KvSet(b"db", b"secret-1"))])
+    secrets = [KvSet(b"db", b"secret-%d" % number * number**2) for number in range(2, 40)]
+    others = [KvSet(b"db2", b"kept"), KvSet(b"db2", b"")]
+    apply(store, RaiseLevel(2), *secrets, KvDelete(b"db"), KvSet(b"db", b"new"), *others)
+    before, digest = all_changes(store), store.digest
+
+    results = store.apply_batch([(store.applied_index + n, PurgeHistory(b"db")) for n in (1, 2)])
+    assert [result.value for result in results] == [40, 0]
+    assert not any(b"secret" in row for _, row in store.engine.scan(b"", None))
+    assert (check(store), store.digest) == ([], digest)
+    after = all_changes(store)
+    assert [(*c[:3], c.stamp) for c in after] == [(*c[:3], c.stamp) for c in before]
+    assert [c.is_new_purged for c in after] == [True] * 40 + [False] * 4
+    assert [c.is_old_purged for c in after] == [False] + [True] * 40 + [False] * 3
+    assert after[-3:] == before[-3:]
+    with pytest.raises(ValuePurged):
+        store.as_of(b"db", 2)
+
+
+def test_purge_of_a_prefix_includes_the_state_at_the_start_of_the_window(store: Store) -> None:
+    keys = (b"a/1", b"a/2", b"b")
+    apply(store, RaiseLevel(2), *[KvSet(key, value) for value in (b"1", b"2") for key in keys])
+    apply(store, TrimHistory(4), PurgeHistory(b"a/", tree=True))
+    oldest = [store.history(key, limit=9, bytes_max=99).found[-1] for key in keys]
+    assert [(r.is_purged, r.pair and r.pair.value) for r in oldest] == [
+        (True, b""),
+        (True, b""),
+        (False, b"1"),
+    ]
