@@ -77,7 +77,7 @@ def _row(revision: Revision) -> tuple[object, ...]:
 
 
 def _time(time: datetime | None) -> str | None:
-    return time and time.strftime("%Y-%m-%dT%H:%M:%SZ")
+    return None if time is None else time.strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
 def diff(

@@ -36,7 +36,8 @@ def test_every_node_has_the_leaders_time_of_a_change() -> None:
     cluster = Cluster(3)
     for machine in cluster.machines:
         machine.level = 2
-    node = cluster.found().led_by(0)
+        machine.start()
+    node = cluster.machines[0]
     cluster.until(lambda: node.replica.store.level() == 2)
     began = node.replica.node.scheduler.time()
     fill(cluster, cluster.machines[1], 1)
