@@ -125,9 +125,9 @@ def _set_check(check: Check, catalog: CatalogReader, *, is_covered: bool) -> Ite
     """Require write on the check's service or node. ``is_covered``: its service is already authorized."""
     replaced = catalog.check(check.node, check.check_id)
     if replaced is not None:  # it may belong to another service
-        yield _of_check(catalog, replaced)
+        yield check_permission(catalog, replaced)
     if not is_covered or not check.service_id:
-        yield _of_check(catalog, check)
+        yield check_permission(catalog, check)
     node, service_id = check.definition.alias_node, check.definition.alias_service
     if check.is_local and node:  # an alias reveals the health of its target
         yield Permission("node", Access.READ, node.encode())
@@ -161,7 +161,8 @@ def _of_node(name: str) -> Permission:
     return Permission("node", Access.WRITE, name.encode())
 
 
-def _of_check(catalog: CatalogReader, check: Check) -> Permission:
+def check_permission(catalog: CatalogReader, check: Check) -> Permission:
+    """Return the permission that is required to write a check: that of its service or its node."""
     service = catalog.service(check.node, check.service_id) if check.service_id else None
     if service is not None:
         return Permission("service", Access.WRITE, service.name.encode())
@@ -188,7 +189,7 @@ def _deregister(command: Deregister, store: ReadableStore) -> Iterator[Permissio
 def _update_check(command: UpdateCheck, store: ReadableStore) -> Iterator[Permission]:
     catalog = CatalogReader(store.engine)
     check = catalog.check(command.node, command.check_id)
-    yield _of_node(command.node) if check is None else _of_check(catalog, check)
+    yield _of_node(command.node) if check is None else check_permission(catalog, check)
 
 
 PERMISSIONS: Final[dict[type[Command], PermissionsOf]] = {

@@ -11,6 +11,8 @@ import pytest
 from kvnode.acl.authorizer import Authorizer
 from kvnode.acl.permissions import PERMISSIONS, OperationsDenied, authorize_operations, visible
 from kvnode.acl.rules import Access, Rule
+from kvnode.catalog.local_health import LocalHealth
+from kvnode.errors import NoLeader
 from kvnode.replica.facade import Consistency
 from kvnode.store import catalog_reads
 from kvnode.store.commands.catalog import Register
@@ -18,7 +20,7 @@ from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import AnyRecord, Check, Node, Service
 from kvnode.store.results import TxnOutcome, TxnRecord
 from kvnode.store.store import Store
-from tests.acl.conftest import AclClient
+from tests.acl.conftest import MANAGEMENT, AclClient
 from tests.store.memory import MemoryEngine
 
 PATH = "/v1/catalog/register"
@@ -188,3 +190,35 @@ def test_node_ids_are_resolved_with_one_scan_and_without_decoding(
         authorize_operations(authorizer, Txn(tuple(ops), 1000), store)
     assert denied.value.positions == (0, 4)
     assert len(scans) == 1
+
+
+@pytest.mark.parametrize(
+    ("alias", "status"),
+    [
+        ({"AliasService": "yours"}, 200),
+        ({"AliasNode": "here", "AliasService": "mine"}, 200),
+        ({"AliasNode": "here", "AliasService": "yours"}, 403),
+        ({"AliasNode": "there"}, 403),
+    ],
+    ids=repr,
+)
+async def test_alias_of_another_node_requires_read_on_its_target(
+    ruled: AclClient, alias: Any, status: int
+) -> None:
+    secret = (await ruled.token(RULES))["SecretID"]
+    body = json.dumps({"Name": "mine", "Check": alias}).encode()
+    assert (await ruled.ask("PUT", "/v1/agent/service/register", body, secret)).status == status
+
+
+async def test_isolated_node_notes_only_authorized_ttl_updates(start: Any) -> None:
+    local = LocalHealth()
+    settings = {"acl_default_policy": "deny", "acl_initial_management": MANAGEMENT}
+    client = AclClient(await start({"local_health": local}, acl_enabled=True, **settings))
+    body = json.dumps({"Name": "yours", "Check": {"TTL": "1h", "Status": "passing"}}).encode()
+    await client.ask("PUT", "/v1/agent/service/register", body)
+    other = (await client.token(RULES))["SecretID"]
+    local.set_isolated(True)
+    client.node.replica.write_error = client.node.replica.read_error = NoLeader("No cluster leader")
+    for secret, status in ((other, 200), (MANAGEMENT, 503)):
+        await client.ask("PUT", "/v1/agent/check/fail/service:yours", b"", secret)
+        assert (await client.ask("GET", "/v1/agent/health/service/id/yours")).status == status

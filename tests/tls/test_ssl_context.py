@@ -150,7 +150,6 @@ async def test_health_checks_trust_the_system_cas(
         definition = CheckDefinition(http=f"https://127.0.0.1:{port}/")
         check = Check("n", "c", name="c", type="http", definition=definition)
         found = await prober.probe(check)
-    await prober.close()
     assert found.status == PASSING, found.output
 
 

@@ -20,6 +20,7 @@ TIMEOUT_S: Final = 10.0
 LOOKUPS_MAX: Final = 256
 """The number of distinct host names that are resolved concurrently."""
 _ATTEMPT_MIN_S: Final = 2.0
+"""The next address of a host is tried after half the timeout, but not earlier than this."""
 
 T = TypeVar("T")
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
@@ -28,11 +29,6 @@ Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 def timeout_s(definition: CheckDefinition) -> float:
     """Return the time limit of a check's probes."""
     return definition.timeout_ns / 1e9 or TIMEOUT_S
-
-
-def attempt_timeout_s(definition: CheckDefinition) -> float:
-    """Return how long to wait for one address of a host before trying the next."""
-    return max(_ATTEMPT_MIN_S, timeout_s(definition) / 2)
 
 
 def parse_target(target: str) -> Address:
@@ -59,7 +55,7 @@ class Dialer:
         except PeerUnreachable as error:
             raise OSError(str(error)) from error
 
-    async def tls_context(self, definition: CheckDefinition, protocol: str = "") -> ssl.SSLContext:
+    async def _tls_context(self, definition: CheckDefinition, protocol: str) -> ssl.SSLContext:
         """Return the TLS context of a check. It offers ``protocol`` through ALPN."""
         key = definition.tls_skip_verify, protocol
         async with self._loading:
@@ -78,12 +74,12 @@ class Dialer:
     ) -> AsyncIterator[Streams]:
         """Open a TCP connection to the first address of ``target`` that accepts one."""
         address = parse_target(target)
-        context = await self.tls_context(definition, protocol) if use_tls else None
+        context = await self._tls_context(definition, protocol) if use_tls else None
         name = (definition.tls_server_name or address.host) if use_tls else None
         reader, writer = await _first_success(
             await self.resolve(address),
             lambda ip: asyncio.open_connection(*ip, ssl=context, server_hostname=name),
-            attempt_timeout_s(definition),
+            max(_ATTEMPT_MIN_S, timeout_s(definition) / 2),
         )
         try:
             yield reader, writer

@@ -1,36 +1,42 @@
-"""HTTP probes. They follow the behavior of Consul's client where aiohttp's defaults differ."""
+"""HTTP probes, which send the same requests as Consul's and accept the same responses.
+
+They use the HTTP parser directly. A general client adds headers, normalizes URLs, and fails on a response
+whose status is fine but whose body is not, such as one that exceeds its ``Content-Length``.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import re
-import socket
 import zlib
 from base64 import b64encode
 from contextlib import suppress
 from string import punctuation
-from typing import Final
-from urllib.parse import quote, unquote_to_bytes, urlsplit
+from typing import Final, NamedTuple
+from urllib.parse import quote, unquote_to_bytes, urljoin, urlsplit
 
-import aiohttp
-from aiohttp.abc import AbstractResolver, ResolveResult
-from yarl import URL
+import httptools
 
-from kvnode.agent.checks.dialer import Dialer, attempt_timeout_s
+from kvnode.agent.checks.dialer import Dialer
 from kvnode.agent.checks.results import ProbeResult
 from kvnode.catalog.definitions import OUTPUT_MAX
-from kvnode.net.addresses import Address, is_ip
+from kvnode.net.addresses import Address
 from kvnode.store.encoding.catalog import CRITICAL, PASSING, WARNING, CheckDefinition
 
+HEAD_BYTES_MAX: Final = 256 * 1024
+"""A probe fails if the status line and the headers of a response are larger than this."""
 BODY_BYTES_MAX: Final = 1024 * 1024
 """Reading stops after this much of a response body, before or after decompression."""
-HEADER_BYTES_MAX: Final = 128 * 1024
-HEADERS_MAX: Final = 256
-_DEFAULT_HEADERS: Final = {
-    "User-Agent": "Consul Health Check",
-    "Accept": "text/plain, text/*, */*",
-}
+REQUESTS_MAX: Final = 10
+"""The number of requests of one probe, including redirects."""
+_READ_BYTES: Final = 16 * 1024
+_PORTS: Final = {"http": 80, "https": 443}
+_REDIRECTS: Final = (301, 302, 303, 307, 308)
+_CREDENTIAL_HEADERS: Final = ("authorization", "proxy-authorization", "cookie")
+_FRAMING_HEADERS: Final = ("content-length", "transfer-encoding")
 _PASSWORD: Final = re.compile(r"^([^/?#]*//[^/?#:]*:)[^/?#]*@")
+_is_token: Final = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII).fullmatch
+_has_control_character: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]").search
 
 
 def describe(definition: CheckDefinition) -> str:
@@ -39,134 +45,197 @@ def describe(definition: CheckDefinition) -> str:
     return f"HTTP {(definition.method or 'GET').upper()} {url}"
 
 
-class HttpProber:
-    """Sends the requests of all HTTP checks."""
+async def probe(
+    dialer: Dialer, definition: CheckDefinition, deadline: asyncio.Timeout
+) -> ProbeResult:
+    """Send a check's request. The status code decides the result, even if the body is incomplete.
 
-    def __init__(self, dialer: Dialer) -> None:
-        self._dialer = dialer
-        self._session: aiohttp.ClientSession | None = None
+    Args:
+        dialer: Opens the connections.
+        definition: The check.
+        deadline: The caller's timeout. It is taken over once the final status code has arrived.
 
-    async def close(self) -> None:
-        """Release the HTTP client."""
-        if self._session is not None:
-            await self._session.close()
+    Raises:
+        OSError, ValueError: There was no valid response.
+    """
+    headers = [(name, value) for name, values in definition.header for value in values]
+    method = (definition.method or "GET").upper()
+    request = _Request(method, definition.http, headers, definition.body.encode())
+    for _ in range(REQUESTS_MAX):
+        address, use_tls, data = request.encode()
+        async with dialer.connect(str(address), definition, use_tls=use_tls) as (reader, writer):
+            writer.write(data)
+            response = _Response(decompress=request.accepts_gzip)
+            with response:
+                await response.read_head(reader)
+                location = response.headers.get(b"location")
+                if location and response.code in _REDIRECTS and not definition.disable_redirects:
+                    request = request.redirected(response.code, quote(location, punctuation))
+                    continue
+                until = deadline.when()
+                deadline.reschedule(None)
+                if method == "HEAD":
+                    response.tail = b""  # some servers send a body anyway
+                else:
+                    await response.read_body(reader, until)
+        status = PASSING if 200 <= response.code < 300 else CRITICAL
+        reason = f"{response.code} {response.reason.decode(errors='replace')}".strip()
+        output = (
+            f"{describe(definition)}: {reason} Output: {response.tail.decode(errors='replace')}"
+        )
+        return ProbeResult(WARNING if response.code == 429 else status, output)
+    raise ValueError(f"stopped after {REQUESTS_MAX} redirects")
 
-    async def probe(self, definition: CheckDefinition, deadline: asyncio.Timeout) -> ProbeResult:
-        """Send a check's request. The status code decides the result, even if the body is incomplete.
 
-        Args:
-            definition: The check.
-            deadline: The caller's timeout. It is taken over once the status code has arrived.
+class _Request(NamedTuple):
+    method: str
+    url: str
+    headers: list[tuple[str, str]]
+    """The headers that the check defines."""
+    body: bytes
+
+    @property
+    def accepts_gzip(self) -> bool:
+        """Whether the probe requests a compressed body by itself, and therefore decompresses it."""
+        names = {name.lower() for name, _ in self.headers}
+        return self.method != "HEAD" and names.isdisjoint(("accept-encoding", "range"))
+
+    def encode(self) -> tuple[Address, bool, bytes]:
+        """Return the server's address, whether it uses TLS, and the request.
 
         Raises:
-            OSError, ValueError: There was no valid response.
+            ValueError: The URL, the method or a header is invalid.
         """
-        url, credentials = _parse_url(definition.http)
-        headers = [(name, value) for name, values in definition.header for value in values]
-        given = {name.lower() for name, _ in headers}
-        defaults = dict(_DEFAULT_HEADERS)
-        if credentials:
-            defaults["Authorization"] = f"Basic {b64encode(credentials).decode()}"
-        if accepts_gzip := given.isdisjoint(("accept-encoding", "range")):
+        url = urlsplit(self.url)
+        user_info, _, host = url.netloc.rpartition("@")
+        if url.scheme not in _PORTS or not host:
+            raise ValueError("the URL must start with http:// or https:// and a host")
+        host = f"localhost{host}" if host.startswith(":") else host
+        defaults = {
+            "Host": host if host.isascii() else host.encode("idna").decode(),
+            "User-Agent": "Consul Health Check",
+            "Accept": "text/plain, text/*, */*",
+            "Connection": "close",
+        }
+        if self.accepts_gzip:
             defaults["Accept-Encoding"] = "gzip"
-        headers += [header for header in defaults.items() if header[0].lower() not in given]
-        connect_s = None if is_ip(url.host or "") else attempt_timeout_s(definition)
+        if user_info:
+            credentials = unquote_to_bytes(user_info if ":" in user_info else f"{user_info}:")
+            defaults["Authorization"] = f"Basic {b64encode(credentials).decode()}"
+        headers = [one for one in self.headers if one[0].lower() not in _FRAMING_HEADERS]
+        given = {name.lower() for name, _ in headers}
+        headers = [one for one in defaults.items() if one[0].lower() not in given] + headers
+        if self.body or self.method in ("POST", "PUT", "PATCH"):
+            headers.append(("Content-Length", str(len(self.body))))
+        if not _is_token(self.method):
+            raise ValueError("the method is invalid")
+        for name, value in headers:
+            if not _is_token(name) or _has_control_character(value):
+                raise ValueError(f"the header {name!r} has an invalid name or value")
+        target = quote((url.path or "/") + (f"?{url.query}" if url.query else ""), punctuation)
+        lines = [f"{self.method} {target} HTTP/1.1", *map(": ".join, headers), "\r\n"]
+        address = Address(url.hostname or "localhost", url.port or _PORTS[url.scheme])
+        return address, url.scheme == "https", "\r\n".join(lines).encode() + self.body
+
+    def redirected(self, code: int, location: str) -> _Request:
+        """Return the request that follows a redirect. Credentials are not passed to another host."""
+        url, dropped = urljoin(self.url, location), set[str]()
+        if urlsplit(location).netloc:
+            dropped.add("host")
+        if urlsplit(url).hostname != urlsplit(self.url).hostname:
+            dropped.update(_CREDENTIAL_HEADERS)
+        headers = [header for header in self.headers if header[0].lower() not in dropped]
+        if code in (307, 308):
+            return _Request(self.method, url, headers, self.body)
+        return _Request("HEAD" if self.method == "HEAD" else "GET", url, headers, b"")
+
+
+class _Response:
+    """Reads one response. The ``on_`` methods are the parser's callbacks.
+
+    Attributes:
+        code: The status code, or 0 until the headers of the final response have been read.
+        tail: The last ``OUTPUT_MAX`` bytes of the body.
+    """
+
+    def __init__(self, *, decompress: bool) -> None:
+        self.code = 0
+        self.reason = self.tail = b""
+        self.headers: dict[bytes, bytes] = {}
+        self._decompress = decompress
+        self._inflater: zlib._Decompress | None = None
+        self._remaining = BODY_BYTES_MAX
+        self._is_done = False
+
+    def __enter__(self) -> None:
+        self._parser = httptools.HttpResponseParser(self)
+        self._parser.set_dangerous_leniencies(
+            lenient_headers=True,
+            lenient_chunked_length=True,
+            lenient_optional_cr_before_lf=True,
+            lenient_spaces_after_chunk_size=True,
+        )
+
+    def __exit__(self, *_: object) -> None:
+        del self._parser  # it refers to this object
+
+    async def read_head(self, reader: asyncio.StreamReader) -> None:
+        received = 0
+        while not self.code:
+            if received > HEAD_BYTES_MAX:
+                raise ValueError(f"the response headers are larger than {HEAD_BYTES_MAX} bytes")
+            if not (data := await reader.read(_READ_BYTES)):
+                raise ConnectionError("the server closed the connection without a response")
+            received += len(data)
+            self._feed(data)
+
+    async def read_body(self, reader: asyncio.StreamReader, until: float | None) -> None:
+        """Read as much of the body as is valid and arrives in time."""
+        received = 0
+        with suppress(OSError):
+            async with asyncio.timeout_at(until):
+                while not self._is_done and received < BODY_BYTES_MAX:
+                    data = await reader.read(_READ_BYTES)
+                    if not data:
+                        return
+                    received += len(data)
+                    self._feed(data)
+
+    def _feed(self, data: bytes) -> None:
         try:
-            async with self._client().request(
-                definition.method or "GET",
-                url,
-                headers=headers,
-                data=definition.body.encode() or None,
-                ssl=await self._dialer.tls_context(definition),  # a redirect may lead to HTTPS
-                server_hostname=definition.tls_server_name or None,
-                allow_redirects=not definition.disable_redirects,
-                max_redirects=10,
-                timeout=aiohttp.ClientTimeout(sock_connect=connect_s),
-            ) as response:
-                until = deadline.when()
-                if not deadline.expired():
-                    deadline.reschedule(None)
-                is_gzip = response.headers.get("Content-Encoding", "").lower() == "gzip"
-                body = await _read_tail(response, until, decompress=accepts_gzip and is_gzip)
-        except aiohttp.TooManyRedirects as error:
-            raise OSError("stopped after 10 redirects") from error
-        except aiohttp.ClientError as error:
-            raise OSError(str(error) or type(error).__name__) from error
-        status = PASSING if 200 <= response.status < 300 else CRITICAL
-        reason = f"{response.status} {response.reason or ''}".strip()
-        output = f"{describe(definition)}: {reason} Output: {body.decode('utf-8', 'replace')}"
-        return ProbeResult(WARNING if response.status == 429 else status, output)
+            self._parser.feed_data(data)
+        except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
+            if not self.code:
+                raise ValueError(f"the response is not valid HTTP: {error}") from None
+            self._is_done = True
 
-    def _client(self) -> aiohttp.ClientSession:
-        if self._session is None:
-            self._session = aiohttp.ClientSession(
-                connector=aiohttp.TCPConnector(
-                    force_close=True,  # accepting a connection is part of the check
-                    limit=0,
-                    resolver=_Resolver(self._dialer),
-                    use_dns_cache=False,
-                    happy_eyeballs_delay=None,  # a probe may use only one file descriptor
-                ),
-                cookie_jar=aiohttp.DummyCookieJar(),  # the checks of all tenants share this session
-                skip_auto_headers=("Content-Type", "Accept-Encoding"),
-                auto_decompress=False,
-                requote_redirect_url=False,
-                max_line_size=HEADER_BYTES_MAX,
-                max_field_size=HEADER_BYTES_MAX,
-                max_headers=HEADERS_MAX,
-            )
-        return self._session
+    def on_status(self, part: bytes) -> None:
+        if not self.code:
+            self.reason += part
 
+    def on_header(self, name: bytes, value: bytes) -> None:
+        if not self.code and name.lower() in (b"location", b"content-encoding"):
+            self.headers.setdefault(name.lower(), value.strip())
 
-def _parse_url(text: str) -> tuple[URL, bytes]:
-    """Split a URL from its ``user:password``. The path and the query are sent without normalization."""
-    parts = urlsplit(text)
-    user_info, _, host = parts.netloc.rpartition("@")
-    if parts.scheme not in ("http", "https") or not host:
-        raise ValueError("the URL must start with http:// or https:// and a host")
-    origin = URL(f"{parts.scheme}://{'localhost' if host.startswith(':') else ''}{host}")
-    target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
-    if user_info and ":" not in user_info:
-        user_info += ":"
-    url = URL(f"{origin}{quote(target, punctuation)}", encoded=True)
-    return url, unquote_to_bytes(user_info)
+    def on_headers_complete(self) -> None:
+        if self.code:
+            return
+        code = self._parser.get_status_code()
+        if code < 200 and code != 101:  # an interim response
+            self.reason, self.headers = b"", {}
+            return
+        self.code = code
+        if self._decompress and self.headers.get(b"content-encoding", b"").lower() == b"gzip":
+            self._inflater = zlib.decompressobj(16 + zlib.MAX_WBITS)
 
+    def on_body(self, data: bytes) -> None:
+        if self._is_done:
+            return
+        if self._inflater is not None:  # the parser reports an error here as its own
+            data = self._inflater.decompress(data, self._remaining)
+        self.tail = (self.tail + data)[-OUTPUT_MAX:]
+        self._remaining -= len(data)
+        self._is_done = self._remaining <= 0
 
-async def _read_tail(
-    response: aiohttp.ClientResponse, until: float | None, *, decompress: bool
-) -> bytes:
-    """Return the last ``OUTPUT_MAX`` bytes of the part of a body that arrives in time."""
-    inflater = zlib.decompressobj(16 + zlib.MAX_WBITS) if decompress else None
-    tail, remaining = b"", BODY_BYTES_MAX
-    with suppress(OSError, aiohttp.ClientError, zlib.error):
-        async with asyncio.timeout_at(until):
-            while remaining > 0 and (received := await response.content.readany()):
-                data = inflater.decompress(received, remaining) if inflater else received
-                remaining -= max(len(received), len(data))
-                tail = (tail + data)[-OUTPUT_MAX:]
-    return tail
-
-
-class _Resolver(AbstractResolver):
-    """Lets aiohttp resolve names through the dialer."""
-
-    def __init__(self, dialer: Dialer) -> None:
-        self._dialer = dialer
-
-    async def resolve(
-        self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_INET
-    ) -> list[ResolveResult]:
-        return [
-            ResolveResult(
-                hostname=host,
-                host=address.host,
-                port=port,
-                family=socket.AF_INET6 if ":" in address.host else socket.AF_INET,
-                proto=0,
-                flags=socket.AI_NUMERICHOST,
-            )
-            for address in await self._dialer.resolve(Address(host, port))
-        ]
-
-    async def close(self) -> None:
-        """Do nothing, because the dialer holds no resources."""
+    def on_message_complete(self) -> None:
+        self._is_done = bool(self.code)

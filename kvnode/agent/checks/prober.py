@@ -36,13 +36,12 @@ def describe(check: Check) -> str:
 def no_response(check: Check, waited_s: float, note: str = "") -> ProbeResult:
     """Return the result of a probe that has timed out."""
     if check.type == "udp":  # servers need not respond to an empty datagram
-        return _result(PASSING, f"{describe(check)}: Success")
-    return _result(CRITICAL, f"{describe(check)}: no response within {waited_s:g} s{note}")
+        return _truncated(PASSING, f"{describe(check)}: Success")
+    return _truncated(CRITICAL, f"{describe(check)}: no response within {waited_s:g} s{note}")
 
 
-def _result(status: str, output: str) -> ProbeResult:
-    """Truncate an output, and replace surrogates, which stand for invalid bytes in a status line."""
-    return ProbeResult(status, output[:OUTPUT_LENGTH_MAX].encode(errors="replace").decode())
+def _truncated(status: str, output: str) -> ProbeResult:
+    return ProbeResult(status, output[:OUTPUT_LENGTH_MAX])
 
 
 class Prober:
@@ -50,12 +49,7 @@ class Prober:
 
     def __init__(self) -> None:
         self._dialer = Dialer()
-        self._http = http.HttpProber(self._dialer)
         self._has_http2 = False
-
-    async def close(self) -> None:
-        """Release the HTTP client."""
-        await self._http.close()
 
     async def probe(self, check: Check) -> ProbeResult:
         """Run a check once, within its timeout. A failure is returned as a critical result."""
@@ -67,16 +61,16 @@ class Prober:
         deadline = asyncio.timeout(limit_s)
         try:
             async with deadline:
-                return _result(*await self._probe(check, deadline))
+                return _truncated(*await self._probe(check, deadline))
         except (OSError, ValueError) as error:
             if deadline.expired():
                 return no_response(check, limit_s)
-            return _result(CRITICAL, f"{describe(check)}: {str(error) or type(error).__name__}")
+            return _truncated(CRITICAL, f"{describe(check)}: {str(error) or type(error).__name__}")
 
     async def _probe(self, check: Check, deadline: asyncio.Timeout) -> ProbeResult:
         definition, dialer = check.definition, self._dialer
         if check.type == "http":
-            return await self._http.probe(definition, deadline)
+            return await http.probe(dialer, definition, deadline)
         if check.type in ("grpc", "h2ping"):
             from kvnode.agent.checks.http2 import check_grpc, ping
 

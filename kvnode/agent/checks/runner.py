@@ -105,7 +105,6 @@ class CheckRunner(Collector):
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         await self._recorder.close()
-        await self._prober.close()
 
     def collect(self) -> Iterator[Metric]:
         """Yield the metrics of this node's checks."""

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, Final
 
 from kvnode.acl.filtered_store import has_permission, unfiltered_catalog
-from kvnode.acl.permissions import PERMISSIONS
+from kvnode.acl.permissions import check_permission
 from kvnode.acl.rules import Access
 from kvnode.catalog import definitions as bodies
 from kvnode.catalog.filter_fields import CHECK, SERVICE, Field
@@ -281,9 +281,9 @@ class RegistrationRoutes:
 
         def note_locally(store: ReadableStore) -> Write:
             """The write will probably fail, but this node's own reports can still follow the update."""
-            check = unfiltered_catalog(store).check(self._node, check_id)
-            permissions = PERMISSIONS[UpdateCheck](command, store)
-            if check is not None and all(has_permission(store, one) for one in permissions):
+            catalog = unfiltered_catalog(store)
+            check = catalog.check(self._node, check_id)
+            if check is not None and has_permission(store, check_permission(catalog, check)):
                 self._local_health.note_heartbeat(check, status, output)
             return write
 

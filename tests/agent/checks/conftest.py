@@ -83,10 +83,8 @@ async def target() -> AsyncIterator[Target]:
 
 
 @pytest.fixture
-async def prober() -> AsyncIterator[Prober]:
-    prober = Prober()
-    yield prober
-    await prober.close()
+def prober() -> Prober:
+    return Prober()
 
 
 @pytest.fixture

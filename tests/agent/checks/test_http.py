@@ -6,9 +6,9 @@ import gzip
 
 import pytest
 
-from kvnode.agent.checks.http import BODY_BYTES_MAX
+from kvnode.agent.checks.http import BODY_BYTES_MAX, HEAD_BYTES_MAX
 from kvnode.agent.checks.prober import Prober
-from tests.agent.checks.conftest import Target, check
+from tests.agent.checks.conftest import FAILED, OK, Target, check
 
 
 @pytest.mark.parametrize(
@@ -66,6 +66,8 @@ async def test_url_password_is_hidden_and_yields_to_a_header(
         (b"Content-Encoding: br\r\n", b"raw", b"", "raw"),
         (b"", b"first ", b"second", "first second"),
         (b"X-Large: %b\r\n" % (b"x" * 60_000), b"ok", b"", "ok"),
+        (b"Content-Length: 2\r\n", b"ok\nexcess", b"", "ok"),
+        (b"Transfer-Encoding: chunked\r\n", b"2\r\nok\r\n", b"0\r\n\r\n", "ok"),
         (b"Content-Length: 9\r\n", b"short", b"", "short"),
         (b"", b"x" * 99_999, b"end", "x" * 4093 + "end"),
         (
@@ -75,7 +77,18 @@ async def test_url_password_is_hidden_and_yields_to_a_header(
             "x" * 4096,
         ),
     ],
-    ids=["gzip", "corrupt", "unknown", "two-writes", "header", "incomplete", "tail", "limit"],
+    ids=[
+        "gzip",
+        "corrupt",
+        "unknown",
+        "two-writes",
+        "header",
+        "excess",
+        "chunked",
+        "incomplete",
+        "tail",
+        "limit",
+    ],
 )
 async def test_output_is_the_end_of_the_decoded_body(
     prober: Prober, target: Target, headers: bytes, first: bytes, rest: bytes, output: str
@@ -89,7 +102,7 @@ async def test_invalid_bytes_in_the_status_line_are_replaced(
     prober: Prober, target: Target
 ) -> None:
     target.response = b"HTTP/1.1 200 \xe9\r\n\r\n"
-    assert (await prober.probe(check("http", target.url))).output.endswith(": 200 ? Output: ")
+    assert (await prober.probe(check("http", target.url))).output.endswith(": 200 \ufffd Output: ")
 
 
 async def test_timeout_is_critical_only_before_the_status_code(
@@ -122,3 +135,51 @@ async def test_redirects_are_followed_unless_disabled(prober: Prober, target: Ta
     result = await prober.probe(check("http", target.url))
     assert result == ("critical", f"HTTP GET {target.url}: stopped after 10 redirects")
     assert len(target.requests) == 11
+
+
+@pytest.mark.parametrize(
+    ("code", "host", "method", "is_authorized"),
+    [(302, "127.0.0.1", b"GET", True), (307, "localhost", b"PUT", False)],
+)
+async def test_redirect_adjusts_the_method_and_the_credentials(
+    prober: Prober, target: Target, code: int, host: str, method: bytes, is_authorized: bool
+) -> None:
+    redirect = f"HTTP/1.1 {code} X\r\nLocation: http://{host}:{target.port}/x\r\n\r\n"
+    target.responses = iter([redirect.encode()])
+    header = (("Authorization", ("t",)),)
+    result = await prober.probe(check("http", target.url, method="PUT", header=header))
+    assert result.status == "passing"
+    assert target.requests[1].startswith(method + b" /x ")
+    assert (b"Authorization" in target.requests[1]) == is_authorized
+
+
+@pytest.mark.parametrize(
+    ("method", "response", "status"),
+    [
+        ("HEAD", b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n", "passing"),
+        ("GET", b"HTTP/1.0 200 OK\nContent-Length: 0\n\n", "passing"),
+        ("GET", b"HTTP/1.1 103 Early\r\n\r\n" + OK, "passing"),
+        ("GET", FAILED + OK, "critical"),
+        ("GET", b"SSH-2.0\r\n", "critical"),
+        ("GET", b"HTTP/1.1 200 OK\r\nX: " + b"x" * 2 * HEAD_BYTES_MAX, "critical"),
+    ],
+    ids=["head", "line-feeds", "interim", "second-response", "not-http", "endless-header"],
+)
+async def test_probe_ends_without_waiting_for_the_server_to_close(
+    prober: Prober, target: Target, method: str, response: bytes, status: str
+) -> None:
+    target.hangs, target.response = True, response
+    result = await prober.probe(check("http", target.url, method=method, timeout_ns=3600 * 10**9))
+    assert result.status == status
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [{"method": "GET /"}, {"header": (("X", ("a\r\nY: b",)),)}, {"header": (("X:", ("",)),)}],
+)
+async def test_invalid_method_or_header_is_not_sent(
+    prober: Prober, target: Target, fields: dict[str, object]
+) -> None:
+    result = await prober.probe(check("http", target.url, **fields))
+    assert (result.status, target.requests) == ("critical", [])
+    assert "invalid" in result.output
