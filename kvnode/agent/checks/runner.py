@@ -36,7 +36,7 @@ INTERVAL_MIN_S: Final = 1.0
 """The shortest interval of a check, and the interval of alias checks."""
 TICK_S: Final = 0.05
 """The interval at which due probes are started."""
-STARTS_AT_ONCE: Final = 16
+STARTS_AT_ONCE: Final = 8
 """The number of probes that start in one event-loop iteration."""
 POLL_S: Final = 0.25
 """The interval at which the catalog is polled for changed checks."""
