@@ -103,8 +103,16 @@ test-kubernetes: install-dev system-packages tools ## test the chart on Kubernet
 	@sh scripts/build_kubernetes.sh
 	KVNODE_TEST_KUBERNETES=1 $(BIN)/pytest -v -m "" tests/deployment/test_real_cluster.py $(PYTEST_ARGS)
 
-bench: compiled system-packages ## benchmark the compiled build
-	PYTHONPATH=$(CURDIR)/.cache/compiled PYTHONSAFEPATH=1 $(BIN)/python benchmarks/run.py $(BENCH_ARGS)
+ON_COMPILED = PYTHONPATH=$(CURDIR)/.cache/compiled PYTHONSAFEPATH=1 $(BIN)/python
+
+bench: compiled system-packages ## compare the compiled build with etcd and Consul
+	-@sh benchmarks/download.sh consul
+	-@sh benchmarks/download.sh etcd
+	$(ON_COMPILED) benchmarks/run.py $(BENCH_ARGS)
+
+.PHONY: bench-large
+bench-large: compiled ## compare the cost of puts and gets at a million keys of 1 kB and at a thousand
+	$(ON_COMPILED) benchmarks/scale.py --keys 1000000 --value-bytes 1000 --costs-only $(BENCH_ARGS)
 
 SBOM := .cache/venv-sbom
 .PHONY: sbom

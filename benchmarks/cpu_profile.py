@@ -22,10 +22,8 @@ from types import FrameType
 if __name__ == "__main__":  # make the package importable when run as a script
     sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from benchmarks import workload
-from benchmarks.loader import load
+from benchmarks.loads import KEYS
 from benchmarks.systems import ROOT, Kvnode, running
-from benchmarks.wrk import run_wrk, void_reason
 
 PACKAGES = {
     "http": "HTTP",
@@ -36,7 +34,6 @@ PACKAGES = {
     "transport": "messages",
 }
 PARTS = ("event loop", *dict.fromkeys(PACKAGES.values()))
-KEYS = 10_000
 SAMPLE_S = 0.002
 
 
@@ -72,22 +69,12 @@ def part_of(frame: FrameType | None) -> int:
 
 def measure(cluster: Profiled, name: str, connections: int, seconds: int, serial: int) -> str:
     """Put the leader under load and return one table row."""
-    dialect, leader = cluster.dialect, cluster.leader()
-    replay = workload.put_replay(dialect, KEYS, serial)
-    if name == "get":
-        load(
-            cluster.http_ports[leader],
-            workload.seed_requests(dialect, KEYS, serial),
-            dialect.put_proof,
-            timeout_s=300,
-        )
-        replay = workload.get_replay(dialect, KEYS, serial)
+    leader = cluster.leader()
+    generate = cluster.prepare(name, leader, serial)
     process, samples = cluster.processes[leader], cluster.samples(leader)
     started, cpu_s, kernel_s = samples.stat().st_size, process.cpu_s(), process.kernel_s()
-    result = run_wrk([cluster.http_ports[leader]], replay, connections=connections, seconds=seconds)
+    generate(connections=connections, seconds=seconds)
     kernel = 100 * (process.kernel_s() - kernel_s) / (process.cpu_s() - cpu_s)
-    if problem := void_reason(result, connections, None):
-        sys.exit(f"{name}, {connections}: {problem}")
     seen = Counter(samples.read_bytes()[started:])
     share = (100 - kernel) / seen.total()
     each = [kernel, *(share * seen[part] for part in range(len(PARTS)))]
@@ -97,13 +84,15 @@ def measure(cluster: Profiled, name: str, connections: int, seconds: int, serial
 def main() -> None:
     """Print a table of percentages with one row per load."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
+    parser.add_argument("--only", default="put,get", help="loads; default %(default)s")
     parser.add_argument("--connections", default="1,32", help="default %(default)s")
     parser.add_argument(
         "--seconds", type=int, default=5, help="duration of each load; default %(default)s"
     )
     options = parser.parse_args()
-    loads = product(("put", "get"), map(int, options.connections.split(",")))
+    loads = product(options.only.split(","), map(int, options.connections.split(",")))
     with running(Profiled, ROOT / ".cache/bench") as cluster:
+        cluster.seed(KEYS)
         columns = ("kernel", *PARTS)
         print(f"| | {' | '.join(columns)} |\n|---{'|---:' * len(columns)}|")
         for serial, (name, connections) in enumerate(loads, start=1):

@@ -90,16 +90,14 @@ def gather(directory: Path, versions: Mapping[str, str]) -> dict[str, Any]:
     return {
         "cores": len(os.sched_getaffinity(0)),
         "processor": _line("/proc/cpuinfo", "model name"),
-        "memory_kib": int(_line("/proc/meminfo", "MemTotal").split()[0]),
         "kernel": platform.release(),
         "python": platform.python_version(),
         "file_system": kind,
         "device": device,
         "fdatasync_ms": probe_fdatasync_ms(directory),
-        "load_average": os.getloadavg()[0],
         "versions": {
             **versions,
             "wrk": _output("wrk", "-v").removeprefix("wrk ").partition(" [")[0],
         },
-        "commit": _output("git", "rev-parse", "--short", "HEAD"),
+        "commit": _output("git", "describe", "--always", "--dirty", "--exclude=*"),
     }

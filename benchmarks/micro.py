@@ -26,7 +26,7 @@ from typing import Any
 if __name__ == "__main__":  # make the package importable when run as a script
     sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from benchmarks.workload import key_name, make_tag, value_for
+from benchmarks.loads import value
 from kvnode.disk.files import OsFileSystem
 from kvnode.disk.raft_log import SegmentedLog
 from kvnode.disk.rocks import RocksEngineFactory
@@ -51,9 +51,11 @@ Line = tuple[str, float]
 
 def commands(count: int) -> list[KvSet]:
     """Return writes of 100-byte values to distinct keys."""
-    tag = make_tag(1, "A")
-    names = [key_name(number) for number in range(count)]
-    return [KvSet(name.encode(), value_for(name, tag)) for name in names]
+    return [KvSet(key_name(number), value(number, 0)) for number in range(count)]
+
+
+def key_name(number: int) -> bytes:
+    return b"bench/%08d" % number
 
 
 def entries(count: int, first: int = 1) -> list[Entry]:
@@ -106,16 +108,15 @@ def measure_sizes(directory: Path, sizes: Sequence[int]) -> Iterator[Line]:
     """Measure single-key operations for each store size. Reports the lower quartile, as noise only adds
     time.
     """
-    tag = make_tag(1, "A")
     for keys in sizes:
         factory = RocksEngineFactory(directory / f"store-{keys}")
         with closing(factory.open_current()) as engine:
             store = Store(engine)
             for first in range(0, keys, 256):
-                names = [key_name(number) for number in range(first, min(keys, first + 256))]
-                sets = [KvSet(name.encode(), value_for(name, tag)) for name in names]
+                numbers = range(first, min(keys, first + 256))
+                sets = [KvSet(key_name(number), value(number, 0)) for number in numbers]
                 store.apply_batch(list(enumerate(sets, first + 1)))
-        some = [key_name(n).encode() for n in Random(keys).sample(range(keys), min(keys, 4000))]
+        some = [key_name(n) for n in Random(keys).sample(range(keys), min(keys, 4000))]
         puts = [[(n, KvSet(key, b"%0100d" % n))] for n, key in enumerate(some, keys + 1)]
         with closing(factory.open_current()) as engine:
             store = Store(engine)

@@ -1,42 +1,63 @@
-"""Draws the throughput bar chart of docs/reference/benchmarks.md, with one group of bars per load."""
+"""Draws the bar chart of docs/reference/benchmarks.md: kvnode's throughput relative to other systems."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import math
+from collections.abc import Mapping, Sequence
 from html import escape
-from itertools import groupby
+from typing import NamedTuple
 
-from benchmarks.stats import Summary
+from benchmarks.stats import Ratio
 
-COLOURS = {"kvnode": "#2563eb", "etcd": "#94a3b8", "consul": "#cbd5e1"}
-WIDTH, LEFT, BAR, GAP = 720, 150, 18, 14
-LONGEST = WIDTH - LEFT - 150
-"""Length of each group's longest bar. The loads differ too much to share one scale."""
+COLOURS = {"etcd": "#f59e0b", "Consul": "#60a5fa"}
+WIDTH, LEFT, RIGHT, ROW = 720, 190, 110, 16
 
 
-def plot(summaries: Sequence[Summary]) -> str:
-    """Return the chart as SVG."""
-    parts, y = [], GAP
-    for cell, group in groupby(summaries, key=lambda summary: summary.cell):
-        rows = [(summary.system, summary.per_s.median) for summary in group if summary.per_s]
-        if not rows:
-            continue
-        most = max(per_s for _, per_s in rows)
-        plural = "" if cell.connections == 1 else "s"
-        title = f"{cell.workload}, {cell.connections} connection{plural}"
-        parts.append(f'<text x="{LEFT - 10}" y="{y + 13}" text-anchor="end">{escape(title)}</text>')
-        for system, per_s in rows:
-            length = round(LONGEST * per_s / most)
-            colour = COLOURS.get(system, "#e2e8f0")
-            parts.append(
-                f'<rect x="{LEFT}" y="{y}" width="{length}" height="{BAR - 3}" fill="{colour}"/>'
-                f'<text x="{LEFT + length + 8}" y="{y + 13}">{escape(system)} {per_s:,.0f}/s</text>'
-            )
-            y += BAR
-        y += GAP
+class Bar(NamedTuple):
+    """A ratio to the system ``peer``. Consecutive bars with the same label share it."""
+
+    label: str
+    peer: str
+    ratio: Ratio
+
+
+def _text(x: float, y: float, text: str, style: str = "") -> str:
+    return f'<text x="{x:.0f}" y="{y + 11:.0f}" {style}>{escape(text)}</text>'
+
+
+def _line(x1: float, y1: float, x2: float, y2: float, colour: str) -> str:
+    return f'<path d="M{x1:.0f} {y1:.0f}L{x2:.0f} {y2:.0f}" stroke="{colour}"/>'
+
+
+def plot(groups: Mapping[str, Sequence[Bar]]) -> str:
+    """Return the chart as SVG. All groups share one linear scale, and a line marks equal throughput."""
+    ticks = math.ceil(max([1, *(bar.ratio.greatest for bars in groups.values() for bar in bars)]))
+    unit = (WIDTH - LEFT - RIGHT) / ticks
+    title = "Throughput of kvnode relative to etcd and Consul: median and range; above 1, kvnode is faster"
+    parts, y = [_text(10, 8, title)], 36
+    for heading, bars in groups.items():
+        parts.append(_text(10, y, heading, 'font-weight="bold"'))
+        y += ROW + 4
+        top, bottom, label = y - 2, y + ROW * len(bars), ""
+        for tick in range(0, ticks + 1, math.ceil(ticks / 12)):
+            parts.append(_line(LEFT + tick * unit, top, LEFT + tick * unit, bottom, "#e5e7eb"))
+            parts.append(_text(LEFT + tick * unit, bottom + 2, str(tick), 'text-anchor="middle"'))
+        for bar in bars:
+            if bar.label != label:
+                parts.append(_text(LEFT - 8, y, label := bar.label, 'text-anchor="end"'))
+            middle, least, greatest = (each * unit for each in bar.ratio)
+            size = f'width="{middle:.0f}" height="{ROW - 3}"'
+            parts += [
+                f'<rect x="{LEFT}" y="{y}" {size} fill="{COLOURS[bar.peer]}"/>',
+                _line(LEFT + least, y + 7, LEFT + greatest, y + 7, "#111827"),
+                _text(LEFT + max(greatest, unit) + 6, y, f"{bar.ratio.median:.2f} x {bar.peer}"),
+            ]
+            y += ROW
+        parts.append(_line(LEFT + unit, top, LEFT + unit, bottom, "#111827"))
+        y += 2 * ROW
     return (
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {y}" font-family="sans-serif" '
-        f'font-size="12">\n<rect width="100%" height="100%" fill="white"/>\n'
+        'font-size="12">\n<rect width="100%" height="100%" fill="white"/>\n'
         + "\n".join(parts)
         + "\n</svg>\n"
     )

@@ -73,17 +73,11 @@ def parse_private(text: str) -> int:
     return sum(int(line[1]) for line in lines if line[0] in {"Private_Clean:", "Private_Dirty:"})
 
 
-def parse_stat_cpu_ticks(text: str) -> int:
-    """Parse the sum of user and system clock ticks from the content of ``/proc/<pid>/stat``.
+def parse_stat_kernel_ticks(text: str) -> int:
+    """Parse the system clock ticks from the content of ``/proc/<pid>/stat``.
 
     The command name can contain spaces and parentheses, so fields are counted from the last ``)``.
     """
-    after_name = text.rpartition(")")[2].split()
-    return int(after_name[11]) + int(after_name[12])
-
-
-def parse_stat_kernel_ticks(text: str) -> int:
-    """Parse the system clock ticks from the content of ``/proc/<pid>/stat``."""
     return int(text.rpartition(")")[2].split()[12])
 
 
@@ -147,9 +141,11 @@ class Process:
         return self.log.read_text(errors="replace").splitlines()[-lines:]
 
     def cpu_s(self) -> float:
-        """Return the CPU seconds used so far, with a resolution of one clock tick (10 ms)."""
-        text = Path(f"/proc/{self._child.pid}/stat").read_text()
-        return parse_stat_cpu_ticks(text) / _TICKS_PER_SECOND
+        """Return the CPU seconds used so far by all threads."""
+        clock = ctypes.c_int()
+        if number := _LIBC.clock_getcpuclockid(self._child.pid, ctypes.byref(clock)):
+            raise OSError(number, f"{self.name}: {os.strerror(number)}")
+        return time.clock_gettime(clock.value)
 
     def kernel_s(self) -> float:
         """Return the part of ``cpu_s`` that was spent in the kernel."""
@@ -175,26 +171,11 @@ class Process:
     def threads(self) -> int:
         return len(os.listdir(f"/proc/{self._child.pid}/task"))
 
-    def signal(self, number: signal.Signals) -> None:
-        if self.alive:
-            self._child.send_signal(number)
-
     def stop(self, grace_s: float = _GRACE_S) -> None:
         """Send SIGTERM, and SIGKILL if the process is still running after ``grace_s``."""
-        self.signal(signal.SIGCONT)
-        self.signal(signal.SIGTERM)
+        self._child.terminate()
         try:
             self._child.wait(grace_s)
         except subprocess.TimeoutExpired:
             self._child.kill()
             self._child.wait()
-
-
-def stop_all(processes: Sequence[Process]) -> None:
-    """Stop all processes. They are all signalled first, so that they share one grace period."""
-    for process in processes:
-        process.signal(signal.SIGCONT)
-        process.signal(signal.SIGTERM)
-    deadline = time.monotonic() + _GRACE_S
-    for process in processes:
-        process.stop(max(0.1, deadline - time.monotonic()))

@@ -1,61 +1,79 @@
--- Replays prebuilt requests, so that every system gets the same data and wrk spends no time building them.
+-- Replays prebuilt requests in a loop, and verifies every response.
 --
---   wrk -s replay.lua [options] URL -- FILE CHECK ADDRESS...
+--   wrk -t1 -s replay.lua [options] URL -- FILE PROOF CONNECTIONS SECONDS
 --
--- FILE     requests, each as "<length>\n<bytes>" (workload.py writes it)
--- CHECK    a string that every successful response body contains, or "" to skip the check. Measured runs
---          skip it, because parsing bodies in Lua would take CPU time from the servers.
--- ADDRESS  "host port" per wrk thread; defaults to the URL's. wrk gives a thread one address, so
---          spreading over three nodes takes three threads.
+-- FILE   requests, each as "<length>\n<bytes>"
+-- PROOF  a string that every successful response body contains
 --
--- The last line of output is "RESULT " followed by JSON. Latencies are in microseconds. wrk corrects them for
--- coordinated omission before it calls done().
+-- The measurement starts a few responses after all CONNECTIONS have had a request in flight, so it excludes
+-- connection setup, and lasts SECONDS. The script prints "STARTED" and "STOPPED" at those moments. When wrk
+-- exits, it prints "RESULT " followed by JSON. The latencies are wrk's own, corrected for coordinated omission,
+-- and cover the whole run.
 
-local requests, count = {}, 0
-local threads = {}
+local ffi = require("ffi")
+ffi.cdef("int clock_gettime(int clock, long *time);")
+local CLOCK_MONOTONIC, time = 1, ffi.new("long[2]")
 
-sent, bad, first_bad = 0, 0, "" -- global, so that done() can read them with thread:get()
+local function now()
+  ffi.C.clock_gettime(CLOCK_MONOTONIC, time)
+  return tonumber(time[0]) + tonumber(time[1]) / 1e9
+end
+
+local function announce(event)
+  io.write(event, "\n")
+  io.flush()
+end
+
+local requests, count, position = {}, 0, 0
+local proof, connections, duration, connected, warm_up, started, worker
+
+-- These are global, so that done() can read them with get().
+in_flight = -1 -- wrk calls request() once before it starts, to see whether it is pipelined
+responses, seconds, bad, first_bad = 0, 0, 0, ""
 
 function setup(thread)
-  table.insert(threads, thread)
-  thread:set("number", #threads)
+  worker = thread
 end
 
 function init(args)
   local file = assert(io.open(args[1], "rb"))
-  local text = file:read("*a")
-  file:close()
-  local at = 1
-  while at <= #text do
-    local newline = assert(string.find(text, "\n", at, true))
-    local length = tonumber(string.sub(text, at, newline - 1))
+  for length in file:lines() do
     count = count + 1
-    requests[count] = string.sub(text, newline + 1, newline + length)
-    at = newline + length + 1
+    requests[count] = file:read(tonumber(length))
   end
-  position = 0
-
-  local check = args[2] or ""
-  local address = args[2 + number]
-  if address then
-    local host, port = string.match(address, "^(%S+) (%S+)$")
-    wrk.thread.addr = assert(wrk.lookup(host, port)[1])
-    position = math.floor(count * (number - 1) / (#args - 2))
-  end
-  if check ~= "" then
-    response = function(status, headers, body)
-      if status ~= 200 or not string.find(body, check, 1, true) then
-        bad = bad + 1
-        if first_bad == "" then first_bad = status .. " " .. string.sub(body, 1, 200) end
-      end
-    end
-  end
+  file:close()
+  proof, connections, duration = args[2], tonumber(args[3]), tonumber(args[4])
+  warm_up = 3 * connections
 end
 
 function request()
   position = position % count + 1
-  sent = sent + 1
+  in_flight = in_flight + 1
+  connected = connected or in_flight == connections
   return requests[position]
+end
+
+function response(status, headers, body)
+  body = body or ""
+  if status ~= 200 or not string.find(body, proof, 1, true) then
+    bad = bad + 1
+    if first_bad == "" then first_bad = status .. " " .. string.sub(body, 1, 200) end
+  end
+  in_flight = in_flight - 1
+  if connected and not started then
+    warm_up = warm_up - 1
+    if warm_up == 0 then
+      started = now()
+      announce("STARTED")
+    end
+  elseif started and seconds == 0 then
+    responses = responses + 1
+    if now() - started >= duration then
+      seconds = now() - started
+      wrk.thread:stop()
+      announce("STOPPED")
+    end
+  end
 end
 
 local function quoted(text)
@@ -65,20 +83,11 @@ local function quoted(text)
 end
 
 function done(summary, latency, rates)
-  -- wrk calls the first thread's request() once before it starts, to see whether it is pipelined.
-  local all_sent, all_bad, first = -1, 0, ""
-  for _, thread in ipairs(threads) do
-    all_sent = all_sent + thread:get("sent")
-    all_bad = all_bad + thread:get("bad")
-    if first == "" then first = thread:get("first_bad") end
-  end
   local e = summary.errors
   io.write(string.format(
-    'RESULT {"duration_us":%d,"requests":%d,"bytes":%d,"sent":%d,"bad":%d,"first_bad":%s,' ..
-    '"connect":%d,"read":%d,"write":%d,"status":%d,"timeout":%d,' ..
-    '"mean_us":%.1f,"p50_us":%d,"p90_us":%d,"p99_us":%d,"p999_us":%d,"max_us":%d}\n',
-    summary.duration, summary.requests, summary.bytes, all_sent, all_bad, quoted(first),
-    e.connect, e.read, e.write, e.status, e.timeout,
-    latency.mean, latency:percentile(50), latency:percentile(90), latency:percentile(99),
-    latency:percentile(99.9), latency.max))
+    'RESULT {"seconds":%f,"responses":%d,"in_flight":%d,"bad":%d,"first_bad":%s,"socket_errors":%d,' ..
+    '"p50_ms":%f,"p99_ms":%f}\n',
+    worker:get("seconds"), worker:get("responses"), worker:get("in_flight"),
+    worker:get("bad"), quoted(worker:get("first_bad")), e.connect + e.read + e.write + e.timeout,
+    latency:percentile(50) / 1e3, latency:percentile(99) / 1e3))
 end

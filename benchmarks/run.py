@@ -1,7 +1,6 @@
-"""Compare kvnode with etcd and Consul on this machine: `python benchmarks/run.py --help`.
+"""Compare kvnode with etcd and Consul on this machine.
 
-A run starts all clusters, loads them one at a time, and then measures memory on fresh clusters.
-Progress goes to stderr, the tables to stdout, and the raw results to a JSON file.
+Progress goes to stderr, the tables to stdout, and the raw results to a JSON file for `report.py`.
 """
 
 from __future__ import annotations
@@ -12,198 +11,132 @@ import shlex
 import shutil
 import signal
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack
-from dataclasses import asdict
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from types import FrameType
 from typing import Any
 
 if __name__ == "__main__":  # make the package importable when run as a script
     sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks import facts, report
+from benchmarks.loads import KEYS, LOADS
 from benchmarks.processes import HarnessError
-from benchmarks.rounds import WARM_UP_S, WORKLOADS, Options, Run, cells, measure_memory, say
-from benchmarks.stats import Sample, summarize
-from benchmarks.systems import ROOT, SYSTEMS, running
+from benchmarks.rounds import measure_cell, say, wait_until_idle
+from benchmarks.stats import Cell, Sample
+from benchmarks.systems import ROOT, SYSTEMS, Cluster, running
 
-MEASURED = (*WORKLOADS, "memory")
-TARGETS = ("leader", "any")
+SUITES = {
+    "keys": [Cell("keys", load, count) for load in ("put", "get") for count in (1, 32, 128)],
+    "everyday": [Cell("everyday", load, 32) for load in LOADS if load not in ("put", "get")],
+    "secure": [Cell("secure", load, 32) for load in LOADS],
+}
+"""etcd takes part in `keys` only. `secure` runs on separate clusters with TLS and ACLs."""
+
+_HISTORY_WRITES = 110_000
+"""Enough to fill kvnode's history. From then on, every write also pays for evicting a revision."""
 
 
-def _names(allowed: Sequence[str]) -> Any:
-    def parse(text: str) -> tuple[str, ...]:
-        names = tuple(dict.fromkeys(part.strip() for part in text.split(",") if part.strip()))
-        if not names or not set(names) <= set(allowed):
+def _names(allowed: Collection[str]) -> Callable[[str], list[str]]:
+    def parse(text: str) -> list[str]:
+        names = {name.strip() for name in text.split(",")}
+        if not names <= set(allowed):
             raise argparse.ArgumentTypeError(f"expected one or more of {','.join(allowed)}")
-        return names
+        return [name for name in allowed if name in names]
 
     return parse
 
 
-def _numbers(text: str) -> tuple[int, ...]:
-    try:
-        numbers = tuple(int(part) for part in text.split(","))
-    except ValueError as error:
-        raise argparse.ArgumentTypeError("expected comma-separated integers") from error
-    if min(numbers) < 1:
-        raise argparse.ArgumentTypeError("each number must be at least 1")
-    return numbers
-
-
-def parse_options(argv: Sequence[str]) -> Options:
+def parse_options(argv: Sequence[str]) -> argparse.Namespace:
     """Parse the command line. On invalid options, print the usage and exit with code 2."""
-    parser = argparse.ArgumentParser(
-        prog="benchmarks/run.py", description=(__doc__ or "").splitlines()[0]
-    )
+    parser = argparse.ArgumentParser(prog="benchmarks/run.py", description=__doc__)
     started = datetime.now(UTC).strftime("%Y-%m-%dT%H%M%SZ")
     add = parser.add_argument
-    add("--quick", action="store_true", help="two rounds of 2 s at 1 and 32 connections")
-    add("--systems", type=_names(tuple(SYSTEMS)), default=tuple(SYSTEMS), help="kvnode,etcd,consul")
-    add("--only", type=_names(MEASURED), default=MEASURED, help="put,get,memory")
-    add("--targets", type=_names(TARGETS), default=("leader",), help="leader,any")
-    add("--connections", type=_numbers, help="default 1,32,128")
-    add("--seconds", type=int, help="duration of each measurement; default 4")
-    add("--rounds", type=int, help="default 5")
-    add(
-        "--keys",
-        type=int,
-        default=10_000,
-        help="number of keys for put and get; default %(default)s",
-    )
-    add("--memory-keys", type=int, help="keys loaded to measure memory; default 100000")
-    add(
-        "--idle-peers",
-        choices=("run", "stop"),
-        default="run",
-        help="leave the systems that are not under load running, or SIGSTOP them (default %(default)s)",
-    )
-    add(
-        "--by-lease",
-        action="store_true",
-        help="use lease-based reads (Consul's default, and read_mode = lease in kvnode)",
-    )
-    add(
-        "--data-dir",
-        type=Path,
-        default=ROOT / ".cache/bench",
-        help="directory on the disk under test",
-    )
-    add("--json", type=Path, default=ROOT / f"benchmarks/results/{started}.json")
-    given = parser.parse_args(argv)
-    quick = given.quick
-    options = Options(
-        systems=given.systems,
-        only=given.only,
-        targets=given.targets,
-        connections=given.connections or ((1, 32) if quick else (1, 32, 128)),
-        seconds=given.seconds or (2 if quick else 4),
-        rounds=given.rounds or (2 if quick else 5),
-        keys=given.keys,
-        memory_keys=given.memory_keys or (10_000 if quick else 100_000),
-        idle_peers=given.idle_peers,
-        by_lease=given.by_lease,
-        data_dir=given.data_dir,
-        json=given.json,
-    )
-    if min(options.seconds, options.rounds) < 1:
-        parser.error("--seconds and --rounds must be at least 1")
-    if options.keys < 4 * max(options.connections):
-        parser.error("--keys must be at least four times the number of connections")
+    for flag, names in (("--systems", SYSTEMS), ("--suites", SUITES), ("--only", LOADS)):
+        add(flag, type=_names(names), default=list(names), help=f"some of {', '.join(names)}")
+    add("--seconds", type=float, default=1, help="duration of each measurement; default 1")
+    add("--rounds", type=int, help="default 3")
+    add("--quick", action="store_true", help="one round, with an almost empty history")
+    add("--by-lease", action="store_true", help="run kvnode with read_mode = lease")
+    add("--data-dir", type=Path, default=ROOT / ".cache/bench", help="on the disk under test")
+    add("--json", type=Path, default=report.RESULTS / f"run-{started}.json")
+    options = parser.parse_args(argv)
+    if options.rounds is None:
+        options.rounds = 1 if options.quick else 3
+    if min(options.seconds, options.rounds) <= 0:
+        parser.error("--seconds and --rounds must be positive")
+    options.cells = [
+        cell for suite in options.suites for cell in SUITES[suite] if cell.load in options.only
+    ]
+    if not options.cells:
+        parser.error("the selected suites contain none of the selected loads")
     return options
 
 
-def _present(names: Sequence[str]) -> dict[str, str]:
-    """Return the versions of the installed systems, and report the missing ones."""
-    hints = {"consul": " (benchmarks/get_consul.sh fetches one)"}
-    versions = {}
-    for name in names:
-        version = SYSTEMS[name].version()
-        if version is None:
-            say(f"{name} is not installed, skipping it{hints.get(name, '')}")
-        else:
-            versions[name] = version
-    return versions
+def _takes_part(system: str, cell: Cell) -> bool:
+    return system != "etcd" or cell.suite == "keys"
 
 
-def benchmark(options: Options, raw: dict[str, Any]) -> list[Sample]:
-    """Run the selected measurements. ``raw`` is filled incrementally, so it keeps partial results on
-    failure.
-    """
-    todo = cells(options)
-    kinds = [SYSTEMS[name] for name in raw["facts"]["versions"] if name in SYSTEMS]
-    per_cell = len(kinds) * (options.rounds * options.seconds + WARM_UP_S)
-    say(f"{len(kinds)} systems, {len(todo)} cells: about {len(todo) * per_cell * 1.15:.0f} s")
-    samples: list[Sample] = []
-    if todo:
+def benchmark(options: argparse.Namespace, systems: Sequence[str]) -> Iterator[Sample | str]:
+    """Yield the samples of the selected cells, and the description of each failure."""
+    for secure in (False, True):
+        cells = [cell for cell in options.cells if (cell.suite == "secure") == secure]
         with ExitStack() as stack:
-            run = Run(options, [], raw["failures"])
-            raw["measurements"], samples = run.measurements, run.samples
-            for kind in kinds:
-                say(f"starting {kind.name}")
-                cluster = running(partial(kind, by_lease=options.by_lease), options.data_dir)
+            clusters: list[Cluster] = []
+            for name in systems:
+                if not any(_takes_part(name, cell) for cell in cells):
+                    continue
+                say(f"starting {name}")
+                create = partial(SYSTEMS[name], secure=secure, by_lease=options.by_lease)
                 try:
-                    run.clusters.append(stack.enter_context(cluster))
+                    cluster = stack.enter_context(running(create, options.data_dir))
+                    fill_history = name == "kvnode" and not options.quick
+                    cluster.seed(_HISTORY_WRITES if fill_history else KEYS)
+                    wait_until_idle(cluster)
+                    clusters.append(cluster)
                 except (HarnessError, OSError) as error:
-                    raw["failures"].append(f"{kind.name} did not start: {error}")
-            if run.clusters:
-                raw["idle_cpu_percent"] = run.idle_cpu_percent()
-            for cell in todo if run.clusters else ():
-                run.measure_cell(cell)
-    if "memory" in options.only:
-        for kind in kinds:
-            try:
-                found = measure_memory(kind, options.data_dir, options.memory_keys)
-                raw["memory"].append(found)
-            except (HarnessError, OSError) as error:
-                raw["failures"].append(f"memory {kind.name}: {error}")
-    return samples
-
-
-def _interrupt(_number: int, _frame: FrameType | None) -> None:
-    """Handle SIGTERM like Ctrl-C, so that all cleanup runs."""
-    raise KeyboardInterrupt
+                    say(f"FAILED {name}: {error}")
+                    yield f"{name} did not start: {error}"
+            for cell in cells:
+                if present := [each for each in clusters if _takes_part(each.name, cell)]:
+                    yield from measure_cell(present, cell, options.rounds, options.seconds)
 
 
 def main(argv: Sequence[str]) -> int:
-    """Run the benchmark and report the results. Returns 1 if a step failed or a measurement is void,
-    else 0.
-    """
+    """Return 1 if a system failed or a measurement is void, otherwise 0."""
     options = parse_options(argv)
-    signal.signal(signal.SIGTERM, _interrupt)
-    options.data_dir.mkdir(parents=True, exist_ok=True)
-    versions = _present(options.systems)
-    if not versions or (cells(options) and shutil.which("wrk") is None):
-        say("none of the systems is installed" if not versions else "wrk is not installed")
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that all cleanup runs
+    versions = {name: version for name in options.systems if (version := SYSTEMS[name].version())}
+    for name in sorted(set(options.systems) - set(versions)):
+        say(f"{name} is not installed and is skipped; see benchmarks/download.sh")
+    if not versions or shutil.which("wrk") is None:
+        say("wrk is not installed" if versions else "none of the systems is installed")
         return 1
-    raw: dict[str, Any] = {
-        "schema": 1,
-        "command": shlex.join(["benchmarks/run.py", *argv]),
-        "started": datetime.now(UTC).isoformat(timespec="seconds"),
-        "options": {name: str(value) for name, value in asdict(options).items()},
+    options.data_dir.mkdir(parents=True, exist_ok=True)
+    results: dict[str, Any] = {
+        "arguments": shlex.join(argv),
+        "rounds": options.rounds,
+        "seconds": options.seconds,
         "facts": facts.gather(options.data_dir, versions),
-        "idle_cpu_percent": {},
-        "measurements": [],
-        "memory": [],
+        "samples": [],
         "failures": [],
     }
-    if raw["facts"]["file_system"] in ("tmpfs", "ramfs"):
+    if results["facts"]["file_system"] in ("tmpfs", "ramfs"):
         say("WARNING: the data directory is in memory, where syncs cost nothing; see --data-dir")
-    samples: list[Sample] = []
     try:
-        samples = benchmark(options, raw)
-    except (HarnessError, OSError) as error:
-        raw["failures"].append(str(error))
-    summaries = summarize(samples)
-    raw["summary"] = [{**asdict(summary), "cell": summary.cell._asdict()} for summary in summaries]
-    options.json.parent.mkdir(parents=True, exist_ok=True)
-    options.json.write_text(json.dumps(raw, indent=1))
-    report.print_report(raw, summaries)
-    say(f"raw results: {options.json}")
-    return 1 if raw["failures"] or any(sample.void for sample in samples) else 0
+        for outcome in benchmark(options, list(versions)):
+            if isinstance(outcome, str):
+                results["failures"].append(outcome)
+            else:
+                results["samples"].append(outcome._asdict())
+    finally:
+        options.json.parent.mkdir(parents=True, exist_ok=True)
+        options.json.write_text(json.dumps(results, indent=1))
+        say(f"raw results: {options.json}")
+    print(report.markdown(results))
+    return 1 if results["failures"] else 0
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 """Measure the cost of large requests, and their effect on other clients, by number of keys.
 
-    python benchmarks/scale.py [--keys 1000,100000] [--value-bytes 100] [--watchers 10,10000]
+    python benchmarks/scale.py [--keys 1000,100000] [--value-bytes 100] [--watchers 10,10000] [--costs-only]
 
 For each number of keys, the script fills three fresh nodes. It measures the CPU time of a put and a get
 relative to a cluster of 1,000 keys, the memory usage, the restart time, and every kind of request whose
@@ -428,6 +428,19 @@ def many_rows(cluster: ManyKvnode, port: int, url: str) -> list[Step]:
     return steps
 
 
+def measure_costs(cluster: ManyKvnode, keys: int, options: argparse.Namespace) -> dict[str, float]:
+    """Compare a filled cluster with a new one of `_BASELINE_KEYS` keys, and measure its memory usage."""
+    size: int = options.value_bytes
+    wait_until_idle(cluster)
+    with running(LargeKvnode, options.data_dir) as few:
+        requests = transactions(_BASELINE_KEYS, size, _HISTORY)
+        load(leader_port(few), requests, "Results", timeout_s=_TIMEOUT_S)
+        wait_until_idle(few)
+        costs = compare_costs({cluster: keys, few: _BASELINE_KEYS}, size)
+    memory_kib = max(each.memory().resident for each in cluster.processes)
+    return {"keys": keys, **costs, "memory_mib": round(memory_kib / 1024)}
+
+
 def measure(cluster: ManyKvnode, keys: int, options: argparse.Namespace) -> dict[str, Any]:
     """Fill a fresh cluster and run every step once."""
     leader = cluster.leader()
@@ -437,22 +450,14 @@ def measure(cluster: ManyKvnode, keys: int, options: argparse.Namespace) -> dict
     archive = cluster.directory / "archive.snap"
     with observed(cluster, "write all keys", steps):
         load(port, transactions(keys, size, _HISTORY), "Results", timeout_s=_TIMEOUT_S)
+    if options.costs_only:
+        return measure_costs(cluster, keys, options) | {"steps": [asdict(steps[0])]}
     wait_until_idle(cluster)
     with observed(cluster, f"{_CONCURRENT_CLIENTS:,} clients get and put scattered keys", steps):
         for number, (method, proof) in enumerate(reversed(_PROOFS.items())):
             requests = single(method, keys, size, number)
             load(port, requests, proof, connections=_CONCURRENT_CLIENTS, timeout_s=_TIMEOUT_S)
-    wait_until_idle(cluster)
-    with running(LargeKvnode, options.data_dir) as few:
-        load(
-            leader_port(few),
-            transactions(_BASELINE_KEYS, size, _HISTORY),
-            "Results",
-            timeout_s=_TIMEOUT_S,
-        )
-        wait_until_idle(few)
-        costs = compare_costs({cluster: keys, few: _BASELINE_KEYS}, size)
-    memory = [round(each.memory().resident / 1024) for each in cluster.processes]
+    costs = measure_costs(cluster, keys, options)
     with observed(cluster, "list with values", steps):
         list_all(port, "big/")
     with observed(cluster, "save a snapshot", steps):
@@ -477,13 +482,7 @@ def measure(cluster: ManyKvnode, keys: int, options: argparse.Namespace) -> dict
         call("PUT", f"{url}/v1/txn", body, timeout_s=_TIMEOUT_S)
     for line in long_turns(cluster):
         say(f"  {line}")
-    return {
-        "keys": keys,
-        **costs,
-        "memory_mib": max(memory),
-        "restart_s": restart_s,
-        "steps": [asdict(step) for step in steps],
-    }
+    return costs | {"restart_s": restart_s, "steps": [asdict(step) for step in steps]}
 
 
 # --- the tables ------------------------------------------------------------------------------------------
@@ -498,7 +497,7 @@ def show(found: Sequence[dict[str, Any]]) -> str:
     ]
     for each in found:
         names = ("put_us", "put_ratio", "get_us", "get_ratio", "memory_mib", "restart_s")
-        row = [each[name] for name in names]
+        row = [each.get(name, "-") for name in names]
         lines.append(f"| {each['keys']:,} | " + " | ".join(map(str, row)) + " |")
     lines += [
         "",
@@ -528,6 +527,7 @@ def main(argv: Sequence[str]) -> int:
     parser.add_argument("--keys", type=numbers, default="1000,10000,100000")
     parser.add_argument("--value-bytes", type=int, default=100)
     parser.add_argument("--watchers", type=numbers, default="10,10000", help="0 skips this step")
+    parser.add_argument("--costs-only", action="store_true", help="measure only puts and gets")
     parser.add_argument("--data-dir", type=Path, default=ROOT / ".cache/bench")
     parser.add_argument(
         "--json", type=Path, default=ROOT / f"benchmarks/results/scale-{started}.json"

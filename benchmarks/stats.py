@@ -1,38 +1,45 @@
-"""Pure functions that summarize measurements as medians, ranges and ratios."""
+"""The results of measurements, and pure functions that summarize them."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Sequence
 from statistics import median
 from typing import NamedTuple
 
 
-class Cell(NamedTuple):
-    """A load that is applied to every system: workload, target and number of connections."""
+class Throughput(NamedTuple):
+    """The result of one run of a load generator, in which every response was verified."""
 
-    workload: str
-    target: str
+    responses: int
+    seconds: float
+    p50_ms: float
+    p99_ms: float
+
+    @classmethod
+    def of(cls, latencies_s: Sequence[float], seconds: float, connections: int) -> Throughput:
+        """Summarize latencies with wrk's correction for coordinated omission.
+
+        A slow response delays the requests that would have followed it, so those are added as samples.
+        """
+        interval = seconds * connections / len(latencies_s)
+        samples = list(latencies_s)
+        for latency in latencies_s:
+            samples += [latency - n * interval for n in range(1, int(latency / interval))]
+        samples.sort()
+        p50, p99 = (samples[int(len(samples) * share)] * 1e3 for share in (0.5, 0.99))
+        return cls(len(latencies_s), seconds, p50, p99)
+
+
+class Cell(NamedTuple):
+    """One row of a table."""
+
+    suite: str
+    load: str
     connections: int
 
 
-class Spread(NamedTuple):
-    """The median, minimum and maximum over all rounds."""
-
-    median: float
-    least: float
-    greatest: float
-
-    @classmethod
-    def of(cls, figures: Sequence[float]) -> Spread:
-        """Summarize one value per round. There must be at least one."""
-        assert figures
-        return cls(median(figures), min(figures), max(figures))
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Sample:
-    """One measurement: one cell, one system, one round."""
+class Sample(NamedTuple):
+    """A valid measurement of one cell on one system."""
 
     cell: Cell
     system: str
@@ -41,76 +48,36 @@ class Sample:
     p50_ms: float
     p99_ms: float
     cpu_us: float
-    """CPU time of all three nodes per request, in microseconds."""
-    foreign_cpu: float
-    """Mean number of cores used during the measurement by processes other than the systems and wrk."""
-    void: str | None = None
+    """CPU time of all three nodes per request."""
+    client_cpu_us: float
+    """CPU time of the load generator per request."""
+    other_cores: float
+    """Mean number of cores that unrelated processes used."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Summary:
-    """One cell of one system over all rounds; the spreads are None when every round is void."""
+class Ratio(NamedTuple):
+    """kvnode's throughput divided by another system's, over all rounds."""
 
-    cell: Cell
-    system: str
-    rounds: int
-    """Number of rounds that are not void."""
-    voids: tuple[str, ...]
-    per_s: Spread | None
-    p50_ms: Spread | None
-    p99_ms: Spread | None
-    cpu_us: Spread | None
-    foreign_cpu: Spread | None
-    ratios: Mapping[str, Spread]
-    """kvnode's throughput divided by that of each other system, by name. Empty except in kvnode's
-    summary.
-    """
+    median: float
+    least: float
+    greatest: float
 
 
-def ratio_spread(samples: Iterable[Sample], cell: Cell, system: str, peer: str) -> Spread | None:
-    """Return the spread of the per-round ratios of ``system``'s throughput to ``peer``'s.
+def ratio(samples: Iterable[Sample], cell: Cell, peer: str) -> Ratio | None:
+    """Return kvnode's ratio to ``peer``, or None if no round has a valid measurement of both.
 
-    Rounds in which either is missing or void are skipped, and the result is None if no round remains.
     The median of ratios, unlike the ratio of medians, cancels out a slowdown that affects both systems
     in one round.
     """
-    by_round: dict[int, dict[str, float]] = {}
+    rounds: dict[int, dict[str, float]] = {}
     for sample in samples:
-        if sample.cell == cell and sample.void is None and sample.per_s > 0:
-            by_round.setdefault(sample.round, {})[sample.system] = sample.per_s
-    ratios = [of[system] / of[peer] for of in by_round.values() if system in of and peer in of]
-    return Spread.of(ratios) if ratios else None
+        if sample.cell == cell:
+            rounds.setdefault(sample.round, {})[sample.system] = sample.per_s
+    found = [of["kvnode"] / of[peer] for of in rounds.values() if "kvnode" in of and peer in of]
+    return Ratio(median(found), min(found), max(found)) if found else None
 
 
-def summarize(samples: Sequence[Sample]) -> list[Summary]:
-    """Return one summary per cell and system, in the order of their first sample."""
-    pairs = list(dict.fromkeys((sample.cell, sample.system) for sample in samples))
-    systems = list(dict.fromkeys(system for _, system in pairs))
-    return [_summary(samples, cell, system, systems) for cell, system in pairs]
-
-
-def _summary(samples: Sequence[Sample], cell: Cell, system: str, systems: Sequence[str]) -> Summary:
-    mine = [sample for sample in samples if (sample.cell, sample.system) == (cell, system)]
-    good = [sample for sample in mine if sample.void is None]
-
-    def spread(field: str) -> Spread | None:
-        return Spread.of([getattr(sample, field) for sample in good]) if good else None
-
-    ratios = {
-        peer: found
-        for peer in systems
-        if system == "kvnode" and peer != system
-        if (found := ratio_spread(samples, cell, system, peer)) is not None
-    }
-    return Summary(
-        cell=cell,
-        system=system,
-        rounds=len(good),
-        voids=tuple(sample.void for sample in mine if sample.void is not None),
-        per_s=spread("per_s"),
-        p50_ms=spread("p50_ms"),
-        p99_ms=spread("p99_ms"),
-        cpu_us=spread("cpu_us"),
-        foreign_cpu=spread("foreign_cpu"),
-        ratios=ratios,
-    )
+def median_of(samples: Iterable[Sample], cell: Cell, system: str, field: str) -> float | None:
+    """Return the median of a field over all rounds, or None if every round is void."""
+    found = [getattr(each, field) for each in samples if (each.cell, each.system) == (cell, system)]
+    return float(median(found)) if found else None

@@ -1,4 +1,4 @@
-"""Starts three-node clusters of kvnode, etcd and Consul on loopback, and finds their leaders.
+"""Starts three-node clusters of kvnode, etcd and Consul on loopback, fills them and loads them.
 
 Each system runs with its defaults. All three sync their log on a quorum before they acknowledge a
 write.
@@ -10,27 +10,35 @@ import json
 import os
 import re
 import shutil
-import signal
+import ssl
 import subprocess
 import sys
 import tempfile
 import time
-import urllib.error
 import urllib.request
+import uuid
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Sequence
+from base64 import b64decode
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
-from benchmarks.processes import HarnessError, Process, free_ports, stop_all
-from benchmarks.workload import ConsulDialect, Dialect, EtcdDialect
+from benchmarks import loads
+from benchmarks.grpc_client import protobuf, run_grpc
+from benchmarks.loader import load
+from benchmarks.processes import HarnessError, Process, free_ports
+from benchmarks.stats import Throughput
+from benchmarks.wrk import run_wrk
 
 ROOT = Path(__file__).resolve().parents[1]
-CONSUL_CACHE = ROOT / ".cache/consul/root/usr/bin/consul"
 NODES = 3
 START_TIMEOUT_S = 60.0
-ClusterT = TypeVar("Some", bound="Cluster")
+SEED_TIMEOUT_S = 300.0
+ClusterT = TypeVar("ClusterT", bound="Cluster")
+LoadGenerator = Callable[..., Throughput]
+"""Applies a load. It takes the keyword arguments of `run_wrk`."""
 
 
 def call(method: str, url: str, body: bytes = b"", timeout_s: float = 10.0) -> bytes:
@@ -42,6 +50,12 @@ def call(method: str, url: str, body: bytes = b"", timeout_s: float = 10.0) -> b
     request = urllib.request.Request(url, data=body or None, method=method)
     with urllib.request.urlopen(request, timeout=timeout_s) as response:
         return bytes(response.read())
+
+
+def executable(name: str) -> str:
+    """Return the program in NAME_BIN, or else the one from `download.sh`, or else the one on PATH."""
+    cached = ROOT / f".cache/{name}/root/usr/bin/{name}"
+    return os.environ.get(f"{name.upper()}_BIN") or (str(cached) if cached.exists() else name)
 
 
 @contextmanager
@@ -59,21 +73,28 @@ def running(make: Callable[[Path], ClusterT], data_dir: Path) -> Iterator[Cluste
 
 
 class Cluster(ABC):
-    """Three nodes of one system. Call `start` first, and always call `stop`, even if `start` fails."""
+    """Three nodes of one system. Call `start` first, and always call `stop`, even if `start` fails.
+
+    The methods use Consul's API unless a subclass overrides them.
+    """
 
     name: str
-    dialect: Dialect
 
-    def __init__(self, directory: Path, *, by_lease: bool = False) -> None:
+    def __init__(self, directory: Path, *, secure: bool = False, by_lease: bool = False) -> None:
         """Choose ports. Nothing is started or written until `start`.
 
-        With `by_lease`, kvnode and Consul serve reads under a leader lease, without contacting a
-        quorum.
+        Args:
+            directory: The parent of the cluster's own directory.
+            secure: Use HTTPS, mutual TLS between the nodes, and ACLs. Not supported for etcd.
+            by_lease: Let kvnode serve default reads under a leader lease, as Consul does.
         """
+        self.secure = secure
         self.by_lease = by_lease
-        if by_lease and isinstance(self.dialect, ConsulDialect):
-            self.dialect = ConsulDialect(reads="")
         self.directory = directory / self.name
+        self.certificate, self.private_key = self.directory / "cert.pem", self.directory / "key.pem"
+        self.management_token = str(uuid.uuid4()) if secure else ""
+        self._tls: ssl.SSLContext | None = None
+        self._token = self._session = ""
         self.processes: list[Process] = []
         ports = free_ports(3 * NODES)
         self.http_ports, self.peer_ports, self.gossip_ports = (
@@ -91,12 +112,6 @@ class Cluster(ABC):
     def _argv(self, node: int) -> Sequence[str]:
         """Return the command line of one node, which must store its data in ``self.data(node)``."""
 
-    @abstractmethod
-    def _find_leader(self) -> int | None:
-        """Return the leader's node number or None. Raises OSError or ValueError while a node is not
-        ready.
-        """
-
     def data(self, node: int) -> Path:
         return self.directory / f"node-{node}"
 
@@ -107,9 +122,24 @@ class Cluster(ABC):
             HarnessError: A node exited, or there was no leader within `START_TIMEOUT_S`.
         """
         self.directory.mkdir(parents=True)
+        if self.secure:
+            self._create_certificate()
         for node in range(NODES):
             self.processes.append(self._start_node(node))
         self._await_read(START_TIMEOUT_S)
+
+    def _create_certificate(self) -> None:
+        """Create one self-signed certificate for all nodes, which is also their CA."""
+        argv = [
+            *("openssl", "req", "-x509", "-nodes", "-days", "2", "-subj", "/CN=localhost"),
+            *("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"),
+            *("-addext", "subjectAltName=IP:127.0.0.1,DNS:localhost"),
+            *("-keyout", str(self.private_key), "-out", str(self.certificate)),
+        ]
+        done = subprocess.run(argv, capture_output=True, text=True, timeout=20, check=False)
+        if done.returncode:
+            raise HarnessError(f"openssl failed: {done.stderr}")
+        self._tls = ssl.create_default_context(cafile=self.certificate)
 
     def _start_node(self, node: int) -> Process:
         env = {
@@ -126,11 +156,31 @@ class Cluster(ABC):
         self.processes[node] = self._start_node(node)
 
     def stop(self) -> None:
-        stop_all(self.processes)
+        """Kill the nodes. Their data is not used again, and a graceful shutdown takes seconds."""
+        for process in self.processes:
+            process.stop(grace_s=0)
         self.processes.clear()
 
     def url(self, node: int) -> str:
-        return f"http://127.0.0.1:{self.http_ports[node]}"
+        return f"{'https' if self.secure else 'http'}://127.0.0.1:{self.http_ports[node]}"
+
+    def request(self, node: int, method: str, path: str, document: object = None) -> Any:
+        """Send a JSON request with full permissions, and return the parsed response."""
+        body = None if document is None else json.dumps(document).encode()
+        headers = {"X-Consul-Token": self.management_token} if self.secure else {}
+        request = urllib.request.Request(self.url(node) + path, body, headers, method=method)
+        with urllib.request.urlopen(request, timeout=30, context=self._tls) as response:
+            return json.load(response)
+
+    def _find_leader(self) -> int | None:
+        """Return the leader, or None unless all nodes report the same one.
+
+        Raises:
+            OSError, ValueError, KeyError: A node is not ready.
+        """
+        leaders = {self.request(node, "GET", "/v1/status/leader") for node in range(NODES)}
+        port = leaders.pop().rpartition(":")[2]
+        return self.peer_ports.index(int(port)) if port and not leaders else None
 
     def leader(self, timeout_s: float = 30.0) -> int:
         """Wait for a leader and return its node number.
@@ -164,7 +214,7 @@ class Cluster(ABC):
         deadline = time.monotonic() + timeout_s
         while True:
             try:
-                self.read_all(self.leader(timeout_s))
+                self._read(self.leader(timeout_s))
             except (OSError, ValueError) as error:
                 if time.monotonic() > deadline:
                     raise HarnessError(
@@ -174,26 +224,43 @@ class Cluster(ABC):
             else:
                 return
 
-    def read_all(self, node: int) -> dict[str, bytes]:
-        """Return all benchmark keys with their values, using one linearizable list request."""
-        method, path, body = self.dialect.listing()
-        try:
-            return self.dialect.parse_listing(call(method, self.url(node) + path, body, 30.0))
-        except urllib.error.HTTPError as error:
-            if error.code == 404:
-                return {}
-            raise
+    def _read(self, node: int) -> None:
+        self.request(node, "GET", "/v1/catalog/services?consistent")
 
     def cpu_s(self) -> list[float]:
         return [process.cpu_s() for process in self.processes]
 
-    def pause(self) -> None:
-        for process in self.processes:
-            process.signal(signal.SIGSTOP)
+    def seed(self, writes: int) -> None:
+        """Create the keys, with ``writes`` writes in total, and the other data that the loads need."""
+        leader = self.leader()
+        if self.secure:
+            self.request(leader, "PUT", "/v1/acl/policy", {"Name": "app", "Rules": loads.ACL_RULES})
+            token = self.request(leader, "PUT", "/v1/acl/token", {"Policies": [{"Name": "app"}]})
+            self._token = token["SecretID"]
+        self._send_all(loads.seed_transactions(writes), '"Errors":null')
+        self._send_all(loads.seed_registrations(), "true")
+        session = self.request(leader, "PUT", "/v1/session/create", {"TTL": "24h", "Checks": []})
+        self._session = session["ID"]
 
-    def resume(self) -> None:
-        for process in self.processes:
-            process.signal(signal.SIGCONT)
+    def _send_all(self, requests: Iterable[loads.Request], proof: str) -> None:
+        encoded = (request.encode(self._token) for request in requests)
+        port = self.http_ports[self.leader()]
+        load(port, encoded, proof, connections=8, timeout_s=SEED_TIMEOUT_S, tls=self._tls)
+
+    def prepare(self, name: str, leader: int, serial: int) -> LoadGenerator:
+        """Build the requests of a load for round ``serial``. The cluster must have been seeded."""
+        chosen = loads.LOADS[name]
+        url = self.url((leader + chosen.to_follower) % NODES)
+        requests = [
+            chosen.request(number, serial).encode(self._token, self._session)
+            for number in range(chosen.distinct)
+        ]
+        return partial(run_wrk, url, requests, chosen.proof)
+
+    def values(self, node: int) -> list[bytes]:
+        """Return the values of all seeded keys, from one linearizable read."""
+        rows = self.request(node, "GET", f"/v1/kv/{loads.PREFIX}?recurse&consistent")
+        return [b64decode(row["Value"]) for row in rows]
 
 
 def _first_match(argv: Sequence[str], pattern: str) -> str | None:
@@ -216,7 +283,6 @@ class Kvnode(Cluster):
     """
 
     name = "kvnode"
-    dialect = ConsulDialect()
 
     @classmethod
     def version(cls) -> str | None:
@@ -225,34 +291,36 @@ class Kvnode(Cluster):
 
     def _argv(self, node: int) -> Sequence[str]:
         joins = [f"--retry-join=127.0.0.1:{port}" for port in self.peer_ports]
+        security = [
+            *(f"--tls-cert-file={self.certificate}", f"--tls-key-file={self.private_key}"),
+            *(f"--tls-ca-file={self.certificate}", "--acl-enabled", "--acl-default-policy=deny"),
+            f"--acl-initial-management={self.management_token}",
+        ]
         return [
             *(sys.executable, "-m", "kvnode", "agent"),
             *(f"--node-name=kvnode-{node}", f"--data-dir={self.data(node)}"),
             *("--bind=127.0.0.1", f"--http-port={self.http_ports[node]}"),
             *(f"--peer-port={self.peer_ports[node]}", f"--bootstrap-expect={NODES}"),
             *(["--read-mode=lease"] if self.by_lease else []),
-            *joins,
+            *(security if self.secure else []),
+            *("--dns-port=-1", *joins),
         ]
-
-    def _find_leader(self) -> int | None:
-        return _leader_by_peer_port(self)
 
 
 class Etcd(Cluster):
-    """A static three-member etcd cluster, accessed through the JSON gateway."""
+    """A static three-member etcd cluster, loaded over gRPC. Only the setup uses the JSON gateway."""
 
     name = "etcd"
-    dialect = EtcdDialect()
 
     @classmethod
     def version(cls) -> str | None:
-        return _first_match(["etcd", "--version"], r"etcd Version: (\S+)")
+        return _first_match([executable("etcd"), "--version"], r"etcd Version: (\S+)")
 
     def _argv(self, node: int) -> Sequence[str]:
         peers = [f"http://127.0.0.1:{port}" for port in self.peer_ports]
         members = ",".join(f"etcd-{number}={url}" for number, url in enumerate(peers))
         return [
-            *("etcd", f"--name=etcd-{node}", f"--data-dir={self.data(node)}"),
+            *(executable("etcd"), f"--name=etcd-{node}", f"--data-dir={self.data(node)}"),
             *(
                 f"--listen-client-urls={self.url(node)}",
                 f"--advertise-client-urls={self.url(node)}",
@@ -263,33 +331,52 @@ class Etcd(Cluster):
 
     def _find_leader(self) -> int | None:
         for node in range(NODES):
-            status = json.loads(call("POST", self.url(node) + "/v3/maintenance/status", b"{}"))
+            status = self.request(node, "POST", "/v3/maintenance/status", {})
             if status["header"]["member_id"] == status.get("leader"):
                 return node
         return None
 
+    def _read(self, node: int) -> None:
+        self.values(node)
+
+    def seed(self, writes: int) -> None:
+        def transaction(batch: list[tuple[str, bytes]]) -> loads.Request:
+            puts = [{"key": loads.b64(k.encode()), "value": loads.b64(v)} for k, v in batch]
+            document = {"success": [{"request_put": put} for put in puts]}
+            return loads.Request("POST", "/v3/kv/txn", json.dumps(document).encode())
+
+        self._send_all(map(transaction, loads.seed_batches(writes)), '"succeeded":true')
+
+    def prepare(self, name: str, leader: int, serial: int) -> LoadGenerator:
+        keys = [loads.key(number).encode() for number in range(loads.LOADS[name].distinct)]
+        if name == "put":
+            method, proof = "Put", b""  # the response has no constant part
+            messages = [protobuf(key, loads.value(n, serial)) for n, key in enumerate(keys)]
+        else:
+            assert name == "get", "etcd has no equivalent of the other loads"
+            method, proof = "Range", loads.MARKER  # linearizable by default
+            messages = [protobuf(key) for key in keys]
+        port, path = self.http_ports[leader], f"/etcdserverpb.KV/{method}"
+        return partial(run_grpc, port, path, messages, proof)
+
+    def values(self, node: int) -> list[bytes]:
+        prefix = loads.PREFIX.encode()
+        keys = {"key": loads.b64(prefix), "range_end": loads.b64(prefix + b"\xff")}
+        rows = self.request(node, "POST", "/v3/kv/range", keys).get("kvs", [])
+        return [b64decode(row["value"]) for row in rows]
+
 
 class Consul(Cluster):
-    """Three Consul servers. `get_consul.sh` downloads Consul if it is not installed."""
+    """Three Consul servers."""
 
     name = "consul"
-    dialect = ConsulDialect()
-
-    @staticmethod
-    def binary() -> str | None:
-        """Return the Consul executable from CONSUL_BIN, PATH or the cache of `get_consul.sh`, in that
-        order.
-        """
-        cached = str(CONSUL_CACHE) if CONSUL_CACHE.exists() else None
-        return os.environ.get("CONSUL_BIN") or shutil.which("consul") or cached
 
     @classmethod
     def version(cls) -> str | None:
-        binary = cls.binary()
-        return _first_match([binary, "version"], r"Consul v(\S+)") if binary else None
+        return _first_match([executable("consul"), "version"], r"Consul v(\S+)")
 
     def _argv(self, node: int) -> Sequence[str]:
-        config = {
+        config: dict[str, Any] = {
             "server": True,
             "node_name": f"consul-{node}",
             "data_dir": str(self.data(node)),
@@ -307,25 +394,20 @@ class Consul(Cluster):
                 "grpc": -1,
             },
         }
+        if self.secure:
+            tokens = dict.fromkeys(("master", "agent"), self.management_token)
+            config["ports"] |= {"http": -1, "https": self.http_ports[node]}
+            config |= {
+                "acl": {"enabled": True, "default_policy": "deny", "tokens": tokens},
+                "cert_file": str(self.certificate),
+                "key_file": str(self.private_key),
+                "ca_file": str(self.certificate),
+                "verify_outgoing": True,
+                "verify_incoming_rpc": True,
+            }
         path = self.directory / f"node-{node}.json"
         path.write_text(json.dumps(config))
-        binary = self.binary()
-        assert binary is not None, "version() must have found the executable"
-        return [binary, "agent", f"-config-file={path}"]
-
-    def _find_leader(self) -> int | None:
-        return _leader_by_peer_port(self)
-
-
-def _leader_by_peer_port(cluster: Cluster) -> int | None:
-    """Return the leader according to `/v1/status/leader`, or None unless all nodes report the same one."""
-    leaders = {
-        json.loads(call("GET", cluster.url(node) + "/v1/status/leader")) for node in range(NODES)
-    }
-    if len(leaders) != 1:
-        return None
-    port = leaders.pop().rpartition(":")[2]
-    return cluster.peer_ports.index(int(port)) if port else None
+        return [executable("consul"), "agent", f"-config-file={path}"]
 
 
 SYSTEMS: dict[str, type[Cluster]] = {system.name: system for system in (Kvnode, Etcd, Consul)}

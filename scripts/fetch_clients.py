@@ -48,7 +48,7 @@ def main() -> None:
 
 
 def _fetch_consul() -> None:
-    _run(["sh", str(ROOT / "benchmarks" / "get_consul.sh")])
+    _run(["sh", str(ROOT / "benchmarks" / "download.sh"), "consul"])
 
 
 def _fetch_py_consul() -> None:

@@ -29,8 +29,15 @@ async def loaded(response: bytes, timeout_s: float = 5.0) -> tuple[int, list[byt
         return await _load(port, REQUESTS, "true", 8, timeout_s), seen
 
 
-async def test_every_request_is_sent_exactly_once():
-    count, seen = await loaded(b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\ntrue")
+@pytest.mark.parametrize(
+    "rest",
+    [
+        b"Content-Length: 4\r\n\r\ntrue",
+        b"Transfer-Encoding: chunked\r\n\r\n2\r\ntr\r\n2\r\nue\r\n0\r\n\r\n",
+    ],
+)
+async def test_every_request_is_sent_exactly_once(rest):
+    count, seen = await loaded(b"HTTP/1.1 200 OK\r\n" + rest)
     assert count == len(REQUESTS)
     assert sorted(seen) == sorted(REQUESTS)
 

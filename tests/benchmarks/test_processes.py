@@ -1,6 +1,5 @@
 """Tests of /proc parsing, port selection and stopping child processes."""
 
-import signal
 import socket
 import sys
 
@@ -14,7 +13,6 @@ from benchmarks.processes import (
     machine_busy_s,
     parse_busy_ticks,
     parse_private,
-    parse_stat_cpu_ticks,
     parse_stat_kernel_ticks,
     parse_status,
 )
@@ -27,7 +25,6 @@ STUBBORN = (
 
 def test_cpu_ticks_are_parsed_despite_spaces_and_parentheses_in_the_name():
     numbers = " ".join(["S", *map(str, range(4, 53))])
-    assert parse_stat_cpu_ticks(f"123 (odd) name) {numbers}") == 14 + 15
     assert parse_stat_kernel_ticks(f"123 (odd) name) {numbers}") == 15
 
 
@@ -82,14 +79,6 @@ def test_process_that_ignores_sigterm_is_killed_after_the_grace_period(tmp_path)
     while "ready" not in (tmp_path / "log").read_text():
         process.check_alive()
     process.stop(grace_s=0.1)
-    assert not process.alive
-
-
-def test_paused_process_can_be_stopped(tmp_path):
-    """A paused process handles SIGTERM only after SIGCONT."""
-    process = Process("paused", ["sleep", "60"], log=tmp_path / "log")
-    process.signal(signal.SIGSTOP)
-    process.stop(grace_s=5.0)
     assert not process.alive
 
 

@@ -1,74 +1,41 @@
-"""Medians and ratios exclude void rounds, and ratios are computed per round."""
+"""Ratios are computed per round, and percentiles account for delayed requests."""
 
 import pytest
 
-from benchmarks.stats import Cell, Sample, Spread, ratio_spread, summarize
+from benchmarks.stats import Cell, Sample, Throughput, median_of, ratio
 
-CELL = Cell("put", "leader", 32)
+CELL = Cell("keys", "put", 32)
 
 
-def sample(system: str, number: int, per_s: float, void: str | None = None) -> Sample:
-    return Sample(
-        cell=CELL,
-        system=system,
-        round=number,
-        per_s=per_s,
-        p50_ms=1000 / per_s,
-        p99_ms=5000 / per_s,
-        cpu_us=per_s,
-        foreign_cpu=0.0,
-        void=void,
+def samples(**rates: list[float | None]) -> list[Sample]:
+    return [
+        Sample(CELL, system, number, per_s, 1, 2, 3, 4, 0)
+        for system, rounds in rates.items()
+        for number, per_s in enumerate(rounds)
+        if per_s is not None
+    ]
+
+
+def test_ratio_is_taken_within_rounds():
+    assert ratio(samples(kvnode=[100, 50, 90], etcd=[200, 100, 100]), CELL, "etcd") == (
+        0.5,
+        0.5,
+        0.9,
     )
 
 
-def test_spread_holds_median_and_extremes():
-    assert Spread.of([3.0, 1.0, 10.0]) == (3.0, 1.0, 10.0)
+def test_round_without_both_systems_has_no_ratio():
+    assert ratio(samples(kvnode=[100, 100], etcd=[None, 400]), CELL, "etcd") == (0.25, 0.25, 0.25)
+    assert ratio(samples(kvnode=[100, None], etcd=[None, 400]), CELL, "etcd") is None
 
 
-def test_ratio_is_taken_within_rounds_before_it_is_summarized():
-    """A slow round affects both systems, which would distort a ratio of medians."""
-    samples = [
-        sample("kvnode", 0, 100),
-        sample("etcd", 0, 200),
-        sample("kvnode", 1, 50),
-        sample("etcd", 1, 100),
-        sample("kvnode", 2, 90),
-        sample("etcd", 2, 100),
-    ]
-    assert ratio_spread(samples, CELL, "kvnode", "etcd") == (0.5, 0.5, 0.9)
+def test_median_covers_one_system():
+    found = samples(kvnode=[1, 2, 9], etcd=[50])
+    assert median_of(found, CELL, "kvnode", "per_s") == 2
+    assert median_of(found, CELL, "consul", "per_s") is None
 
 
-def test_round_has_no_ratio_if_either_system_is_void():
-    samples = [
-        sample("kvnode", 0, 100),
-        sample("etcd", 0, 50, void="errors: status 3"),
-        sample("kvnode", 1, 100),
-        sample("etcd", 1, 400),
-    ]
-    assert ratio_spread(samples, CELL, "kvnode", "etcd") == (0.25, 0.25, 0.25)
-
-
-def test_no_common_round_gives_no_ratio():
-    assert ratio_spread([sample("kvnode", 0, 1)], CELL, "kvnode", "etcd") is None
-
-
-def test_void_rounds_are_reported_but_not_averaged():
-    [summary] = summarize([sample("etcd", 0, 100), sample("etcd", 1, 9000, void="no")])
-    assert summary.per_s == (100, 100, 100)
-    assert (summary.rounds, summary.voids) == (1, ("no",))
-
-
-def test_cell_with_only_void_rounds_has_no_results():
-    [summary] = summarize([sample("etcd", 0, 100, void="no")])
-    assert (summary.per_s, summary.p99_ms, summary.rounds) == (None, None, 0)
-
-
-def test_only_kvnode_has_ratios():
-    samples = [sample("kvnode", 0, 30), sample("etcd", 0, 60), sample("consul", 0, 15)]
-    kvnode, etcd, consul = summarize(samples)
-    assert {peer: found.median for peer, found in kvnode.ratios.items()} == {
-        "etcd": pytest.approx(0.5),
-        "consul": pytest.approx(2.0),
-    }
-    assert not etcd.ratios
-    assert not consul.ratios
+def test_one_long_stall_raises_the_99th_percentile():
+    result = Throughput.of([0.001] * 999 + [1.0], seconds=2.0, connections=1)
+    assert (result.responses, result.p50_ms) == (1000, pytest.approx(1))
+    assert result.p99_ms > 900

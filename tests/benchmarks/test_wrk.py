@@ -1,65 +1,45 @@
-"""wrk's results are parsed from the Lua script's output, and any error makes a run void."""
+"""Any error in a wrk run invalidates it."""
 
 import asyncio
+import json
 import shutil
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import replace
 
 import pytest
 
 from benchmarks.processes import HarnessError
-from benchmarks.workload import Replay
-from benchmarks.wrk import WrkResult, parse_result, run_wrk, void_reason
-
-OUTPUT = """Running 1s test @ http://127.0.0.1:1/
-  1 threads and 32 connections
-  Thread Stats   Avg      Stdev     Max   +/- Stdev
-    Latency     5.57ms    1.28ms  22.03ms   88.63%
-Requests/sec:   5143.00
-RESULT {"duration_us":1000000,"requests":5000,"bytes":500000,"sent":5032,"bad":0,"first_bad":"",\
-"connect":0,"read":0,"write":0,"status":0,"timeout":0,\
-"mean_us":5571.2,"p50_us":5400,"p90_us":6000,"p99_us":9000,"p999_us":20000,"max_us":22030}
-"""
-GOOD = parse_result(OUTPUT)
+from benchmarks.wrk import parse_result, run_wrk
 
 
-def test_the_result_line_is_parsed():
-    assert (GOOD.per_s, GOOD.p99_us, GOOD.answer_bytes) == (5000, 9000, 100)
+def output(**changed: int) -> str:
+    result = {"seconds": 1.0, "responses": 5000, "in_flight": 32, "bad": 0, "first_bad": ""}
+    result |= {"socket_errors": 0, "p50_ms": 5.4, "p99_ms": 9.0}
+    return f"Requests/sec: 5000.00\nRESULT {json.dumps(result | changed)}\n"
 
 
-def test_output_without_a_result_line_is_an_error():
-    with pytest.raises(HarnessError, match="unable to connect"):
-        parse_result("unable to connect to 127.0.0.1:1 Connection refused\n")
+def test_result_line_is_parsed():
+    assert parse_result(output(), 32) == (5000, 1.0, 5.4, 9.0)
 
 
-def test_a_clean_run_is_not_void():
-    assert void_reason(GOOD, 32, 100.0) is None
-
-
-@pytest.mark.parametrize("name", ["bad", "connect", "read", "write", "status", "timeout"])
-def test_one_error_of_any_kind_makes_a_run_void(name):
-    assert name in (void_reason(replace(GOOD, **{name: 1}), 32, 100.0) or "")
-
-
-def test_run_without_responses_is_void():
-    assert void_reason(replace(GOOD, requests=0, sent=0), 32, None)
-
-
-def test_more_lost_requests_than_connections_make_a_run_void():
-    """Wrk silently reconnects when a server closes the connection without responding."""
-    assert void_reason(replace(GOOD, sent=5033), 32, 100.0)
-
-
-def test_unexpected_response_size_makes_a_run_void():
-    """A measured run does not check bodies, so only the size reveals an error with status 200."""
-    assert void_reason(replace(GOOD, bytes=5000 * 60), 32, 100.0)
-    assert void_reason(replace(GOOD, bytes=5000 * 105), 32, 100.0) is None
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        ("unable to connect to 127.0.0.1:1", "unable to connect"),
+        (output(bad=1), "unexpected responses"),
+        (output(socket_errors=1), "socket errors"),
+        (output(seconds=0), "stopped responding"),
+        (output(in_flight=33), "33 requests received no response"),
+    ],
+)
+def test_any_error_invalidates_the_run(text, reason):
+    with pytest.raises(HarnessError, match=reason):
+        parse_result(text, 32)
 
 
 @contextmanager
-def answering(body: bytes) -> Iterator[int]:
+def serving(body: bytes) -> Iterator[int]:
     """Serve ``body`` for every request on a loopback port, from a separate thread."""
     response = b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body)
 
@@ -89,27 +69,12 @@ def answering(body: bytes) -> Iterator[int]:
         thread.join(5)
 
 
-def drive(port: int, proof: str) -> WrkResult:
-    request = b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n"
-    return run_wrk([port], Replay([request] * 3, proof), connections=2, seconds=1, check=True)
-
-
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("wrk") is None, reason="wrk is not installed")
-def test_checked_run_reports_responses_without_the_proof():
-    with answering(b'say "no"') as port:
-        result = drive(port, "true")
-    assert result.bad == result.requests > 0
-    assert result.first_bad == '200 say "no"'
-    assert result.status == 0
-    assert "say" in (void_reason(result, 2, None) or "")
-
-
-@pytest.mark.slow
-@pytest.mark.skipif(shutil.which("wrk") is None, reason="wrk is not installed")
-def test_checked_run_accepts_responses_with_the_proof():
-    with answering(b"true") as port:
-        result = drive(port, "true")
-    assert void_reason(result, 2, None) is None
-    assert 0 <= result.sent - result.requests <= 2
-    assert result.p50_us <= result.p99_us <= result.max_us
+def test_only_responses_with_the_proof_are_accepted():
+    requests = [b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n"] * 3
+    with serving(b'"false"') as port:
+        url = f"http://127.0.0.1:{port}"
+        assert run_wrk(url, requests, "false", connections=2, seconds=0.1).responses > 0
+        with pytest.raises(HarnessError, match='such as 200 "false"'):
+            run_wrk(url, requests, "true", connections=2, seconds=0.1)

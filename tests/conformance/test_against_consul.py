@@ -1,6 +1,6 @@
 """Differential tests that send the same requests to Consul and to kvnode and compare the responses.
 
-They are skipped unless ``CONSUL_BIN`` is set or ``consul`` is on the path (``benchmarks/get_consul.sh``
+They are skipped unless ``CONSUL_BIN`` is set or ``consul`` is on the path (``benchmarks/download.sh consul``
 downloads it). Indexes are renumbered in order of first appearance, so that only their relations matter.
 ``wanted_difference`` lists the intentional differences.
 """

@@ -30,7 +30,7 @@ def find_consul() -> str:
     if found is None and cached.exists():
         found = str(cached)
     if found is None:
-        pytest.skip("consul was not found: set CONSUL_BIN, or run benchmarks/get_consul.sh")
+        pytest.skip("consul was not found: set CONSUL_BIN, or run benchmarks/download.sh consul")
     return found
 
 

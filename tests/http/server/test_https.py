@@ -374,7 +374,7 @@ def test_client_certificates_work_on_uvloop(files, alice):
 
 
 def consul_binary() -> str:
-    """Return the path of the Consul CLI, which ``benchmarks/get_consul.sh`` downloads."""
+    """Return the path of the Consul CLI, which ``benchmarks/download.sh consul`` downloads."""
     cached = Path(__file__).parents[3] / ".cache/consul/root/usr/bin/consul"
     found = os.environ.get("CONSUL_BIN") or shutil.which("consul")
     if not found and not cached.exists():

@@ -1,24 +1,29 @@
 #!/bin/sh
-# Download Consul 1.8.7 from Debian bullseye into a cache directory, without installing it.
+# Download Consul or etcd from Debian into .cache/NAME, without installing it.
 #
-#   benchmarks/get_consul.sh [FOLDER]      default: .cache/consul in the repository root
+#   benchmarks/download.sh consul|etcd
 #
 # Prints the executable's path on stdout and everything else on stderr. Skips the download if it is cached.
-# bullseye is the last Debian release with a `consul` package, and that version has a free licence. apt uses
-# private sources, lists and cache, so the machine's package state is neither read nor changed. Signatures
-# are verified as usual.
+# apt uses private sources, lists and cache, so the machine's package state is neither read nor changed.
+# Signatures are verified as usual.
 set -eu
 
-root=$(CDPATH='' cd -- "$(dirname -- "$0")/.." && pwd)
-folder=${1:-$root/.cache/consul}
-binary=$folder/root/usr/bin/consul
+name=${1:-}
+case $name in
+consul) package=consul suite=bullseye ;; # the last release with Consul: 1.8.7, which has a free licence
+etcd) package=etcd-server suite=sid ;;   # the newest etcd in Debian
+*) echo "usage: $0 consul|etcd" >&2; exit 2 ;;
+esac
+
+folder=$(CDPATH='' cd -- "$(dirname -- "$0")/.." && pwd)/.cache/$name
+binary=$folder/root/usr/bin/$name
 
 if [ -x "$binary" ]; then
     echo "$binary"
     exit 0
 fi
 for tool in apt-get dpkg; do
-    command -v "$tool" >/dev/null || { echo "get_consul: $tool was not found; set CONSUL_BIN instead" >&2; exit 1; }
+    command -v "$tool" >/dev/null || { echo "$tool was not found; install $name yourself" >&2; exit 1; }
 done
 
 # Use the machine's configured mirror, so that no other server is contacted.
@@ -30,7 +35,7 @@ mirror=${DEBIAN_MIRROR:-$(
 mirror=${mirror:-http://deb.debian.org/debian}
 
 mkdir -p "$folder/lists/partial" "$folder/cache/archives/partial" "$folder/root"
-echo "deb $mirror bullseye main" >"$folder/sources.list"
+echo "deb $mirror $suite main" >"$folder/sources.list"
 
 own_apt() {
     apt-get -q \
@@ -42,8 +47,9 @@ own_apt() {
 
 cd "$folder"
 own_apt update >&2
-own_apt download consul >&2
-dpkg -x "$(ls -t consul_*.deb | head -n 1)" "$folder/root"
+own_apt download "$package" >&2
+dpkg -x "$(ls -t "$package"_*.deb | head -n 1)" "$folder/root"
 rm -rf "$folder/lists" "$folder/cache" # frees tens of megabytes
-"$binary" version >&2
+# A package from another Debian release may need a newer C library.
+"$binary" --version >&2 || { rm "$binary"; exit 1; }
 echo "$binary"

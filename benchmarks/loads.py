@@ -1,0 +1,185 @@
+"""The data and the requests of the comparison. They are deterministic, so all systems get the same."""
+
+from __future__ import annotations
+
+import json
+from base64 import b64encode
+from collections.abc import Callable, Iterator
+from random import Random
+from typing import NamedTuple
+
+KEYS = 10_000
+FOLDER_KEYS = 50
+SERVICES = 20
+INSTANCES = 10
+VALUE_BYTES = 100
+PREFIX = "app/data/"
+MARKER = b"value-"
+"""The start of every value. Its length is a multiple of three, so it is also recognizable in base64."""
+ACL_RULES = """
+key_prefix "app/" { policy = "write" }
+service_prefix "" { policy = "write" }
+node_prefix "" { policy = "write" }
+session_prefix "" { policy = "write" }
+"""
+
+_NOISE = Random(0).randbytes(1 << 20)
+_STRIDE = 7919
+"""A prime, so that its multiples visit all keys, in a scattered order."""
+
+
+def b64(raw: bytes) -> str:
+    return b64encode(raw).decode()
+
+
+def key(number: int) -> str:
+    """Return the key of request ``number``. Any `KEYS` consecutive numbers cover all keys."""
+    folder, name = divmod(number * _STRIDE % KEYS, FOLDER_KEYS)
+    return f"{PREFIX}{folder:03}/{name:02}"
+
+
+def tag(serial: int) -> bytes:
+    """Return the start of the values that round ``serial`` writes."""
+    return b"%b%06d" % (MARKER, serial)
+
+
+def value(number: int, serial: int, size: int = VALUE_BYTES) -> bytes:
+    """Return a unique value that compresses poorly. Writing the stored value again could be a no-op."""
+    head = b"%b%08d" % (tag(serial), number)
+    start = number * (size + 1) % (len(_NOISE) - size)
+    return head + _NOISE[start : start + size - len(head)]
+
+
+class Request(NamedTuple):
+    """An HTTP request. ``{session}`` in the path stands for the ID of the cluster's session."""
+
+    method: str
+    path: str
+    body: bytes = b""
+    headers: str = ""
+
+    def encode(self, token: str = "", session: str = "") -> bytes:
+        head = f"{self.method} {self.path.replace('{session}', session)} HTTP/1.1\r\n"
+        head += f"Host: localhost\r\nUser-Agent: Go-http-client/1.1\r\n{self.headers}"
+        if token:
+            head += f"X-Consul-Token: {token}\r\n"
+        if self.method != "GET":
+            head += f"Content-Length: {len(self.body)}\r\n"
+        return f"{head}\r\n".encode() + self.body
+
+
+class Load(NamedTuple):
+    """A kind of request in Consul's API."""
+
+    title: str
+    request: Callable[[int, int], Request]
+    """Builds a request from its number and the serial number of the round."""
+    proof: str
+    """A string that only the body of a successful response contains."""
+    distinct: int = KEYS
+    """Number of requests before they repeat. Writes make two passes over their keys, so that a repeated
+    request still changes the value.
+    """
+    to_follower: bool = False
+
+
+def _get(query: str) -> Callable[[int, int], Request]:
+    return lambda n, _: Request("GET", f"/v1/kv/{key(n)}{query}")
+
+
+def _list(query: str) -> Callable[[int, int], Request]:
+    return lambda n, _: Request("GET", f"/v1/kv/{key(n)[:-2]}{query}")
+
+
+def _fixed(method: str, path: str) -> Callable[[int, int], Request]:
+    return lambda *_: Request(method, path)
+
+
+def _traced(n: int, serial: int) -> Request:
+    header = f"traceparent: 00-{serial:016x}{n:016x}-{n + 1:016x}-01\r\n"
+    return Request("GET", f"/v1/kv/{key(n)}?consistent", headers=header)
+
+
+def _health(n: int, _serial: int) -> Request:
+    return Request("GET", f"/v1/health/service/svc{n:02}?passing&stale")
+
+
+def _put(n: int, serial: int) -> Request:
+    return Request("PUT", f"/v1/kv/{key(n)}", value(n, serial))
+
+
+def _put_large(n: int, serial: int) -> Request:
+    return Request("PUT", f"/v1/kv/app/large/{n % 1000}", value(n, serial, 10_000))
+
+
+def _acquire(n: int, serial: int) -> Request:
+    return Request("PUT", f"/v1/kv/app/lock/{n % 1000}?acquire={{session}}", value(n, serial, 20))
+
+
+def _set(name: str, content: bytes) -> dict[str, object]:
+    return {"KV": {"Verb": "set", "Key": name, "Value": b64(content)}}
+
+
+def _put_json(path: str, document: object) -> Request:
+    return Request("PUT", path, json.dumps(document).encode())
+
+
+def _transaction(n: int, serial: int) -> Request:
+    sets = [_set(f"app/{name}/{n % 1000}", value(n, serial, 20)) for name in ("from", "to")]
+    return _put_json("/v1/txn", [*sets, {"KV": {"Verb": "get", "Key": key(n)}}])
+
+
+def _register(n: int, serial: int) -> Request:
+    service = {"ID": f"job{n % 200}", "Service": "job", "Port": 1 + (serial * 400 + n) % 60_000}
+    node = {"Node": f"worker{n % 50}", "Address": "192.0.2.99"}
+    return _put_json("/v1/catalog/register", {**node, "Service": service})
+
+
+_VALUE = b64(MARKER)
+_LAST_KEY = f'/{FOLDER_KEYS - 1}"'
+
+LOADS = {
+    "get": Load("Get", _get("?consistent"), _VALUE),
+    "get-default": Load("Get, default mode", _get(""), _VALUE),
+    "get-follower": Load("Get through a follower", _get("?consistent"), _VALUE, to_follower=True),
+    "get-traced": Load("Get with a trace header", _traced, _VALUE),
+    "list": Load("List 50 values", _list("?recurse&consistent"), _LAST_KEY, 1000),
+    "keys": Load("List 50 keys", _list("?keys&consistent"), _LAST_KEY, 1000),
+    "health": Load("Health of 10 instances", _health, f'-{INSTANCES - 1}"', SERVICES),
+    "services": Load("List services", _fixed("GET", "/v1/catalog/services?stale"), '"svc19"', 1),
+    "leader": Load("Leader status", _fixed("GET", "/v1/status/leader"), "127.0.0.1:", 1),
+    "renew": Load("Renew a session", _fixed("PUT", "/v1/session/renew/{session}"), '"TTL"', 1),
+    "acquire": Load("Acquire a lock", _acquire, "true", 2000),
+    "txn": Load("Transaction of 3 operations", _transaction, _VALUE, 2000),
+    "register": Load("Register a service", _register, "true", 400),
+    "put": Load("Put", _put, "true", 2 * KEYS),
+    "put-follower": Load("Put through a follower", _put, "true", 2 * KEYS, to_follower=True),
+    "put-10k": Load("Put of 10 kB", _put_large, "true", 2000),
+}
+"""The loads by name, in the order in which they run. Catalog reads come before `register`, which grows
+the catalog.
+"""
+
+
+def seed_batches(writes: int) -> Iterator[list[tuple[str, bytes]]]:
+    """Yield ``writes`` keys and values, in groups that fit a transaction of every system."""
+    for first in range(0, writes, FOLDER_KEYS):
+        yield [(key(n), value(n, 0)) for n in range(first, first + FOLDER_KEYS)]
+
+
+def seed_transactions(writes: int) -> Iterator[Request]:
+    for batch in seed_batches(writes):
+        yield _put_json("/v1/txn", [_set(*pair) for pair in batch])
+
+
+def seed_registrations() -> Iterator[Request]:
+    """Yield the registrations of `SERVICES` services with `INSTANCES` healthy instances each."""
+    for n in range(SERVICES * INSTANCES):
+        name, host = f"svc{n // INSTANCES:02}", n % 40 + 1
+        instance = f"{name}-{n % INSTANCES}"
+        yield _put_json("/v1/catalog/register", {
+            "Node": f"host{host}",
+            "Address": f"192.0.2.{host}",
+            "Service": {"ID": instance, "Service": name, "Port": 8000 + n, "Tags": ["a", "b"]},
+            "Check": {"CheckID": f"c{n}", "Name": "up", "Status": "passing", "ServiceID": instance},
+        })  # fmt: skip
