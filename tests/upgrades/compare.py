@@ -5,18 +5,26 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+from kvnode.acl.models import READ_ONLY_ID
 from tests.upgrades.volumes import Exchange
 
 
 def differences(older: Exchange, newer: Exchange) -> list[str]:
     """List the changes that could break an existing client. New response fields are allowed."""
     about = f"{older.method} {older.target}"
+    body = newer.body
+    if (
+        older.target == "/v1/acl/policies"
+        and isinstance(body, list)
+        and len(body) > len(older.body)
+    ):
+        body = [each for each in body if each["ID"] != READ_ONLY_ID]  # built in since 0.3.0
     return [
         f"{about}: {what}"
         for what in (
             *missing(older.status, newer.status, "status"),
             *missing(older.headers, newer.headers, "headers"),
-            *missing(older.body, newer.body, "body"),
+            *missing(older.body, body, "body"),
         )
     ]
 
