@@ -58,6 +58,7 @@ EXAMPLES: dict[str, Any] = {
     "/v1/agent/service/register": {"Name": "s", "Checks": [_CHECK]},
     "/v1/agent/check/register": _CHECK,
     "/v1/agent/check/update": {"Status": "passing"},
+    "/v1/agent/token": {"Token": "secret"},
     "/v1/query": {
         "Name": "q",
         "Template": {"Type": "name_prefix_match"},
@@ -115,6 +116,8 @@ class Target:
         if self.path == "/v1/agent/check/update":
             await self._create("PUT", "/v1/agent/check/register", _CHECK)
             self.path += "/c"
+        elif self.path == "/v1/agent/token":
+            self.path += "/dns"
         elif self.path.endswith("preview"):
             self.path += "/builtin/service"
         elif self.path != self.operation.path:
