@@ -24,7 +24,7 @@ local function announce(event)
   io.flush()
 end
 
-local requests, count, position = {}, 0, 0
+local requests, count, position, sent = {}, 0, 0, 0
 local proof, connections, duration, connected, warm_up, started, worker
 
 -- These are global, so that done() can read them with get().
@@ -49,7 +49,9 @@ end
 function request()
   position = position % count + 1
   in_flight = in_flight + 1
-  connected = connected or in_flight == connections
+  sent = sent + 1
+  -- A server that is faster than wrk may never have all requests in flight.
+  connected = connected or in_flight == connections or sent > 1000 * connections
   return requests[position]
 end
 

@@ -50,7 +50,7 @@ class Sample(NamedTuple):
     cpu_us: float
     """CPU time of all three nodes per request."""
     client_cpu_us: float
-    """CPU time of the load generator per request."""
+    """CPU time of the load generator per request, including its start-up."""
     other_cores: float
     """Mean number of cores that unrelated processes used."""
 
