@@ -228,6 +228,13 @@ class Config:
         bounds=(0, 1_000_000),
         consul_json=("dns_config.udp_answer_limit",),
     )
+    dns_udp_bytes_max: int = _dns(
+        65_467,
+        "Maximum size of a UDP response, even if the client accepts more. Lower it on a network where "
+        "source addresses can be spoofed.",
+        unit="bytes",
+        bounds=(512, 65_467),
+    )
     dns_enable_truncate: bool = _dns(
         False,
         "Set the truncation flag on incomplete responses, so that clients retry over TCP.",

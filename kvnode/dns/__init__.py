@@ -4,9 +4,11 @@ catalog.
 - ``wire``: parses queries and serializes responses. No I/O.
 - ``catalog``: reads the catalog in steps and caches the results.
 - ``zone``: finds the records for a name in the cluster's domain.
+- ``records``: converts nodes and service instances to records.
 - ``truncation``: picks a random subset of the records that fits into a response.
 - ``recursor``: forwards queries for external names to the servers in ``dns_recursors``.
-- ``server``: the sockets.
+- ``udp``: a UDP socket that responds from the right source address.
+- ``server``: listens, and dispatches queries.
 
 Zone transfers, dynamic updates and DNSSEC are not supported.
 

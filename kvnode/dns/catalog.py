@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import closing
 from typing import Any, Final, NamedTuple, TypeVar, cast
 
@@ -18,6 +18,7 @@ from kvnode.scheduling import budget_table
 from kvnode.scheduling.budget import TimeBudget, deadline
 from kvnode.scheduling.steps import UNLIMITED, Steps, run_slice
 from kvnode.store.catalog_reads import CatalogReader, Instance
+from kvnode.store.commands.acl import QUERY_NAME_KIND, read_acl_rows, read_query_index
 from kvnode.store.encoding.catalog import CRITICAL, PASSING, Node
 from kvnode.store.readable import DataVersion, ReadableStore
 
@@ -41,6 +42,8 @@ lookup's duration. After that, queries wait.
 _CACHE_TTL_S: Final = 30.0
 """The maximum age of a cached result if nothing changes, in seconds."""
 _CACHE_ENTRIES_MAX: Final = 2_000
+_NAME_CHARACTERS_MAX: Final = 253
+"""A longer name cannot be queried."""
 
 
 class Unfinished(Exception):
@@ -96,6 +99,8 @@ class HealthyInstances(NamedTuple):
     instances: tuple[Instance, ...]
     tags: frozenset[str]
     """The tags of all these instances, in lower case."""
+    tag_parents: frozenset[str]
+    """The parent names of the tags that contain a dot: ``2`` for the tag ``v1.2``."""
     mark: object
     """A unique object per read, which serves as the version of results derived from this one."""
 
@@ -234,7 +239,8 @@ class CatalogCache:
                     found.append(instance)
                     tags.update([tag.lower() for tag in instance.service.tags])
                 yield
-            return HealthyInstances(tuple(found), frozenset(tags), object())
+            parents = yield from _parents(tags)
+            return HealthyInstances(tuple(found), frozenset(tags), parents, object())
 
         return self._read(("service", question), read)
 
@@ -247,12 +253,44 @@ class CatalogCache:
         assert self._catalog is not None, "call use_store first"
         return self._catalog.node(name)
 
+    def node_parents(self) -> frozenset[str]:
+        """Return the parent names of nodes whose name contains a dot. May raise ``Unfinished``."""
+
+        def read(catalog: CatalogReader) -> Steps[frozenset[str]]:
+            return _parents(node.name if node else "" for node in catalog.each_node())
+
+        return self._read("node parents", read)
+
+    def query_parents(self, store: ReadableStore) -> frozenset[str]:
+        """Return the parent names of prepared queries. ``store`` must not be filtered by ACLs.
+
+        May raise ``Unfinished``.
+        """
+
+        def steps() -> Steps[frozenset[str]]:
+            with closing(store.view()) as view:
+                rows = read_acl_rows(view, QUERY_NAME_KIND)
+                return (yield from _parents(row.row_id for row in rows))
+
+        return self.find("query parents", read_query_index(store.engine.get), steps)
+
     def owner_of(self, address: str) -> str:
         """Return the name of the node, or else the service, that has an address, or an empty string.
 
         May raise ``Unfinished``.
         """
         return self._read("addresses", _read_addresses).get(address, "")
+
+
+def _parents(names: Iterable[str]) -> Steps[frozenset[str]]:
+    """Return the lower-case suffixes that follow a dot in any of the names."""
+    parents: set[str] = set()
+    for name in names:
+        if len(name) <= _NAME_CHARACTERS_MAX:
+            while name := name.partition(".")[2]:
+                parents.add(name.lower())
+        yield
+    return frozenset(parents)
 
 
 def _read_addresses(catalog: CatalogReader) -> Steps[dict[str, str]]:

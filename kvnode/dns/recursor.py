@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import secrets
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
+from ipaddress import ip_address
 from typing import Final
 
 import aiodns
@@ -12,7 +15,7 @@ import structlog
 
 from kvnode.discovery.resolver import DNS_PORT, open_resolver, query_ips
 from kvnode.dns import wire
-from kvnode.dns.wire import ResourceRecord
+from kvnode.dns.wire import Question, ResourceRecord
 from kvnode.errors import PeerUnreachable
 from kvnode.net.addresses import parse_address
 
@@ -30,81 +33,87 @@ class Recursor:
         self._addresses = [parse_address(server, DNS_PORT) for server in servers]
         self._timeout_s = timeout_s or _TIMEOUT_S
 
-    async def forward(self, message: bytes, *, is_tcp: bool) -> bytes | None:
-        """Forward a query, and return the first NOERROR or NXDOMAIN response unchanged, or None."""
+    async def forward(self, message: bytes, question: Question, *, is_tcp: bool) -> bytes | None:
+        """Forward a query, and return the first NOERROR or NXDOMAIN response, or None.
+
+        Each upstream query has a random ID, because a client's ID may be predictable (RFC 5452).
+        """
         query = _query_tcp if is_tcp else _query_udp
         for host, port in self._addresses:
+            message_id = secrets.token_bytes(2)
+            matches = partial(wire.is_response_to, message_id=message_id, question=question)
             try:
                 async with asyncio.timeout(self._timeout_s):
-                    response = await query(host, port, message)
+                    response = await query(host, port, message_id + message[2:], matches)
             except (OSError, EOFError) as error:  # a timeout is an OSError too
                 _LOG.debug("recursor_failed", server=host, error=str(error) or "timed out")
                 continue
             if response[3] & 0xF in _FINAL_CODES:
-                return response
+                return message[:2] + response[2:]
         return None
 
-    async def addresses(self, names: Sequence[str]) -> dict[str, Sequence[ResourceRecord]]:
-        """Resolve names to IPv4 address records. A name that cannot be resolved has no records."""
+    async def addresses(
+        self, names: Sequence[str], kind: int
+    ) -> dict[str, Sequence[ResourceRecord]]:
+        """Resolve names to A or AAAA records. A name that cannot be resolved has no records."""
         try:
             async with open_resolver(self._servers, timeout=self._timeout_s, tries=1) as resolver:
-                found = await asyncio.gather(*[_addresses(resolver, name) for name in names])
+                found = await asyncio.gather(*[_addresses(resolver, name, kind) for name in names])
         except PeerUnreachable:
             return {}
         return dict(zip(names, found, strict=True))
 
 
-async def _addresses(resolver: aiodns.DNSResolver, name: str) -> Sequence[ResourceRecord]:
+async def _addresses(
+    resolver: aiodns.DNSResolver, name: str, kind: int
+) -> Sequence[ResourceRecord]:
     try:
-        found = await query_ips(resolver, name, "A")
+        found = await query_ips(resolver, name, "AAAA" if kind == wire.AAAA else "A")
         owner = wire.encode_name(name)
     except (aiodns.error.DNSError, ValueError):
         return ()
-    return [
-        ResourceRecord(owner, wire.A, ttl, bytes(map(int, ip.split("."))))
-        for ip, ttl in found.items()
-    ]
-
-
-def _is_response(message: bytes, question: bytes) -> bool:
-    return len(message) >= 12 and message[:2] == question[:2] and message[2] & 0x80 != 0
+    return [ResourceRecord(owner, kind, ttl, ip_address(ip).packed) for ip, ttl in found.items()]
 
 
 class _Exchange(asyncio.DatagramProtocol):
-    """Waits for the UDP response to one query."""
+    """Waits for the UDP response to one query, and ignores all other datagrams."""
 
-    def __init__(self, message: bytes) -> None:
-        self._message = message
-        self.answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+    def __init__(self, matches: Callable[[bytes], bool]) -> None:
+        self._matches = matches
+        self.response: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
 
     def datagram_received(self, data: bytes, _: object) -> None:
-        if _is_response(data, self._message) and not self.answer.done():
-            self.answer.set_result(data)
+        if self._matches(data) and not self.response.done():
+            self.response.set_result(data)
 
     def error_received(self, error: Exception) -> None:
-        if not self.answer.done():
-            self.answer.set_exception(error)
+        if not self.response.done():
+            self.response.set_exception(error)
 
 
-async def _query_udp(host: str, port: int, message: bytes) -> bytes:
+async def _query_udp(
+    host: str, port: int, message: bytes, matches: Callable[[bytes], bool]
+) -> bytes:
     loop = asyncio.get_running_loop()
     transport, exchange = await loop.create_datagram_endpoint(
-        lambda: _Exchange(message), remote_addr=(host, port)
+        lambda: _Exchange(matches), remote_addr=(host, port)
     )
     try:
         transport.sendto(message)
-        return await exchange.answer
+        return await exchange.response
     finally:
         transport.close()
 
 
-async def _query_tcp(host: str, port: int, message: bytes) -> bytes:
+async def _query_tcp(
+    host: str, port: int, message: bytes, matches: Callable[[bytes], bool]
+) -> bytes:
     reader, writer = await asyncio.open_connection(host, port)
     try:
         writer.write(struct.pack("!H", len(message)) + message)
         response = await reader.readexactly(int.from_bytes(await reader.readexactly(2), "big"))
     finally:
         writer.close()
-    if not _is_response(response, message):
+    if not matches(response):
         raise ConnectionError("the response does not match the query")
     return response

@@ -7,16 +7,15 @@ import socket
 import struct
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from functools import partial
-from typing import Any, Final, cast
+from typing import Any, Final
 
 import structlog
 
-from kvnode.catalog.prepared_queries import resolve
 from kvnode.dns import wire
 from kvnode.dns.catalog import Unfinished
 from kvnode.dns.recursor import Recursor
 from kvnode.dns.settings import DnsSettings
+from kvnode.dns.udp import Send, UdpListener
 from kvnode.dns.wire import DnsReply, Malformed, Question
 from kvnode.dns.zone import EXTERNAL_NAMES_MAX, ExternalRecords, Unresolved, Zone
 from kvnode.errors import KvnodeError
@@ -34,10 +33,8 @@ _CACHED_QUERY_BYTES_MAX: Final = 1_232
 _TEN_YEARS_S: Final = 315_360_000
 """A ``dns_max_stale_s`` of ten years or more disables the staleness check."""
 _HEADER_BYTES: Final = 12
-_EDNS_BYTES: Final = 64
-"""Extra space for the EDNS record of a response, which Consul does not count toward the size limit."""
 _NOTIFY: Final = 0x2000
-_ARPA: Final = "arpa."
+_ARPA: Final = ".arpa."
 
 
 class DnsServer:
@@ -60,7 +57,7 @@ class DnsServer:
         self._replica = replica
         self._settings = settings
         self._visible = visible
-        self._zone = Zone(settings, lambda name: resolve(replica.store.engine.get, name))
+        self._zone = Zone(settings, lambda: replica.store)
         self._recursor = Recursor(settings.dns_recursors, settings.dns_recursor_timeout_s)
         self._flags = wire.RECURSION_AVAILABLE if settings.dns_recursors else 0
         self._allows_any_staleness = (
@@ -70,9 +67,10 @@ class DnsServer:
         self._tasks: set[asyncio.Task[None]] = set()
         """UDP queries that are waiting for an upstream server, a consistent read or a long lookup."""
         self._clients: set[asyncio.Task[None]] = set()
-        self._transports: list[asyncio.DatagramTransport] = []
+        self._listeners: list[UdpListener] = []
         self._servers: list[asyncio.Server] = []
-        self._tcp_budget = TimeBudget(budget_table.DNS_TCP_S)
+        self._tcp_budget = TimeBudget(budget_table.DNS_RESPONSES_S)
+        self._udp_budget = TimeBudget(budget_table.DNS_RESPONSES_S)
         self.port = 0
 
     # -- listening ------------------------------------------------------------------------------------
@@ -101,15 +99,12 @@ class DnsServer:
         self.port = stream.getsockname()[1]
         self._servers.append(await asyncio.start_server(self._accept, sock=stream))
         datagrams = _bind(family, socket.SOCK_DGRAM, host, self.port)
-        transport, _ = await asyncio.get_running_loop().create_datagram_endpoint(
-            lambda: _Datagrams(self), sock=datagrams
-        )
-        self._transports.append(transport)
+        self._listeners.append(UdpListener(datagrams, self._handle_datagram, self._udp_budget))
 
     async def close(self) -> None:
         """Close all sockets and cancel pending queries."""
-        for transport in self._transports:
-            transport.close()
+        while self._listeners:
+            self._listeners.pop().close()
         for server in self._servers:
             server.close()
         for task in (tasks := self._tasks | self._clients):
@@ -120,7 +115,7 @@ class DnsServer:
 
     # -- UDP ------------------------------------------------------------------------------------------
 
-    def take(self, message: bytes, send: Callable[[bytes], None]) -> None:
+    def _handle_datagram(self, message: bytes, send: Send) -> None:
         """Handle a UDP datagram. ``send`` is called with the response, immediately or later."""
         response = self.answer(message, is_tcp=False)
         if isinstance(response, bytes):
@@ -128,7 +123,7 @@ class DnsServer:
         elif response is not None:
             if len(self._tasks) >= self._settings.forwarded_max:
                 response.close()
-                send(wire.write_error(message, wire.REFUSED))
+                send(self._reject(message, self._parse_cached(message), wire.REFUSED))
                 return
 
             async def finish() -> None:
@@ -183,12 +178,14 @@ class DnsServer:
             question = self._parse_cached(message)
         except Malformed:
             return wire.write_error(message, wire.FORMAT_ERROR)
+        if question.edns_version:
+            return self._reject(message, question, wire.BAD_VERSION)
         is_ours = self._zone.owns(question.text)
+        if is_ours and question.record_class not in (wire.IN, wire.ANY):
+            return self._reject(message, question, wire.REFUSED)
         if not is_ours and not question.text.endswith(_ARPA):
             if not self._settings.dns_recursors:
-                return self._encode(
-                    message, question._replace(udp_bytes=None), DnsReply(wire.REFUSED), 0
-                )
+                return self._reject(message, question, wire.REFUSED)
             return self._forward(message, question, is_tcp=is_tcp)
         if not self._allows_any_staleness:
             return self._respond_when_fresh(message, question, is_tcp=is_tcp)
@@ -227,8 +224,7 @@ class DnsServer:
     ) -> bytes:
         """Respond once a long catalog lookup has finished."""
         await asyncio.wait([end])
-        if is_tcp:
-            await self._tcp_budget.wait()
+        await (self._tcp_budget if is_tcp else self._udp_budget).wait()
         response = self._respond(message, question, is_tcp=is_tcp)
         return response if isinstance(response, bytes) else await response
 
@@ -238,6 +234,14 @@ class DnsServer:
         if self._zone.owns(question.text):
             return self._zone.answer(question, self._visible(), known, is_tcp=is_tcp)
         return self._zone.reverse(question, self._visible())
+
+    def _reject(self, message: bytes, question: Question, code: int) -> bytes:
+        return self._encode(message, question, DnsReply(code), 0)
+
+    def _size_limit(self, question: Question, *, is_tcp: bool) -> int:
+        return (
+            wire.TCP_BYTES_MAX if is_tcp else question.udp_limit(self._settings.dns_udp_bytes_max)
+        )
 
     def _encode(
         self,
@@ -249,14 +253,7 @@ class DnsServer:
         is_tcp: bool = True,
     ) -> bytes:
         out = wire.write_reply(message[:2], question, reply, flags | self._flags)
-        bytes_max = wire.TCP_BYTES_MAX
-        if not is_tcp:
-            bytes_max = wire.UDP_BYTES
-            if question.udp_bytes is not None:
-                bytes_max = (
-                    max(bytes_max, min(question.udp_bytes, self._settings.udp_bytes_max))
-                    + _EDNS_BYTES
-                )
+        bytes_max = self._size_limit(question, is_tcp=is_tcp)
         # additional records may be omitted without setting TC (RFC 2181 §9)
         if len(out) > bytes_max and reply.additional:
             reply = reply._replace(additional=())
@@ -279,8 +276,7 @@ class DnsServer:
         except KvnodeError:
             reply = DnsReply(wire.SERVER_FAILURE)
             return self._encode(message, question, reply, wire.AUTHORITATIVE)
-        if is_tcp:
-            await self._tcp_budget.wait()
+        await (self._tcp_budget if is_tcp else self._udp_budget).wait()
         response = self._respond(message, question, is_tcp=is_tcp)
         return response if isinstance(response, bytes) else await response
 
@@ -301,21 +297,24 @@ class DnsServer:
     # -- upstream servers -----------------------------------------------------------------------------
 
     async def _forward(self, message: bytes, question: Question, *, is_tcp: bool) -> bytes:
-        response = await self._recursor.forward(message, is_tcp=is_tcp)
-        if response is not None:
+        response = await self._recursor.forward(message, question, is_tcp=is_tcp)
+        if response is None:
+            reply = DnsReply(wire.SERVER_FAILURE)
+        elif len(response) > self._size_limit(question, is_tcp=is_tcp):
+            reply = DnsReply(is_truncated=True)
+        else:
             return response
-        reply = DnsReply(wire.SERVER_FAILURE)
         return self._encode(message, question, reply, wire.RECURSION_AVAILABLE)
 
     async def _resolve(
         self, message: bytes, question: Question, names: tuple[str, ...], *, is_tcp: bool
     ) -> bytes:
         """Resolve external names upstream, then respond."""
-        external = await self._recursor.addresses(names[:EXTERNAL_NAMES_MAX])
+        kind = wire.AAAA if question.kind == wire.AAAA else wire.A
+        external = await self._recursor.addresses(names[:EXTERNAL_NAMES_MAX], kind)
         reply = None
         while reply is None:
-            if is_tcp:
-                await self._tcp_budget.wait()
+            await (self._tcp_budget if is_tcp else self._udp_budget).wait()
             try:
                 reply = self._lookup(question, external, is_tcp=is_tcp)
             except Unfinished as unfinished:
@@ -323,25 +322,6 @@ class DnsServer:
             except KvnodeError:
                 reply = DnsReply(wire.SERVER_FAILURE)
         return self._encode(message, question, reply, wire.AUTHORITATIVE, is_tcp=is_tcp)
-
-
-class _Datagrams(asyncio.DatagramProtocol):
-    """Passes the datagrams of one UDP socket to the server."""
-
-    def __init__(self, server: DnsServer) -> None:
-        self._server = server
-        self._transport: asyncio.DatagramTransport | None = None
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast("asyncio.DatagramTransport", transport)
-
-    def datagram_received(self, data: bytes, client: Any) -> None:
-        self._server.take(data, partial(self._send, client))
-
-    def _send(self, client: Any, answer: bytes) -> None:
-        transport = self._transport
-        if transport is not None and not transport.is_closing():
-            transport.sendto(answer, client)
 
 
 def _bind(family: int, kind: int, host: str, port: int) -> socket.socket:

@@ -11,8 +11,6 @@ from kvnode.config import Config
 class DnsSettings(Config):
     """The operator's settings, plus limits that only tests change."""
 
-    udp_bytes_max: int = 4096
-    """The maximum UDP response size, even if a client accepts more. Source addresses can be spoofed."""
     tcp_clients_max: int = 256
     """The maximum number of concurrent TCP connections. Further ones are closed immediately."""
     tcp_idle_s: float = 8.0

@@ -27,6 +27,7 @@ _RECORD_BYTES_MIN: Final = 16
 _POINTER_BYTES: Final = 2
 _UDP_MARGIN_BYTES: Final = 7
 _TCP_MARGIN_BYTES: Final = 12
+"""Consul leaves these margins unused. They are too small for most OPT records."""
 
 
 class AnswerItem(NamedTuple):
@@ -55,7 +56,7 @@ class ResponseLimits(NamedTuple):
         return cls(
             settings.dns_a_record_limit,
             min(_UDP_ANSWERS_MAX, settings.dns_udp_answer_limit),
-            settings.udp_bytes_max,
+            settings.dns_udp_bytes_max,
             settings.dns_enable_truncate,
         )
 
@@ -78,11 +79,12 @@ def choose(
         total = min(total, limits.a_records)
     is_plain = False
     if is_tcp:
-        free = TCP_BYTES_MAX - _TCP_MARGIN_BYTES
+        free = TCP_BYTES_MAX - max(_TCP_MARGIN_BYTES, question.opt_bytes)
         count_max = total = min(total, _TCP_SRV_MAX if question.kind == SRV else _TCP_ANSWERS_MAX)
     else:
-        size = max(UDP_BYTES, min(question.udp_bytes or 0, limits.udp_bytes))
-        free, count_max = size - _UDP_MARGIN_BYTES, size // _RECORD_BYTES_MIN
+        size = question.udp_limit(limits.udp_bytes)
+        free = size - max(_UDP_MARGIN_BYTES, question.opt_bytes)
+        count_max = size // _RECORD_BYTES_MIN
         if size == UDP_BYTES and total > limits.udp_answers:
             count_max, is_plain = limits.udp_answers, True
     count_max = min(total, count_max)

@@ -2,8 +2,8 @@
 
 This does not use a library, because it runs on the event loop that serves all other requests. A
 response takes 280 µs of CPU time with dnslib and 790 µs with dnspython. Each record type needs only a
-line or two in ``zone``, so a library would not shorten the code either. The tests parse all messages
-with dnslib.
+line or two in ``zone``, so a library would not shorten the code either. The tests parse the messages
+with both.
 
 Names are held in wire format, without compression pointers.
 """
@@ -14,9 +14,12 @@ import struct
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
-A, NS, CNAME, SOA, PTR, TXT, AAAA, SRV, OPT, AXFR, ANY = 1, 2, 5, 6, 12, 16, 28, 33, 41, 252, 255
+A, NS, CNAME, SOA, PTR, TXT, AAAA, SRV, OPT = 1, 2, 5, 6, 12, 16, 28, 33, 41
+IXFR, AXFR, ANY = 251, 252, 255
 IN: Final = 1
 NO_ERROR, FORMAT_ERROR, SERVER_FAILURE, NO_SUCH_NAME, NOT_IMPLEMENTED, REFUSED = range(6)
+BAD_VERSION: Final = 16
+"""The response code for an unsupported EDNS version. Its upper bits are in the OPT record."""
 
 RESPONSE, AUTHORITATIVE, TRUNCATED, RECURSION_DESIRED, RECURSION_AVAILABLE, CHECKING_DISABLED = (
     0x8000, 0x0400, 0x0200, 0x0100, 0x0080, 0x0010,
@@ -35,6 +38,9 @@ _QUESTION_AT: Final = 12
 """The offset of the question's name, directly after the header."""
 _SUBNET: Final = 8
 """The code of the EDNS Client Subnet option (RFC 7871)."""
+_SUBNET_BYTES: Final = range(4, 21)
+"""The valid lengths of that option: four bytes, and at most an IPv6 address."""
+_DNSSEC_OK: Final = 0x8000
 _HEADER = struct.Struct("!6H")
 _RECORD_HEADER = struct.Struct("!HHIH")
 _ESCAPED: Final = frozenset(b".\\\"'@;() ")
@@ -60,11 +66,25 @@ class Question(NamedTuple):
     """The UDP response size that the client advertises with EDNS, or None without EDNS."""
     subnet: bytes
     """The data of the Client Subnet option, or empty."""
+    edns_flags: int
+    """The TTL field of the OPT record, which holds the EDNS version and flags."""
+    record_class: int
 
     @property
-    def labels(self) -> list[str]:
-        """The labels of the name."""
-        return split_name(self.text)
+    def edns_version(self) -> int:
+        """The EDNS version, which is 0 without EDNS."""
+        return self.edns_flags >> 16 & 0xFF
+
+    @property
+    def opt_bytes(self) -> int:
+        """The length of the OPT record in the response."""
+        if self.udp_bytes is None:
+            return 0
+        return 1 + _RECORD_HEADER.size + (4 + len(self.subnet) if self.subnet else 0)
+
+    def udp_limit(self, server_limit: int) -> int:
+        """Return the maximum size of a UDP response, including its OPT record."""
+        return max(UDP_BYTES, min(self.udp_bytes or 0, server_limit))
 
 
 class ResourceRecord(NamedTuple):
@@ -143,22 +163,46 @@ def read_question(message: bytes) -> Question:
     if questions != 1 or answers > 1 or authorities > 1 or additional > 2:
         raise Malformed("expected exactly one question")
     labels, at = _read_labels(message, _QUESTION_AT)
-    kind, _ = _unpack("!HH", message, at)
+    kind, record_class = _unpack("!HH", message, at)
     raw = message[_QUESTION_AT : at + 4]
     at += 4
-    udp_bytes, subnet = None, b""
+    udp_bytes, subnet, edns_flags = None, b"", 0
     for _ in range(answers + authorities + additional):
         _, at = _read_labels(message, at)
-        record_kind, size, _, length = _unpack(_RECORD_HEADER.format, message, at)
+        record_kind, size, ttl, length = _unpack(_RECORD_HEADER.format, message, at)
         at += _RECORD_HEADER.size
         data = message[at : at + length]
         if len(data) != length:
             raise Malformed("a record is truncated")
         at += length
         if record_kind == OPT:
-            udp_bytes, subnet = size, _read_subnet(data)
+            if udp_bytes is not None:
+                raise Malformed("more than one OPT record")
+            udp_bytes, subnet, edns_flags = size, _read_subnet(data), ttl
     name = raw[:-4]
-    return Question(flags, name, _text_of(labels), kind, raw, udp_bytes, subnet)
+    return Question(
+        flags, name, _text_of(labels), kind, raw, udp_bytes, subnet, edns_flags, record_class
+    )
+
+
+def is_response_to(response: bytes, message_id: bytes, question: Question) -> bool:
+    """Whether a message has the ID, opcode and question of a query (RFC 5452 §9.1).
+
+    A server may omit the question when it rejects a query.
+    """
+    if len(response) < _HEADER.size or response[:2] != message_id:
+        return False
+    _, flags, questions, *_ = _HEADER.unpack_from(response)
+    if flags & (RESPONSE | OPCODE) != RESPONSE | question.flags & OPCODE:
+        return False
+    if not questions:
+        return flags & 0xF not in (NO_ERROR, NO_SUCH_NAME)
+    raw = response[_QUESTION_AT : _QUESTION_AT + len(question.raw)]
+    return (
+        questions == 1
+        and raw[:-4].lower() == question.name.lower()
+        and raw[-4:] == question.raw[-4:]
+    )
 
 
 def _unpack(form: str, message: bytes, at: int) -> tuple[int, ...]:
@@ -191,7 +235,9 @@ def _read_subnet(options: bytes) -> bytes:
         at += 4
         if at + length > len(options):
             raise Malformed("an option is truncated")
-        if code == _SUBNET and length >= 4:
+        if code == _SUBNET:
+            if length not in _SUBNET_BYTES:
+                raise Malformed("the Client Subnet option has an invalid length")
             return options[at : at + length]
         at += length
     return b""
@@ -231,8 +277,8 @@ def write_reply(message_id: bytes, question: Question, reply: DnsReply, flags: i
     extra = len(reply.additional)
     if question.udp_bytes is not None:
         extra += 1
-        out += _opt(question)
-    flags |= RESPONSE | reply.code | (question.flags & OPCODE)
+        out += _opt(question, reply.code)
+    flags |= RESPONSE | (reply.code & 0xF) | (question.flags & OPCODE)
     if not question.flags & OPCODE:
         flags |= question.flags & (RECURSION_DESIRED | CHECKING_DISABLED)
     if reply.is_truncated:
@@ -242,13 +288,14 @@ def write_reply(message_id: bytes, question: Question, reply: DnsReply, flags: i
     return bytes(out)
 
 
-def _opt(question: Question) -> bytes:
+def _opt(question: Question, code: int) -> bytes:
     option = b""
     if subnet := question.subnet:
         # Set the scope prefix length to 0: the response is valid for all networks.
         subnet = subnet[:3] + b"\0" + subnet[4:]
         option = struct.pack("!HH", _SUBNET, len(subnet)) + subnet
-    return b"\0" + _RECORD_HEADER.pack(OPT, question.udp_bytes or 0, 0, len(option)) + option
+    flags = (code >> 4 << 24) | (question.edns_flags & _DNSSEC_OK)  # RFC 6891 §6.1.3, RFC 3225 §3
+    return b"\0" + _RECORD_HEADER.pack(OPT, question.udp_bytes or 0, flags, len(option)) + option
 
 
 def write_error(message: bytes, code: int) -> bytes:

@@ -31,5 +31,5 @@ ACL_CHANGE_S: Final = 0.004
 DNS_CATALOG_S: Final = 0.003
 """Starting catalog lookups for DNS queries and, separately, continuing an unfinished lookup."""
 
-DNS_TCP_S: Final = 0.002
-"""Starting DNS responses over TCP. A response with 4,000 addresses takes 6 ms."""
+DNS_RESPONSES_S: Final = 0.002
+"""Starting DNS responses over TCP and, separately, over UDP. A response with 4,000 addresses takes 6 ms."""

@@ -9,13 +9,14 @@ from __future__ import annotations
 import json
 import os
 import random
+import re
 import socket
 import struct
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from dnslib import QTYPE, RR, DNSHeader, DNSQuestion, DNSRecord, EDNSOption
+from dnslib import QTYPE, RCODE, RR, DNSHeader, DNSQuestion, DNSRecord, EDNSOption
 
 from kvnode.config import load
 from kvnode.dns import DnsServer, DnsSettings
@@ -29,7 +30,7 @@ pytestmark = pytest.mark.chaos
 COUNT = int(os.environ.get("KVNODE_TEST_QUESTIONS", "300"))
 """Increase this for a longer run."""
 DOMAINS = ["consul", "consul", "consul", "consul", "dc1.consul", "CONSUL", "dc2.consul", "x.y.consul",
-           "other", "in-addr.arpa"]  # fmt: skip
+           "second", "in-addr.arpa"]  # fmt: skip
 NAMES = ["web", "Web", "db", "six", "both", "outside", "inside", "many", "loop", "sick", "warned", "none",
          "n1", "n2", "N2", "n6", "n-3", "named", "kvnode-0", "a.web", "b.web", "A.b.web",
          "_web._a", "_web._tcp", "_WEB._TCP", "_db._udp", "0a010101", "0a0101", "0a01010g", "0a0101011",
@@ -138,21 +139,51 @@ def show(row: RR) -> str:
     data = (
         "" if str(row.rname).startswith("kvnode-0.") else row.rdata
     )  # each system has its own address
-    return f"{row.rname} {row.rtype} {row.ttl} {data}"
+    # Consul 1.8.7 responds with the main domain to a query for the alternative one.
+    return f"{str(row.rname).lower()} {row.rtype} {row.ttl} {data}".replace("second.", "consul.")
 
 
-def wanted_difference(theirs: dict[str, Any], mine: dict[str, Any]) -> bool:
+PARENT = re.compile(
+    r"(_\w+\.)?((service|node|query|addr)\.)?(dc1\.)?(consul|second)\.|web\.query\..*"
+)
+"""Names without records that have other names below them."""
+
+
+def corrects_consul(query: DNSRecord, theirs: dict[str, Any], mine: dict[str, Any]) -> bool:
+    """Whether Consul deviates from the RFCs here. tests/dns/test_zone.py covers kvnode's responses."""
+    name, kind = str(query.q.qname).lower(), query.q.qtype
+    their_code, my_code = theirs["header"] & 0xF, mine["header"] & 0xF
+    if their_code == RCODE.REFUSED:  # Consul omits the OPT record
+        return mine | {"additional": []} == theirs
+    if kind in (QTYPE.NS, QTYPE.SOA) and name not in ("consul.", "second."):
+        return all(row.split()[1] == str(QTYPE.CNAME) for row in mine["answer"])
+    if their_code == RCODE.NXDOMAIN:  # for a parent, or a name that has only SRV records in Consul
+        return my_code == RCODE.NOERROR and bool(PARENT.fullmatch(name) or name.startswith("_"))
+    wanted = (str(kind), str(QTYPE.CNAME))
+    answer = [row for row in theirs["answer"] if kind == QTYPE.ANY or row.split()[1] in wanted]
+    if ".addr." in name and re.search(r"\.(dc2|y|arpa)\.", name):  # Consul ignores the datacenter
+        answer = []
+    if answer:
+        return mine == theirs | {"answer": answer}
+    # Consul returns records of another type, omits the SOA record, or does not check that the name exists.
+    is_unchecked = ".node." in name or ".addr." in name
+    return not mine["answer"] and (my_code == their_code or is_unchecked)
+
+
+def wanted_difference(query: DNSRecord, theirs: dict[str, Any], mine: dict[str, Any]) -> bool:
     """Whether a difference is intentional."""
     asked = theirs["question"]
-    if "many" in asked:  # each returns a different subset of the same size
-        return all(
-            len(theirs[part]) == len(mine[part]) for part in ("answer", "authority", "additional")
-        )
     # kvnode's answer is valid for all clients, while Consul's depends on the subnet
-    if ".query." in asked.lower():
-        scope = (r"\x01\x18\x18", r"\x01\x18\x00")
-        more = [row.replace(*scope) for row in theirs["additional"]]
-        return theirs | {"additional": more} == mine
+    scope = (r"\x01\x18\x18", r"\x01\x18\x00")
+    theirs = theirs | {"additional": [row.replace(*scope) for row in theirs["additional"]]}
+    if theirs == mine or corrects_consul(query, theirs, mine):
+        return True
+    if (
+        "many" in asked
+    ):  # each returns a different subset, and Consul leaves no space for the OPT record
+        omitted = (0, 1) if query.ar else (0,)
+        parts = ("answer", "authority", "additional")
+        return all(len(theirs[part]) - len(mine[part]) in omitted for part in parts)
     # A service whose address is its own name resolves to its node. Consul misses that for upper-case
     # queries.
     return "loop" in asked and asked != asked.lower().replace("in      ", "IN      ")
@@ -161,7 +192,7 @@ def wanted_difference(theirs: dict[str, Any], mine: dict[str, Any]) -> bool:
 OPTIONS: dict[str, dict[str, Any]] = {
     "defaults": {},
     "options": {
-        "alt_domain": "other",
+        "alt_domain": "second",
         "dns_config": {
             "only_passing": True,
             "node_ttl": "11s",
@@ -207,6 +238,6 @@ async def test_random_queries_get_the_same_answers(
             assert answered is not None
             answered = await answered
         mine = seen(answered)
-        if mine != theirs and not wanted_difference(theirs, mine):
+        if mine != theirs and not wanted_difference(DNSRecord.parse(message), theirs, mine):
             differing.append((is_tcp, message, theirs, mine))
     assert not differing, "\n".join([f"seed {seed}", *map(str, differing[:5])])

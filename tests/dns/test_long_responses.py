@@ -44,7 +44,7 @@ def test_choosing_a_record_takes_fewer_than_three_calls() -> None:
 async def test_tcp_clients_share_one_time_budget(
     monkeypatch: pytest.MonkeyPatch, allow_stale: bool
 ) -> None:
-    monkeypatch.setattr("kvnode.scheduling.budget_table.DNS_TCP_S", 0.0)
+    monkeypatch.setattr("kvnode.scheduling.budget_table.DNS_RESPONSES_S", 0.0)
     counted, write = Counted(), wire.write_reply
 
     def counting(*args: Any) -> bytes:

@@ -260,16 +260,6 @@ async def test_acls_hide_names() -> None:
             assert (await look_up(server, "kvnode-0.node.consul")).header.rcode == code
 
 
-async def test_addr_query_with_a_name_that_cannot_be_encoded() -> None:
-    name = b"\x080a000001\x04addr\x3f" + b"\x01" * 63 + b"\x06consul\0"
-    replica = FakeReplica()
-    server = DnsServer(replica, DnsSettings(), lambda: replica.store)
-    message = struct.pack("!6H", 1, 0, 1, 0, 0, 0) + name + struct.pack("!HH", 1, 1)
-    answer = server.answer(message, is_tcp=False)
-    assert isinstance(answer, bytes)
-    assert str(DNSRecord.parse(answer).a.rdata) == "10.0.0.1"
-
-
 async def test_unknown_default_token_gives_servfail() -> None:
     def refuse() -> Store:
         raise PermissionDenied("ACL not found")

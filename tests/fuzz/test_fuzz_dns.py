@@ -44,7 +44,7 @@ def message_case(rng: random.Random) -> None:
     if answer is None:
         return
     assert answer[:2] == message[:2]
-    assert len(answer) <= (65535 if is_tcp else 4096 + 64)
+    assert len(answer) <= (65535 if is_tcp else 1232)
     assert answer[2] & 0x80
     try:
         asked = DNSRecord.parse(message)
