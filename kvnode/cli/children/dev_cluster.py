@@ -50,6 +50,8 @@ class DevClusterPlan:
     http_port: int
     """The port of node 0. Node *i* uses ``http_port + i``."""
     peer_port: int
+    dns_port: int = -1
+    """The DNS port of node 0, or -1 for no DNS."""
     tls: bool = False
     """Whether to use TLS and a peer secret, with a generated CA in ``tls_dir``."""
     agent_flags: tuple[str, ...] = ()
@@ -76,6 +78,7 @@ class DevClusterState:
     urls: Sequence[str]
     ca_file: str = ""
     """The CA certificate for clients, or empty without TLS."""
+    dns_port: int = -1
 
 
 def node_names_in(data_dir: Path) -> list[str]:
@@ -103,8 +106,7 @@ def agent_argv(plan: DevClusterPlan, ordinal: int) -> list[str]:
         f"--advertise={_LOOPBACK}",
         f"--http-port={plan.http_port + ordinal}",
         f"--peer-port={plan.peer_port + ordinal}",
-        # DNS is off: its port could collide with a second cluster's HTTP port. User flags override this.
-        "--dns-port=-1",
+        f"--dns-port={plan.dns_port + ordinal if plan.dns_port > 0 else -1}",
         f"--bootstrap-expect={plan.nodes}",
         *joins,
         *(_tls_flags(plan) if plan.tls else ()),
@@ -171,7 +173,13 @@ def lock_directory(plan: DevClusterPlan) -> Iterator[None]:
         if not _try_lock(file):
             raise AlreadyRunning(f"a cluster is already running on {plan.data_dir}")
         names = [f"kvnode-{i}" for i in range(plan.nodes)]
-        state = DevClusterState(pid=os.getpid(), names=names, urls=urls(plan), ca_file=plan.ca_file)
+        state = DevClusterState(
+            pid=os.getpid(),
+            names=names,
+            urls=urls(plan),
+            ca_file=plan.ca_file,
+            dns_port=plan.dns_port,
+        )
         fresh = _state_path(plan.data_dir).with_suffix(".new")
         fresh.write_text(json.dumps(asdict(state)) + "\n")
         fresh.replace(_state_path(plan.data_dir))

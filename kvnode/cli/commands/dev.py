@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -12,6 +13,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
 
@@ -54,6 +56,7 @@ app = typer.Typer(
 AGENT_FLAGS: ContextVar[tuple[str, ...]] = ContextVar("agent_flags")
 """The flags after ``--``, which every node gets. ``main`` sets them before typer parses the rest."""
 DEFAULT_DATA_DIR = Path("data")
+_DNS_PORT = 8600
 _LEADER_S = 60.0
 """Timeout for the first leader election, which usually takes two seconds."""
 _STOP_S = 45.0
@@ -104,6 +107,16 @@ def dev(
             help="Peer port of kvnode-0; the other nodes use the following ports.",
         ),
     ] = 8300,
+    dns_port: Annotated[
+        int | None,
+        typer.Option(
+            "--dns-port",
+            min=-1,
+            max=65535,
+            help="DNS port of kvnode-0; the other nodes use the following ports. -1 disables DNS. "
+            f"Default: {_DNS_PORT} if it is free.",
+        ),
+    ] = None,
     tls: Annotated[
         bool,
         typer.Option(
@@ -141,6 +154,8 @@ def dev(
         tls=tls,
         agent_flags=AGENT_FLAGS.get(()),
     )
+    if running_cluster(plan.data_dir) is None:
+        plan = replace(plan, dns_port=_choose_dns_port(plan, dns_port))
     if tls:
         try:
             make_certificates(plan)
@@ -285,19 +300,51 @@ def _check_ports(plan: DevClusterPlan) -> None:
         return  # the flags override the planned ports
     for first in (plan.http_port, plan.peer_port):
         for port in range(first, first + plan.nodes):
-            with socket.socket() as probe:
-                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                try:
-                    probe.bind(("127.0.0.1", port))
-                except (OSError, OverflowError) as error:
-                    why = getattr(error, "strerror", None) or error
-                    fail(f"port {port}: {why}; choose others with --http-port and --peer-port")
+            if why := _bind_error(port, socket.SOCK_STREAM):
+                fail(f"port {port}: {why}; choose others with --http-port and --peer-port")
+
+
+def _choose_dns_port(plan: DevClusterPlan, requested: int | None) -> int:
+    """Return the DNS port of the first node, or -1. Exit if a requested port is in use."""
+    if requested == 0:
+        fail("--dns-port must be a port number, or -1 to disable DNS", code=2)
+    # These flags choose another port, or disable DNS by default.
+    is_overridden = any(
+        re.match("--?(dns-port|tls-verify-clients)", flag) for flag in plan.agent_flags
+    )
+    if requested == -1 or (requested is None and is_overridden):
+        return -1
+    first = requested or _DNS_PORT
+    for port in range(first, first + plan.nodes):
+        if any(0 <= port - other < plan.nodes for other in (plan.http_port, plan.peer_port)):
+            why = "it is an HTTP or peer port of this cluster"
+        else:
+            why = _bind_error(port, socket.SOCK_STREAM) or _bind_error(port, socket.SOCK_DGRAM)
+        if why:
+            message = f"port {port}: {why}; choose another with --dns-port"
+            if requested:
+                fail(message)
+            print_message(f"DNS is off; {message}")
+            return -1
+    return first
+
+
+def _bind_error(port: int, kind: int) -> str:
+    """Return the reason why a loopback port cannot be bound, or an empty string if it is free."""
+    with socket.socket(type=kind) as probe:
+        if kind == socket.SOCK_STREAM:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            probe.bind(("127.0.0.1", port))
+        except (OSError, OverflowError) as error:
+            return str(getattr(error, "strerror", None) or error)
+    return ""
 
 
 async def _announce(plan: DevClusterPlan) -> None:
     """Print addresses and next steps once there is a leader."""
     leader = await _leader(urls(plan), plan.ca_file)
-    _print_addresses(urls(plan), plan.data_dir, leader, plan.ca_file)
+    _print_addresses(urls(plan), plan.data_dir, leader, plan.ca_file, plan.dns_port)
 
 
 def _detached(plan: DevClusterPlan) -> int:
@@ -314,7 +361,7 @@ def _detached(plan: DevClusterPlan) -> int:
             leader = asyncio.run(asyncio.wait_for(_leader(state.urls, state.ca_file), _LEADER_S))
         except TimeoutError:
             fail(f"no leader was elected; the logs are {plan.data_dir}/*.log")
-        _print_addresses(state.urls, plan.data_dir, leader, state.ca_file)
+        _print_addresses(state.urls, plan.data_dir, leader, state.ca_file, state.dns_port)
         return 0
     _check_ports(plan)
     plan.data_dir.mkdir(parents=True, exist_ok=True)
@@ -322,7 +369,7 @@ def _detached(plan: DevClusterPlan) -> int:
     command = [
         sys.executable, "-m", "kvnode", "dev", "--log-to-files",
         f"--nodes={plan.nodes}", f"--data-dir={plan.data_dir}",
-        f"--http-port={plan.http_port}", f"--peer-port={plan.peer_port}",
+        f"--http-port={plan.http_port}", f"--peer-port={plan.peer_port}", f"--dns-port={plan.dns_port}",
         *(["--tls"] if plan.tls else []),
     ]  # fmt: skip
     with log.open("ab") as sink:
@@ -343,7 +390,7 @@ def _detached(plan: DevClusterPlan) -> int:
             print_message(_last_line(plan.data_dir / f"kvnode-{ordinal}.log"))
         return 1
     supervisor.returncode = 0  # it outlives this process on purpose, so Popen must not warn
-    _print_addresses(urls(plan), plan.data_dir, leader, plan.ca_file)
+    _print_addresses(urls(plan), plan.data_dir, leader, plan.ca_file, plan.dns_port)
     print_message(
         f"logs: {plan.data_dir}/*.log; to stop: kvnode dev stop --data-dir {plan.data_dir}"
     )
@@ -424,7 +471,9 @@ async def _itself_if_leader(client: KvnodeClient) -> tuple[RaftPeer]:
     return (RaftPeer(name=name, node_id="", address="", leader=True, voter=True, last_index=0),)
 
 
-def _print_addresses(addresses: Sequence[str], data_dir: Path, leader: str, ca_file: str) -> None:
+def _print_addresses(
+    addresses: Sequence[str], data_dir: Path, leader: str, ca_file: str, dns_port: int
+) -> None:
     first, curl = addresses[0], f"curl --cacert {ca_file}" if ca_file else "curl"
     lines = [
         f"{len(addresses)} node{'s' * (len(addresses) > 1)}, {leader} leads, data in {data_dir}:"
@@ -437,6 +486,8 @@ def _print_addresses(addresses: Sequence[str], data_dir: Path, leader: str, ca_f
         f"  {curl} {addresses[-1]}/kv/greeting",
         f"  {curl} {first}/pods",
     ]
+    if dns_port > 0:
+        lines.append(f"  dig @127.0.0.1 -p {dns_port} consul.service.consul SRV")
     if ca_file:
         lines.append(f"  KVNODE_CACERT={ca_file} kvnode members --http-addr {first}")
     print_message("\n".join(lines))

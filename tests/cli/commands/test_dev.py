@@ -13,9 +13,11 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
+import typer
 
 from kvnode.cli.children.dev_cluster import (
     AlreadyRunning,
@@ -25,7 +27,9 @@ from kvnode.cli.children.dev_cluster import (
     node_names_in,
     running_cluster,
 )
+from kvnode.cli.commands import dev
 from kvnode.config import load
+from tests.dns.test_nodes import look_up
 from tests.ports import free_ports
 
 pytestmark = pytest.mark.timeout(240)
@@ -117,12 +121,28 @@ def test_file_system_without_locks_is_reported(
         pass
 
 
+def test_dns_is_served_if_its_default_port_is_free(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    port = free_ports(3)[0]
+    monkeypatch.setattr(dev, "_DNS_PORT", port)
+    assert dev._choose_dns_port(plan(tmp_path), None) == port
+    assert dev._choose_dns_port(replace(plan(tmp_path), http_port=port + 2), None) == -1
+    assert dev._choose_dns_port(replace(plan(tmp_path), agent_flags=("--dns-port=53",)), None) == -1
+    with socket.socket(type=socket.SOCK_DGRAM) as taken:
+        taken.bind(("127.0.0.1", port))
+        assert dev._choose_dns_port(plan(tmp_path), None) == -1
+        assert f"DNS is off; port {port}: Address already in use" in capsys.readouterr().err
+        with pytest.raises(typer.Exit):
+            dev._choose_dns_port(plan(tmp_path), port)
+
+
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[tuple[str, ...]]:
     """The flags of a ``dev`` cluster, which is stopped after the test."""
     where = (f"--data-dir={tmp_path / 'data'}",)
-    base = free_ports(6)[0]
-    yield (*where, f"--http-port={base}", f"--peer-port={base + 3}")
+    base = free_ports(9)[0]
+    yield (*where, f"--http-port={base}", f"--peer-port={base + 3}", f"--dns-port={base + 6}")
     kvnode("dev", "stop", *where)
 
 
@@ -140,6 +160,10 @@ def test_cluster_keeps_its_data_across_a_restart(cluster: tuple[str, ...], tmp_p
     again = kvnode("dev", "--detach", *cluster)
     assert again.returncode == 0
     assert "already running" in again.stderr
+    dig = f"dig @127.0.0.1 -p {int(http) + 6} consul.service.consul SRV"
+    assert dig in first.stderr
+    assert dig in again.stderr
+    assert look_up(int(http) + 8, "7f000001.addr.consul") == ["127.0.0.1"]
 
     def one_leads(done: Result) -> bool:
         return sorted(row["role"] for row in json.loads(done.stdout)) == [
