@@ -10,6 +10,7 @@ DATA ?= data
 NODES ?= 3
 HTTP_PORT ?= 8500
 PEER_PORT ?= 8300
+DNS_PORT ?=
 PYTEST_ARGS ?=
 BENCH_ARGS ?=
 
@@ -35,7 +36,8 @@ tools: install-dev ## download helm, kubectl, promtool, Consul and its clients i
 	@$(BIN)/python scripts/fetch_clients.py
 
 up: install ## start NODES=3 nodes in the background on DATA=data, wait for a leader
-	@$(BIN)/kvnode dev --detach --nodes $(NODES) --data-dir $(DATA) --http-port $(HTTP_PORT) --peer-port $(PEER_PORT)
+	@$(BIN)/kvnode dev --detach --nodes $(NODES) --data-dir $(DATA) --http-port $(HTTP_PORT) --peer-port $(PEER_PORT) \
+		$(if $(DNS_PORT),--dns-port $(DNS_PORT))
 	@echo '`make status`, `make logs`, `make down`' >&2
 
 down: ## stop the nodes and keep their data
@@ -102,6 +104,10 @@ soak: install-dev ## simulate random seeds on all cores for SOAK_MINUTES=60, or 
 test-kubernetes: install-dev system-packages tools ## test the chart on Kubernetes 1.20, built once from Debian's source (needs root)
 	@sh scripts/build_kubernetes.sh
 	KVNODE_TEST_KUBERNETES=1 $(BIN)/pytest -v -m "" tests/deployment/test_real_cluster.py $(PYTEST_ARGS)
+
+.PHONY: test-ecosystem
+test-ecosystem: install-dev ## test Vault, Nomad, Traefik, Prometheus and OpenTofu from conda-forge (needs micromamba)
+	@sh scripts/test_ecosystem.sh $(PYTEST_ARGS)
 
 ON_COMPILED = PYTHONPATH=$(CURDIR)/.cache/compiled PYTHONSAFEPATH=1 $(BIN)/python
 

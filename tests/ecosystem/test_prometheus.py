@@ -1,0 +1,36 @@
+"""Prometheus with targets from kvnode's catalog."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.ecosystem.testbed import Testbed, request
+from tests.ecosystem.web_server import WebServer
+from tests.ports import free_ports
+
+pytestmark = pytest.mark.chaos
+
+
+def test_prometheus_follows_services_through_a_failover(testbed: Testbed) -> None:
+    (port,) = free_ports(1)
+
+    def healthy_jobs() -> set[str]:
+        targets = request("GET", f"http://127.0.0.1:{port}/api/v1/targets")["data"]["activeTargets"]
+        return {target["labels"]["job"] for target in targets if target["health"] == "up"}
+
+    testbed.authorize("prometheus")
+    with WebServer("orders_total 1\n") as exporter:
+        testbed.register("shop", exporter.server_port, "metrics")
+        testbed.register("untagged", exporter.server_port)
+        config = testbed.recipe("prometheus.yaml") + "global: {scrape_interval: 1s}\n"
+        path = testbed.write("prometheus.yaml", config)
+        testbed.start(
+            "prometheus", f"--config.file={path}", f"--web.listen-address=127.0.0.1:{port}"
+        )
+        testbed.until(lambda: healthy_jobs() == {"shop"})
+
+        testbed.kill_leader()
+        testbed.register("billing", exporter.server_port, "metrics")
+        testbed.api("PUT", f"/v1/agent/service/deregister/shop-{exporter.server_port}")
+        testbed.until(lambda: healthy_jobs() == {"billing"})
+    assert testbed.denied() == set()
