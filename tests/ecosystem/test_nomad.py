@@ -14,9 +14,8 @@ from tests.ports import free_ports
 
 pytestmark = pytest.mark.chaos
 
-# The env_* fingerprinters are not listed, because they probe the metadata addresses of clouds.
 AGENT = """
-data_dir             = "%(directory)s/nomad"
+data_dir             = "%(directory)s"
 bind_addr            = "127.0.0.1"
 disable_update_check = true
 ports {
@@ -29,10 +28,16 @@ advertise {
   rpc  = "127.0.0.1"
   serf = "127.0.0.1"
 }
+"""
+SERVER = """
 server {
   enabled          = true
   bootstrap_expect = 1
 }
+"""
+# The env_* fingerprinters are not listed, because they probe the metadata addresses of clouds.
+# No server is configured, so the client must find it in the catalog.
+CLIENT = """
 client {
   enabled           = true
   network_interface = "lo"
@@ -86,9 +91,16 @@ job "greeter" {
 """
 
 
-def test_nomad_deploys_and_scales_a_job_through_a_failover(testbed: Testbed) -> None:
+def start_nomad(testbed: Testbed, name: str, role: str) -> int:
+    """Start a Nomad agent, and return its HTTP port."""
     http, rpc, serf = free_ports(3)
+    agent = AGENT % {"directory": testbed.directory / name, "http": http, "rpc": rpc, "serf": serf}
+    path = testbed.write(f"{name}.hcl", testbed.recipe("nomad.hcl") + agent + role)
+    testbed.start("nomad", "agent", f"-config={path}")
+    return http
 
+
+def test_nomad_deploys_and_scales_a_job_through_a_failover(testbed: Testbed) -> None:
     def nomad(method: str, path: str, body: Any = None) -> Any:
         return request(method, f"http://127.0.0.1:{http}/v1/{path}", body)
 
@@ -97,27 +109,27 @@ def test_nomad_deploys_and_scales_a_job_through_a_failover(testbed: Testbed) -> 
         return (deployment.get("JobVersion"), deployment.get("Status")) == (version, "successful")
 
     def greetings() -> list[str]:
-        files = testbed.directory.glob("nomad/alloc/*/server/local/greeting")
+        files = testbed.directory.glob("client/alloc/*/server/local/greeting")
         return [file.read_text() for file in files]
 
     def logins() -> list[Any]:
         return testbed.api("GET", "/v1/acl/tokens?authmethod=nomad-workloads")
 
     testbed.authorize("nomad")
+    http = start_nomad(testbed, "server", SERVER)
     testbed.api("PUT", "/v1/kv/apps/greeting", "hello")
     login = testbed.recipe("nomad-login.json").replace(":4646", f":{http}")
     testbed.write("nomad-login.json", login)
     access = {"KVNODE_HTTP_ADDR": testbed.node.url, "CONSUL_HTTP_TOKEN": testbed.management}
     applied = run_example("kvnode acl apply nomad-login.json", access, testbed.directory)
     assert applied.code == 0, applied.stderr
-    agent = AGENT % {"directory": testbed.directory, "http": http, "rpc": rpc, "serf": serf}
-    path = testbed.write("nomad.hcl", testbed.recipe("nomad.hcl") + agent)
-    testbed.start("nomad", "agent", f"-config={path}")
+    testbed.until(lambda: testbed.srv_ports("http.nomad.service.consul") == {http})
+    testbed.until(lambda: nomad("GET", "operator/keyring/keys"))  # needed to register a client
+    start_nomad(testbed, "client", CLIENT)
     (client,) = testbed.until(lambda: [n for n in nomad("GET", "nodes") if n["Status"] == "ready"])
     assert list(client["Drivers"]) == ["raw_exec"]
     attributes = nomad("GET", f"node/{client['ID']}")["Attributes"]
     assert attributes["consul.dns.port"] == str(testbed.dns_port)
-    testbed.until(lambda: testbed.srv_ports("http.nomad.service.consul") == {http})
 
     job = JOB % {"python": sys.executable, "script": Path(__file__).with_name("grpc_server.py")}
     nomad("POST", "jobs", {"Job": nomad("POST", "jobs/parse", {"JobHCL": job})})
@@ -133,8 +145,8 @@ def test_nomad_deploys_and_scales_a_job_through_a_failover(testbed: Testbed) -> 
     testbed.until(lambda: is_deployed(1))
     testbed.until(lambda: greetings() == ["goodbye", "goodbye"])
     assert len(testbed.srv_ports("greeter.service.consul")) == 2
+    assert testbed.denied() == set()
 
     nomad("DELETE", "job/greeter")
     testbed.until(lambda: testbed.api("GET", "/v1/catalog/service/greeter") == [])
     testbed.until(lambda: logins() == [])
-    assert testbed.denied() == set()
