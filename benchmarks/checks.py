@@ -1,7 +1,8 @@
 """Measure how punctually one node runs many HTTP checks: `python benchmarks/checks.py`.
 
 Every tenth check hangs until its timeout. The target records when each probe arrives, so the result does
-not depend on the node's own lateness metric, which is printed too.
+not depend on the node's own lateness metric, which is printed too. The node needs about half a core, so
+run this on an idle machine.
 """
 
 from __future__ import annotations
