@@ -199,6 +199,9 @@ YAML_ALIAS_TEXT: Final = Limit("files", "the text that YAML aliases repeat", 64 
 YAML_ALIAS_VALUES: Final = Limit(
     "files", "the number of values that YAML aliases repeat", 1_000_000
 )
+EXPANDED_VARIABLES: Final = Limit(
+    "files", "the text that variables in a .env file expand to", 64 * MIB, "characters"
+)
 LINKED_DATA: Final = Limit("files", "the data that links in a folder repeat", 64 * MIB, "bytes")
 TOML_KEY_PARTS: Final = Limit("files", "the number of parts of a dotted TOML key", 128)
 CONFIG_KEY: Final = Limit("files", "the length of a key in a configuration file", KIB, "characters")

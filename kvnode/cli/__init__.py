@@ -11,8 +11,8 @@ one JSON document per command. The exit code is 0 for success, 1 for not found, 
 - ``children/`` starts and supervises child processes, for ``dev``, ``lock``, ``exec`` and others.
 - ``arguments.py`` separates options from arguments, in typer's style and in Consul's. ``durations.py``
   and ``inputs.py`` parse input; ``formatting.py``, ``output.py`` and ``streams.py`` write output.
-- ``bulk.py`` writes many keys, ``key_watcher.py`` waits for changes, and ``object_store.py`` talks to
-  S3.
+- ``bulk.py`` and ``deletion.py`` write and delete many keys, ``prefixes.py`` selects the keys of a prefix,
+  ``key_watcher.py`` waits for changes, ``templates.py`` renders, and ``object_store.py`` talks to S3.
 - ``documentation.py`` generates the reference page.
 
 ``kvnode agent`` does not use typer: ``kvnode.config`` parses its flags.

@@ -58,11 +58,21 @@ def no_such_key(key: str) -> str:
     )
 
 
-def deleted(key: str, *, recurse: bool) -> str:
+def deleted(key: str) -> str:
     """Return the message for a deletion, with a hint about ``--recurse`` if the key ends in a slash."""
-    return f"deleted {key}" + (
-        "; keys under it are deleted only with --recurse" if key[-1:] == "/" and not recurse else ""
-    )
+    hint = "; keys under it are deleted only with --recurse" if key.endswith("/") else ""
+    return f"deleted {key}{hint}"
+
+
+def deleted_prefix(prefix: str, count: int | None) -> str:
+    """Return the message for a recursive deletion. ``count`` is None if it is unknown."""
+    amount = "all keys" if count is None else counted_keys(count)
+    return f"deleted {amount}" + (f" with the prefix {prefix}" if prefix else "")
+
+
+def counted_keys(count: int) -> str:
+    """Return ``1 key``, ``2 keys`` and so on."""
+    return f"{count} key{'' if count == 1 else 's'}"
 
 
 def format_members(found: Sequence[Member], leader: str, *, in_json: bool) -> bytes:

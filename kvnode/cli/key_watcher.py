@@ -1,20 +1,24 @@
-"""Reads keys and waits for changes to them with blocking queries."""
+"""Reads keys and service instances, and waits for changes to them with blocking queries."""
 
 from __future__ import annotations
 
 import asyncio
 import signal
 import sys
-from collections.abc import Sequence
-from typing import Final, NamedTuple
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, Final, NamedTuple, TypeVar
 
 from kvnode.cli.output import print_message
-from kvnode.client import KvnodeClient, KVPair
+from kvnode.cli.prefixes import relative_items, resolve_prefix
+from kvnode.client import KvnodeClient
 from kvnode.client.origin import number_in
 from kvnode.client.results import parse_pairs
 from kvnode.client.routes import kv_path
 from kvnode.errors import KvnodeError, NotNow, PermissionDenied
+from kvnode.formats import Item
 from kvnode.net.backoff import Backoff
+
+T = TypeVar("T")
 
 WAIT_S: Final = 60.0
 SETTLE_S: Final = 0.5
@@ -28,24 +32,53 @@ def exit_on_sigterm() -> None:
     signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit(0))
 
 
+class _State(NamedTuple):
+    results: Sequence[Any]
+    content: object
+    """The part of the results whose change is reported."""
+    at: int
+    """The index of the response."""
+
+
 class WatchTarget(NamedTuple):
-    """A key, or a key prefix."""
+    """A key, or a literal key prefix. Its results are pairs."""
 
     name: str
     is_prefix: bool
 
+    async def fetch(self, kv: KvnodeClient, index: int | None, wait_s: float) -> _State:
+        """Read the pairs; with ``index``, as a blocking query."""
+        query = [("recurse", "")] if self.is_prefix else []
+        if index is not None:
+            query += [("index", str(index)), ("wait", f"{round(wait_s * 1000)}ms")]
+        reply = await kv.requester.request(
+            "GET", kv_path(self.name), query, safe=True, wait_s=wait_s, allow_missing=True
+        )
+        pairs = parse_pairs(reply.items)
+        values = {pair.key: pair.value for pair in pairs}
+        return _State(pairs, values, number_in(reply.headers, "X-Consul-Index"))
 
-class _State(NamedTuple):
-    pairs: Sequence[KVPair]
-    at: int
-    """The index of the response."""
 
-    def values(self) -> dict[str, bytes]:
-        return {pair.key: pair.value for pair in self.pairs}
+class ServiceTarget(NamedTuple):
+    """A service, optionally limited to a tag and to healthy instances. Its results are instances."""
+
+    name: str
+    tag: str
+    passing: bool
+
+    async def fetch(self, kv: KvnodeClient, index: int | None, wait_s: float) -> _State:
+        """Read the instances; with ``index``, as a blocking query."""
+        found = await kv.read_instances(
+            self.name, tags=self.tag or (), passing=self.passing, index=index, wait_s=wait_s
+        )
+        return _State(found.value, found.value, found.index)
+
+
+Target = WatchTarget | ServiceTarget
 
 
 class KeyWatcher:
-    """Watches keys and caches their last state, which stays available while the cluster is unreachable.
+    """Watches targets and caches their last state, which stays available while the cluster is unreachable.
 
     Args:
         kv: The client.
@@ -55,7 +88,10 @@ class KeyWatcher:
     def __init__(self, kv: KvnodeClient, *, lasting: bool) -> None:
         self._kv = kv
         self._lasting = lasting
-        self._known: dict[WatchTarget, _State] = {}
+        self._known: dict[Target, _State] = {}
+        self._prefixes: dict[str, WatchTarget] = {}
+        """The target for each prefix as the user gave it. It is resolved only once."""
+        self._hangup = asyncio.Event()
         self._backoff = Backoff(0.2, 5.0)
         self._is_available = True
         self._is_watching = False
@@ -63,35 +99,69 @@ class KeyWatcher:
 
     @property
     def has_read(self) -> bool:
-        """Whether any key or prefix has been read, and is therefore watched."""
+        """Whether any target has been read, and is therefore watched."""
         return bool(self._known)
 
-    def known(self, place: WatchTarget) -> Sequence[KVPair] | None:
-        """Return the cached pairs, or None if the target has not been read yet."""
-        state = self._known.get(place)
-        return None if state is None else state.pairs
+    def wake_on_sighup(self) -> None:
+        """Make SIGHUP count as a change, instead of terminating the process."""
+        asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, self._hangup.set)
 
-    async def pairs(self, place: WatchTarget) -> Sequence[KVPair]:
-        """Return the cached pairs, reading them first if necessary.
+    def known(self, target: Target) -> Sequence[Any] | None:
+        """Return the cached results, or None if the target has not been read yet."""
+        state = self._known.get(target)
+        return None if state is None else state.results
+
+    async def read(self, target: Target) -> Sequence[Any]:
+        """Return the cached results, reading them first if necessary.
 
         Raises:
             KvnodeError: The first read failed.
         """
-        while place not in self._known:
+        if target not in self._known:
+            self._known[target] = await self._retrying(lambda: self._fetch(target))
+        return self._known[target].results
+
+    def known_items(self, prefix: str) -> list[Item] | None:
+        """Return the cached result of ``items``, or None if the prefix has not been read yet."""
+        target = self._prefixes.get(prefix)
+        return None if target is None else relative_items(target.name, self._known[target].results)
+
+    async def items(self, prefix: str) -> list[Item]:
+        """Like ``read``, but select and name the keys of a prefix by the rule in ``prefixes.py``."""
+        target = self._prefixes.get(prefix) or WatchTarget(
+            await self._retrying(lambda: resolve_prefix(self._kv, prefix)), is_prefix=True
+        )
+        pairs = await self.read(target)
+        self._prefixes[prefix] = target
+        return relative_items(target.name, pairs)
+
+    async def _retrying(self, request: Callable[[], Awaitable[T]]) -> T:
+        while True:
             try:
-                self._known[place] = await self._read(place)
+                return await request()
             except (NotNow, PermissionDenied) as error:
                 if not (self._lasting if isinstance(error, NotNow) else self._is_watching):
                     raise
                 await self._pause(error)
-        return self._known[place].pairs
 
     async def changed(self) -> None:
-        """Wait until a watched value changes, or a key is added or deleted.
+        """Wait until a watched value or instance changes, or one is added or deleted.
 
         A burst of changes is coalesced. Errors are retried indefinitely.
         """
         self._is_watching = True
+        tasks = [asyncio.create_task(self._settled()), asyncio.create_task(self._hangup.wait())]
+        try:
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            for task in done:
+                task.result()
+        finally:
+            self._hangup.clear()
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def _settled(self) -> None:
         loop = asyncio.get_running_loop()
         while not await self._is_different(WAIT_S):
             pass
@@ -105,7 +175,7 @@ class KeyWatcher:
             await asyncio.sleep(wait_s)
             return False
         tasks = {
-            asyncio.create_task(self._read(target, state.at, wait_s)): target
+            asyncio.create_task(self._fetch(target, state.at, wait_s)): target
             for target, state in self._known.items()
         }
         is_different = False
@@ -113,7 +183,7 @@ class KeyWatcher:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             for task in done:
                 state, target = task.result(), tasks[task]
-                is_different |= state.values() != self._known[target].values()
+                is_different |= state.content != self._known[target].content
                 self._known[target] = state
         except KvnodeError as error:
             await self._pause(error)
@@ -123,22 +193,13 @@ class KeyWatcher:
             await asyncio.gather(*tasks, return_exceptions=True)
         return is_different
 
-    async def _read(
-        self, place: WatchTarget, index: int | None = None, wait_s: float = 0
-    ) -> _State:
-        query = [("recurse", "")] if place.is_prefix else []
-        if index is not None:
-            query += [("index", str(index)), ("wait", f"{round(wait_s * 1000)}ms")]
-        reply = await self._kv.requester.request(
-            "GET", kv_path(place.name), query, safe=True, wait_s=wait_s,
-            allow_missing=True,
-        )  # fmt: skip
+    async def _fetch(self, target: Target, index: int | None = None, wait_s: float = 0) -> _State:
+        state = await target.fetch(self._kv, index, wait_s)
         if not self._is_available:
             print_message("the cluster is available again")
         self._is_available = True
         self._backoff.reset()
-        # With index 0 the server would not wait.
-        return _State(parse_pairs(reply.items), max(1, number_in(reply.headers, "X-Consul-Index")))
+        return state._replace(at=max(1, state.at))  # with index 0 the server would not wait
 
     async def _pause(self, error: KvnodeError) -> None:
         if self._is_available:

@@ -106,3 +106,8 @@ def _silence(number: int) -> None:
     if nowhere != number:
         os.dup2(nowhere, number)
         os.close(nowhere)
+
+
+def is_interactive() -> bool:
+    """Whether all standard streams are a terminal, so that a person can respond to a prompt."""
+    return all(each is not None and each.isatty() for each in (sys.stdin, sys.stdout, sys.stderr))

@@ -21,7 +21,10 @@ def is_entry(document: Any) -> bool:
     if not isinstance(document, dict):
         return False
     names = {name.lower() for name in document}
-    return "key" in names and len(names) > 1 and names <= _FIELDS
+    # Ordinary configuration also has fields such as key, value, namespace and ttl.
+    has_metadata = any(name.endswith(("flags", "index", "_base64")) for name in names)
+    has_value = not names.isdisjoint({"value", "value_base64"})
+    return "key" in names and has_value and has_metadata and names <= _FIELDS
 
 
 def parse(document: bytes) -> list[Item]:

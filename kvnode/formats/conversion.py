@@ -5,12 +5,24 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping, Sequence
 from enum import StrEnum
+from functools import reduce
 from pathlib import PurePath
-from typing import Final
+from typing import Any, Final
 
-from kvnode.formats import consul, lines, manifests, trees
+from kvnode.formats import (
+    consul,
+    env,
+    ini,
+    json_format,
+    manifests,
+    properties,
+    toml_format,
+    trees,
+    yaml_format,
+)
 from kvnode.formats.items import Item, text_item
-from kvnode.gocompat.go_json import load_file
+from kvnode.formats.names import is_addressable
+from kvnode.formats.options import AmbiguousInput, ReadOptions, Variables
 from kvnode.text.decoding import decode_text
 
 _SHOWN_MAX: Final = 10
@@ -26,12 +38,15 @@ class FileFormat(StrEnum):
     ini = "ini"
     properties = "properties"
     env = "env"
+    dotenv = "dotenv"
+    shell = "shell"
     configmap = "configmap"
     secret = "secret"
 
 
 _SUFFIXES: Final = {
     ".json": FileFormat.json,
+    ".jsonc": FileFormat.json,
     ".yaml": FileFormat.yaml,
     ".yml": FileFormat.yaml,
     ".toml": FileFormat.toml,
@@ -39,41 +54,55 @@ _SUFFIXES: Final = {
     ".properties": FileFormat.properties,
     ".env": FileFormat.env,
 }
-_HEADER: Final = re.compile(r"\[[^\[\]{},]+\][ \t]*(\n|$)")
+_HEADER: Final = re.compile(r"\[\[?[^\[\]{},]+\]\]?[ \t]*([;#].*)?(\n|$)")
 """A section header in INI or TOML."""
 _COLON: Final = re.compile(r"^[^\n=#;!\[]*:([ \t]|$)", re.MULTILINE)
 """A ``name: value`` line, which indicates YAML."""
+_NO_OPTIONS: Final = ReadOptions()
 
 
 # -- reading ------------------------------------------------------------------------------------------
 
 
-def read(content: bytes, name: str = "", form: FileFormat | None = None) -> list[Item]:
+def read(
+    content: bytes,
+    name: str = "",
+    form: FileFormat | None = None,
+    options: ReadOptions = _NO_OPTIONS,
+) -> list[Item]:
     """Parse a file into keys. UTF-8, UTF-16 and all line endings are accepted.
 
     Args:
         content: The bytes of the file.
         name: Its name or path, if it has one.
         form: Its format. If None, it is detected from the name, or else from the content.
+        options: The choices for an ambiguous file.
 
     Raises:
         ValueError: The file is invalid or ambiguous.
     """
     if form is FileFormat.consul:
         return consul.parse(content)
-    text = decode_text(content).replace("\r\n", "\n").replace("\r", "\n")
-    if not text.strip():
-        raise ValueError("the input is empty")
+    is_tree = form in TREE_FORMATS
     form = form or _format_of(PurePath(name).name.lower())
-    match form:
-        case None:
-            return _read_unnamed(content, text)
-        case FileFormat.json:
-            return _read_json(content, text)
-        case FileFormat.yaml | FileFormat.configmap | FileFormat.secret:
-            return _read_yaml(text)
-        case _:
-            return _LINES[form](text)
+    text = properties.decode(content) if form is FileFormat.properties else decode_text(content)
+    text = text.replace("\r\n", "\n").replace("\r", "\n")
+    if form in (None, FileFormat.json) and not text.strip():
+        raise ValueError("the input is empty")  # more likely a failed export than a configuration
+    try:
+        match form:
+            case None:
+                return _read_unnamed(text, options)
+            case FileFormat.json:
+                return _read_json(text, options, is_tree=is_tree)
+            case FileFormat.yaml | FileFormat.configmap | FileFormat.secret:
+                return _read_documents(yaml_format.load(text), options, is_tree=is_tree)
+            case FileFormat.dotenv | FileFormat.shell:
+                return env.load(text, options)
+            case _:
+                return _LINE_READERS[form](text, options)
+    except RecursionError:
+        raise ValueError("the document is nested too deeply") from None
 
 
 def _format_of(name: str) -> FileFormat | None:
@@ -82,58 +111,62 @@ def _format_of(name: str) -> FileFormat | None:
     return _SUFFIXES.get(PurePath(name).suffix)
 
 
-def _read_json(content: bytes, text: str) -> list[Item]:
-    document = load_file(content)
-    if isinstance(document, list) or consul.is_entry(document):
-        return consul.parse(content)
-    tree = trees.load_json(content, text)
-    return manifests.parse([tree]) if manifests.is_manifest(tree) else trees.flatten(tree)
+def _read_json(text: str, options: ReadOptions, *, is_tree: bool = False) -> list[Item]:
+    text = json_format.to_standard(text)
+    if text.lstrip().startswith("["):
+        return consul.parse(text.encode())
+    document = json_format.load(text)
+    if consul.is_entry(document):
+        return consul.parse(text.encode())
+    return _read_documents([document], options, is_tree=is_tree)
 
 
-def _read_yaml(text: str) -> list[Item]:
-    documents = trees.load_yaml(text)
-    if any(map(manifests.is_manifest, documents)):
+def _read_documents(
+    documents: Sequence[Any], options: ReadOptions, *, is_tree: bool = False
+) -> list[Item]:
+    """Return the entries of Kubernetes objects, or else the keys of the chosen documents.
+
+    With ``is_tree``, an object that is neither a ConfigMap nor a Secret is an ordinary document.
+    """
+    is_object = manifests.has_entries if is_tree else manifests.is_manifest
+    if options.documents or not any(map(is_object, documents)):
+        documents = options.select(documents)
+    if any(map(is_object, documents)):
         return manifests.parse(documents)
-    if len(documents) != 1:
-        raise ValueError(f"expected one YAML document, found {len(documents)}")
-    return trees.flatten(documents[0])
+    if not all(isinstance(document, dict) for document in documents):
+        raise ValueError("expected a mapping at the top level")
+    return trees.flatten(reduce(trees.merge, documents, {}))
 
 
-_LINES: Final[Mapping[FileFormat, Callable[[str], list[Item]]]] = {
-    FileFormat.toml: lambda text: trees.flatten(trees.load_toml(text)),
-    FileFormat.ini: lines.load_ini,
-    FileFormat.properties: lines.load_properties,
-    FileFormat.env: lines.load_env,
+_LINE_READERS: Final[Mapping[FileFormat, Callable[[str, ReadOptions], list[Item]]]] = {
+    FileFormat.toml: lambda text, _: trees.flatten(toml_format.load(text)),
+    FileFormat.ini: ini.load,
+    FileFormat.properties: properties.load,
+    FileFormat.env: env.load,
 }
 
 
-def _read_unnamed(content: bytes, text: str) -> list[Item]:
+def _read_unnamed(text: str, options: ReadOptions) -> list[Item]:
     """Detect the format from the content alone. All formats that parse it must yield the same keys."""
     start = text.lstrip()
-    if start[0] in "{[":
-        try:
-            load_file(content)
-        except ValueError:
-            if not _HEADER.match(start):
-                raise
-        else:
-            return _read_json(content, text)
+    if start.startswith(("{", "[", "//", "/*")) and not _HEADER.match(start):
+        return _read_json(text, options)
+    if ini.is_marked(text) or options.ini_dialect:
+        return ini.load(text, options)
+    if options.variables:
+        return env.load(text, options)
     if _COLON.search(text):
-        return _read_yaml(text)
+        return _read_documents(yaml_format.load(text), options)
     found: dict[FileFormat, list[Item]] = {}
-    for form, load in _LINES.items():
+    for form, load in {**_LINE_READERS, FileFormat.properties: _read_like_properties}.items():
         try:
-            found[form] = load(text)
+            found[form] = load(text, options)
+        except AmbiguousInput as error:
+            raise ValueError(f"if the format is {form}: {error}; otherwise use --format") from None
         except ValueError:
             continue
     if not found:
         raise ValueError("unrecognized format; specify one with --format to see the parse error")
-    if FileFormat.properties in found:
-        # In Java, quotes are part of the value. Without a .properties name, treat them as quoting.
-        found[FileFormat.properties] = [
-            text_item(item.key, lines.unquoted(item.value.decode()))
-            for item in found[FileFormat.properties]
-        ]
     first, *others = found.values()
     if any(_values(other) != _values(first) for other in others):
         raise ValueError(
@@ -143,60 +176,82 @@ def _read_unnamed(content: bytes, text: str) -> list[Item]:
     return first
 
 
+def _read_like_properties(text: str, options: ReadOptions) -> list[Item]:
+    """In Java, quotes are part of the value. Without a .properties name, treat them as quoting."""
+    items = properties.load(text, options, require_separator=True)
+    return [text_item(item.key, ini.unquoted(item.value.decode())) for item in items]
+
+
 def _values(items: Sequence[Item]) -> dict[str, bytes]:
     return {item.key: item.value for item in items}
 
 
 # -- writing ------------------------------------------------------------------------------------------
 
+_TREE_WRITERS: Final[Mapping[FileFormat, Callable[[trees.Tree], str]]] = {
+    FileFormat.json: json_format.dump,
+    FileFormat.yaml: yaml_format.dump,
+    FileFormat.toml: toml_format.dump,
+}
+TREE_FORMATS: Final = frozenset(_TREE_WRITERS)
+"""The formats that have lists, numbers and booleans."""
+_LINE_WRITERS: Final[Mapping[FileFormat, Callable[[Sequence[Item]], str]]] = {
+    FileFormat.ini: ini.dump,
+    FileFormat.properties: properties.dump,
+    FileFormat.env: env.dump_portable,
+    FileFormat.dotenv: env.dump_dotenv,
+    FileFormat.shell: env.dump_shell,
+}
 
-def write(items: Sequence[Item], form: FileFormat, name: str = "") -> bytes:
+
+def write(items: Sequence[Item], form: FileFormat, name: str = "", *, typed: bool = False) -> bytes:
     """Serialize items so that ``read`` returns the same keys and values.
 
     Args:
-        items: The keys. Only Consul's format accepts an empty list.
+        items: The keys.
         form: The format. Only Consul's format includes flags.
         name: The name of a ConfigMap or Secret.
+        typed: Write numbers and booleans without quotes, in one of ``TREE_FORMATS``.
 
     Raises:
         ValueError: The format cannot represent some of the keys. The message names them.
     """
     if form is FileFormat.consul:
         return consul.dump(items)
-    written = _round_trip(items, form, name)
+    items = trees.without_filled_placeholders(items)
+    written = _round_trip(items, form, name, typed=typed)
     if written is not None:
         return written
-    lost = [item.key for item in items if _round_trip([item], form, name) is None]
-    shown = ", ".join(lost[:_SHOWN_MAX]) or "these keys together"
+    lost = [item for item in items if _round_trip([item], form, name) is None]
+    shown = ", ".join(item.key for item in lost[:_SHOWN_MAX]) or "these keys together"
     more = f" and {len(lost) - _SHOWN_MAX} more" if len(lost) > _SHOWN_MAX else ""
-    raise ValueError(
-        f"{form} cannot represent {shown}{more}; the consul format supports every key and value"
-    )
+    advice = "the consul format supports every key and value"
+    if form is FileFormat.env and lost:
+        able = [f for f in (FileFormat.dotenv, FileFormat.shell) if _round_trip(items, f, name)]
+        if able:
+            choices = " or ".join(f"--format {each}" for each in able)
+            advice = f"shells and dotenv libraries need different quoting, so use {choices}"
+    raise ValueError(f"{form} cannot represent {shown}{more}; {advice}")
 
 
-def _round_trip(items: Sequence[Item], form: FileFormat, name: str) -> bytes | None:
+def _round_trip(
+    items: Sequence[Item], form: FileFormat, name: str, *, typed: bool = False
+) -> bytes | None:
     """Serialize items, or return None if parsing the result does not give them back."""
     try:
-        content = _dump(items, form, name).encode()
-        return content if _values(read(content, form=form)) == _values(items) else None
-    except ValueError:
+        content = _dump(items, form, name, typed=typed).encode()
+        parsed = _values(read(content, form=form, options=ReadOptions(variables=Variables.keep)))
+    except (ValueError, TypeError, RecursionError):
         return None
+    # A key that is not addressable comes back under its escaped name.
+    expected = _values([item for item in items if is_addressable(item.key)])
+    return content if len(parsed) == len(items) and expected.items() <= parsed.items() else None
 
 
-def _dump(items: Sequence[Item], form: FileFormat, name: str) -> str:
-    match form:
-        case FileFormat.json:
-            return trees.dump_json(items)
-        case FileFormat.yaml:
-            return trees.dump_yaml(trees.nest(items))
-        case FileFormat.toml:
-            return trees.dump_toml(items)
-        case FileFormat.ini:
-            return lines.dump_ini(items)
-        case FileFormat.properties:
-            return lines.dump_properties(items)
-        case FileFormat.env:
-            return lines.dump_env(items)
-        case _:
-            kind = "Secret" if form is FileFormat.secret else "ConfigMap"
-            return trees.dump_yaml(manifests.build(items, kind, name))
+def _dump(items: Sequence[Item], form: FileFormat, name: str, *, typed: bool) -> str:
+    if form in _TREE_WRITERS:
+        return _TREE_WRITERS[form](trees.nest(items, typed=typed))
+    if form in _LINE_WRITERS:
+        return _LINE_WRITERS[form](items)
+    kind = "Secret" if form is FileFormat.secret else "ConfigMap"
+    return yaml_format.dump(manifests.build(items, kind, name))

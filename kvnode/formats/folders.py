@@ -74,12 +74,12 @@ def is_internal_name(name: str) -> bool:
 
 
 def file_names(items: Sequence[Item]) -> dict[str, bytes]:
-    """Map relative paths to file contents. Folder markers (empty keys that end in a slash) are omitted.
+    """Map relative paths to file contents.
 
     Raises:
         ValueError: A key is not a valid relative file path.
     """
-    files = {i.key: i.value for i in items if i.value or not (i.key.endswith("/") or not i.key)}
+    files = {item.key: item.value for item in items}
     for key in files:
         why = _path_problem(key)
         if why:

@@ -14,7 +14,7 @@ class Item(NamedTuple):
     key: str
     value: bytes
     flags: int = 0
-    """Only Consul's JSON format includes flags."""
+    """From Consul's JSON format, or the ``trees.Shape`` of a key that needs one."""
 
 
 def within_limit(items: Iterable[Item]) -> Iterator[Item]:

@@ -19,6 +19,11 @@ def is_manifest(document: Any) -> bool:
     return isinstance(document, dict) and {"apiVersion", "kind"} <= document.keys()
 
 
+def has_entries(document: Any) -> bool:
+    """Whether a document is a ConfigMap, a Secret or a list that may contain them."""
+    return is_manifest(document) and str(document["kind"]).removesuffix("List") in ("", *KINDS)
+
+
 def parse(documents: Sequence[Any]) -> list[Item]:
     """Return the entries of ConfigMaps and Secrets.
 
@@ -48,7 +53,7 @@ def _all_entries(objects: Sequence[Mapping[str, Any]]) -> Iterator[Item]:
 
 def _objects(document: Any) -> Iterator[Mapping[str, Any]]:
     if not is_manifest(document):
-        raise ValueError("the file mixes Kubernetes objects with other documents")
+        raise ValueError("the file mixes Kubernetes objects with other documents; see --document")
     kind = document["kind"]
     if kind in KINDS:
         yield document
@@ -61,7 +66,10 @@ def _objects(document: Any) -> Iterator[Mapping[str, Any]]:
             outer = {"apiVersion": "v1", "kind": str(kind).removesuffix("List")}
             yield from _objects(outer | _mapping("one of items", inner))
     else:
-        raise ValueError(f"{kind} {_name(document)} is neither a ConfigMap nor a Secret; remove it")
+        raise ValueError(
+            f"{kind} {_name(document)} is neither a ConfigMap nor a Secret; choose other documents "
+            "with --document, or import its fields with --format yaml"
+        )
 
 
 def _name(document: Mapping[str, Any]) -> str:
@@ -75,10 +83,15 @@ def _mapping(where: str, value: Any) -> dict[str, Any]:
     return mapping
 
 
+def _strings(where: str, value: Any) -> dict[str, Any]:
+    """Return a mapping of entries. As in the API server, one without a value is empty."""
+    return {name: "" if text is None else text for name, text in _mapping(where, value).items()}
+
+
 def _entries(each: Mapping[str, Any], prefix: str) -> Iterator[Item]:
     is_secret = each["kind"] == "Secret"
     plain, coded = ("stringData", "data") if is_secret else ("data", "binaryData")
-    texts, encoded = _mapping(plain, each.get(plain)), _mapping(coded, each.get(coded))
+    texts, encoded = _strings(plain, each.get(plain)), _strings(coded, each.get(coded))
     for name, value in encoded.items():
         if is_secret and name in texts:
             continue  # stringData takes precedence, as in the API server

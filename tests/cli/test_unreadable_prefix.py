@@ -117,7 +117,7 @@ async def test_running_watcher_waits_for_a_prefix_that_it_needs_later(
     )
     async with KvnodeClient(address, token=secret) as client:
         follower = KeyWatcher(client, lasting=True)
-        await follower.pairs(WatchTarget("app/", is_prefix=True))
+        await follower.read(WatchTarget("app/", is_prefix=True))
         put(address, "kv/app/more", 1)
         await follower.changed()
-        assert len(await follower.pairs(WatchTarget("more/", is_prefix=True))) == 1
+        assert len(await follower.read(WatchTarget("more/", is_prefix=True))) == 1

@@ -96,15 +96,17 @@ ODD = {
     "spaces": b"  x \t", "quotes": b"\"it's\" $HOME ${X} `id` \\n \\", "lines": b"a\n\n  b\n",
     "windows": b"a\r\nb", "unicode": "ü🎉\u2028\x85\x7f\x01".encode(), "bytes": b"\xff\0",
     "comment": b"a # b", "hash": b"#a", "a.b-c": b"4", "injected": b"x\n[other]\ny = 1\nZ=2",
-    "a/b/c": b"1", "a/b/d": b"2", "a/b": b"3", "folder/": b"", "x//y": b"5", "with space": b"6", "=": b"7",
+    "a/b/c": b"1", "a/b/d": b"2", "a/b": b"3", "with space": b"6", "=": b"7",
     "[s]/k:": b"8", "#n": b"9",
 }  # fmt: skip
-SLASHES = {"a/b/c", "a/b/d", "a/b", "folder/", "x//y", "[s]/k:"}
+SLASHES = {"a/b/c", "a/b/d", "a/b", "[s]/k:"}
 UNSUPPORTED = {
     FileFormat.consul: set(), FileFormat.yaml: set(),
     FileFormat.json: {"bytes"}, FileFormat.toml: {"bytes"}, FileFormat.properties: {"bytes"},
-    FileFormat.ini: {"bytes", "lines", "windows", "folder/", "=", "[s]/k:", "#n"},
-    FileFormat.env: {"bytes", "windows", "with space", "=", "#n"} | SLASHES,
+    FileFormat.ini: {"bytes", "spaces", "lines", "windows", "=", "[s]/k:", "#n"},
+    FileFormat.env: {"bytes", "quotes", "windows", "with space", "=", "#n"} | SLASHES,
+    FileFormat.dotenv: {"bytes", "quotes", "with space", "=", "#n"} | SLASHES,
+    FileFormat.shell: {"bytes", "windows", "a.b-c", "with space", "=", "#n"} | SLASHES,
     FileFormat.configmap: {"with space", "=", "#n"} | SLASHES,
     FileFormat.secret: {"with space", "=", "#n"} | SLASHES,
 }  # fmt: skip
@@ -117,7 +119,7 @@ def test_key_round_trips_or_is_rejected_by_name(form: FileFormat) -> None:
         with pytest.raises(ValueError, match=re.escape(f"cannot represent {key};")):
             write([odd.pop(key)], form, "app")
     for item in odd.values():
-        assert read(write([item], form, "app"), form=form) == [item]
+        assert values(read(write([item], form, "app"), form=form)) == values([item])
     assert values(read(write([*odd.values()], form, "app"), form=form)) == {k: ODD[k] for k in odd}
 
 
@@ -130,11 +132,9 @@ def test_key_round_trips_or_is_rejected_by_name(form: FileFormat) -> None:
         ("a.env", 'A="secret\nB=1\n', "line 1: A has an unterminated quote"),
         ("a.yaml", "a: 1\nb: 2\na: 3\n", "line 3: a appears twice"),
         ("a.yaml", "a:\n\tb: secret\n", "line 2: "),
-        ("a.yaml", "a:\n", "a has no value"),
-        ("a.yaml", "a: {}\n", "a is empty"),
         ("a.yaml", "a: &x [*x]\n", "contains itself"),
         ("a.yaml", "a: !vault secret\n", "could not determine a constructor"),
-        ("a.yaml", "a: 1\n---\nb: 2\n", "expected one YAML document, found 2"),
+        ("a.yaml", "a: 1\n---\nb: 2\n", "2 documents; choose one with --document"),
         ("a.yaml", "just text", "expected a mapping"),
         ("a.yaml", "apiVersion: v1\nkind: Pod\nmetadata: {name: web}\n", "Pod web is neither"),
         ("a.yaml", "apiVersion: v1\nkind: ConfigMap\ndata: [secret]\n", "data is not an object"),
@@ -148,15 +148,14 @@ def test_key_round_trips_or_is_rejected_by_name(form: FileFormat) -> None:
         ("a.yaml", "apiVersion: v1\nkind: List\nitems: secret\n", "items is not a list"),
         ("a.json", '{"b": 0, "a": 1, "a": 2}', "a appears twice"),
         ("a.json", '{"a": "\\ud800"}', "a: the value is not valid Unicode"),
-        ("a.json", '{"a": null}', "a has no value"),
+        ("a.json", '// a\n{"a": secret}', "line 2, column 7"),
         ("a.ini", "[a]\nb = 1\nb = 2\n", "line 3: b appears twice"),
         ("a.ini", "[a]\nsecret\n", "line 2 is not name = value"),
-        ("a.properties", "secret\n", "line 1 is not a name followed by"),
         ("a.toml", "a = \n", "line 1"),
         ("a.toml", f"a = {'[' * 5000}", "nested too deeply"),
-        ("a.json", '{"a":' * 5000, "exceeded max depth"),
+        ("a.json", '{"a":' * 5000, "nested too deeply"),
         ("a.yaml", "[" * 5000 + "]" * 5000, "nesting depth|nested too deeply"),
-        ("a.env", " \n", "the input is empty"),
+        ("a.json", " \n", "the input is empty"),
         ("", "app:\n\tport: 80\n", "line 2: "),
         ("", "some words\n", "unrecognized format"),
     ],
@@ -215,7 +214,7 @@ def test_directory_is_read_without_following_outside_links(tmp_path: Path) -> No
 
 
 def test_keys_cannot_escape_the_directory() -> None:
-    assert file_names([Item("a/b", b"1"), Item("a/", b""), Item("", b"")]) == {"a/b": b"1"}
+    assert file_names([Item("a/b", b"1")]) == {"a/b": b"1"}
     for key in (
         "../x",
         "a/../../x",

@@ -8,11 +8,11 @@ from collections.abc import Callable, Mapping, Sequence
 
 from kvnode.cli.children.user_command import Program
 from kvnode.cli.connection import Cluster
-from kvnode.cli.key_watcher import KeyWatcher, WatchTarget, exit_on_sigterm
+from kvnode.cli.key_watcher import KeyWatcher, exit_on_sigterm
 from kvnode.cli.output import fail, print_message
-from kvnode.client import KVPair
+from kvnode.formats import Item
 
-Variables = Callable[[str, Sequence[KVPair]], dict[bytes, bytes]]
+Variables = Callable[[Mapping[str, Sequence[Item]]], dict[bytes, bytes]]
 
 
 def parse_signal(name: str) -> signal.Signals:
@@ -26,7 +26,7 @@ def parse_signal(name: str) -> signal.Signals:
 
 def run_watched(
     cluster: Cluster,
-    prefix: str,
+    prefixes: Sequence[str],
     command: Sequence[str],
     base: Mapping[bytes, bytes],
     variables: Variables,
@@ -36,25 +36,29 @@ def run_watched(
 
     Args:
         cluster: The cluster that stores the keys.
-        prefix: The prefix of the keys.
+        prefixes: The prefixes of the keys.
         command: The program and its arguments.
         base: Environment variables in addition to those from the keys.
-        variables: Converts the keys under the prefix to variables, or raises ``ValueError``.
+        variables: Converts the keys of each prefix to variables, or raises ``ValueError``.
         number: The signal to send after a change, or None to restart the program.
     """
 
     async def run() -> int:
         async with cluster.client(patient=False) as kv:
-            watcher, target = KeyWatcher(kv, lasting=True), WatchTarget(prefix, is_prefix=True)
+            watcher = KeyWatcher(kv, lasting=True)
+
+            async def current() -> dict[bytes, bytes]:
+                return variables({prefix: await watcher.items(prefix) for prefix in prefixes})
+
             try:
-                present = variables(prefix, await watcher.pairs(target))
+                present = await current()
             except ValueError as error:
                 fail(str(error), code=2)
             program = Program(command)
             await _start(program, command, {**base, **present})
             while await _wait_for_change_or_exit(watcher, program):
                 try:
-                    found = variables(prefix, await watcher.pairs(target))
+                    found = await current()
                 except ValueError as error:
                     print_message(f"kvnode: {error}; the command keeps its current environment")
                     continue
@@ -84,9 +88,9 @@ async def _start(
         fail(f"{command[0]}: {error.strerror}", code=127)
 
 
-async def _wait_for_change_or_exit(follower: KeyWatcher, program: Program) -> bool:
+async def _wait_for_change_or_exit(watcher: KeyWatcher, program: Program) -> bool:
     """Wait for a change or for the program's exit, and return True for a change."""
-    changed = asyncio.create_task(follower.changed())
+    changed = asyncio.create_task(watcher.changed())
     ended = asyncio.create_task(program.ended())
     try:
         await asyncio.wait((changed, ended), return_when=asyncio.FIRST_COMPLETED)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 import signal
 import subprocess
 from collections.abc import Sequence
@@ -27,9 +28,14 @@ def command_line(words: Sequence[str], *, shell: bool = True) -> list[str]:
     words = list(words[1:] if words[:1] == ["--"] else words)
     if not words:
         raise BadRequest("no command was given")
-    return (
-        [os.environ.get("SHELL", "/bin/sh"), "-c", *words] if shell and len(words) == 1 else words
-    )
+    return [_shell(), "-c", *words] if shell and len(words) == 1 else words
+
+
+def _shell() -> str:
+    """Return the user's shell, or /bin/sh for an account that has none, such as a service account."""
+    shell = os.environ.get("SHELL", "")
+    is_usable = os.path.basename(shell) not in ("nologin", "false", "true") and shutil.which(shell)
+    return shell if is_usable else "/bin/sh"
 
 
 def exit_code(returned: int) -> int:

@@ -14,8 +14,15 @@ from kvnode.cli.commands.kv import Stale, consistency
 from kvnode.cli.connection import Cluster
 from kvnode.cli.inputs import argument_bytes, file_bytes, path, reason
 from kvnode.cli.output import Output, OutputOption, emit, emit_json, fail, finish, print_message
+from kvnode.cli.prefixes import relative_items, resolve_prefix
+from kvnode.client import KvnodeClient, KVPair
+from kvnode.client.client import Consistency
 from kvnode.formats import FileFormat, Item, read, write
+from kvnode.formats.conversion import TREE_FORMATS
 from kvnode.formats.folders import read_folder
+from kvnode.formats.names import is_addressable
+from kvnode.formats.options import IniDialect, ReadOptions, Variables
+from kvnode.formats.trees import Shape
 
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Print the changes without applying them.")]
 Prune = Annotated[
@@ -33,6 +40,12 @@ def export(
             "--format", help="Output format. All formats except consul strip PREFIX from the keys."
         ),
     ] = FileFormat.consul,
+    typed: Annotated[
+        bool,
+        typer.Option(
+            "--typed", help="Write numbers and booleans without quotes, in json, yaml and toml."
+        ),
+    ] = False,
     stale: Stale = False,
 ) -> None:
     """Export keys and values, in the JSON format of consul kv export or in another format.
@@ -45,25 +58,43 @@ def export(
     Examples: kvnode kv export app/ > app.json · kvnode kv export --format yaml app/ > app.yaml ·
     kvnode kv export --format configmap app/ | kubectl apply -f -
     """
-    pairs = cluster.ask(lambda kv: read_all(kv, prefix, consistency(stale)))
+    if typed and form not in TREE_FORMATS:
+        fail("--typed requires --format json, yaml or toml", code=2)
+    mode = consistency(stale)
     if form is FileFormat.consul:
-        emit(write([Item(p.key, p.value, p.flags) for p in pairs], form))
-        if renamed := sum("\ufffd" in pair.key for pair in pairs):
-            print_message(
-                f"keys that are not valid UTF-8 were renamed in the JSON: {renamed}; see kvnode "
-                "snapshot save"
-            )
+        _export_pairs(prefix, cluster.ask(lambda kv: read_all(kv, prefix, mode)))
         return
-    pairs = [pair for pair in pairs if pair.value or not pair.key.endswith("/")]
-    if not pairs:
+    items = cluster.ask(lambda kv: _read_relative(kv, prefix, mode))
+    if not items:
         fail(f"no keys under {prefix!r}")
-    items = [Item(pair.key.removeprefix(prefix), pair.value) for pair in pairs]
     try:
-        emit(write(items, form, name=prefix.strip("/").rpartition("/")[2]))
+        emit(write(items, form, name=prefix.strip("/").rpartition("/")[2], typed=typed))
     except ValueError as error:
         fail(str(error))
-    if flagged := sum(pair.flags != 0 for pair in pairs):
+    if flagged := sum(item.flags != Shape.of(item.flags).flags for item in items):
         print_message(f"this format omits flags, which {flagged} keys have")
+    if form in (FileFormat.env, FileFormat.dotenv) and any(b"${" in i.value for i in items):
+        print_message("python-dotenv expands ${…} even in quotes; load with interpolate=False")
+
+
+async def _read_relative(kv: KvnodeClient, given: str, mode: Consistency) -> list[Item]:
+    prefix = await resolve_prefix(kv, given, mode)
+    return relative_items(prefix, await read_all(kv, prefix, mode))
+
+
+def _export_pairs(prefix: str, pairs: Sequence[KVPair]) -> None:
+    """Write Consul's format. As in Consul the prefix is literal, so that a backup loses no keys."""
+    emit(write([Item(p.key, p.value, p.flags) for p in pairs], FileFormat.consul))
+    inside = sum(pair.key.startswith(f"{prefix}/") for pair in pairs)
+    if prefix[-1:] != "/" and 0 < inside < len(pairs):
+        print_message(
+            f"keys outside {prefix}/ are included: {len(pairs) - inside}; add the slash to omit them"
+        )
+    if renamed := sum("\ufffd" in pair.key for pair in pairs):
+        print_message(
+            f"keys that are not valid UTF-8 were renamed in the JSON: {renamed}; see kvnode "
+            "snapshot save"
+        )
 
 
 def import_(
@@ -81,6 +112,29 @@ def import_(
             "--format", help="Input format. Default: detected from the file name and content."
         ),
     ] = None,
+    document: Annotated[
+        str,
+        typer.Option(
+            "--document",
+            help="Documents of a YAML or .properties file to merge, in order: 2, 1,3 or all.",
+        ),
+    ] = "",
+    variables: Annotated[
+        Variables | None,
+        typer.Option(
+            "--variables",
+            help="Keep $NAME in a .env file as written, or expand it from earlier lines and the "
+            "environment.",
+        ),
+    ] = None,
+    ini_dialect: Annotated[
+        IniDialect | None,
+        typer.Option(
+            "--ini-dialect",
+            help="python: values are literal, and indented lines continue them. php: quotes and "
+            "inline comments are removed, and indentation is ignored.",
+        ),
+    ] = None,
     dry_run: DryRun = False,
     prune: Prune = False,
     output: OutputOption = Output.text,
@@ -95,7 +149,10 @@ def import_(
     Examples: kvnode kv import @app.json · kvnode kv import --prefix app/ settings.yaml color=red ·
     kvnode kv import --prefix app/ --prune --dry-run ./config · consul kv export app/ | kvnode kv import
     """
-    found = {item.key: item for given in data or ["-"] for item in _items(given, form)}
+    options = ReadOptions(
+        documents=document, variables=variables, environment=os.environ, ini_dialect=ini_dialect
+    )
+    found = {item.key: item for given in data or ["-"] for item in _items(given, form, options)}
     store(cluster, list(found.values()), prefix, output, dry_run=dry_run, prune=prune)
 
 
@@ -113,6 +170,13 @@ def store(
         # Without the slash, pruning app would also delete apple/.
         fail("--prune requires a prefix that ends in a slash, and at least one key to keep", code=2)
     items = [item._replace(key=prefix + item.key) for item in items]
+    for item in items:
+        if not (item.key and is_addressable(item.key)):
+            fail(
+                f"nothing was written: {item.key!r} cannot be a key, because it has an empty, . or "
+                ".. segment or a non-printable character; rename it, or change the prefix",
+                code=2,
+            )
     if not (dry_run or prune):
         cluster.ask(lambda kv: write_all(kv, items))
         finish(output, f"imported {len(items)} keys", written=len(items))
@@ -159,10 +223,10 @@ def _show(planned: ImportPlan, output: Output) -> None:
     )
 
 
-def _items(given: str, form: FileFormat | None) -> Sequence[Item]:
+def _items(given: str, form: FileFormat | None, options: ReadOptions) -> Sequence[Item]:
     """Read the items of one argument. The @ before a file name is optional."""
     if given == "-" or given.strip()[:1] in ("", "[", "{"):
-        return _parsed(argument_bytes(given), "", form)
+        return _parsed(argument_bytes(given), "", form, options)
     name = given.removeprefix("@")
     location = path(name)
     key, equals, value = given.partition("=")
@@ -172,14 +236,16 @@ def _items(given: str, form: FileFormat | None) -> Sequence[Item]:
             return [Item(key, value.encode(errors="surrogateescape"))]
         if location.is_dir():
             return folder_items(location)
-        return _parsed(file_bytes(name), name, form)
+        return _parsed(file_bytes(name), name, form, options)
     except OSError as error:
         fail(f"{name}: {error.strerror}", code=2)
 
 
-def _parsed(content: bytes, name: str, form: FileFormat | None) -> Sequence[Item]:
+def _parsed(
+    content: bytes, name: str, form: FileFormat | None, options: ReadOptions
+) -> Sequence[Item]:
     try:
-        return read(content, name, form)
+        return read(content, name, form, options)
     except ValueError as error:
         fail(f"{name}: {error}" if name else f"not a valid export: {error}", code=2)
 

@@ -10,8 +10,9 @@ import typer
 
 from kvnode.cli.arguments import Command
 from kvnode.cli.connection import Cluster
+from kvnode.cli.deletion import confirm_deletion, count_keys, delete_keys, matching_keys
 from kvnode.cli.durations import duration_option
-from kvnode.cli.formatting import deleted, document, no_such_key
+from kvnode.cli.formatting import counted_keys, deleted, deleted_prefix, document, no_such_key
 from kvnode.cli.inputs import argument_bytes
 from kvnode.cli.output import (
     Output,
@@ -23,6 +24,7 @@ from kvnode.cli.output import (
     finish,
     print_message,
 )
+from kvnode.cli.streams import is_interactive
 from kvnode.cli.tree import draw
 from kvnode.client import KvnodeClient, KVPair, Page
 from kvnode.client.client import Consistency
@@ -177,17 +179,38 @@ def delete(
         bool, typer.Option("--recurse", help="Delete all keys with the prefix KEY.")
     ] = False,
     cas: Cas = None,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Print the keys without deleting them.")
+    ] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     output: OutputOption = Output.text,
 ) -> None:
     """Delete a key, or all keys with a prefix. Deleting a missing key succeeds.
 
-    Examples: kvnode kv delete app/db · kvnode kv delete --recurse app/
+    --recurse prints the number of keys, counted just before the deletion. It asks for confirmation
+    if stdin, stdout and stderr are all a terminal.
+
+    Examples: kvnode kv delete app/db · kvnode kv delete --recurse --dry-run app/
     """
-    if recurse and cas is not None:
-        fail("--recurse and --cas are mutually exclusive", code=2)
-    written = cluster.ask(lambda kv: kv.delete_tree(key) if recurse else kv.delete(key, cas=cas))
-    failure = "" if written else f"not deleted: {key} has a different modify index"
-    finish(output, deleted(key, recurse=recurse), failure)
+    if cas is not None and (recurse or dry_run):
+        fail(f"--{'recurse' if recurse else 'dry-run'} and --cas are mutually exclusive", code=2)
+    if dry_run:
+        keys = cluster.ask(lambda kv: matching_keys(kv, key, recurse=recurse))
+        if output is Output.json:
+            emit_json({"remove": keys})
+        else:
+            emit("".join(f"{name}\n" for name in keys).encode(errors="surrogateescape"))
+            print_message(f"would delete {counted_keys(len(keys))}")
+    elif recurse:
+        count = cluster.ask(lambda kv: count_keys(kv, key))
+        if count != 0 and not yes and is_interactive():
+            confirm_deletion(key, count)
+        cluster.ask(lambda kv: delete_keys(kv, key, recurse=True, cas=None))
+        finish(output, deleted_prefix(key, count), keys=count)
+    else:
+        written = cluster.ask(lambda kv: delete_keys(kv, key, recurse=False, cas=cas))
+        failure = "" if written else f"not deleted: {key} has a different modify index"
+        finish(output, deleted(key), failure)
 
 
 @app.command("list")
@@ -290,7 +313,7 @@ def copy(
     Examples: kvnode kv cp app/db app/db.bak · kvnode kv cp --recurse live/ staging/
     """
     count = cluster.ask(lambda kv: kv.copy(source, target, recurse=recurse, overwrite=overwrite))
-    finish(output, f"copied {_keys(count)}", keys=count)
+    finish(output, f"copied {counted_keys(count)}", keys=count)
 
 
 @app.command("mv")
@@ -307,11 +330,7 @@ def move(
     Examples: kvnode kv mv app/db app/database · kvnode kv mv --recurse live/ old/
     """
     count = cluster.ask(lambda kv: kv.move(source, target, recurse=recurse, overwrite=overwrite))
-    finish(output, f"moved {_keys(count)}", keys=count)
-
-
-def _keys(count: int) -> str:
-    return f"{count} key{'' if count == 1 else 's'}"
+    finish(output, f"moved {counted_keys(count)}", keys=count)
 
 
 def _print_number(number: int | None, failure: str, output: Output) -> None:

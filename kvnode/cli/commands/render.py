@@ -1,4 +1,4 @@
-"""``kvnode render``: generates a file from a template and keys."""
+"""``kvnode render``: generates a file from a template, keys and services."""
 
 from __future__ import annotations
 
@@ -6,22 +6,17 @@ import asyncio
 import os
 import stat
 import uuid
-from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Annotated
 
 import typer
 
 from kvnode.cli.children.user_command import command_line, run_handler
 from kvnode.cli.connection import Cluster
 from kvnode.cli.inputs import path, reason
-from kvnode.cli.key_watcher import KeyWatcher, WatchTarget, exit_on_sigterm
+from kvnode.cli.key_watcher import KeyWatcher, exit_on_sigterm
 from kvnode.cli.output import emit, fail, print_message
-from kvnode.client import KVPair
-from kvnode.text.decoding import decode_text
-
-_NO_DEFAULT: Final = object()
 
 
 def render(
@@ -30,7 +25,9 @@ def render(
     output: Annotated[str, typer.Argument(help="File to write. Default: stdout.")] = "",
     watch: Annotated[
         bool,
-        typer.Option("--watch", help="Render again whenever a key that the template uses changes."),
+        typer.Option(
+            "--watch", help="Render again on SIGHUP, and whenever a key or service in use changes."
+        ),
     ] = False,
     command: Annotated[
         str, typer.Option("--run", help="Shell command to run after the file has changed.")
@@ -39,9 +36,10 @@ def render(
     """Render a Jinja2 template with values from the store.
 
     In the template, key("app/db/host") is the value of a key, and key("app/port", "80") adds a default.
-    keys("app/users/") maps the keys under a prefix, with the prefix removed, to their values. env holds
-    the environment variables. The file is replaced atomically and keeps its mode. A missing key or
-    variable is an error and leaves the file unchanged.
+    keys("app/users/") maps the keys under a prefix, with the prefix removed, to their values.
+    service("web") lists the healthy instances of a service; it also takes tag="v2" and passing=false.
+    env holds the environment variables. The file is replaced atomically and keeps its mode. A missing
+    key or variable is an error and leaves the file unchanged.
 
     Examples: kvnode render app.conf.j2 ·
     kvnode render --watch --run 'nginx -s reload' site.j2 /etc/nginx/site.conf
@@ -56,11 +54,15 @@ def render(
 async def _render(
     cluster: Cluster, template: Path, output: str, *, watch: bool, command: str
 ) -> None:
+    from kvnode.cli.templates import render_template  # imports Jinja2
+
     async with cluster.client(patient=not watch) as kv:
         watcher = KeyWatcher(kv, lasting=watch)
+        if watch:
+            watcher.wake_on_sighup()
         while True:
             try:
-                text = await _render_template(template, watcher)
+                text = await render_template(template, watcher)
                 is_new = bool(output) and replace(path(output), text.encode())
             except (ValueError, OSError) as error:
                 if not (watch and watcher.has_read):
@@ -86,84 +88,6 @@ async def _run(command: str, *, is_last: bool) -> None:
         print_message(f"kvnode: {command} exited with {code}")
         if is_last:
             raise typer.Exit(code)
-
-
-class _Unread(Exception):
-    """The template needs keys that were not read yet."""
-
-    def __init__(self, place: WatchTarget) -> None:
-        super().__init__(place.name)
-        self.place = place
-
-
-async def _render_template(template: Path, follower: KeyWatcher) -> str:
-    """Render a template. Every key that it uses is read, and watched from then on.
-
-    Raises:
-        ValueError: The template is invalid, or uses a key or variable that does not exist.
-    """
-    environment = _environment(template.parent)
-    while True:
-        try:
-            return _render_once(template, environment, follower)
-        except _Unread as unread:
-            await follower.pairs(unread.place)
-
-
-def _environment(folder: Path) -> Any:
-    """Return a Jinja2 environment that loads and caches the templates in a directory."""
-    import jinja2
-
-    return jinja2.Environment(
-        loader=jinja2.FunctionLoader(lambda name: decode_text((folder / name).read_bytes())),
-        undefined=jinja2.StrictUndefined,
-        keep_trailing_newline=True,
-        trim_blocks=True,
-        lstrip_blocks=True,
-    )
-
-
-def _render_once(template: Path, environment: Any, follower: KeyWatcher) -> str:
-    import jinja2
-
-    def pairs(place: WatchTarget) -> Sequence[KVPair]:
-        known = follower.known(place)
-        if known is None:
-            raise _Unread(place)
-        return known
-
-    def key(name: str, default: Any = _NO_DEFAULT) -> Any:
-        found = pairs(WatchTarget(name, is_prefix=False))
-        if found:
-            return _decoded(found[0])
-        if default is _NO_DEFAULT:
-            raise ValueError(f"no such key: {name}")
-        return default
-
-    def keys(prefix: str) -> dict[str, str]:
-        found = pairs(WatchTarget(prefix, is_prefix=True))
-        return {pair.key.removeprefix(prefix): _decoded(pair) for pair in found}
-
-    try:
-        loaded = environment.get_template(template.name)
-        return str(loaded.render(key=key, keys=keys, env=dict(os.environ)))
-    except jinja2.TemplateSyntaxError as error:
-        raise ValueError(
-            f"{error.name or template}, line {error.lineno}: {error.message}"
-        ) from error
-    except jinja2.TemplateError as error:
-        raise ValueError(f"{template}: {error.message}") from error
-    except (ArithmeticError, AttributeError, LookupError, RecursionError, TypeError) as error:
-        # An error in the template, which may occur only with the current values.
-        raise ValueError(f"{template}: {type(error).__name__}: {error}") from error
-
-
-def _decoded(pair: KVPair) -> str:
-    try:
-        return pair.value.decode()
-    except UnicodeDecodeError:
-        pass  # not chained, because the exception contains the value
-    raise ValueError(f"the value of {pair.key} is not valid UTF-8")
 
 
 def replace(file: Path, content: bytes) -> bool:

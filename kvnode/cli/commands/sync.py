@@ -11,9 +11,8 @@ import typer
 from kvnode.cli.commands.import_export import DryRun, Prune, folder_items, store
 from kvnode.cli.connection import Cluster
 from kvnode.cli.inputs import path, reason
-from kvnode.cli.key_watcher import KeyWatcher, WatchTarget, exit_on_sigterm
+from kvnode.cli.key_watcher import KeyWatcher, exit_on_sigterm
 from kvnode.cli.output import Output, OutputOption, fail, print_message
-from kvnode.formats import Item
 from kvnode.formats.folders import file_names, write_folder
 
 
@@ -61,7 +60,7 @@ def sync(
         fail(f"{target} is not a directory", code=2)
     if not once:
         exit_on_sigterm()
-    asyncio.run(_mirror(cluster, _as_prefix(source), folder, once=once))
+    asyncio.run(_mirror(cluster, source, folder, once=once))
 
 
 def _as_prefix(prefix: str) -> str:
@@ -70,12 +69,13 @@ def _as_prefix(prefix: str) -> str:
 
 async def _mirror(cluster: Cluster, prefix: str, folder: Path, *, once: bool) -> None:
     async with cluster.client(patient=once) as kv:
-        watcher, target = KeyWatcher(kv, lasting=not once), WatchTarget(prefix, is_prefix=True)
+        watcher = KeyWatcher(kv, lasting=not once)
+        if not once:
+            watcher.wake_on_sighup()
         while True:
-            pairs = await watcher.pairs(target)
-            if once and not pairs:
+            items = await watcher.items(prefix)
+            if once and not items:
                 fail(f"no keys under {prefix!r}")
-            items = [Item(pair.key.removeprefix(prefix), pair.value) for pair in pairs]
             try:
                 files = file_names(items)
                 if write_folder(folder, files):

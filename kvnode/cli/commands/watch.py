@@ -7,7 +7,7 @@ import json
 import os
 import re
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Annotated
 
@@ -24,7 +24,9 @@ from kvnode.cli.output import (
     fail,
     print_message,
 )
+from kvnode.cli.prefixes import relative_items, resolve_prefix
 from kvnode.client import KvnodeClient, KVPair
+from kvnode.formats import Item
 
 _WAIT_S = 60.0
 _NOT_A_NAME = re.compile(r"[^A-Za-z0-9_]")
@@ -94,10 +96,21 @@ async def _show(
 
 def exec_(
     cluster: Cluster,
-    prefix: Annotated[str, typer.Argument(help="Prefix of the keys, such as app/env/.")],
-    command: Annotated[
-        list[str], typer.Argument(help="Command to run. Without --watch, it replaces this process.")
+    prefix: Annotated[
+        str,
+        typer.Argument(
+            help="Prefix of the keys, such as app/env/. More prefixes may follow if they end in a "
+            "slash. Omit it with --prefix."
+        ),
     ],
+    command: Annotated[
+        list[str] | None,
+        typer.Argument(help="Command to run. Without --watch, it replaces this process."),
+    ] = None,
+    prefix_options: Annotated[
+        list[str] | None,
+        typer.Option("--prefix", help="Prefix of the keys, as in envconsul. Can be repeated."),
+    ] = None,
     upper: Annotated[
         bool, typer.Option("--upper/--as-is", help="Convert the variable names to upper case.")
     ] = True,
@@ -122,27 +135,41 @@ def exec_(
 
     With the prefix app/env/, the key app/env/db/host becomes DB_HOST: characters that are invalid in a
     name become underscores. Two keys with the same variable name, or a value with a zero byte, are an
-    error. Trailing newlines are stripped from values, as in a shell's $(…).
+    error. Trailing newlines are stripped from values, as in a shell's $(…). With several prefixes,
+    later ones override earlier ones.
 
     With --watch, the command runs as a child process without stdin, and signals are forwarded to it.
     Rapid changes are coalesced. For a restart, it gets SIGTERM, and SIGKILL five seconds later. When
     the command exits by itself, kvnode exits with its code.
 
     Examples: kvnode exec app/env/ -- ./server --port 80 · kvnode exec --pristine app/env/ env ·
-    kvnode exec --watch app/env/ ./server · kvnode exec --watch --signal HUP app/env/ ./server
+    kvnode exec --watch base/ prod/ ./server · kvnode exec --watch --signal HUP app/env/ ./server
     """
     base = {} if pristine else dict(os.environb)
-    words = command_line(command, shell=False)
+    words = [prefix, *(command or ())]
+    prefixes = prefix_options or [words.pop(0)]
+    while words and words[0].endswith("/"):  # a program's name cannot end in a slash
+        prefixes.append(words.pop(0))
+    words = command_line(words, shell=False)
     if watching or signal_name:
         from kvnode.cli.children.exec_watch import parse_signal, run_watched
 
         number = parse_signal(signal_name) if signal_name else None
         raise typer.Exit(
-            run_watched(cluster, prefix, words, base, partial(variables, upper=upper), number)
+            run_watched(cluster, prefixes, words, base, partial(variables, upper=upper), number)
         )
-    pairs = cluster.ask(lambda kv: kv.list(prefix, consistency=consistency(stale)))
+    mode = consistency(stale)
+
+    async def read(kv: KvnodeClient) -> dict[str, list[Item]]:
+        resolved = {given: await resolve_prefix(kv, given, mode) for given in prefixes}
+        return {
+            given: relative_items(literal, await kv.list(literal, consistency=mode))
+            for given, literal in resolved.items()
+        }
+
+    items = cluster.ask(read)
     try:
-        found = variables(prefix, pairs, upper=upper)
+        found = variables(items, upper=upper)
     except ValueError as error:
         fail(str(error), code=2)
     sys.stdout.flush()
@@ -152,27 +179,29 @@ def exec_(
         fail(f"{words[0]}: {error.strerror}", code=127)
 
 
-def variables(prefix: str, pairs: Sequence[KVPair], *, upper: bool) -> dict[bytes, bytes]:
-    """Return environment variables for keys.
+def variables(items: Mapping[str, Sequence[Item]], *, upper: bool) -> dict[bytes, bytes]:
+    """Return environment variables for the keys of each prefix. Later prefixes override earlier ones.
 
     Raises:
-        ValueError: Two keys give the same variable, or a value contains a zero byte.
+        ValueError: Two keys of one prefix give the same variable, or a value contains a zero byte.
     """
     found: dict[bytes, bytes] = {}
-    keys: dict[str, str] = {}
-    for pair in pairs:
-        name = _NOT_A_NAME.sub("_", pair.key.removeprefix(prefix).strip("/"))
-        if not name or pair.key.endswith("/"):
-            continue  # a folder marker, which some web UIs create
-        name = f"_{name}" if name[0].isdigit() else name
-        name = name.upper() if upper else name
-        if name in keys:
-            raise ValueError(f"{keys[name]} and {pair.key} would both be {name}")
-        if b"\0" in pair.value:
-            raise ValueError(
-                f"{pair.key}: a variable cannot contain a zero byte; is the value in UTF-16?"
-            )
-        keys[name] = pair.key
-        # A byte order mark and a trailing newline come from the editor that saved the value.
-        found[name.encode()] = pair.value.removeprefix(codecs.BOM_UTF8).rstrip(b"\r\n")
+    for prefix, group in items.items():
+        keys: dict[str, str] = {}
+        for key, value, _ in group:
+            name = _NOT_A_NAME.sub("_", key.strip("/"))
+            if not name or key.endswith("/"):
+                continue  # the value of a folder
+            name = f"_{name}" if name[0].isdigit() else name
+            name = name.upper() if upper else name
+            if name in keys:
+                raise ValueError(f"{keys[name]} and {key} under {prefix!r} would both be {name}")
+            if b"\0" in value:
+                raise ValueError(
+                    f"{key} under {prefix!r}: a variable cannot contain a zero byte; is the value "
+                    "in UTF-16?"
+                )
+            keys[name] = key
+            # A byte order mark and a trailing newline come from the editor that saved the value.
+            found[name.encode()] = value.removeprefix(codecs.BOM_UTF8).rstrip(b"\r\n")
     return found

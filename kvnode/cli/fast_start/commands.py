@@ -19,8 +19,8 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from kvnode.cli.fast_start.request import Failure, FastRequest, FastResponse, Target
-from kvnode.cli.formatting import as_json, deleted, document, no_such_key
-from kvnode.cli.streams import print_message, report, write
+from kvnode.cli.formatting import as_json, deleted, deleted_prefix, document, no_such_key
+from kvnode.cli.streams import is_interactive, print_message, report, write
 from kvnode.errors import KvnodeError, RemoteProtocolError
 
 if TYPE_CHECKING:
@@ -118,13 +118,22 @@ def _put(target: Target, arguments: list[str], options: Mapping[str, str]) -> in
 
 def _delete(target: Target, arguments: list[str], options: Mapping[str, str]) -> int:
     key, query = _key(arguments), _numbers(options, "--cas")
-    if "--recurse" in options:
-        if query:
-            raise _Unsupported
-        query = [("recurse", "")]
-    done = deleted(key, recurse="--recurse" in options)
-    written = _write(target, "DELETE", key, query)
-    return _finish(options, written, done, f"not deleted: {key} has a different modify index")
+    if "--recurse" not in options:
+        written = _write(target, "DELETE", key, query)
+        failure = f"not deleted: {key} has a different modify index"
+        return _finish(options, written, deleted(key), failure)
+    if query or (is_interactive() and "--yes" not in options):
+        raise _Unsupported
+    in_json = _in_json(options)
+    counted = FastRequest(target, "GET", "/v1/kv/" + key, [("keys", ""), ("count", "")]).send()
+    if isinstance(counted, Failure) or counted.status != 200 or not counted.body.strip().isdigit():
+        raise _Unsupported
+    count = int(counted.body)
+    _write(target, "DELETE", key, [("recurse", "")])
+    if in_json:
+        return _write_json({"success": True, "keys": count})
+    print_message(deleted_prefix(key, count))
+    return 0
 
 
 def _members(target: Target, arguments: list[str], options: Mapping[str, str]) -> int:
@@ -166,7 +175,7 @@ _COMMANDS: Final[Mapping[str, tuple[_Command, Collection[str], Collection[str]]]
     "kv get": (_get, ("--raw", "--stale"), _OUTPUT_OPTIONS),
     "kv list": (_list, ("--stale",), ("--separator", *_OUTPUT_OPTIONS)),
     "kv put": (_put, (), ("--flags", "--cas", "--ttl", *_OUTPUT_OPTIONS)),
-    "kv delete": (_delete, ("--recurse",), ("--cas", *_OUTPUT_OPTIONS)),
+    "kv delete": (_delete, ("--recurse", "--yes"), ("--cas", *_OUTPUT_OPTIONS)),
     "members": (_members, (), _OUTPUT_OPTIONS),
     "lock": (_lock, ("--verbose", "-v"), ("--limit", "-n", "--acquire-timeout")),
 }

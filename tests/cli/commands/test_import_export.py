@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.cli.commands.watch import variables
-from kvnode.client import KVPair
+from kvnode.formats import Item
 from kvnode.formats.consul import parse
 from tests.cli.conftest import Run
 
@@ -44,7 +44,7 @@ def test_empty_export_is_an_empty_array(run: Run) -> None:
 @pytest.mark.parametrize(
     "document",
     [
-        "", "{", "{}", "7", "[7]", '[{"flags":0}]', '[{"key":""}]', '[{"key":1}]', '[{"key":"a","flags":-1}]',
+        "", "{", "7", "[7]", '[{"flags":0}]', '[{"key":""}]', '[{"key":1}]', '[{"key":"a","flags":-1}]',
         '[{"key":"a","flags":"1"}]', '[{"key":"a","value":7}]', '[{"key":"a","value":"§"}]',
         '[{"key":"ok","value":"eA=="},{"key":"a","value":"eA"}]',
     ],
@@ -118,11 +118,12 @@ def test_at_sign_before_a_file_name_is_optional(run: Run, tmp_path: Path) -> Non
     )
 
 
-def test_partial_import_names_the_failed_key(run: Run) -> None:
+def test_invalid_key_is_named_before_anything_is_stored(run: Run) -> None:
     rows = [{"key": "mid/a", "value": ""}, {"key": "/slash", "value": ""}]
     done = run("kv", "import", stdin=json.dumps(rows).encode())
     assert done.exit_code == 2
-    assert "/slash was not" in done.stderr
+    assert "'/slash' cannot be a key" in done.stderr
+    assert run("kv", "get", "mid/a").exit_code == 1
 
 
 def test_dry_run_and_prune(run: Run, tmp_path: Path) -> None:
@@ -216,19 +217,13 @@ def test_autopilot_configuration_and_health(run: Run) -> None:
 @pytest.mark.parametrize("saved", [b"db.local", b"db.local\n", b"\xef\xbb\xbfdb.local\r\n"])
 def test_variable_has_no_bom_or_trailing_newline(saved: bytes) -> None:
     """``echo db.local | kvnode kv put app/host -`` stores a newline, which would break the host name."""
-    assert variables("p/", [pair("p/host", saved)], upper=True) == {b"HOST": b"db.local"}
-
-
-def pair(key: str, value: bytes = b"") -> KVPair:
-    return KVPair(
-        key=key, value=value, flags=0, create_index=1, modify_index=1, lock_index=0, session=None
-    )
+    assert variables({"p/": [Item("host", saved)]}, upper=True) == {b"HOST": b"db.local"}
 
 
 def test_keys_map_to_valid_variable_names() -> None:
-    pairs = [pair("p/a/b", b"1"), pair("p/1st", b"2"), pair("p/ü", b"3"), pair("p/folder/")]
-    assert variables("p/", pairs, upper=True) == {b"A_B": b"1", b"_1ST": b"2", b"_": b"3"}
+    items = [Item("a/b", b"1"), Item("1st", b"2"), Item("ü", b"3"), Item("folder/", b"4")]
+    assert variables({"p/": items}, upper=True) == {b"A_B": b"1", b"_1ST": b"2", b"_": b"3"}
     with pytest.raises(ValueError, match="both be A_B"):
-        variables("", [pair("a/b"), pair("a-b")], upper=True)
+        variables({"": [Item("a/b", b""), Item("a-b", b"")]}, upper=True)
     with pytest.raises(ValueError, match="zero byte"):
-        variables("", [pair("a", b"\0")], upper=True)
+        variables({"": [Item("a", b"\0")]}, upper=True)

@@ -75,7 +75,7 @@ def test_deleting_a_folder_key_hints_at_recurse(run: Run) -> None:
     run("kv", "put", "folder/a", "1")
     assert "only with --recurse" in run("kv", "delete", "folder/").stderr
     assert run("kv", "get", "folder/a").stdout == "1"
-    assert run("kv", "delete", "--recurse", "folder/").stderr == "deleted folder/\n"
+    assert run("kv", "delete", "--recurse", "folder/").stderr.startswith("deleted 1 key ")
 
 
 def test_keys_are_listed_and_grouped_by_separator(run: Run) -> None:

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from kvnode.cli.children.user_command import command_line
 from kvnode.cli.commands.render import replace
 from tests.cli.conftest import Run
 
@@ -19,8 +20,8 @@ def test_a_file_is_replaced_and_keeps_its_mode(run: Run, tmp_path: Path) -> None
         b'\xef\xbb\xbf{% for name, ip in keys("tpl/hosts/").items() %}\r\n{{ ip }} {{ name }}\r\n'
         b'{% endfor %}\r\n{{ key("tpl/name") }} {{ key("tpl/none", 80) }}\r\n'
     )
-    wanted = "1.1.1.1 a\n2.2.2.2 b\nweb 80\n"
-    assert run("render", str(template)).stdout == wanted
+    wanted = b"1.1.1.1 a\r\n2.2.2.2 b\r\nweb 80\r\n"
+    assert run("render", str(template)).stdout_bytes == wanted
     output.write_text("old")
     output.chmod(0o640)
     link.symlink_to("a.conf")
@@ -28,7 +29,7 @@ def test_a_file_is_replaced_and_keeps_its_mode(run: Run, tmp_path: Path) -> None
     words = ("render", "--run", f"echo >> {ran}; exit 3", str(template), str(link))
     assert [run(*words).exit_code for _ in range(2)] == [3, 0]
     assert ran.read_text() == "\n"
-    assert output.read_text() == wanted
+    assert output.read_bytes() == wanted
     assert stat.S_IMODE(output.stat().st_mode) == 0o640
     assert {path.name for path in tmp_path.iterdir()} == {"a.j2", "a.conf", "link", "ran"}
 
@@ -41,6 +42,12 @@ def test_watch_exits_if_the_template_is_invalid_from_the_start(
     done = run("render", "--watch", str(tmp_path / "a.j2"), str(tmp_path / "out"))
     assert done.exit_code == 1
     assert "line 1: " in done.stderr
+
+
+@pytest.mark.parametrize("shell", ["/usr/sbin/nologin", "/bin/false", "", "/no/such/shell"])
+def test_service_account_runs_commands_with_sh(shell: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SHELL", shell)
+    assert command_line(["true"]) == ["/bin/sh", "-c", "true"]
 
 
 def test_a_pipe_is_not_replaced(tmp_path: Path) -> None:
@@ -56,6 +63,8 @@ def test_a_pipe_is_not_replaced(tmp_path: Path) -> None:
         ("{{ nothing }}", "'nothing' is undefined"),
         ("{{ env.NOTHING_LIKE_IT }}", "no attribute 'NOTHING_LIKE_IT'"),
         ("{{ key('tpl/missing') }}", "no such key: tpl/missing"),
+        ("{{ keys('tpl/').values }}", "'values' is a function"),
+        ("{% include 'none' %}", "no such template: none"),
         ("\n{% for %}", "line 2: "),
         ("{{ 1 // (key('tpl/missing', '0') | int) }}", "ZeroDivisionError"),
         ("{{ key('tpl/missing', '0') + 1 }}", "TypeError"),

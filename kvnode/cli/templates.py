@@ -1,0 +1,163 @@
+"""Renders Jinja2 templates with keys and service instances."""
+
+from __future__ import annotations
+
+import inspect
+import os
+import re
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Any, Final
+
+import jinja2
+
+from kvnode.cli.key_watcher import KeyWatcher, ServiceTarget, WatchTarget
+from kvnode.text.decoding import decode_text
+
+_NO_DEFAULT: Final = object()
+
+
+async def render_template(template: Path, watcher: KeyWatcher) -> str:
+    """Render a template. Every key and service that it uses is read, and watched from then on.
+
+    Raises:
+        ValueError: The template is invalid, or uses a key or variable that does not exist.
+        OSError: A template cannot be read.
+    """
+    functions = _Functions(watcher)
+    environment = _environment(template)
+    # Unlike the variables of one rendering, globals are visible in imported macros.
+    environment.globals.update(
+        key=functions.key, keys=functions.keys, service=functions.service, env=dict(os.environ)
+    )
+    while True:
+        try:
+            return _render_once(template, environment)
+        except _Unread as unread:
+            await unread.read()
+
+
+def _render_once(template: Path, environment: jinja2.Environment) -> str:
+    try:
+        return environment.get_template(template.name).render()
+    except jinja2.TemplateSyntaxError as error:
+        raise ValueError(
+            f"{error.name or template}, line {error.lineno}: {error.message}"
+        ) from error
+    except jinja2.TemplateNotFound as error:
+        raise ValueError(f"{template}: no such template: {error.name}") from error
+    except jinja2.TemplateError as error:
+        raise ValueError(f"{template}: {error.message}") from error
+    except (ArithmeticError, AttributeError, LookupError, RecursionError, TypeError) as error:
+        # An error in the template, which may occur only with the current values.
+        raise ValueError(f"{template}: {type(error).__name__}: {error}") from error
+
+
+class _Unread(Exception):
+    """The template needs data that was not read yet. Rendering starts over once it has been."""
+
+    def __init__(self, read: Callable[[], Awaitable[Any]]) -> None:
+        super().__init__()
+        self.read = read
+
+
+class _Functions:
+    """The functions that templates can call."""
+
+    def __init__(self, watcher: KeyWatcher) -> None:
+        self._watcher = watcher
+
+    def key(self, name: str, default: Any = _NO_DEFAULT) -> Any:
+        """Return the value of a key."""
+        target = WatchTarget(name, is_prefix=False)
+        found = self._watcher.known(target)
+        if found is None:
+            raise _Unread(lambda: self._watcher.read(target))
+        if found:
+            return _decoded(name, found[0].value)
+        if default is _NO_DEFAULT:
+            raise ValueError(f"no such key: {name}")
+        return default
+
+    def keys(self, prefix: str) -> dict[str, str]:
+        """Map the keys under a prefix, without the prefix, to their values."""
+        items = self._watcher.known_items(prefix)
+        if items is None:
+            raise _Unread(lambda: self._watcher.items(prefix))
+        return {item.key: _decoded(prefix + item.key, item.value) for item in items}
+
+    def service(self, name: str, tag: str | None = None, passing: bool = True) -> list[Any]:
+        """Return the instances of a service. As in consul-template, the name may be ``tag.name``."""
+        if re.search("[@|~]", name):
+            raise ValueError(
+                f"service({name!r}): @, ~ and | are not supported; passing=false includes "
+                "unhealthy instances"
+            )
+        if tag is None:
+            tag, _, name = name.rpartition(".")
+        target = ServiceTarget(name, tag, bool(passing))
+        found = self._watcher.known(target)
+        if found is None:
+            raise _Unread(lambda: self._watcher.read(target))
+        return list(found)
+
+
+def _decoded(key: str, value: bytes) -> str:
+    try:
+        return value.decode()
+    except UnicodeDecodeError:
+        pass  # not chained, because the exception contains the value
+    raise ValueError(f"the value of {key} is not valid UTF-8")
+
+
+class _ShadowingValue(str):
+    """The value of a key that is named like a method: ``c.items`` is the value, ``c.items()`` the call."""
+
+    __slots__ = ("method",)
+    method: Callable[..., Any]
+
+    def __call__(self, *arguments: Any) -> Any:
+        return self.method(*arguments)
+
+
+class _Environment(jinja2.Environment):
+    """Prefers the entries of a mapping to its methods."""
+
+    def getattr(self, obj: Any, attribute: str) -> Any:
+        """Evaluate ``obj.attribute``."""
+        found = super().getattr(obj, attribute)
+        if isinstance(obj, dict) and callable(found) and isinstance(obj.get(attribute), str):
+            value = _ShadowingValue(obj[attribute])
+            value.method = found
+            return value
+        return found
+
+
+def _reject_function(value: Any) -> Any:
+    """Keep ``<built-in method items …>`` out of the output when a key with such a name is missing."""
+    if inspect.isbuiltin(value) or inspect.ismethod(value):
+        raise jinja2.UndefinedError(f"{value.__name__!r} is a function, and no key has this name")
+    return value
+
+
+def _environment(template: Path) -> jinja2.Environment:
+    """Return an environment that loads the templates next to this one, and keeps its line endings."""
+    source = decode_text(template.read_bytes())
+
+    def load(name: str) -> str | None:
+        if name == template.name:
+            return source
+        try:
+            return decode_text((template.parent / name).read_bytes())
+        except (FileNotFoundError, NotADirectoryError):
+            return None
+
+    return _Environment(
+        loader=jinja2.FunctionLoader(load),
+        undefined=jinja2.StrictUndefined,
+        finalize=_reject_function,
+        newline_sequence="\r\n" if 2 * source.count("\r\n") > source.count("\n") else "\n",
+        keep_trailing_newline=True,
+        trim_blocks=True,
+        lstrip_blocks=True,
+    )

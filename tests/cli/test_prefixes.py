@@ -1,0 +1,49 @@
+"""``exec``, ``sync``, ``render`` and ``kv export`` select the same keys for a prefix."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+from tests.cli.conftest import Run
+
+KEYS = ("shop/=", "shop/A=1", "shop/sub/=", "shop-prod/B=2", "app/DB_HOST=3", "web-prod/A=4")
+
+
+@pytest.fixture
+def environments(run: Run, monkeypatch: pytest.MonkeyPatch) -> list[dict[bytes, bytes]]:
+    """Store the keys, and record the environment of each program that ``exec`` starts."""
+    assert run("kv", "import", *KEYS).exit_code == 0
+    started: list[dict[bytes, bytes]] = []
+    monkeypatch.setattr("os.execvpe", lambda _file, _words, variables: started.append(variables))
+    return started
+
+
+@pytest.mark.parametrize(
+    ("prefix", "expected"), [("shop", {"A": "1"}), ("app/DB_", {"HOST": "3"}), ("web", {})]
+)
+def test_commands_agree(
+    run: Run, environments: list, tmp_path: Path, prefix: str, expected: dict[str, str]
+) -> None:
+    run("exec", "--pristine", prefix, "env")
+    assert environments == [{name.encode(): value.encode() for name, value in expected.items()}]
+    assert json.loads(run("kv", "export", "--format", "json", prefix).stdout or "{}") == expected
+    (tmp_path / "t").write_text(f"{{{{ keys('{prefix}') | tojson }}}}")
+    assert json.loads(run("render", str(tmp_path / "t")).stdout) == expected
+    run("sync", "--once", prefix, str(tmp_path / "out"))
+    assert {file.name: file.read_text() for file in tmp_path.glob("out/[!.]*")} == expected
+
+
+def test_later_prefix_overrides_an_earlier_one(run: Run, environments: list) -> None:
+    run("exec", "--pristine", "shop", "shop-prod/", "web-prod/", "--", "env")
+    run("exec", "--pristine", "-prefix", "web-prod", "-prefix", "shop", "env")
+    assert environments == [{b"A": b"4", b"B": b"2"}, {b"A": b"1"}]
+
+
+@pytest.mark.usefixtures("environments")
+def test_consul_export_keeps_the_literal_prefix_and_warns(run: Run) -> None:
+    exported = run("kv", "export", "shop")
+    assert "shop-prod/B" in exported.stdout
+    assert "keys outside shop/ are included: 1" in exported.stderr

@@ -1,0 +1,54 @@
+"""The functions and the Jinja2 features of templates."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+from pathlib import Path
+
+import pytest
+
+from kvnode.cli import key_watcher
+from kvnode.cli.templates import render_template
+from kvnode.client import KvnodeClient
+from tests.cli.conftest import Run
+
+
+@pytest.mark.parametrize(
+    ("template", "expected"),
+    [
+        ("{% set c = keys('t/') %}{{ c.items }} {{ c.items() | length }}", "5 1"),
+        ("{% import 'macros' as m %}{{ m.show() }}", "5"),
+        ("a{% include 'none' ignore missing %}b", "ab"),
+    ],
+)
+def test_template_is_rendered(run: Run, tmp_path: Path, template: str, expected: str) -> None:
+    run("kv", "put", "t/items", "5")
+    (tmp_path / "macros").write_text("{% macro show() %}{{ key('t/items') }}{% endmacro %}")
+    (tmp_path / "a.j2").write_text(template)
+    assert run("render", str(tmp_path / "a.j2")).stdout == expected
+
+
+async def test_service_changes_and_sighup_wake_the_watcher(
+    cluster_of_one: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(key_watcher, "SETTLE_S", 0.01)
+    template = tmp_path / "a.j2"
+    template.write_text(
+        "{% for s in service('v2.tpl') %}{{ s.address }}:{{ s.port }}{% endfor %}"
+        "/{{ service('tpl', passing=false) | length }}/{{ service('tpl', tag='v1') | length }}"
+    )
+    async with KvnodeClient(cluster_of_one) as kv:
+        watcher = key_watcher.KeyWatcher(kv, lasting=True)
+        await kv.register_service("tpl", address="a", port=80, tags=["v2"], checks=[{"TTL": "1h"}])
+        try:
+            assert await render_template(template, watcher) == "/1/0"
+            await kv.update_check("service:tpl")
+            while await render_template(template, watcher) != "a:80/1/0":
+                await watcher.changed()
+            watcher.wake_on_sighup()
+            signal.raise_signal(signal.SIGHUP)
+            await watcher.changed()
+        finally:
+            asyncio.get_running_loop().remove_signal_handler(signal.SIGHUP)
+            await kv.deregister_service("tpl")

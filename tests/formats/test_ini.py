@@ -1,0 +1,56 @@
+"""``.ini`` files give the values that their authors meant, and exports suit configparser."""
+
+from __future__ import annotations
+
+import configparser
+
+import pytest
+
+from kvnode.formats import FileFormat, Item, read, write
+from kvnode.formats.options import IniDialect, ReadOptions
+
+
+def load(text: str, dialect: IniDialect | None = None) -> dict[str, str]:
+    items = read(text.encode(), "a.ini", options=ReadOptions(ini_dialect=dialect))
+    return {item.key: item.value.decode() for item in items}
+
+
+@pytest.mark.parametrize(
+    ("written", "value"),
+    [
+        ("#00aa77", "#00aa77"), ("#00aa77 ; green", "#00aa77"), ("#fff #eee", "#fff #eee"),
+        ("a=1 ;b=2", "a=1 ;b=2"), ("issue #5", "issue #5"), ("#general", "#general"), (";", ";"),
+        ("1 ; default=3", "1"), ("; none", ""), ("'a ; b' ; c", "a ; b"),
+        ("\n  a>=1\n  b==2", "\na>=1\nb==2"), ("a\n  http://b", "a\nhttp://b"),
+    ],
+)  # fmt: skip
+def test_value_is_separated_from_its_comment(written: str, value: str) -> None:
+    assert load(f"[s]\nk = {written}\n") == {"s/k": value}
+
+
+def test_indented_option_is_a_key() -> None:
+    text = "[db]\nhost = a\n  port = 1\n  [/web]\n\tx = 2\n\ty = 3\n"
+    assert load(text) == {"db/host": "a", "db/port": "1", "%2Fweb/x": "2", "%2Fweb/y": "3"}
+
+
+@pytest.mark.parametrize(
+    ("text", "python", "php"),
+    [
+        ("a = 1 ;old", {"a": "1 ;old"}, {"a": "1"}),
+        ("a = x=1 ; y=2", {"a": "x=1 ; y=2"}, {"a": "x=1"}),
+        ("a =\n  b = 1", {"a": "\nb = 1"}, {"a": "", "b": "1"}),
+    ],
+)
+def test_ambiguous_line_needs_a_dialect(text: str, python: dict, php: dict) -> None:
+    with pytest.raises(ValueError, match="--ini-dialect"):
+        load(text)
+    assert (load(text, IniDialect.python), load(text, IniDialect.php)) == (python, php)
+
+
+@pytest.mark.parametrize("value", ["#00aa77", "a ; b", '"quoted"', "a\nb = 1", "a ;b", ""])
+def test_export_is_read_by_configparser(value: str) -> None:
+    text = write([Item("s/k", value.encode())], FileFormat.ini).decode()
+    parser = configparser.RawConfigParser()
+    parser.read_string(text)
+    assert dict(parser["s"]) == {"k": value}
+    assert load(text) == {"s/k": value}
