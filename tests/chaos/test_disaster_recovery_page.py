@@ -137,7 +137,9 @@ class Operator:
         assert await self.call("a1", "PUT", "/v1/kv/app/kept", 2, token=reader) == 403
         assert await self.call("a1", "GET", "/v1/kv/app/lost") == 404
         assert list(await self.call("a1", "GET", "/v1/agent/services")) == ["web"]
-        found = await self.call("n1", "GET", "/v1/health/service/web?passing")
+        async with asyncio.timeout(60):  # an agent that was unreachable needs a moment to recover
+            while not (found := await self.call("n1", "GET", "/v1/health/service/web?passing")):  # noqa: ASYNC110
+                await asyncio.sleep(0.2)
         assert [each["Node"]["Node"] for each in found] == ["a1"]
 
 
