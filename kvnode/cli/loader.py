@@ -37,6 +37,7 @@ _PARTS: Final = {
     "snapshot": "snapshot:app",
     "sync": "sync:sync",
     "acl": "acl:app",
+    "acl apply": "acl_apply:apply",
     "tls": "tls:app",
     "kubernetes": "kubernetes:app",
 }

@@ -14,6 +14,7 @@ import pytest
 from typer.testing import CliRunner, Result
 
 from kvnode.cli.app import app
+from kvnode.client import SyncKvnodeClient
 from kvnode.tls import authority
 from tests.cli.conftest import Node
 from tests.deployment.charts import HERE, render, the
@@ -61,12 +62,12 @@ def test_chart_tokens_have_only_the_permissions_they_need(url: str, tmp_path: Pa
     assert run(url, "", "acl", "apply", str(file)).exit_code == 2
     done = run(url, MANAGEMENT, "acl", "apply", str(file))
     assert done.exit_code == 0, done.output
-    assert "token kvnode-jobs: made" in done.output
+    assert "token kvnode-jobs: created" in done.output
     assert not any(token in done.output for token in (MANAGEMENT, *TOKENS.values()))
     again = run(url, MANAGEMENT, "acl", "apply", str(file), "--output", "json")
-    assert (again.exit_code, "made" in again.output) == (0, False), again.output
+    assert again.exit_code == 0, again.output
     reported = json.loads(again.stdout)["items"]
-    assert {"kind": "token", "name": "kvnode-jobs", "outcome": "kept"} in reported
+    assert {(item["action"], item["outcome"]) for item in reported} == {("unchanged", "kept")}
 
     jobs, metrics = TOKENS["jobs"], TOKENS["metrics"]
     assert run(url, jobs, "kv", "put", "helm-test/a", "b").exit_code == 0
@@ -116,8 +117,68 @@ def test_second_apply_keeps_a_token_with_a_ttl_and_updates_bind_variables(
         file.write_text(json.dumps(access))
         done = run(url, MANAGEMENT, "acl", "apply", str(file))
         assert done.exit_code == 0, done.output
-        assert "binding rule builtin/service: made" in done.output
+        assert "binding rule builtin/service: created" in done.output
     assert "binding rule builtin/service: deleted" in done.output
+
+
+def apply(url: str, folder: Path, access: object, *flags: str, token: str = MANAGEMENT) -> Result:
+    (folder / "access.json").write_text(json.dumps(access))
+    return run(url, token, "acl", "apply", *flags, str(folder / "access.json"))
+
+
+def test_generated_secret_is_printed_once_and_its_token_is_reused(url: str, tmp_path: Path) -> None:
+    with SyncKvnodeClient(url, token=MANAGEMENT) as kv:
+        unrelated = kv.acl_create("token", {"Description": "ci"})
+        access = {"Tokens": [{"description": "ci", "Policies": [{"Name": "global-management"}]}]}
+        secret = apply(url, tmp_path, access).stdout.split()[-1]
+        assert run(url, secret, "kv", "put", "ci", "1").exit_code == 0
+        assert apply(url, tmp_path, access).output == "token ci: unchanged\n"
+        assert "Policies" not in (kv.acl_get("token", unrelated["AccessorID"]) or {"Policies": 1})
+    twice = apply(url, tmp_path, {"Tokens": access["Tokens"] * 2})
+    assert (twice.exit_code, "distinct descriptions" in twice.stderr) == (2, True)
+    failing = {"Tokens": [{"Description": "new"}, {"Roles": [{"Name": "missing"}]}]}
+    report = json.loads(apply(url, tmp_path, failing, "-o", "json").stdout)
+    assert (report["success"], len(report["items"][0]["secret"])) == (False, 36)
+
+
+def test_prune_deletes_only_the_objects_of_its_owner(url: str, tmp_path: Path) -> None:
+    old, new = str(uuid.uuid4()), str(uuid.uuid4())
+    token = {"Description": "app", "Policies": [{"Name": "global-management"}]}
+    first = {
+        "Policies": [{"Name": "stays"}, {"Name": "goes"}],
+        "Roles": [{"Name": "goes"}],
+        "Tokens": [token | {"SecretID": old}],
+    }
+    second = {"Policies": [{"Name": "stays"}], "Tokens": [token | {"SecretID": new}]}
+    assert apply(url, tmp_path, first).exit_code == 0  # as an earlier release applied it
+    assert "policy goes: updated" in apply(url, tmp_path, first, "--owner=a", "--prune").stderr
+    assert apply(url, tmp_path, {"Policies": [{"Name": "of-b"}]}, "--owner=b").exit_code == 0
+    with SyncKvnodeClient(url, token=old) as kv:
+        clone = kv.acl_clone_token(kv.acl_self()["AccessorID"])["SecretID"]
+    for flags, caller, reason in (
+        (["--prune"], MANAGEMENT, "requires --owner"),
+        (["--owner=b", "--prune"], MANAGEMENT, "policy stays is managed by a"),
+        (["--owner=a", "--prune"], old, "the token that runs this command"),
+    ):
+        rejected = apply(url, tmp_path, second, *flags, token=caller)
+        assert (rejected.exit_code, reason in rejected.stderr) == (2, True), rejected.stderr
+    assert apply(url, tmp_path, second, "--owner=a", "--prune").stderr.splitlines() == [
+        "policy stays: unchanged",
+        "token app: created",
+        "token app: deleted",
+        "role goes: deleted",
+        "policy goes: deleted",
+    ]
+    codes = [run(url, secret, "kv", "put", "a", "1").exit_code for secret in (old, new, clone)]
+    assert codes == [2, 0, 0]
+
+
+def test_prune_deletes_an_auth_method_with_its_rules(url: str, tmp_path: Path) -> None:
+    access = document(tmp_path)
+    assert apply(url, tmp_path, access, "--owner=chart", "--prune").exit_code == 0
+    del access["AuthMethods"], access["BindingRules"]
+    done = apply(url, tmp_path, access, "--owner=chart", "--prune")
+    assert done.stderr.endswith("shop: deleted\nauth method kubernetes: deleted\n"), done.stderr
 
 
 @pytest.mark.parametrize(

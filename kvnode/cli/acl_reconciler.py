@@ -1,0 +1,223 @@
+"""Reconciles a cluster's ACL objects with a document, for ``kvnode acl apply``.
+
+ACL objects have no labels, so the owner is recorded at the end of the description: ``[managed by NAME]``.
+A token's mark includes the start of its accessor ID, because a clone inherits the description but must not
+inherit the owner.
+"""
+
+from __future__ import annotations
+
+import re
+import uuid
+from collections.abc import AsyncIterator, Iterator, Mapping
+from dataclasses import replace
+from typing import Any, Final, NamedTuple
+
+from kvnode.cli.connection import Cluster
+from kvnode.client import KvnodeClient
+from kvnode.client.acl import AclKind
+from kvnode.errors import BadRequest, PermissionDenied
+
+Item = dict[str, Any]
+
+KINDS: Final[dict[str, AclKind]] = {
+    "Policies": "policy",
+    "Roles": "role",
+    "Tokens": "token",
+    "AuthMethods": "auth-method",
+    "BindingRules": "binding-rule",
+}
+"""The lists of a document, in dependency order."""
+
+is_owner_name: Final = re.compile(r"[A-Za-z0-9._/:-]{1,128}").fullmatch
+_MARK: Final = re.compile(r" ?\[managed by ([^],]+)(?:, token (\w{8}))?]\Z")
+_NO_OWNER: Final = "acl apply"
+"""Marks a token that is matched by its description, so that an unrelated token is never updated."""
+_ANONYMOUS_ID: Final = "00000000-0000-0000-0000-000000000002"
+_TEXT_FIELDS: Final = {
+    name.lower(): name
+    for name in ("Name", "Description", "AccessorID", "SecretID", "AuthMethod", "BindType",
+                 "BindName", "Selector")
+}  # fmt: skip
+"""The fields that identify objects, by their lower-case names: the API ignores their case."""
+
+
+class Change(NamedTuple):
+    """The result for one object."""
+
+    kind: str
+    name: str
+    action: str
+    """``created``, ``updated``, ``unchanged`` or ``deleted``."""
+    secret: str = ""
+    """The secret of a new token, if the server generated it."""
+
+
+class _Step(NamedTuple):
+    kind: AclKind
+    wanted: Item
+    existing: Item | None
+
+
+class Reconciler:
+    """Applies one document. An empty ``owner`` leaves the objects unmarked."""
+
+    def __init__(self, cluster: Cluster, kv: KvnodeClient, owner: str) -> None:
+        self._cluster, self._kv, self._owner = cluster, kv, owner
+
+    async def apply(
+        self, document: Mapping[str, list[Item]], *, prune: bool
+    ) -> AsyncIterator[Change]:
+        """Write the document's objects, then delete obsolete ones. A failed write prevents all deletions.
+
+        Raises:
+            BadRequest: The document is ambiguous, or an object has another owner. Nothing was changed.
+        """
+        listed = {
+            kind: await self._kv.acl_list(kind)
+            for name, kind in KINDS.items()
+            if prune
+            or document.get(name)
+            or (kind == "binding-rule" and document.get("AuthMethods"))
+        }
+        steps = [
+            _Step(kind, item, await self._find(kind, item, listed[kind]))
+            for name, kind in KINDS.items()
+            for item in map(_normalized, document.get(name, ()))
+        ]
+        self._validate(steps)
+        obsolete = list(self._obsolete(steps, listed, prune=prune))
+        if self._cluster.token and any(kind == "token" for kind, _ in obsolete):
+            caller = (await self._kv.acl_self())["AccessorID"]
+            if any(_id(kind, item) == caller for kind, item in obsolete):
+                raise BadRequest(
+                    "--prune would delete the token that runs this command; use another token"
+                )
+        for step in steps:
+            yield await self._write(step)
+        for kind, item in obsolete:
+            await self._kv.acl_delete(kind, _id(kind, item))
+            yield Change(kind.replace("-", " "), _name(kind, item), "deleted")
+
+    async def _find(self, kind: AclKind, item: Item, listed: tuple[Item, ...]) -> Item | None:
+        """Return the existing object that ``item`` describes, or None."""
+        if kind != "token":
+            return next((each for each in listed if _key(kind, each) == _key(kind, item)), None)
+        if item.get("SecretID"):
+            async with replace(self._cluster, token=item["SecretID"]).client(patient=False) as kv:
+                try:
+                    return await kv.acl_self()
+                except PermissionDenied:
+                    return None
+        if item.get("AccessorID"):
+            return next((each for each in listed if each["AccessorID"] == item["AccessorID"]), None)
+        matches = [
+            each
+            for each in listed
+            if _owner_of(each) in (self._owner or _NO_OWNER, _NO_OWNER)
+            and _description(each) == _description(item)
+        ]
+        return max(matches, key=lambda each: each["CreateIndex"], default=None)
+
+    def _validate(self, steps: list[_Step]) -> None:
+        described = [
+            _description(wanted)
+            for kind, wanted, _ in steps
+            if kind == "token" and _is_matched_by_description(wanted)
+        ]
+        if len(set(described)) < len(described):
+            raise BadRequest("tokens without a SecretID or AccessorID need distinct descriptions")
+        for kind, wanted, existing in steps:
+            owner = _owner_of(existing or {})
+            if self._owner and owner not in ("", _NO_OWNER, self._owner):
+                raise BadRequest(
+                    f"{kind} {_name(kind, wanted)} is managed by {owner}; remove it from one of the "
+                    "two files, or apply this file once without --owner to release it"
+                )
+
+    def _obsolete(
+        self, steps: list[_Step], listed: Mapping[AclKind, tuple[Item, ...]], *, prune: bool
+    ) -> Iterator[tuple[AclKind, Item]]:
+        """Yield the objects to delete, in reverse dependency order."""
+        retained = {(kind, _id(kind, existing)) for kind, _, existing in steps if existing}
+        retained.add(("token", _ANONYMOUS_ID))  # it cannot be deleted
+        methods = {_key(kind, wanted) for kind, wanted, _ in steps if kind == "auth-method"}
+        for kind in reversed(list(listed)):
+            for item in listed[kind]:
+                is_replaced = kind == "binding-rule" and (item["AuthMethod"].lower(),) in methods
+                is_owned = prune and _owner_of(item) == self._owner
+                if (is_replaced or is_owned) and (kind, _id(kind, item)) not in retained:
+                    yield kind, item
+
+    async def _write(self, step: _Step) -> Change:
+        kind, wanted, existing = step
+        fields, word, name = self._marked(step), kind.replace("-", " "), _name(kind, wanted)
+        if existing is None:
+            created = await self._kv.acl_create(kind, fields)
+            is_generated = kind == "token" and not wanted.get("SecretID")
+            return Change(word, name, "created", created["SecretID"] if is_generated else "")
+        if existing.get("ExpirationTime"):  # the TTL was applied when the token was created
+            fields = {key: value for key, value in fields.items() if key.lower() != "expirationttl"}
+        if kind == "auth-method":  # the list omits the configuration
+            existing = await self._kv.acl_get(kind, existing["Name"]) or existing
+        updated = await self._kv.acl_update(kind, _id(kind, existing), fields)
+        is_same = _content(updated) == _content(existing)
+        return Change(word, name, "unchanged" if is_same else "updated")
+
+    def _marked(self, step: _Step) -> Item:
+        """Return the fields to write, with the owner in the description."""
+        kind, fields, existing = step
+        mark = self._owner
+        if kind == "token" and (mark or _is_matched_by_description(fields)):
+            accessor = (existing or fields).get("AccessorID") or str(uuid.uuid4())
+            fields = fields | {"AccessorID": accessor}
+            mark = f"{mark or _NO_OWNER}, token {accessor[:8]}"
+        if not mark:
+            return fields
+        return fields | {"Description": f"{_description(fields)} [managed by {mark}]".lstrip()}
+
+
+def _normalized(item: Item) -> Item:
+    fields = {_TEXT_FIELDS.get(name.lower(), name): value for name, value in item.items()}
+    for name in _TEXT_FIELDS.values():
+        if not isinstance(fields.get(name) or "", str):
+            raise BadRequest(f"{name} must be a string")
+    return fields
+
+
+def _is_matched_by_description(token: Item) -> bool:
+    return not token.get("SecretID") and not token.get("AccessorID")
+
+
+def _owner_of(item: Item) -> str:
+    mark = _MARK.search(item.get("Description") or "")
+    return mark[1] if mark and (mark[2] or "") == item.get("AccessorID", "")[:8] else ""
+
+
+def _description(item: Item) -> str:
+    """Return the description without the owner's mark."""
+    return _MARK.sub("", item.get("Description") or "").lstrip()
+
+
+def _key(kind: AclKind, item: Item) -> tuple[str, ...]:
+    """Return the values that identify an object other than a token."""
+    if kind != "binding-rule":
+        return ((item.get("Name") or "").lower(),)
+    variables = item.get("BindVars")
+    variable = variables.get("Name") or variables.get("name") if isinstance(variables, dict) else ""
+    values = (*map(item.get, ("AuthMethod", "BindType", "BindName", "Selector")), variable)
+    return tuple([str(value or "") for value in values])
+
+
+def _id(kind: AclKind, item: Item) -> str:
+    return str(item[{"token": "AccessorID", "auth-method": "Name"}.get(kind, "ID")])
+
+
+def _name(kind: AclKind, item: Item) -> str:
+    if kind == "token":
+        return _description(item) or item.get("AccessorID") or "without a description"
+    return item.get("BindName" if kind == "binding-rule" else "Name") or ""
+
+
+def _content(item: Item) -> object:
+    return item.get("Hash") or {key: value for key, value in item.items() if key != "ModifyIndex"}
