@@ -13,7 +13,7 @@ Guarantees:
 - A key write carries an ``Idempotency-Key``, so kvnode applies it at most once. It is retried until
   ``timeout_s``, regardless of the outcome of earlier attempts, unless ``idempotent`` is off or the
   server is not kvnode.
-- Catalog writes are idempotent, and are retried in the same way.
+- Catalog writes are idempotent, and are also retried until ``timeout_s``.
 - Any other write is retried only if it was certainly not applied (``took_effect == "no"``): the
   connection was never established, or the server reported that there is no leader. Otherwise the error
   is raised with an *unknown* outcome (RC-58), because repeating a successful compare-and-set would
@@ -28,9 +28,8 @@ Guarantees:
 resumes from its position at the next address, without gaps or duplicates.
 
 ``client.lock(…)``, ``election`` and ``session`` are context managers that renew their session in the
-background (``holding``), and ``service`` sends heartbeats (``registration``).
-``SyncKvnodeClient`` runs a ``KvnodeClient`` on an event loop in another
-thread (``sync``, ``loop_thread``).
+background (``holding``), and ``service`` sends heartbeats (``registration``). ``SyncKvnodeClient`` runs a
+``KvnodeClient`` on an event loop in another thread (``sync``, ``loop_thread``).
 
 The client does not cache; ``live_config`` keeps a local copy. It does not depend on the
 server's code: it imports only ``kvnode.errors``, TLS helpers, and utilities for strings, backoff and

@@ -146,7 +146,7 @@ class Keys:
         path = "/history/" + kv_path(key if recurse else require_key(key)).removeprefix("/v1/kv/")
         query = make_query(recurse=recurse)
         return results.parse_purged(
-            (await self.requester.ask("DELETE", path, query, safe=True)).body
+            (await self.requester.request("DELETE", path, query, safe=True)).body
         )
 
     def changes(

@@ -101,6 +101,7 @@ class _Heartbeats:
         self._requester = requester
         self._definition = definition
         self._ttl_s = ttl_s
+        self._try_s = max(ttl_s / 4, _RETRY_S)
         self.registration = Registration(definition["ID"])
         self._id = path_segment(definition["ID"], "service ID")
         self._nodes: set[str] = set()
@@ -110,6 +111,8 @@ class _Heartbeats:
         """Register the instance on the current node, and remove it from the previous ones."""
         definition = self._definition
         if definition["Address"] is None:
+            # Wait for the cluster first, because its name may not resolve yet.
+            await self._requester.request("GET", "/v1/status/leader", safe=True, try_s=self._try_s)
             address = await asyncio.to_thread(_local_address, self._requester.bases)
             definition = definition | {"Address": address}
         check = definition["Check"] | {"Status": self.registration.status}
@@ -162,9 +165,7 @@ class _Heartbeats:
     async def _put(self, path: str, document: object = None) -> str:
         """Send a write, and return the name of the node that served it."""
         body = None if document is None else json.dumps(document).encode()
-        reply = await self._requester.request(
-            "PUT", path, body=body, safe=True, try_s=max(self._ttl_s / 4, _RETRY_S)
-        )
+        reply = await self._requester.request("PUT", path, body=body, safe=True, try_s=self._try_s)
         return reply.headers.get("X-Kvnode-Node", "")
 
 

@@ -425,7 +425,9 @@ async def _leader(addresses: Sequence[str], ca_file: str) -> str:
     tls = ClientTls(ca_file=ca_file)
     while True:
         for ordinal, address in enumerate(addresses):
-            async with KvnodeClient(address, timeout_s=1.0, tls=tls, patient=False) as client:
+            async with KvnodeClient(
+                address, timeout_s=1.0, tls=tls, token="", patient=False
+            ) as client:
                 with suppress(KvnodeError):
                     await client.requester.request("GET", "/health/leader", safe=True)
                     return f"kvnode-{ordinal}"
