@@ -30,7 +30,7 @@ class HttpSettings(Config):
     header_bytes_max: int = 32 * 1024
     """The total size of a request's header lines. A larger request gets 431."""
     handshakes_max: int = 256
-    """Concurrent TLS handshakes. Above this limit the oldest one is aborted."""
+    """Concurrent TLS handshakes. Further connections wait, unless they can replace a stalled one."""
     requests_max: int = 8_192
     """Requests in progress on all connections."""
     pending_bytes_max: int = 64 * 1024 * 1024

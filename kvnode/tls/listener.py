@@ -55,6 +55,7 @@ class TlsListener:
         handshake_timeout_s: float = 5.0,
         shutdown_timeout_s: float = 2.0,
         waiting_max: int = 256,
+        grace_s: float = 0.0,
     ) -> None:
         """Create the listener. It does not listen until ``start`` is called.
 
@@ -67,6 +68,8 @@ class TlsListener:
             handshake_timeout_s: Timeout for the first byte, and again for the rest of the handshake.
             shutdown_timeout_s: How long a closing connection waits for the client to close its side.
             waiting_max: Limit on concurrent handshakes. Above it, the oldest one is canceled.
+            grace_s: A younger handshake is not canceled; new connections wait in the backlog instead. This
+                is suspended while most handshakes stall, so that idle clients cannot hold up the others.
         """
         self._context = context
         self._make_protocol = make_protocol
@@ -76,14 +79,19 @@ class TlsListener:
         self._handshake_timeout_s = handshake_timeout_s
         self._shutdown_timeout_s = shutdown_timeout_s
         self._waiting_max = waiting_max
+        self._grace_s = grace_s
+        self._stalled = 0
+        """Recently canceled handshakes minus completed ones, from 0 to ``waiting_max``."""
         self._loop = asyncio.get_running_loop()
         self._sockets: list[socket.socket] = []
-        self._waiting: dict[asyncio.Task[None], None] = {}
+        self._waiting: dict[asyncio.Task[None], float] = {}
+        """The handshakes in progress with their start times, oldest first."""
         self._canceled: set[asyncio.Task[None]] = set()
         """Handshakes that were canceled to make room for newer ones but have not finished yet."""
         self._open_sockets = 0
         """Number of sockets held by ``_waiting`` and ``_canceled`` together."""
-        self._timers: set[asyncio.TimerHandle] = set()
+        self._pause_timer: asyncio.TimerHandle | None = None
+        """Set while the listener does not accept connections."""
         self.port = 0
         """The bound port, set by ``start``."""
 
@@ -117,14 +125,13 @@ class TlsListener:
         except OSError:
             self.close()
             raise
-        for listening in self._sockets:
-            self._loop.add_reader(listening, self._accept, listening)
+        self._resume()
 
     def close(self) -> None:
         """Stop listening and cancel handshakes in progress. Idempotent."""
-        for timer in self._timers:
-            timer.cancel()
-        self._timers.clear()
+        if self._pause_timer is not None:
+            self._pause_timer.cancel()
+            self._pause_timer = None
         for listening in self._sockets:
             self._loop.remove_reader(listening)
             listening.close()
@@ -148,6 +155,9 @@ class TlsListener:
         for _ in range(_ACCEPTS_PER_ITERATION):
             if self._open_sockets >= self._waiting_max + _ACCEPTS_PER_ITERATION:
                 return  # canceled handshakes keep their sockets until the next loop iteration
+            if (delay_s := self._grace_left_s()) > 0:
+                self._pause(delay_s)
+                return
             try:
                 accepted, address = listening.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
@@ -155,13 +165,13 @@ class TlsListener:
             except OSError as error:
                 if error.errno not in (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM):
                     raise
-                self._pause(listening)
+                self._pause(_PAUSE_S)
                 return
             accepted.setblocking(False)
             task = self._loop.create_task(
                 self._admit(accepted, str(address[0])), name="tls handshake"
             )
-            self._waiting[task] = None
+            self._waiting[task] = self._loop.time()
             self._open_sockets += 1
             task.add_done_callback(self._ended)
             if len(self._waiting) > self._waiting_max:
@@ -169,21 +179,36 @@ class TlsListener:
                 del self._waiting[oldest]
                 self._canceled.add(oldest)
                 oldest.cancel()
+                self._stalled = min(self._stalled + 1, self._waiting_max)
 
-    def _pause(self, listening: socket.socket) -> None:
-        self._loop.remove_reader(listening)
+    def _grace_left_s(self) -> float:
+        """Return how long the next connection must wait if no handshake ends before then."""
+        if len(self._waiting) < self._waiting_max or 2 * self._stalled >= self._waiting_max:
+            return 0.0
+        return next(iter(self._waiting.values())) + self._grace_s - self._loop.time()
 
-        def resume() -> None:
-            self._timers.discard(timer)
+    def _pause(self, seconds: float) -> None:
+        """Stop accepting until a handshake ends, or at most for ``seconds``."""
+        for listening in self._sockets:
+            self._loop.remove_reader(listening)
+        if self._pause_timer is None:
+            self._pause_timer = self._loop.call_later(seconds, self._resume)
+
+    def _resume(self) -> None:
+        if self._pause_timer is not None:
+            self._pause_timer.cancel()
+            self._pause_timer = None
+        for listening in self._sockets:
             self._loop.add_reader(listening, self._accept, listening)
-
-        timer = self._loop.call_later(_PAUSE_S, resume)
-        self._timers.add(timer)
 
     def _ended(self, task: asyncio.Task[None]) -> None:
         self._open_sockets -= 1
         self._waiting.pop(task, None)
         self._canceled.discard(task)
+        if not self._waiting:
+            self._stalled = 0
+        if self._pause_timer is not None:
+            self._resume()
         if not task.cancelled() and (error := task.exception()) is not None:
             self._loop.call_exception_handler(
                 {"message": "a TLS handshake failed unexpectedly", "exception": error, "task": task}
@@ -203,6 +228,7 @@ class TlsListener:
                 return
             is_transferred = True
             await self._start_protocol(accepted, plain=plain)
+            self._stalled = max(0, self._stalled - 1)
         except (ConnectionResetError, BrokenPipeError):
             pass  # the client disconnected, which is not a rejection
         except TimeoutError:

@@ -32,6 +32,8 @@ after 1, 3 and 7 s, which is long enough to fail a kubelet's probe.
 """
 _HANDSHAKE_S = 10.0
 """The time limit for a client to start and complete its TLS handshake."""
+_HANDSHAKE_GRACE_S = 2.0
+"""A younger handshake is not canceled for a new one, because clients reconnect together after a restart."""
 _IN_FLIGHT_GRACE_S = 0.1
 """The grace period at shutdown for requests that are in flight on open connections. Closing earlier
 would leave them without a response.
@@ -71,6 +73,7 @@ async def listen(
             plain_response=lambda: _PLAIN_HTTP_RESPONSE,
             handshake_timeout_s=_HANDSHAKE_S,
             waiting_max=handshakes_max,
+            grace_s=_HANDSHAKE_GRACE_S,
         )
     await listener.start(host, port, _BACKLOG)
     return listener

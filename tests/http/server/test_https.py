@@ -416,3 +416,43 @@ async def test_consul_cli_works_over_tls(files, alice):
         code, text = await consul(secure, "kv", "get", flags[0], "a")
         assert code == 1
         assert "x509" in text
+
+
+async def test_burst_above_the_handshake_limit_is_served(files, monkeypatch):
+    monkeypatch.setattr("kvnode.http.server.server._HANDSHAKE_GRACE_S", 60.0)
+    context = client_context(files)
+
+    async def get(port):
+        reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context)
+        writer.write(b"GET /health/live HTTP/1.1\r\nHost: x\r\n\r\n")
+        line = await reader.readline()
+        writer.transport.abort()
+        return line
+
+    async with Secure(files, handshakes_max=4) as secure:
+        lines = await asyncio.gather(*(get(secure.server.port) for _ in range(40)))
+    assert set(lines) == {b"HTTP/1.1 200 OK\r\n"}
+
+
+@pytest.mark.parametrize("sent", [b"", b"\x16"], ids=["idle", "slow"])
+async def test_stalled_handshakes_delay_others_by_one_grace_period(files, monkeypatch, sent):
+    monkeypatch.setattr("kvnode.http.server.server._HANDSHAKE_GRACE_S", 0.1)
+    monkeypatch.setattr("kvnode.http.server.server._HANDSHAKE_S", 600.0)
+    async with Secure(files, handshakes_max=4) as secure, asyncio.timeout(30):
+        listener = secure.server._server
+        stalled = []
+
+        async def stall(count):
+            for _ in range(count):
+                stalled.append(await asyncio.open_connection("127.0.0.1", listener.port))
+                stalled[-1][1].write(sent)
+
+        await stall(8)
+        with contextlib.suppress(ConnectionResetError):
+            await stalled[3][0].read()
+        listener._grace_s = 600.0  # the test would time out if another grace period began
+        await stall(20)
+        assert (await ask(secure, "GET", "/health/live"))[0] == 200
+        assert listener.waiting <= 4
+        for _, writer in stalled:
+            writer.close()
