@@ -262,7 +262,7 @@ class _FilteredEngine:
 class AclFilteredStore(ReadableStore):
     """The store as one token may read it."""
 
-    __slots__ = ("_authorizer", "_whole", "engine")
+    __slots__ = ("_authorizer", "_metas", "_whole", "engine")
 
     engine: ReadableEngine
 
@@ -272,11 +272,16 @@ class AclFilteredStore(ReadableStore):
         self._whole = whole
         self._authorizer = authorizer
         self.engine = _FilteredEngine(whole, authorizer)
+        self._metas: tuple[Meta, Meta] | None = None
+        """The most recent meta record of ``whole``, and its filtered copy."""
 
     @property
     def _meta(self) -> Meta:
         """The store's current meta record, without the key count, which would reveal hidden keys."""
-        return self._whole.meta._replace(count=_UNKNOWN_COUNT)
+        meta, known = self._whole.meta, self._metas
+        if known is None or known[0] is not meta:
+            known = self._metas = (meta, meta._replace(count=_UNKNOWN_COUNT))
+        return known[1]
 
     @property
     def restored_index(self) -> int:

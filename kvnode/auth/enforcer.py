@@ -76,6 +76,8 @@ class AccessControl:
         self._token_cache: dict[str, _Resolved] = {}
         """The token cache, by secret. Every ACL change empties it."""
         self._as_of = -1
+        self._checked_meta: object = None
+        """The store's meta record at which ``_as_of`` was read. Every change replaces that record."""
 
     # -- authentication -------------------------------------------------------------------------------
 
@@ -100,13 +102,18 @@ class AccessControl:
         return self.agent_tokens.secrets[DEFAULT] or ANONYMOUS
 
     def _find(self, secret: str) -> _Resolved:
-        as_of = read_acl_index(self._replica.store.engine.get)
-        if as_of != self._as_of or len(self._token_cache) >= _CACHED_TOKENS_MAX:
-            self._token_cache.clear()
-            self._as_of = as_of
+        store = self._replica.store
+        meta = store.meta
+        if meta is not self._checked_meta:
+            as_of = read_acl_index(store.engine.get)
+            if as_of != self._as_of:
+                self._token_cache.clear()
+            self._as_of, self._checked_meta = as_of, meta
         secret = secret or self._default_secret()
         found = self._token_cache.get(secret)
         if found is None:
+            if len(self._token_cache) >= _CACHED_TOKENS_MAX:
+                self._token_cache.clear()
             found = self._token_cache[secret] = self._resolve(hashed(secret))
         if found.token.expires and found.token.has_expired(datetime.now(UTC)):
             raise PermissionDenied("ACL not found")

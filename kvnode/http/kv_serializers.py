@@ -10,7 +10,7 @@ from time import gmtime
 from typing import Final
 
 from kvnode.gocompat.go_text import format_duration
-from kvnode.http.messages import dump_json, json_string
+from kvnode.http.messages import json_string
 from kvnode.store.commands.history import Revisions
 from kvnode.store.encoding.history import Stamp
 from kvnode.store.encoding.records import DELETE, Cause, KVPair, Session
@@ -41,21 +41,30 @@ def timed_entry_json(pair: KVPair, ttl: tuple[int, int] | None) -> bytes:
 
 def session_json(session: Session) -> bytes:
     """Encode one session. The field order is part of the API."""
-    services = [{"ID": name, "Namespace": space} for name, space in session.service_checks]
-    return dump_json(
-        {
-            "ID": session.session_id,
-            "Name": session.name,
-            "Node": session.node,
-            "LockDelay": session.lock_delay_ns,
-            "Behavior": "delete" if session.behavior == DELETE else "release",
-            "TTL": session.ttl,
-            "NodeChecks": session.node_checks,
-            "ServiceChecks": services or None,
-            "CreateIndex": session.create_index,
-            "ModifyIndex": session.modify_index,
-        }
+    services = [
+        b'{"ID":%b,"Namespace":%b}' % (_string(name), _string(space))
+        for name, space in session.service_checks
+    ]
+    return (
+        b'{"ID":%b,"Name":%b,"Node":%b,"LockDelay":%d,"Behavior":"%b","TTL":%b,"NodeChecks":[%b],'
+        b'"ServiceChecks":%b,"CreateIndex":%d,"ModifyIndex":%d}'
+        % (
+            _string(session.session_id),
+            _string(session.name),
+            _string(session.node),
+            session.lock_delay_ns,
+            b"delete" if session.behavior == DELETE else b"release",
+            _string(session.ttl),
+            b",".join([_string(check) for check in session.node_checks]),
+            b"[%b]" % b",".join(services) if services else b"null",
+            session.create_index,
+            session.modify_index,
+        )
     )
+
+
+def _string(value: str) -> bytes:
+    return json_string(value.encode())
 
 
 _CAUSES: Final = {

@@ -136,7 +136,10 @@ def html_safe(document: str) -> str:
 
 def dump_json(value: Any) -> bytes:
     """Encode JSON as Go does: compact UTF-8, with ``<``, ``>``, ``&``, U+2028 and U+2029 escaped."""
-    return html_safe(_encode(value)).encode()
+    document = _encode(value)
+    if document.isascii() and not ("<" in document or ">" in document or "&" in document):
+        return document.encode()  # three searches for one character are faster than the expression
+    return html_safe(document).encode()
 
 
 def json_string(value: bytes) -> bytes:

@@ -78,17 +78,13 @@ class Runner:
         """None if ACLs are disabled."""
         self._revocations = revocations
         self._long_responses = WorkQueue(settings.list_budget_s)
-        self._whole_store: Callable[[], ReadableStore] = lambda: replica.store
 
     def store_of(self, secret: str) -> Callable[[], ReadableStore]:
         """Return the value of ``Request.store`` for a token."""
-        return self._whole_store if self._access is None else self._filtered_store_of(secret)
-
-    def _filtered_store_of(self, secret: str) -> Callable[[], ReadableStore]:
         return lambda: self._store(secret)
 
     def dispatch(
-        self, route: Route, request: Request, respond: Respond, may_read_now: bool
+        self, route: Route, request: Request, respond: Respond
     ) -> BlockingQuery | asyncio.Task[Response | Stream] | None:
         """Authorize a request, call its route's handler, and start the operation.
 
@@ -96,7 +92,6 @@ class Runner:
             route: The route that matched.
             request: The complete request.
             respond: Receives the response, possibly during this call, unless a task is returned.
-            may_read_now: Whether a read that need not wait is performed during this call.
 
         Returns:
             The handle of a blocking query (see ``start``), the task of a request that takes several steps,
@@ -121,7 +116,7 @@ class Runner:
             return task
         caller = ANONYMOUS_CALLER if access is None else request.caller
         stamp = None if request.method == "GET" else self._stamp(route, request)
-        if may_read_now and isinstance(operation, Read) and operation.watch is None:
+        if isinstance(operation, Read) and operation.watch is None:
             view = self._replica.read_now(operation.options.consistency)
             if view is not None:
                 self._read(operation, respond, caller, view, None)
@@ -440,10 +435,11 @@ class Runner:
                     require_permissions(
                         store, [Permission("key", Access.LIST, result.wanted.prefix)]
                     )
-                done = partial(self._listed, read, result, view, respond, caller)
-                find = partial(self._store, caller.secret) if result.store is None else None
-                self._lists.build(result.store or store, result.wanted, done, find)
-                return
+                cached = self._lists.find(result.store or store, result.wanted)
+                if cached is None:
+                    self._build(read, result, view, respond, caller, store)
+                    return
+                response = self._listed(read, result, view, caller, cached, None)
             elif isinstance(result, Response):
                 response = result
             else:
@@ -460,16 +456,21 @@ class Runner:
             response = errors.error_response(failure, v1=read.v1, write=False)
         respond(response)
 
+    def _build(
+        self, read: Read, listing: Listing, view: ReadView, respond: Respond, caller: Caller,
+        store: ReadableStore,
+    ) -> None:  # fmt: skip
+        self._lists.build(
+            listing.store or store,
+            listing.wanted,
+            lambda listed, error: respond(self._listed(read, listing, view, caller, listed, error)),
+            self.store_of(caller.secret) if listing.store is None else None,
+        )
+
     def _listed(
-        self,
-        read: Read,
-        listing: Listing,
-        view: ReadView,
-        respond: Respond,
-        caller: Caller,
-        listed: ListResult | None,
-        error: Exception | None,
-    ) -> None:
+        self, read: Read, listing: Listing, view: ReadView, caller: Caller,
+        listed: ListResult | None, error: Exception | None,
+    ) -> Response:  # fmt: skip
         access, wanted = self._access, listing.wanted
         if access is not None and isinstance(error, PermissionDenied):
             access.refused(caller, error)
@@ -484,7 +485,7 @@ class Runner:
             )
         except Exception as failure:  # noqa: BLE001
             response = errors.error_response(failure, v1=read.v1, write=False)
-        respond(response)
+        return response
 
     def _done(
         self,

@@ -245,6 +245,10 @@ class ReplicaFacade(Protocol):
         """
         ...
 
+    def leader_address(self) -> str:
+        """Return ``status().leader_address`` without computing the other fields."""
+        ...
+
     def status(self) -> Status:
         """Return this node's current status. Cheap, and never blocks."""
         ...

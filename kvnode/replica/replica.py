@@ -48,7 +48,7 @@ from kvnode.replica.isolation import LEADERLESS_MS, Isolation
 from kvnode.replica.last_contact import LeaderContact
 from kvnode.replica.lease import LeaderLease
 from kvnode.replica.listener import TransportListener
-from kvnode.replica.membership.addresses import AddressBook
+from kvnode.replica.membership.addresses import AddressBook, current_address
 from kvnode.replica.membership.admission import Admission
 from kvnode.replica.membership.autopilot import Autopilot
 from kvnode.replica.membership.bootstrap import FIRST_TERM
@@ -520,6 +520,12 @@ class Replica:
     def fail(self, error: MustStop) -> None:
         """Stop the node because of a fatal error; see ``NodeContext.fail``."""
         self.node.fail(error)
+
+    def leader_address(self) -> str:
+        """Return the leader's peer address, or an empty string if no leader is known."""
+        raft = self.node.raft
+        leader = None if raft.leader_id is None else raft.membership.member(raft.leader_id)
+        return "" if leader is None else current_address(self.node, self.book, leader)
 
     def status(self) -> Status:
         """Return this node's current status."""

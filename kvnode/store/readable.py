@@ -28,6 +28,7 @@ from kvnode.store.encoding.records import (
     decode_ttl,
     find,
     key_range,
+    named,
 )
 from kvnode.store.engine import ReadableEngine
 from kvnode.store.results import TxnOutcome
@@ -59,10 +60,11 @@ class ReadableStore:
             shared only between equal viewers. Empty if nothing is filtered.
     """
 
-    __slots__ = ("viewer",)
+    __slots__ = ("_catalog_version", "viewer")
 
     def __init__(self, viewer: str) -> None:
         self.viewer = viewer
+        self._catalog_version: tuple[Meta, DataVersion] | None = None
 
     @property
     @abstractmethod
@@ -106,12 +108,16 @@ class ReadableStore:
     @property
     def data_version(self) -> DataVersion:
         """The current version of the whole store."""
-        return DataVersion(self._meta.data_index, self.viewer)
+        return named(DataVersion, (self._meta.data_index, self.viewer, ""))
 
     @property
     def catalog_version(self) -> DataVersion:
         """The current version of the catalog."""
-        return DataVersion(self.catalog().newest_index(), self.viewer, "catalog")
+        meta, known = self._meta, self._catalog_version
+        if known is None or known[0] is not meta:  # every change replaces the meta record
+            version = DataVersion(self.catalog().newest_index(), self.viewer, "registry")
+            known = self._catalog_version = (meta, version)
+        return known[1]
 
     @property
     def sessions_version(self) -> DataVersion:

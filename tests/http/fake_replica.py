@@ -233,6 +233,9 @@ class FakeReplica:
     def await_restore_prepared(self, wait_s: float, done: Any) -> None:
         self._complete(lambda: done(None, None))
 
+    def leader_address(self) -> str:
+        return self.state.leader_address
+
     def status(self) -> Status:
         return self.state
 

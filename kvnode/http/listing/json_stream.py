@@ -135,11 +135,11 @@ class Document:
     """A list query whose response is built from ``Items``. Equal ``question`` values share a response."""
 
     question: Hashable
-    read: Callable[[View], tuple[int, Items]] = field(compare=False)
+    read: Callable[[View], tuple[int, Items]] = field(compare=False, repr=False)
     """Starts reading from a view, and returns the index of the read and the items."""
     pretty: bool = False
     data_version: Callable[[ReadableStore], DataVersion] = field(
-        default=attrgetter("data_version"), compare=False
+        default=attrgetter("data_version"), compare=False, repr=False
     )
     """Returns the version of the rows that the document depends on."""
 

@@ -84,6 +84,12 @@ class ListBuilder:
         self._late: deque[_Waiting] = deque()
         """Lists of any length that arrived after the iteration's time budget was used up."""
 
+    def find(self, store: ReadableStore, wanted: ListQuery) -> ListResult | None:
+        """Return the cached list for the current state and the store's viewer, or None."""
+        version = wanted.data_version(store)
+        result: ListResult | None = self._finished[version.rows].find(version, wanted)
+        return result
+
     def build(
         self,
         store: ReadableStore,

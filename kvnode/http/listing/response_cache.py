@@ -15,7 +15,7 @@ from kvnode.store.readable import DataVersion
 BYTES_MAX = 4 * 1024 * 1024
 """The size limit of one cache. A response that does not fit is built again for each request."""
 _OVERHEAD_BYTES = 256
-"""The bytes counted per entry in addition to its body."""
+"""The bytes counted per entry in addition to its body and its question."""
 
 
 class ResponseCache:
@@ -28,8 +28,9 @@ class ResponseCache:
 
     def find(self, data_version: DataVersion, question: Hashable) -> Any:
         """Return the cached response to ``question`` for this version and viewer, or None."""
-        index, viewer, _ = data_version
-        return self._responses.get((viewer, question)) if index == self._index else None
+        if data_version.index != self._index:
+            return None
+        return self._responses.get((data_version.viewer, question))
 
     def keep(self, data_version: DataVersion, question: Hashable, response: Any, size: int) -> None:
         """Cache a response, unless a newer version has been seen or the cache is full."""
@@ -38,7 +39,9 @@ class ResponseCache:
             self._responses.clear()
             self._bytes = 0
             self._index = index
-        size += _OVERHEAD_BYTES
+        size += _OVERHEAD_BYTES + len(
+            repr(question)
+        )  # a name or a filter may be longer than the body
         if index == self._index and self._bytes + size <= BYTES_MAX:
             self._responses[viewer, question] = response
             self._bytes += size

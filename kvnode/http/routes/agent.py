@@ -30,7 +30,7 @@ from kvnode.http.bodies import Stream
 from kvnode.http.context import CONSUL_VERSION, HttpContext
 from kvnode.http.errors import error_code
 from kvnode.http.listing.json_stream import Document, Items
-from kvnode.http.messages import TEXT_TYPE, VARY, Response, json_response
+from kvnode.http.messages import JSON_TYPE, TEXT_TYPE, VARY, Response, json_response, json_string
 from kvnode.http.operations import Listing, Read, ReplicaCall, Request
 from kvnode.http.parameters import DC, FILTER, FLAG, Parameter
 from kvnode.http.query_options import LOCAL
@@ -146,7 +146,8 @@ class AgentRoutes:
     def leader(self, request: Request) -> Response:
         """Read the leader's peer address, which is empty if there is no leader."""
         request.options.validated()
-        return json_response(self._replica.status().leader_address)
+        address = json_string(self._replica.leader_address().encode())
+        return Response(200, VARY + JSON_TYPE, address)
 
     def peers(self, request: Request) -> Response:
         """List the servers' peer addresses."""

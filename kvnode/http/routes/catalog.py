@@ -326,6 +326,11 @@ KINDS: Final = (
 # -- handlers -------------------------------------------------------------------------------------
 
 
+_PARSED_MAX: Final = 256
+_PARSED_BYTES_MAX: Final = 256
+"""The limits on the number of cached read operations, and on the name and query string of each."""
+
+
 class CatalogRoutes:
     """The handlers for catalog and health reads."""
 
@@ -333,6 +338,8 @@ class CatalogRoutes:
         self._datacenter = settings.datacenter
         self._node_name = settings.node_name
         self._shared = shared
+        self._parsed: dict[tuple[str, bytes, bytes], Read] = {}
+        """Recent reads by route, name and query string. They hold no data and do not depend on the token."""
 
     def routes(self) -> tuple[Route, ...]:
         """Return the catalog and health routes."""
@@ -366,7 +373,19 @@ class CatalogRoutes:
         return json_response([self._datacenter])
 
     def read(self, kind: CatalogRead, request: Request) -> Read:
-        """Parse a catalog request and return its read operation."""
+        """Return the read operation of a catalog request. Clients repeat a few of these constantly."""
+        key = (kind.path, request.rest, request.query)
+        read = self._parsed.get(key)
+        if read is None:
+            read = self._parse(kind, request)
+            is_small = len(request.rest) + len(request.query) <= _PARSED_BYTES_MAX
+            if is_small and read.watch is None and "filter" not in read.options.values:
+                if len(self._parsed) >= _PARSED_MAX:
+                    self._parsed.clear()
+                self._parsed[key] = read
+        return read
+
+    def _parse(self, kind: CatalogRead, request: Request) -> Read:
         options, name = request.options.validated(), request.rest
         if kind.missing and not name:
             raise ApiError(400, f"Missing {kind.missing}")
@@ -395,7 +414,11 @@ class CatalogRoutes:
             key = kind.watch(query)
             has_changed = partial(self._has_changed, query, options.index)
             watch = WatchCondition(CATALOG_WATCHES, key, not key, has_changed, recheck=True)
-        return Read(options, partial(self._listing, query), watch)
+        cache_key = (kind.select, query[1:-1], expression, options.first("peer"))
+        listing = Listing(Document(cache_key, partial(_read, query), options.pretty, _version))
+        if _is_cached(kind, options):
+            return Read(options, partial(_with_age, listing), watch)
+        return Read(options, lambda *_: listing, watch)
 
     def _has_changed(
         self, wanted: CatalogQuery, index: int, store: ReadableStore, _: object
@@ -413,18 +436,15 @@ class CatalogRoutes:
             self._shared.keep(store.data_version, cache_key, index, 0)
         return index
 
-    def _listing(
-        self, wanted: CatalogQuery, _store: ReadableStore, view: ReadView, options: QueryOptions
-    ) -> Listing:
-        filtered = (options.first("filter"), options.first("peer"))
-        cache_key = (wanted.kind.select, wanted[1:-1], filtered)
-        head = JSON_TYPE
-        if options.consistency is Consistency.STALE and _is_cached(wanted.kind, options):
-            head += b"X-Cache: HIT\r\nAge: %d\r\n" % (view.last_contact_ms // 1000)
-        return Listing(
-            Document(cache_key, partial(_read, wanted), options.pretty, _version),
-            lambda listed: ReadResult(listed.index, listed.body, head),
-        )
+
+def _with_age(
+    listing: Listing, _store: ReadableStore, view: ReadView, options: QueryOptions
+) -> Listing:
+    """Add the headers of a ``?cached`` read, unless it had to be repeated with fresh data."""
+    if options.consistency is not Consistency.STALE:
+        return listing
+    head = JSON_TYPE + b"X-Cache: HIT\r\nAge: %d\r\n" % (view.last_contact_ms // 1000)
+    return Listing(listing.wanted, lambda listed: ReadResult(listed.index, listed.body, head))
 
 
 def _read(wanted: CatalogQuery, view: View) -> tuple[int, Items]:

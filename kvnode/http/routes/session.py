@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Iterator
+from functools import partial
 from operator import attrgetter
 from typing import Any, Final
 
@@ -49,6 +50,7 @@ LOCK_DELAY_NS: Final = 15 * 10**9
 """The default lock-delay."""
 LOCKS_MAX: Final = 1000
 """The maximum number of locks in one response."""
+_JSON_HEAD: Final = VARY + JSON_TYPE
 _INDEX_HEAD: Final = b"X-Kvnode-Index: %d\r\n"
 _SMALL_DELAY: Final = 1000
 """As in Consul, a lock-delay below this many nanoseconds is interpreted as seconds."""
@@ -131,13 +133,7 @@ class SessionRoutes:
         """Create a session."""
         # The ID is generated before the command is proposed, so that all nodes agree on it (RC-28).
         command = _parse_create(request.body, self._settings)
-
-        def created(result: Result) -> Response:
-            # An idempotent retry gets the ID that the first request generated.
-            session_id = result.value if isinstance(result.value, str) else command.session_id
-            return json_response({"ID": session_id}, head=_INDEX_HEAD % result.index)
-
-        return Write(command, created)
+        return Write(command, partial(_created, command))
 
     def destroy(self, request: Request) -> Write:
         """Destroy a session. Succeeds if the session does not exist."""
@@ -150,14 +146,9 @@ class SessionRoutes:
     def renew(self, request: Request) -> ReplicaCall | Read:
         """Renew a session's TTL. Returns 404 if the session no longer exists."""
         session_id, raw_id = _id_in_path(request)
-
-        def renewed(session: Session | None) -> Response:
-            if session is None:
-                raise ApiError(404, f"Session id '{raw_id}' not found")
-            return Response(200, VARY + JSON_TYPE, b"[%b]" % session_json(session))
-
         renewal = ReplicaCall(
-            lambda replica, done: replica.renew_session(session_id, done), renewed
+            lambda replica, done: replica.renew_session(session_id, done),
+            lambda session: _renewed(raw_id, session),
         )
         if self._settings.acl_enabled and not _is_known(request, session_id):
             # The leader may know a session that this node does not, so authorize again after catching up.
@@ -168,13 +159,7 @@ class SessionRoutes:
         """Read a session. The array is empty if the session does not exist."""
         options = request.options.validated()
         session_id, _ = _id_in_path(request)
-
-        def read(store: ReadableStore, *_: object) -> ReadResult:
-            found = store.session(session_id) if is_session_id(session_id) else None
-            body = session_json(found) if found is not None else b""
-            return ReadResult(store.session_index(), b"[%b]" % body)
-
-        return Read(options, read, _watch(session_id, options))
+        return Read(options, partial(_read_info, session_id), _watch(session_id, options))
 
     def locks(self, request: Request) -> Read:
         """List the first 1000 locked keys with their sessions."""
@@ -194,34 +179,54 @@ class SessionRoutes:
         return _list(request, "")
 
 
+def _created(command: SessionCreate, result: Result) -> Response:
+    # An idempotent retry gets the ID that the first request generated.
+    session_id = result.value if isinstance(result.value, str) else command.session_id
+    return json_response({"ID": session_id}, head=_INDEX_HEAD % result.index)
+
+
+def _renewed(raw_id: str, session: Session | None) -> Response:
+    if session is None:
+        raise ApiError(404, f"Session id '{raw_id}' not found")
+    return Response(200, _JSON_HEAD, b"[%b]" % session_json(session))
+
+
+def _read_info(session_id: str, store: ReadableStore, *_: object) -> ReadResult:
+    found = store.session(session_id) if is_session_id(session_id) else None
+    body = session_json(found) if found is not None else b""
+    return ReadResult(store.session_index(), b"[%b]" % body)
+
+
 def _list(request: Request, node: str) -> Read:
     options = request.options.validated()
-
-    def read(view: View) -> tuple[int, Items]:
-        items = (
-            session_json(session) if session is not None and node in ("", session.node) else None
-            for session in view.each_session()
-        )
-        return view.meta.session_index, Items(items)
-
-    data_version = attrgetter("sessions_version")
-    listing = Listing(Document(("sessions", node), read, options.pretty, data_version))
+    read, version = partial(_read_sessions, node), attrgetter("sessions_version")
+    listing = Listing(Document(("sessions", node), read, options.pretty, version))
     return Read(options, lambda *_: listing, _watch("", options))
 
 
-def _read_locks(view: View) -> tuple[int, Items]:
-    def items() -> Iterator[bytes | None]:
-        left = LOCKS_MAX
-        for lock in view.each_lock():
-            if lock is None:
-                yield None
-                continue
-            yield b'{"Session":"%b","Key":%b}' % (lock[0].encode(), json_string(lock[1]))
-            left -= 1
-            if not left:
-                return
+def _read_sessions(node: str, view: View) -> tuple[int, Items]:
+    return view.meta.session_index, Items(_each_session(node, view))
 
-    return view.meta.kv_index, Items(items())
+
+def _each_session(node: str, view: View) -> Iterator[bytes | None]:
+    for session in view.each_session():
+        yield session_json(session) if session is not None and node in ("", session.node) else None
+
+
+def _read_locks(view: View) -> tuple[int, Items]:
+    return view.meta.kv_index, Items(_each_lock(view))
+
+
+def _each_lock(view: View) -> Iterator[bytes | None]:
+    left = LOCKS_MAX
+    for lock in view.each_lock():
+        if lock is None:
+            yield None
+            continue
+        yield b'{"Session":"%b","Key":%b}' % (lock[0].encode(), json_string(lock[1]))
+        left -= 1
+        if not left:
+            return
 
 
 def _id_in_path(request: Request) -> tuple[str, str]:

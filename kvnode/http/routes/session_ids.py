@@ -8,6 +8,7 @@ from kvnode.http.query_options import QueryOptions
 from kvnode.net.api_error import ApiError
 from kvnode.store.encoding.records import SESSION_ID_CHARACTERS
 
+_CANONICAL = re.compile("[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}").fullmatch
 _NOT_HEX = re.compile("[^0-9a-fA-F]")
 _LOOKUP_ERROR = "failed session lookup: index error: "
 
@@ -18,6 +19,8 @@ def canonical(shown: str) -> str:
     Raises:
         ApiError: The string is not a UUID.
     """
+    if _CANONICAL(shown):
+        return shown
     if len(shown.encode("utf-8", "surrogateescape")) != SESSION_ID_CHARACTERS:
         raise ApiError(500, _LOOKUP_ERROR + "UUID must be 36 characters")
     hyphens = shown.count("-")

@@ -641,15 +641,14 @@ class FastPathConnection(asyncio.Protocol):
             head.method, found.path, head.query, headers.fields, body, None, found.rest, secret,
             runner.store_of(secret), self._address, exchange.label,
         ))  # fmt: skip
-        is_alone = server.admission_control.requests == 1 and not server.batches.is_due
-        handle = runner.dispatch(found.route, request, exchange.responder(), is_alone)
+        handle = runner.dispatch(found.route, request, exchange.responder())
         if isinstance(handle, asyncio.Task):
             exchange.task = handle
             handle.add_done_callback(exchange.finish_task)
         else:
             exchange.parked = handle
-        if is_alone and exchange.response is not None:
-            server.batches.begin()  # further requests in this iteration are batched
+        if exchange.response is not None:
+            server.batches.begin()  # further responses in this iteration are batched
 
     # --- delegated requests ----------------------------------------------------------------
 

@@ -172,16 +172,17 @@ class Renewals:
 
     def _renew_confirmed(self, ids: list[str], done: Done[Any]) -> None:
         """Renew the sessions once this leader is confirmed and its store has caught up."""
+        self._confirm_leader(partial(self._on_confirmed, ids, done))
 
-        def confirmed(index: Index | None, error: KvnodeError | None) -> None:
-            if index is None:
-                done(None, error)
-            else:
-                node = self._node
-                deadline = node.scheduler.time() + node.settings.read_index_timeout_s
-                self._confirmed.append(_Confirmed(index, ids, done, deadline))
-
-        self._confirm_leader(confirmed)
+    def _on_confirmed(
+        self, ids: list[str], done: Done[Any], index: Index | None, error: KvnodeError | None
+    ) -> None:
+        if index is None:
+            done(None, error)
+        else:
+            node = self._node
+            deadline = node.scheduler.time() + node.settings.read_index_timeout_s
+            self._confirmed.append(_Confirmed(index, ids, done, deadline))
 
     def complete_ready(self) -> None:
         """Complete the batches that no longer wait for the store. Called in every cycle, after applying."""

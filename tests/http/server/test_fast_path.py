@@ -99,14 +99,14 @@ async def test_request_line_inside_headers_or_a_body_is_not_executed(node: Node)
     assert (await talk(node, request("GET", "/kv/a")))[0].status == 404
 
 
-async def test_first_read_of_an_iteration_is_served_synchronously_if_possible(
+async def test_read_that_need_not_wait_is_served_synchronously(
     node: Node,
 ) -> None:
     await talk(node, request("PUT", "/v1/kv/a", b"1"))
     node.replica.view_now = node.replica.view
     responses = await talk(node, request("GET", "/v1/kv/a?raw") * 3, 3)
     assert [response.body for response in responses] == [b"1"] * 3
-    assert len(node.replica.reads) == 2
+    assert node.replica.reads == []
 
 
 async def test_liveness_is_served_on_the_fast_path_even_under_overload(start: Start) -> None:
