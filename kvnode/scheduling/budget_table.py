@@ -17,7 +17,7 @@ READS_S: Final = 0.003
 
 HTTP_S: Final = 0.003
 """Each of the following in the HTTP server: building lists and other long responses, evaluating blocking
-queries, and starting requests in the aiohttp server."""
+queries, and starting requests."""
 
 IO_BATCH_S: Final = 0.003
 """Parsing batched requests and sending batched responses on the fast path."""

@@ -67,7 +67,7 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
         self._tls_info: dict[str, Any] = {"sslcontext": context, "ssl_object": self._tls}
         self._make_protocol = make_protocol
         self._shutdown_timeout_s = shutdown_timeout_s
-        self._protocol: asyncio.BaseProtocol = _NO_PROTOCOL
+        self._protocol = _NO_PROTOCOL
         self._socket = cast("asyncio.Transport", None)
         self._timer: asyncio.TimerHandle | None = None
         self._is_paused = False
@@ -158,8 +158,7 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
             is_broken = True
         self._flush()  # OpenSSL responds to some records itself
         if chunks:
-            protocol = cast("asyncio.Protocol", self._protocol)
-            protocol.data_received(chunks[0] if len(chunks) == 1 else b"".join(chunks))
+            self._protocol.data_received(chunks[0] if len(chunks) == 1 else b"".join(chunks))
         if is_broken:
             self._close_after_error()
         elif self._input_closed:
@@ -169,7 +168,7 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
         self._eof_pending = self._is_paused
         if self._is_closing or self._is_paused:
             return
-        if not cast("asyncio.Protocol", self._protocol).eof_received():
+        if not self._protocol.eof_received():
             self.close()
 
     def _close_after_error(self) -> None:
@@ -227,14 +226,6 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
     def is_closing(self) -> bool:
         """Whether the connection is closing or closed."""
         return self._is_closing or self._socket.is_closing()
-
-    def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
-        """Switch the connection to another application protocol."""
-        self._protocol = protocol
-
-    def get_protocol(self) -> asyncio.BaseProtocol:
-        """Return the application's protocol."""
-        return self._protocol
 
     def pause_reading(self) -> None:
         """Stop delivering data until ``resume_reading`` is called."""

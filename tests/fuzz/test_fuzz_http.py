@@ -31,6 +31,7 @@ from kvnode.store.commands.idempotency import Idempotent
 from kvnode.store.commands.sessions import SessionCreate
 from tests.fuzz.machinery import CASES, INTERESTING, QUICK_CASES, fuzz, mutate, seeds, text, value
 from tests.http.fake_replica import FakeReplica
+from tests.http.kv_requests import parse_kv
 
 SETTINGS = HttpSettings(
     node_name="n", value_bytes_max=300, key_bytes_max=300, txn_bytes_max=300,
@@ -201,12 +202,6 @@ class Socket(asyncio.Transport):
         self.closed = False
         self.reading = True
         self.wrote_eof = False
-
-    def set_protocol(self, protocol: Any) -> None:
-        self.protocol = protocol
-
-    def get_protocol(self) -> Any:
-        return self.protocol
 
     def write(self, data: Any) -> None:
         assert not self.wrote_eof, "write after EOF"
@@ -445,14 +440,14 @@ def test_fuzzed_connection_is_handled_consistently_long_run() -> None:
 
 
 def parse_case(rng: random.Random) -> None:
-    """Check that ``kv.parse`` returns a valid operation or a response for any request."""
+    """Check that ``parse_kv`` returns a valid operation or a response for any request."""
     prefix = rng.choice((kv.V1_PREFIX, kv.OWN_PREFIX))
     path = prefix + (mutate(rng, key(rng)) if rng.random() < 0.6 else key(rng))
     raw_query = query(rng)[1:]
     if rng.random() < 0.5:
         raw_query = mutate(rng, raw_query)
     method = rng.choice(("GET", "PUT", "POST", "DELETE", "HEAD"))
-    found = kv.parse(method, path, raw_query, rng.randbytes(rng.choice((0, 5, 300))), SETTINGS)
+    found = parse_kv(method, path, raw_query, rng.randbytes(rng.choice((0, 5, 300))), SETTINGS)
     match found:
         case Response():
             assert found.status in KNOWN

@@ -53,11 +53,11 @@ import pytest
 from kvnode.errors import LeadershipLost, RemoteProtocolError
 from kvnode.http import HttpSettings
 from kvnode.http.messages import Response
-from kvnode.http.routes import kv
 from kvnode.raft.messages import AppendEntries
 from kvnode.raft.types import HardState, Index, LogId, NodeId, Term
 from kvnode.replica.codec import decode_foreign, encode
 from kvnode.store.commands.kv import KvSet
+from tests.http.kv_requests import parse_kv
 from tests.replica.harness import Cluster, Completion, Machine
 
 ROOT = Path(__file__).parent.parent.parent
@@ -303,7 +303,7 @@ def test_oversized_value_is_rejected_before_it_is_logged() -> None:
     body = b"x" * (1 << 20)
     with pytest.raises(RemoteProtocolError):
         decode_foreign(encode(KvSet(b"k", body)), 1 << 19)
-    key = kv.parse("PUT", b"/v1/kv/" + b"k" * 5000, b"", b"", settings)
+    key = parse_kv("PUT", b"/v1/kv/" + b"k" * 5000, b"", b"", settings)
     assert isinstance(key, Response)
     assert key.status == 400
     cluster = founded(3)

@@ -41,7 +41,6 @@ from kvnode.http.parameters import (
     STALE,
     Parameter,
 )
-from kvnode.http.paths import resolve
 from kvnode.http.query_options import QueryOptions, parse_options, reject_namespace
 from kvnode.http.query_string import encode_query
 from kvnode.http.route_permissions import data_permissions_only
@@ -146,30 +145,13 @@ class KeyRoutes:
         return tuple([route._replace(needs=data_permissions_only) for route in declared])
 
     def _parse(self, request: Request) -> Operation | Response:
-        method, path, query, headers, body = request[:5]
+        path = request.path
         if path.startswith(V1_PREFIX):
-            reject_namespace(headers)
-        return parse_decoded(method, path, query, body, self._settings)
+            reject_namespace(request.headers)
+        return parse_decoded(request.method, path, request.query, request.body, self._settings)
 
 
 # -- parsing --------------------------------------------------------------------------------------
-
-
-def parse(
-    method: str, raw_path: bytes, raw_query: bytes, body: bytes, settings: HttpSettings
-) -> Operation | Response:
-    """Parse a raw request whose path starts with one of the two prefixes.
-
-    Returns:
-        The operation, or an immediate response such as an error or a redirect.
-    """
-    path = resolve(method, raw_path, raw_query)
-    if isinstance(path, Response):
-        return path
-    try:
-        return parse_decoded(method, path, raw_query, body, settings)
-    except ApiError as error:
-        return errors.error_response(error, v1=path.startswith(V1_PREFIX), write=False)
 
 
 def parse_decoded(

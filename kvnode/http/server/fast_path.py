@@ -446,11 +446,11 @@ class FastPathConnection(asyncio.Protocol):
     def pause_writing(self) -> None:
         """Apply backpressure: start no further requests while the client does not read."""
         self._writing_paused = True
-        if self._delegated is not None:
-            self._delegated.pause_writing()  # the aiohttp server applies its own limits
-            return
         now = self.fast_server.time()
         self.deadline = now + self.fast_server.settings.write_timeout_s
+        if self._delegated is not None:
+            self._delegated.pause_writing()  # the aiohttp server counts its own unsent bytes
+            return
         self.fast_server.admission_control.mark_slow(self, now, self.abort)
         self._count_unsent(self._transport.get_write_buffer_size())
         self.pause_reading()
@@ -460,6 +460,9 @@ class FastPathConnection(asyncio.Protocol):
         self._writing_paused = False
         if self._delegated is not None:
             self._delegated.resume_writing()
+            if not self._leaving:
+                self.deadline = _NEVER
+                self.check_half_close()
             return
         self.fast_server.admission_control.clear_slow(self)
         self._count_unsent(0)

@@ -14,18 +14,18 @@ from kvnode.http.kv_serializers import entry_json
 from kvnode.http.messages import Response, json_string, prettify
 from kvnode.http.operations import Operation, Read, Write
 from kvnode.http.query_options import NO_OPTIONS, parse_options
-from kvnode.http.routes import kv
 from kvnode.http.runner import Runner
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.encoding.records import KVPair
 from tests.http.fake_replica import FakeReplica
+from tests.http.kv_requests import parse_kv
 
 SETTINGS = HttpSettings(node_name="kvnode-0")
 
 
 def parse(method: str, target: bytes, body: bytes = b"") -> Operation | Response:
     path, _, query = target.partition(b"?")
-    return kv.parse(method, path, query, body, SETTINGS)
+    return parse_kv(method, path, query, body, SETTINGS)
 
 
 @pytest.mark.parametrize(

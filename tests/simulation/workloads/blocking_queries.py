@@ -20,7 +20,6 @@ from kvnode.http.blocking import BlockingQueryManager
 from kvnode.http.context import HttpSettings
 from kvnode.http.listing.list_builder import ListBuilder
 from kvnode.http.messages import Response, header_pairs
-from kvnode.http.routes import kv
 from kvnode.http.runner import Runner
 from kvnode.ports import Done
 from kvnode.replica.replica import Replica
@@ -28,6 +27,7 @@ from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
 from kvnode.store.results import Result, Value
 from kvnode.store.store import Store
+from tests.http.kv_requests import parse_kv
 from tests.simulation.bench import Bench, Client, GaveUp
 from tests.simulation.checkers import Violation
 from tests.simulation.clock import derive
@@ -171,7 +171,7 @@ class BlockingQueries(Workload):
     def _get(self, client: Client, node: SimNode, target: bytes, answered: Done[Response]) -> None:
         life = (node.name, node.life)
         path, _, query = target.partition(b"?")
-        operation = kv.parse("GET", path, query, b"", SETTINGS)
+        operation = parse_kv("GET", path, query, b"", SETTINGS)
         if isinstance(operation, Response):
             raise TypeError(f"{target!r} was rejected: {operation}")
 

@@ -1,0 +1,23 @@
+"""Parses KV requests without a server."""
+
+from __future__ import annotations
+
+from kvnode.http import HttpSettings, errors
+from kvnode.http.messages import Response
+from kvnode.http.operations import Operation
+from kvnode.http.paths import resolve
+from kvnode.http.routes import kv
+from kvnode.net.api_error import ApiError
+
+
+def parse_kv(
+    method: str, raw_path: bytes, raw_query: bytes, body: bytes, settings: HttpSettings
+) -> Operation | Response:
+    """Return the operation of a raw KV request, or its error or redirect."""
+    path = resolve(method, raw_path, raw_query)
+    if isinstance(path, Response):
+        return path
+    try:
+        return kv.parse_decoded(method, path, raw_query, body, settings)
+    except ApiError as error:
+        return errors.error_response(error, v1=path.startswith(kv.V1_PREFIX), write=False)
