@@ -21,6 +21,7 @@ from kvnode import __version__
 from kvnode.agent.acl_gaps import AclGaps, acl_mode
 from kvnode.agent.background import background
 from kvnode.agent.bootstrap import decide_bootstrap
+from kvnode.agent.catalog_counts import CatalogCounter
 from kvnode.agent.catalog_entry import CatalogEntry
 from kvnode.agent.change_times import ChangeTimes
 from kvnode.agent.checks.runner import CheckRunner
@@ -31,7 +32,7 @@ from kvnode.agent.heal_corruption import heal
 from kvnode.agent.kubernetes_services import KubernetesServices
 from kvnode.agent.leader_label import LeaderLabel
 from kvnode.agent.loop_monitor import LoopMonitor
-from kvnode.agent.metrics import DiskCollector, MemoryCollector, TransportCollector
+from kvnode.agent.metrics import DiskCollector, MemoryCollector, RaftCollector, TransportCollector
 from kvnode.agent.process import Process
 from kvnode.agent.quarantine_cleanup import QuarantineCleaner
 from kvnode.agent.security import Security
@@ -249,6 +250,7 @@ class Agent:
             times = ChangeTimes(replica)
             gaps = AclGaps(config, lambda: security.secrets, lambda: replica.status().members)
             checks = CheckRunner(replica, config.node_name, files.probes)
+            catalog_counter = CatalogCounter(lambda: replica.store)
 
             self._http = http = HttpServer(
                 HttpContext(
@@ -272,7 +274,11 @@ class Agent:
                     local_health=checks.local,
                     collectors=(
                         checks,
-                        DiskCollector(journal, data_dir, space),
+                        catalog_counter,
+                        RaftCollector(replica),
+                        DiskCollector(
+                            journal, data_dir, space, lambda: _engine_of(replica).size_bytes()
+                        ),
                         MemoryCollector(
                             lambda: {"log": replica.raft.log.bytes, **_engine_of(replica).memory()}
                         ),
@@ -294,6 +300,7 @@ class Agent:
             stall_monitor.start()  # not earlier: startup may block the loop, but serves no client yet
             await stack.enter_async_context(background(times.run(), "times of changes"))
             await stack.enter_async_context(background(gaps.run(), "ACL gaps"))
+            await stack.enter_async_context(background(catalog_counter.run(), "catalog counts"))
             stack.push_async_callback(checks.close)
             checks.start()
             self._services = services = ConfiguredServices(
@@ -434,7 +441,7 @@ class Agent:
             raise ApiError(500, "\n".join(problems))
 
     async def _reload(self) -> list[str]:
-        """Reload the log level, the log file, certificates, secrets, services and checks.
+        """Reload the log settings, the log file, certificates, secrets, services and checks.
 
         Returns:
             A message for each part that did not take effect.
@@ -448,6 +455,7 @@ class Agent:
         self._logs.set_level(loaded.config.log_level)
         if self._http is not None:
             self._http.reload_tokens(loaded.config)
+            self._http.access_log.configure(loaded.config.access_log)
         if self._security is not None:
             await self._security.poll(again=True)
         problems = [problem] if problem else []

@@ -24,17 +24,17 @@ import signal
 import threading
 import time
 from _thread import interrupt_main
-from bisect import bisect_left
 from collections.abc import Iterator
 from queue import Empty, SimpleQueue
 from types import FrameType
 from typing import Any, Final
 
 import structlog
-from prometheus_client.core import HistogramMetricFamily, Metric
+from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
-from kvnode.http.metrics import add_histogram
+from kvnode.http.metrics import histogram_family
+from kvnode.process.histogram import Histogram
 from kvnode.transport.metrics import LogLimiter
 
 _LOG = structlog.get_logger("kvnode.agent")
@@ -83,10 +83,7 @@ class LoopMonitor(Collector):
         self._replies: SimpleQueue[None] = SimpleQueue()
         """The loop's replies. ``SimpleQueue`` wakes a thread with fewer GIL switches than an ``Event``."""
         self._limiter = LogLimiter(_LOG_INTERVAL_S)
-        self._histograms = {
-            cause: [0.0] * (len(BUCKETS_S) + 2) for cause in (_WORK, _COLLECTION, _WAITING)
-        }
-        """For each cause: a count per bucket, the count above all buckets, and the sum of seconds."""
+        self._histograms = {cause: Histogram(BUCKETS_S) for cause in (_WORK, _COLLECTION, _WAITING)}
         self._collecting_since = 0.0
         self._collected_s = 0.0
         """The total duration of all garbage collections."""
@@ -176,9 +173,7 @@ class LoopMonitor(Collector):
             cause = _COLLECTION
         elif worked_s < LONG_S:
             cause = _WAITING
-        row = self._histograms[cause]
-        row[bisect_left(BUCKETS_S, lasted_s)] += 1
-        row[-1] += lasted_s
+        self._histograms[cause].observe(lasted_s)
         if cause == _WAITING and lasted_s < _WAITED_S:
             return
         stack = " < ".join(self._functions)
@@ -196,11 +191,9 @@ class LoopMonitor(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Yield the histogram of stalls."""
-        stalls = HistogramMetricFamily(
+        yield histogram_family(
             "kvnode_loop_turn_long_seconds",
             "Event-loop stalls of more than 10 ms, by cause.",
-            labels=("cause",),
+            self._histograms,
+            "cause",
         )
-        for cause, row in sorted(self._histograms.items()):
-            add_histogram(stalls, cause, BUCKETS_S, row)
-        yield stalls

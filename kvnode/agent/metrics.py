@@ -1,23 +1,34 @@
-"""Prometheus collectors for the disk, memory and the peer transport. Values are read at each scrape."""
+"""Prometheus collectors for the disk, memory, Raft and the peer transport. Values are read at each scrape."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from kvnode.agent.disk_space import DiskSpaceMonitor
+from kvnode.agent.settings import volume_bytes
 from kvnode.disk.data_dir import DataDir
 from kvnode.disk.journal import ThreadJournal
 from kvnode.errors import KvnodeError
+from kvnode.http.metrics import histogram_family
+from kvnode.replica.replica import Replica
 from kvnode.transport.metrics import TransportMetrics
 
 
 class DiskCollector(Collector):
-    """Exports the log's syncs and the volume's free space."""
+    """Exports the log's syncs, the size of the data and the volume's free space."""
 
-    def __init__(self, journal: ThreadJournal, data_dir: DataDir, space: DiskSpaceMonitor) -> None:
+    def __init__(
+        self,
+        journal: ThreadJournal,
+        data_dir: DataDir,
+        space: DiskSpaceMonitor,
+        store_bytes: Callable[[], int],
+    ) -> None:
+        self._store_bytes = store_bytes
         self._journal = journal
         self._data_dir = data_dir
         self._space = space
@@ -26,6 +37,16 @@ class DiskCollector(Collector):
         """Yield the current disk metrics."""
         yield CounterMetricFamily(
             "kvnode_log_syncs", "Syncs of the Raft log to disk.", value=self._journal.syncs
+        )
+        yield histogram_family(
+            "kvnode_log_sync_duration_seconds",
+            "Time to write a batch to the Raft log and sync it to disk.",
+            self._journal.sync_durations,
+        )
+        yield GaugeMetricFamily(
+            "kvnode_store_size_bytes",
+            "Size of RocksDB's table files and write buffers, including data that awaits compaction.",
+            value=self._store_bytes(),
         )
         yield GaugeMetricFamily(
             "kvnode_log_calls_pending",
@@ -42,12 +63,44 @@ class DiskCollector(Collector):
             "1 while the volume is full and the log accepts no entries.",
             value=float(self._space.full),
         )
-        try:
-            free = self._data_dir.free_bytes()
-        except KvnodeError:
-            return  # a failing volume must not fail the scrape; the log reports it
+        with suppress(KvnodeError, OSError):  # a failing volume must not fail the scrape
+            free, size = self._data_dir.free_bytes(), volume_bytes(self._data_dir.path)
+            yield GaugeMetricFamily(
+                "kvnode_volume_free_bytes", "Free space on the data volume.", value=free
+            )
+            yield GaugeMetricFamily(
+                "kvnode_volume_size_bytes", "Size of the data volume.", value=size
+            )
+
+
+class RaftCollector(Collector):
+    """Exports commit latency, leader changes and the state of the request queue."""
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield the current Raft metrics."""
+        statistics, pending = self._replica.driver.statistics, self._replica.pending
+        yield histogram_family(
+            "kvnode_raft_commit_duration_seconds",
+            "Time from appending a batch of entries to committing it. Observed by the leader.",
+            statistics.commit_durations,
+        )
+        yield CounterMetricFamily(
+            "kvnode_raft_leader_changes",
+            "Elections of a new leader that this node has seen.",
+            value=statistics.leader_changes,
+        )
+        yield CounterMetricFamily(
+            "kvnode_raft_writes_failed",
+            "Accepted writes that ended with an error, such as a timeout or a lost leader.",
+            value=pending.writes_failed,
+        )
         yield GaugeMetricFamily(
-            "kvnode_volume_free_bytes", "Free space on the data volume.", value=free
+            "kvnode_raft_requests_pending",
+            "Reads and writes that wait for a leader, a commit or the store.",
+            value=pending.count,
         )
 
 

@@ -543,6 +543,12 @@ class Config:
         "uses text on a terminal and json otherwise.",
         choices=("auto", "json", "text"),
     )
+    access_log: str = _logs(
+        "off",
+        "HTTP requests to log, at level info. errors logs responses with a status of 400 or above, "
+        "except 404. Reloaded on SIGHUP.",
+        choices=("off", "errors", "all"),
+    )
     log_file: str = _logs(
         "",
         "File to log to in addition to stderr. For a directory, or a name that ends in /, the "

@@ -22,6 +22,7 @@ from kvnode.disk.raft_log import SegmentedLog
 from kvnode.disk.worker import complete
 from kvnode.errors import CorruptLog, DiskFailed, DiskFull, InvariantBroken, KvnodeError
 from kvnode.ports import JOURNAL_CALLS_MAX, LogBase, Recovered
+from kvnode.process.histogram import Histogram
 from kvnode.raft.types import ZERO, Entry, HardState, Membership
 
 REST_S = 1.0
@@ -321,6 +322,8 @@ class ThreadJournal:
         self._pending = 0
         self._on_thread = 0
         self._failure: KvnodeError | None = None
+        self.sync_durations = Histogram()
+        """The duration of each group that synced. The journal thread writes it."""
         self._thread = threading.Thread(target=self._work, name="kvnode-journal", daemon=True)
         self._thread.start()
 
@@ -407,6 +410,7 @@ class ThreadJournal:
             failure = self._failure or self._execute(group)
             if group and self._core.syncs > syncs:  # an empty save does not measure the disk
                 took_s = time.monotonic() - started
+                self.sync_durations.observe(took_s)
             pause_s = max(REST_S, min(REST_FACTOR * took_s, REST_MAX_S)) if group else None
             try:
                 self._loop.call_soon_threadsafe(

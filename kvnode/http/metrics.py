@@ -8,7 +8,8 @@ output.
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import accumulate
 from typing import Any
 
 from prometheus_client import (
@@ -29,23 +30,47 @@ from prometheus_client.registry import Collector
 from kvnode import __version__
 from kvnode.http.admission import AdmissionControl
 from kvnode.http.context import HttpContext
-from kvnode.http.request_counters import BUCKETS_S, RequestCounters
+from kvnode.http.request_counters import ClientTraffic, RequestCounters
+from kvnode.process.histogram import Histogram
 from kvnode.replica.facade import Status
 from kvnode.store.store import Store
 
 CONTENT_TYPE = b"Content-Type: text/plain; version=0.0.4; charset=utf-8\r\n"
 
 
-def add_histogram(
-    family: HistogramMetricFamily, label: str, bounds: Sequence[float], row: Sequence[float]
-) -> None:
-    """Add a row in the format of ``RequestCounters.durations`` to a histogram family with one label."""
-    total = 0.0
-    buckets = []
-    for bound, count in zip((*map(str, bounds), "+Inf"), row, strict=False):
-        total += count
-        buckets.append((bound, total))
-    family.add_metric((label,), buckets, sum_value=row[-1])
+def histogram_family(
+    name: str, text: str, histograms: Histogram | Mapping[str, Histogram], label: str = ""
+) -> Metric:
+    """Build a metric from one histogram, or from one histogram for each value of ``label``."""
+    family = HistogramMetricFamily(name, text, labels=(label,) if label else ())
+    by_value = {"": histograms} if isinstance(histograms, Histogram) else histograms
+    for value, histogram in sorted(by_value.items()):
+        bounds = (*map(str, histogram.bounds_s), "+Inf")
+        buckets = list(zip(bounds, accumulate(histogram.counts), strict=True))
+        family.add_metric((value,) if label else (), buckets, sum_value=histogram.sum_s)
+    return family
+
+
+def _client_metrics(traffic: ClientTraffic) -> Iterator[Metric]:
+    requests = CounterMetricFamily(
+        "kvnode_http_client_requests",
+        "Requests of applications, without probes and operator routes: read, write, blocking or stream.",
+        labels=("kind",),
+    )
+    for kind, count in traffic.requests.items():
+        requests.add_metric((kind,), count)
+    yield requests
+    yield CounterMetricFamily(
+        "kvnode_http_client_errors",
+        "Requests of applications that failed with a 5xx status.",
+        value=traffic.errors,
+    )
+    yield histogram_family(
+        "kvnode_http_client_duration_seconds",
+        "Latency of applications' reads (GET, HEAD) and writes, without blocking queries and streams.",
+        traffic.durations,
+        "kind",
+    )
 
 
 class HttpCollector(Collector):
@@ -65,14 +90,13 @@ class HttpCollector(Collector):
         for (route, method, status), count in sorted(self._recorder.counts.items()):
             requests.add_metric((route, method, str(status)), count)
         yield requests
-        durations = HistogramMetricFamily(
+        yield histogram_family(
             "kvnode_http_request_duration_seconds",
-            "Latency from receiving a request to having its response.",
-            labels=("route",),
+            "Latency from receiving a request to having its response, without blocking queries and streams.",
+            self._recorder.durations(),
+            "route",
         )
-        for route, row in sorted(self._recorder.durations.items()):
-            add_histogram(durations, route, BUCKETS_S, row)
-        yield durations
+        yield from _client_metrics(self._recorder.client_traffic())
         yield CounterMetricFamily(
             "kvnode_http_fast_path_requests",
             "Requests served by the fast path, without aiohttp.",
@@ -133,9 +157,12 @@ def _gauges(status: Status, store: Store) -> Iterable[tuple[str, str, float]]:
         ("raft_members", "Cluster members, including non-voters.", len(status.members)),
         ("raft_peers_connected", "Other members that this node is connected to.",
          sum(m.connected and m.node_id != status.node_id for m in status.members)),
+        ("raft_voters_connected", "Voters that this node is connected to, including itself.",
+         sum(m.connected and m.voter for m in status.members)),
         ("feature_level", "Active feature level of the cluster; every member supports it.",
          store.level()),
         ("store_keys", "Keys in the store.", store.count()),
+        ("store_sessions", "Sessions in the store.", meta.sessions),
         ("store_kv_index", "Index of the last change to any key.", store.kv_index()),
         ("store_idempotency_keys", "Idempotency keys retained with their results.",
          store.idempotency_key_count()),

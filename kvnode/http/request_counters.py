@@ -4,22 +4,48 @@ from __future__ import annotations
 
 from typing import Final
 
-BUCKETS_S: Final[tuple[float, ...]] = (
-    0.0005, 0.001, 0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0
+from kvnode.process.histogram import Histogram
+
+BLOCKING: Final = "blocking"
+STREAM: Final = "stream"
+
+_CLIENT_ROUTES: Final = ("/v1/", "/kv/", "overload")
+_OPERATIONAL_ROUTES: Final = (
+    "/v1/operator/", "/v1/snapshot", "/v1/status/", "/v1/agent/force-leave/", "/v1/agent/health/",
+    "/v1/agent/host", "/v1/agent/join/", "/v1/agent/leave", "/v1/agent/members", "/v1/agent/metrics",
+    "/v1/agent/monitor", "/v1/agent/reload", "/v1/agent/self", "/v1/agent/version",
 )  # fmt: skip
-"""The upper bounds of the latency histogram's buckets, in seconds."""
+"""Routes for probes and operators. Some take minutes, and some report a state with a 5xx status."""
 
 
-class _Route:
-    """The counters of one route."""
+class _Series:
+    """The counters of one method on one route."""
 
-    __slots__ = ("buckets", "counts", "seconds")
+    __slots__ = ("durations", "statuses", "untimed")
 
     def __init__(self) -> None:
-        self.counts: dict[str, dict[int, int]] = {}
-        """The number of responses by method and status."""
-        self.buckets = [0] * (len(BUCKETS_S) + 1)
-        self.seconds = 0.0
+        self.statuses: dict[int, int] = {}
+        self.durations = Histogram()
+        self.untimed = {BLOCKING: 0, STREAM: 0}
+
+
+class ClientTraffic:
+    """The totals of the requests that applications send, without probes and operators' requests."""
+
+    def __init__(self) -> None:
+        self.durations = {"read": Histogram(), "write": Histogram()}
+        self.requests = {"read": 0, "write": 0, BLOCKING: 0, STREAM: 0}
+        self.errors = 0
+        """The number of responses with a 5xx status."""
+
+    def add(self, method: str, series: _Series) -> None:
+        """Add the counters of one method on one route."""
+        kind = "write" if method in ("PUT", "POST", "DELETE") else "read"
+        self.durations[kind].add(series.durations)
+        self.requests[kind] += sum(series.durations.counts)
+        for untimed, count in series.untimed.items():
+            self.requests[untimed] += count
+        self.errors += sum([count for status, count in series.statuses.items() if status >= 500])
 
 
 class RequestCounters:
@@ -28,38 +54,55 @@ class RequestCounters:
     __slots__ = ("_routes", "exceeded", "fast")
 
     def __init__(self) -> None:
-        self._routes: dict[str, _Route] = {}
+        self._routes: dict[str, dict[str, _Series]] = {}
         self.fast = 0
         """The number of responses from the fast path."""
         self.exceeded = {"connections": 0, "read": 0, "write": 0}
         """How often each per-client limit was exceeded."""
 
-    def observe(self, route: str, method: str, status: int, seconds: float) -> None:
-        """Count one response."""
-        counters = self._routes.get(route)
-        if counters is None:
-            counters = self._routes[route] = _Route()
-        counts = counters.counts.get(method)
-        if counts is None:
-            counts = counters.counts[method] = {}
-        counts[status] = counts.get(status, 0) + 1
-        at = 0
-        while at < len(BUCKETS_S) and BUCKETS_S[at] < seconds:
-            at += 1
-        counters.buckets[at] += 1
-        counters.seconds += seconds
+    def observe(
+        self, route: str, method: str, status: int, seconds: float, untimed: str = ""
+    ) -> None:
+        """Count one response.
+
+        ``untimed`` is ``BLOCKING`` or ``STREAM`` if the client determines how long the request takes. Its
+        duration is then not a latency, and is not recorded.
+        """
+        methods = self._routes.get(route)
+        if methods is None:
+            methods = self._routes[route] = {}
+        series = methods.get(method)
+        if series is None:
+            series = methods[method] = _Series()
+        series.statuses[status] = series.statuses.get(status, 0) + 1
+        if untimed:
+            series.untimed[untimed] += 1
+        else:
+            series.durations.observe(seconds)
 
     @property
     def counts(self) -> dict[tuple[str, str, int], int]:
         """The number of responses by route, method and status."""
         return {
             (route, method, status): count
-            for route, counters in self._routes.items()
-            for method, counts in counters.counts.items()
-            for status, count in counts.items()
+            for route, methods in self._routes.items()
+            for method, series in methods.items()
+            for status, count in series.statuses.items()
         }
 
-    @property
-    def durations(self) -> dict[str, list[float]]:
-        """For each route: the count of each bucket, the count above all buckets, and the total seconds."""
-        return {route: [*each.buckets, each.seconds] for route, each in self._routes.items()}
+    def durations(self) -> dict[str, Histogram]:
+        """Return the latencies of each route."""
+        totals = {route: Histogram() for route in self._routes}
+        for route, methods in self._routes.items():
+            for series in methods.values():
+                totals[route].add(series.durations)
+        return totals
+
+    def client_traffic(self) -> ClientTraffic:
+        """Return the totals over the routes that applications use."""
+        traffic = ClientTraffic()
+        for route, methods in self._routes.items():
+            if route.startswith(_CLIENT_ROUTES) and not route.startswith(_OPERATIONAL_ROUTES):
+                for method, series in methods.items():
+                    traffic.add(method, series)
+        return traffic

@@ -34,6 +34,8 @@ _LEVEL_NUMBERS = {name.lower(): number for name, number in logging.getLevelNames
 _LEVEL_LABELS = {"warning": "WARN", "critical": "ERROR"}
 _NODE_ID_FIELDS = ("peer", "leader", "member", "to")
 """The fields that may hold a node ID."""
+ACCESS_EVENT = "request_completed"
+"""The event of the access log."""
 FOLLOWER_LINES_MAX = 1000
 """The maximum number of lines that are buffered for one follower."""
 
@@ -187,7 +189,7 @@ class Logs:
         Args:
             level: The minimum level, independent of the log's own level.
             as_json: Whether each line is a JSON object instead of human-readable text.
-            with_audit: Whether to include the audit log (``access_*``), which names keys and identities.
+            with_audit: Whether to include the audit log and the access log, which name keys and clients.
         """
         follower = LogFollower(_LEVELS[level], as_json=as_json, with_audit=with_audit)
         self._followers.append(follower)
@@ -221,7 +223,7 @@ class Logs:
         return record.levelno >= self._level
 
     def _show(self, number: int, event: MutableMapping[str, Any]) -> None:
-        is_audit = str(event.get("event")).startswith("access_")
+        is_audit = str(event.get("event")).startswith(("access_", ACCESS_EVENT))
         for follower in list(self._followers):
             if number >= follower.level and (follower.with_audit or not is_audit):
                 follower.put(_line(event, as_json=follower.as_json))

@@ -40,6 +40,7 @@ from kvnode.replica.requests.precomputer import Precomputer
 from kvnode.replica.state.applier import Applier
 from kvnode.replica.state.restoring import Restorer
 from kvnode.replica.state.snapshots import SnapshotReceiver, SnapshotSender
+from kvnode.replica.statistics import RaftStatistics
 
 
 class Driver:
@@ -81,6 +82,7 @@ class Driver:
         self._commits = commits
         self._peers = peers
         self._rollback = rollback
+        self.statistics = RaftStatistics()
         self._outbox: dict[NodeId, list[Message]] = {}
         self._spread_due = False
         self._unsaved: list[Ready] = []
@@ -157,6 +159,8 @@ class Driver:
             self._node.journal.reset(base, self._node.journal_done)
         if ready.needs_disk:
             self._unsaved.append(ready)
+            if ready.entries and self._node.is_leader:
+                self.statistics.appended(ready.entries[-1].index, self._node.scheduler.time())
         for message in ready.messages:
             self._post(message)
         if ready.snapshot is not None:
@@ -200,6 +204,8 @@ class Driver:
         self.wake_if_needed()
 
     def _apply(self, committed: Sequence[Entry]) -> None:
+        if self._node.is_leader:
+            self.statistics.committed(committed[-1].index, self._node.scheduler.time())
         self._applier.apply(committed)
         if self._node.is_leader and not self._spread_due:
             self._spread_due = True
@@ -231,7 +237,11 @@ class Driver:
         known = (raft.role, raft.term, raft.leader_id)
         if known != self._known:
             self._known = known
-            self._contact.leader_known(raft.leader_id is not None)
+            has_leader = raft.leader_id is not None
+            self._contact.leader_known(has_leader)
+            self.statistics.leadership_changed(
+                raft.term, has_leader=has_leader, is_leader=self._node.is_leader
+            )
             self._forwarder.follow(raft.leader_id)
             if raft.leader_id is not None:
                 self._node.trace("leader_known", {"term": raft.term, "leader": raft.leader_id})

@@ -25,6 +25,9 @@ IO_BATCH_S: Final = 0.003
 FEED_S: Final = 0.002
 """Starting reads for change feeds. The last read may overrun this by twice as much."""
 
+METRICS_S: Final = 0.001
+"""Counting the catalog's entries for the metrics."""
+
 ACL_CHANGE_S: Final = 0.004
 """Scanning rows to plan a large ACL change."""
 

@@ -551,6 +551,13 @@ class RocksEngine:
             raise self.failed(error, "the state engine could not be written") from error
         self.compact(start, stop)
 
+    def size_bytes(self) -> int:
+        """Return the size of the table files and write buffers, or 0 if the engine is closed."""
+        with suppress(DbClosedError):
+            names = ("rocksdb.total-sst-files-size", "rocksdb.cur-size-all-mem-tables")
+            return sum([self._db.property_int_value(name) or 0 for name in names])
+        return 0
+
     def memory(self) -> dict[str, int]:
         """Return the memory use in bytes by kind, or an empty dict if the engine is closed."""
         with suppress(DbClosedError):

@@ -20,13 +20,14 @@ from kvnode.http.context import HttpSettings
 from kvnode.http.messages import TEXT_TYPE, Response, header_pairs, with_deny_policy
 from kvnode.http.operations import Request
 from kvnode.http.query_options import secret_of
-from kvnode.http.request_counters import RequestCounters
+from kvnode.http.request_counters import BLOCKING, STREAM, RequestCounters
 from kvnode.http.router import Route, RouteMatch
 from kvnode.http.runner import Runner
+from kvnode.http.server.access_log import CLIENT_CLOSED, AccessLog
 from kvnode.http.server.delegation import DelegatedRequest
 from kvnode.http.server.headers import bad_request, configured_head
 from kvnode.http.server.rate_limit import address_of
-from kvnode.http.server.screening import WRITES, Screening, is_probe, may_block
+from kvnode.http.server.screening import WRITES, Screening, is_blocking, is_probe, may_block
 from kvnode.http.server.streams import Streams
 from kvnode.http.server.uploads import Uploads, send_continue, translate_body_errors
 from kvnode.net.api_error import ApiError
@@ -57,12 +58,14 @@ class AiohttpHandler:
         screening: Screening,
         runner: Runner,
         recorder: RequestCounters,
+        access_log: AccessLog,
         admission_control: AdmissionControl,
     ) -> None:
         self.settings = settings
         self._screening = screening
         self._runner = runner
         self._recorder = recorder
+        self._access_log = access_log
         self._admission_control = admission_control
         self._configured_headers = header_pairs(configured_head(settings.http_response_headers))
         self._loop = asyncio.get_running_loop()
@@ -100,6 +103,7 @@ class AiohttpHandler:
         rejection = None if is_probe(head.path) else admission.refusal()
         if may_block(head.query):
             delegated.begin_wait()
+        is_streaming = False
         admission.enter()
         try:
             if rejection is not None:
@@ -122,15 +126,38 @@ class AiohttpHandler:
             if isinstance(response, Stream):
                 response = await self._open(response, v1=v1)
             if isinstance(response, Stream):
-                return await self._stream(delegated, request, response, label, started, close)
+                is_streaming = True
+                line = self._record(delegated, label, started, response)
+                return await self._stream(delegated, request, response, line, label, close)
+        except asyncio.CancelledError:
+            if not is_streaming:
+                seconds = self._loop.time() - started
+                self._access_log.record(head, label, address_of(delegated), seconds, CLIENT_CLOSED)
+            raise
         finally:
             admission.leave()
         if len(response.body) > LARGE_RESPONSE_BYTES:
             # ``AiohttpConnection`` releases these bytes after sending the response.
             response = errors.admit(response, admission, v1=v1, write=method in WRITES)
-        counted = method if method in _METHODS else "OTHER"  # limit the metric's label cardinality
-        self._recorder.observe(label, counted, response.status, self._loop.time() - started)
+        if line := self._record(delegated, label, started, response):
+            response = Response(response.status, response.head + line, response.body)
         return self._reply(response, close=close or self.closing)
+
+    def _record(
+        self, delegated: DelegatedRequest, label: str, started: float, response: Response | Stream
+    ) -> bytes:
+        """Count and log a response or the start of a stream. Return its ``X-Request-Id`` line, if any."""
+        head, seconds = delegated.head, self._loop.time() - started
+        untimed, size = STREAM, None
+        if isinstance(response, Response):
+            untimed, size = BLOCKING if is_blocking(head) else "", len(response.body)
+        method = (
+            head.method if head.method in _METHODS else "OTHER"
+        )  # limits the label's cardinality
+        self._recorder.observe(label, method, response.status, seconds, untimed)
+        return self._access_log.record(
+            head, label, address_of(delegated), seconds, response.status, response.head, size
+        )
 
     def _lacks_certificate(self, request: web.BaseRequest, raw_path: bytes) -> bool:
         """Whether the request requires a client certificate and the client presented none."""
@@ -147,23 +174,17 @@ class AiohttpHandler:
 
     async def _stream(
         self, delegated: DelegatedRequest, request: web.BaseRequest, stream: Stream,
-        label: str, started: float, close: bool,
+        more_head: bytes, label: str, close: bool,
     ) -> web.StreamResponse:  # fmt: skip
-        """Send a chunked response. The metrics record an endless stream at its start, others at their
-        end.
-        """
-        reply = web.StreamResponse(status=stream.status, headers=self._headers(stream.head))
+        """Send a chunked response, with the additional header lines ``more_head``."""
+        reply = web.StreamResponse(
+            status=stream.status, headers=self._headers(stream.head + more_head)
+        )
         if close or self.closing or delegated.head.is_http10:  # HTTP/1.0 has no chunks
             reply.force_close()
-        observe = self._recorder.observe
         if stream.endless:
-            observe(label, request.method, stream.status, self._loop.time() - started)
             delegated.begin_wait()
-        try:
-            await self._streams.send(request, reply, stream, delegated.abort, label)
-        finally:
-            if not stream.endless:
-                observe(label, request.method, stream.status, self._loop.time() - started)
+        await self._streams.send(request, reply, stream, delegated.abort, label)
         return reply
 
     async def _receive_and_run(

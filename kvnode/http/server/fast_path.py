@@ -23,9 +23,10 @@ from kvnode.http.context import HttpSettings
 from kvnode.http.messages import Response, encode, encode_head, prettified, with_deny_policy
 from kvnode.http.operations import Request
 from kvnode.http.query_options import parse_options, secret_of
-from kvnode.http.request_counters import RequestCounters
+from kvnode.http.request_counters import BLOCKING, RequestCounters
 from kvnode.http.router import RouteMatch, Router
 from kvnode.http.runner import Runner
+from kvnode.http.server.access_log import CLIENT_CLOSED, AccessLog
 from kvnode.http.server.delegation import DelegatedRequest
 from kvnode.http.server.headers import (
     HEADERS_TOO_LARGE,
@@ -40,7 +41,7 @@ from kvnode.http.server.headers import (
 )
 from kvnode.http.server.io_batching import SMALL_BYTES, IoBatcher, StartQueue, is_batchable
 from kvnode.http.server.rate_limit import ClientLimits, address_of
-from kvnode.http.server.screening import WRITES, Screening, is_probe, may_block
+from kvnode.http.server.screening import WRITES, Screening, is_blocking, is_probe, may_block
 from kvnode.store.encoding.records import named
 
 _METHODS: Final = frozenset({"GET", "PUT", "POST", "DELETE"})
@@ -81,6 +82,7 @@ class FastPathServer:
         screening: Screening,
         runner: Runner,
         recorder: RequestCounters,
+        access_log: AccessLog,
         admission_control: AdmissionControl,
         clients: ClientLimits | None,
         make_delegate: Callable[[DelegatedRequest], asyncio.Protocol],
@@ -90,6 +92,7 @@ class FastPathServer:
         self.router = router
         self.runner = runner
         self.recorder = recorder
+        self.access_log = access_log
         self.admission_control = admission_control
         self.clients = clients
         self.make_delegate = make_delegate
@@ -187,7 +190,14 @@ class FastPathExchange:
             self.task.cancel()
         elif self.parked is not None and self.response is None:
             self.connection.fast_server.runner.cancel(self.parked)
-            self._leave()
+            self._abandon()
+
+    def _abandon(self) -> None:
+        self._leave()
+        server = self.connection.fast_server
+        if server.access_log.is_on:
+            client, seconds = self.connection.address, server.time() - self.started
+            server.access_log.record(self.head, self.label, client, seconds, CLIENT_CLOSED)
 
     def _leave(self) -> None:
         admission = self.connection.fast_server.admission_control
@@ -198,7 +208,7 @@ class FastPathExchange:
         """Accept the result of the request's task."""
         self.task = None
         if task.cancelled():
-            self._leave()
+            self._abandon()
             if not self.connection.is_lost:
                 self.connection.abort()
             return
@@ -234,9 +244,16 @@ class FastPathExchange:
             response = errors.admit(response, admission, v1=v1, write=write)
         self.response = response
         self._leave()
-        now = server.time()
+        head, now = self.head, server.time()
+        if server.access_log.is_on or head.headers.request_id:
+            line = server.access_log.record(
+                head, self.label, connection.address, now - self.started,
+                response.status, response.head, len(response.body),
+            )  # fmt: skip
+            self.response = Response(response.status, response.head + line, response.body)
+        untimed = BLOCKING if head.query and is_blocking(head) else ""
         recorder = server.recorder
-        recorder.observe(self.label, self.head.method, response.status, now - self.started)
+        recorder.observe(self.label, head.method, response.status, now - self.started, untimed)
         recorder.fast += 1
         try:
             connection.flush(now)
@@ -261,7 +278,6 @@ class FastPathConnection(asyncio.Protocol):
     """
 
     __slots__ = (
-        "_address",
         "_blocked",
         "_buffer",
         "_consuming",
@@ -284,6 +300,7 @@ class FastPathConnection(asyncio.Protocol):
         "_transport",
         "_write_in_progress",
         "_writing_paused",
+        "address",
         "client",
         "deadline",
         "fast_server",
@@ -335,7 +352,7 @@ class FastPathConnection(asyncio.Protocol):
         """The client lacks a required certificate, so the aiohttp server must check its requests."""
         self.client = ""
         """The client's address if the connection counts toward a per-client limit, otherwise empty."""
-        self._address = ""
+        self.address = ""
         self._transport: asyncio.Transport = cast("asyncio.Transport", None)
 
     # --- transport callbacks ---------------------------------------------------------------
@@ -344,7 +361,7 @@ class FastPathConnection(asyncio.Protocol):
         """Count the connection. If it exceeds a limit, its first request gets an error."""
         server = self.fast_server
         self._transport = cast("asyncio.Transport", transport)
-        self._address = address_of(transport)
+        self.address = address_of(transport)
         server.connections.add(self)
         self.deadline = server.time() + server.settings.idle_timeout_s
         admission = server.admission_control
@@ -354,8 +371,8 @@ class FastPathConnection(asyncio.Protocol):
             self._lacks_certificate = not transport.get_extra_info("peercert")
         self._refusal = admission.check_connection_limit()
         if self._refusal is None and server.clients is not None:
-            self._refusal = server.clients.connect(self._address)
-            self.client = self._address if self._refusal is None else ""
+            self._refusal = server.clients.connect(self.address)
+            self.client = self.address if self._refusal is None else ""
         if self._refusal is not None and admission.is_crowded:
             self.abort()
         elif self._refusal is not None:
@@ -639,10 +656,10 @@ class FastPathConnection(asyncio.Protocol):
         server, head = self.fast_server, exchange.head
         runner, headers = server.runner, head.headers
         secret = secret_of(head.query, headers.secret) if head.query else headers.secret
-        server.screening.check(head, found.path, secret, self._address)
+        server.screening.check(head, found.path, secret, self.address)
         request = named(Request, (
             head.method, found.path, head.query, headers.fields, body, None, found.rest, secret,
-            runner.store_of(secret), self._address, exchange.label,
+            runner.store_of(secret), self.address, exchange.label,
         ))  # fmt: skip
         handle = runner.dispatch(found.route, request, exchange.responder())
         if isinstance(handle, asyncio.Task):
@@ -819,6 +836,7 @@ class FastPathConnection(asyncio.Protocol):
         """Send an error for a request that is not accepted at all, and close the connection."""
         if self._pending:
             return self._wait()  # responses are sent in order
+        self.fast_server.access_log.record_rejected(self.address, response.status)
         self._last = True
         self._leaving = True
         self._send()

@@ -9,6 +9,7 @@ Clients repeat their headers on a keep-alive connection, so most header blocks c
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Final, final
 
@@ -31,6 +32,7 @@ _CACHED_BLOCK_BYTES_MAX: Final = 768
 _CACHED_BLOCKS_MAX: Final = 256
 _ASCII: Final = bytes([byte if byte < 128 else ord("x") for byte in range(256)])
 """A translation table that hides non-ASCII bytes from llhttp, which rejects them in a target."""
+_REQUEST_ID: Final = re.compile(r"[ -~]{1,128}")
 _TLS_HANDSHAKE: Final = b"\x16\x03"
 
 
@@ -59,6 +61,11 @@ class ParsedHeaders:
             fields.get("Authorization", "")
         )
         """The ACL token secret, or empty."""
+        request_id = fields.get("X-Request-Id", "")
+        self.request_id: Final = (
+            request_id if request_id and _REQUEST_ID.fullmatch(request_id) else ""
+        )
+        """The client's ``X-Request-Id`` if it is safe to return and to log, otherwise empty."""
 
 
 @final

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode.http.context import HttpSettings
+from kvnode.http.query_options import parse_options
 from kvnode.http.router import Route
 from kvnode.http.server.headers import RequestHead
 from kvnode.http.server.perimeter import Perimeter
@@ -29,6 +30,14 @@ def is_probe(path: bytes) -> bool:
 def may_block(query: bytes) -> bool:
     """Whether a query string may belong to a blocking query."""
     return b"index=" in query or b"hash=" in query
+
+
+def is_blocking(head: RequestHead) -> bool:
+    """Whether a request asks to wait for a change. With ``index=0`` it is an ordinary read."""
+    if head.method != "GET" or not may_block(head.query):
+        return False
+    options = parse_options(head.query)
+    return options.index > 0 or bool(options.first("hash"))
 
 
 class Screening:

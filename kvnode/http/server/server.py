@@ -18,6 +18,7 @@ from kvnode.http.request_counters import RequestCounters
 from kvnode.http.router import Router
 from kvnode.http.routes.table import build_routes
 from kvnode.http.runner import Runner
+from kvnode.http.server.access_log import AccessLog
 from kvnode.http.server.aiohttp_server import AiohttpHandler
 from kvnode.http.server.fast_path import FastPathServer
 from kvnode.http.server.rate_limit import ClientLimits
@@ -112,12 +113,13 @@ class HttpServer:
             ClientLimits(settings, self.recorder, access) if settings.limits_clients else None
         )
         screening = Screening(settings, self.clients)
+        self.access_log = AccessLog(settings.access_log, access)
         self._app = AiohttpHandler(
-            settings, screening, runner, self.recorder, self.admission_control
+            settings, screening, runner, self.recorder, self.access_log, self.admission_control
         )
         self._fast_server = FastPathServer(
-            settings, self.router, screening, runner, self.recorder, self.admission_control, self.clients,
-            self._app.make_protocol,
+            settings, self.router, screening, runner, self.recorder, self.access_log,
+            self.admission_control, self.clients, self._app.make_protocol,
         )  # fmt: skip
         self._server: PlainListener | TlsListener | None = None
         self._tls, self._tls_refused = context.tls, context.tls_refused

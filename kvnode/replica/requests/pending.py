@@ -141,6 +141,7 @@ class PendingRequests:
         self._long_bytes = long_bytes
         self.count = 0
         self.bytes = 0
+        self.writes_failed = 0
         self.writes: deque[WriteRequest] = deque()
         """Short writes that have not been proposed or forwarded. A requeued write may be completed by a
         late response while it is here, so check ``is_open`` before dispatching it.
@@ -203,6 +204,8 @@ class PendingRequests:
             self.bytes -= len(request.data)
             if request.may_have_run:
                 value, error = _after_uncertain_attempt(value, error)
+            if error is not None:
+                self.writes_failed += 1
         try:
             request.done(value, error)
         except Exception as failure:  # noqa: BLE001  # reported; must not affect other requests

@@ -1,0 +1,108 @@
+"""Counts the catalog's entries for the metrics.
+
+The store has no counters for them, and a scrape must not scan it. So they are counted in the background,
+in slices, and only after a change.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+from prometheus_client.core import GaugeMetricFamily, Metric
+from prometheus_client.registry import Collector
+
+from kvnode.errors import KvnodeError
+from kvnode.scheduling import budget_table
+from kvnode.scheduling.budget import deadline
+from kvnode.scheduling.steps import UNLIMITED, Steps, run_slice
+from kvnode.store.catalog_reads import CatalogReader
+from kvnode.store.encoding.catalog import fold
+from kvnode.store.store import Store
+
+POLL_S: Final = 2.0
+PAUSE_FACTOR: Final = 100
+"""The pause after a count is this multiple of its CPU time, so counting uses at most 1 % of a core."""
+
+
+@dataclass(slots=True)
+class _Counts:
+    nodes: int = 0
+    services: int = 0
+    instances: int = 0
+    checks: dict[str, int] = field(
+        default_factory=lambda: {"passing": 0, "warning": 0, "critical": 0}
+    )
+
+
+class CatalogCounter(Collector):
+    """Exports the number of nodes, services and checks."""
+
+    def __init__(self, store: Callable[[], Store]) -> None:
+        self._store = store
+        self._counts = _Counts()
+        self._counted_index = -1
+
+    async def run(self) -> None:
+        """Keep the counts current until canceled."""
+        while True:
+            worked_s = 0.0
+            # A restore may close the view. The replica handles a store that cannot be read.
+            with suppress(KvnodeError):
+                worked_s = await self.refresh()
+            await asyncio.sleep(max(POLL_S, PAUSE_FACTOR * worked_s))
+
+    async def refresh(self) -> float:
+        """Count the entries if the catalog has changed, and return the CPU time that this took."""
+        store = self._store()
+        index = max(store.catalog().newest_index(), store.restored_index)
+        if index == self._counted_index:
+            return 0.0
+        worked_s = 0.0
+        with closing(store.view()) as view, closing(_count(view.catalog())) as steps:
+            while True:
+                started = time.thread_time()
+                try:
+                    run_slice(steps, UNLIMITED, deadline(budget_table.METRICS_S, time.monotonic))
+                except StopIteration as end:
+                    self._counts, self._counted_index = end.value, index
+                    return worked_s + time.thread_time() - started
+                worked_s += time.thread_time() - started
+                await asyncio.sleep(0)
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield the result of the last count."""
+        counts = self._counts
+        for name, text, value in (
+            ("nodes", "Nodes in the catalog.", counts.nodes),
+            ("services", "Distinct service names in the catalog.", counts.services),
+            ("service_instances", "Service instances in the catalog.", counts.instances),
+        ):
+            yield GaugeMetricFamily(f"kvnode_catalog_{name}", text, value=value)
+        checks = GaugeMetricFamily(
+            "kvnode_catalog_checks", "Health checks in the catalog.", labels=("status",)
+        )
+        for status, count in counts.checks.items():
+            checks.add_metric((status,), count)
+        yield checks
+
+
+def _count(catalog: CatalogReader) -> Steps[_Counts]:
+    counts = _Counts()
+    names: set[bytes] = set()
+    for _ in filter(None, catalog.each_node()):
+        counts.nodes += 1
+        yield
+    for service in filter(None, catalog.each_service()):
+        counts.instances += 1
+        names.add(fold(service.name))
+        yield
+    counts.services = len(names)
+    for check in filter(None, catalog.each_check()):
+        counts.checks[check.status if check.status in counts.checks else "critical"] += 1
+        yield
+    return counts
