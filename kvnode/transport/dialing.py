@@ -15,7 +15,7 @@ from kvnode.ports import Done, Hello
 from kvnode.transport.connection import ConnectionOwner, PeerConnection
 from kvnode.transport.handshake import Lane
 from kvnode.transport.peer_tls import PeerTls, describe_dial_error
-from kvnode.transport.resolve import Resolve
+from kvnode.transport.resolve import Resolve, Source
 
 IPS_MAX = 4
 """Maximum number of IP addresses tried per name, one after another."""
@@ -36,24 +36,30 @@ class Dialer:
         self._resolve = resolve
         self._tls = tls
 
-    async def dial(self, candidates: list[Address], lane: Lane, expected: str) -> PeerConnection:
+    async def dial(
+        self, candidates: list[Address], lane: Lane, expected: str, source: Source | None = None
+    ) -> PeerConnection:
         """Return the first connection that completes the handshake with the expected node.
 
         Args:
             candidates: The addresses to try.
             lane: The connection's purpose.
             expected: The node's id, or empty for any node.
+            source: Where the node connected from. It is tried too, and checked like the candidates.
 
         Raises:
             PeerUnreachable: All candidates failed; the message lists why. ``took_effect`` is "no".
         """
         if not candidates:
             raise PeerUnreachable("no address is known", took_effect="no")
+        routes = [(address, address.host) for address in candidates]
+        if source is not None:
+            routes.append((Address(source.ip, source.advertised.port), source.advertised.host))
         tasks = {
             self._owner.loop.create_task(
-                self._try_address(address, lane, expected), name=f"dial {address}"
+                self._try_address(address, name, lane, expected), name=f"dial {address}"
             )
-            for address in candidates
+            for address, name in routes
         }
         winner: PeerConnection | None = None
         reasons: list[str] = []
@@ -126,10 +132,10 @@ class Dialer:
         done(None, error)
 
     async def _try_address(
-        self, address: Address, lane: Lane, expected: str
+        self, address: Address, name: str, lane: Lane, expected: str
     ) -> PeerConnection | PeerUnreachable:
         """Try the IP addresses of one ``host:port`` in order. If TLS is optional, fall back to
-        plaintext.
+        plaintext. ``name`` is the host that the certificate must cover.
         """
         try:
             async with asyncio.timeout(self._owner.settings.resolve_timeout_s):
@@ -141,9 +147,9 @@ class Dialer:
         last = PeerUnreachable(f"{address}: no address", took_effect="no")
         tls = self._tls
         for target in targets[:IPS_MAX]:
-            result = await self._try_ip(target, address.host, lane, expected, tls)
+            result = await self._try_ip(target, name, lane, expected, tls)
             if tls is not None and not tls.required and not isinstance(result, PeerConnection):
-                result = await self._try_ip(target, address.host, lane, expected, None)
+                result = await self._try_ip(target, name, lane, expected, None)
             if isinstance(result, PeerConnection):
                 return result
             last = PeerUnreachable(f"{target}: {result}", took_effect="no")

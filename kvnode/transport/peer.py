@@ -19,7 +19,7 @@ from kvnode.transport.connection import PeerConnection
 from kvnode.transport.dialing import Dialer
 from kvnode.transport.handshake import Lane
 from kvnode.transport.reports import Reports
-from kvnode.transport.resolve import parse_candidates
+from kvnode.transport.resolve import Source, Sources, parse_candidates
 from kvnode.transport.settings import TransportSettings
 from kvnode.transport.snapshot_stream import SnapshotStreamSender
 
@@ -32,6 +32,7 @@ class PeerOwner(Protocol):
     rng: random.Random
     dialer: Dialer
     reports: Reports
+    sources: Sources
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
         """Start a task that the transport owns: a failure is reported, and ``close`` cancels it."""
@@ -92,16 +93,21 @@ class PeerLane:
             connection.send(frame)
 
     async def _run(self) -> None:
+        has_failed = False
         while True:
             self._wake.clear()
+            # The source is only a fallback, because behind NAT it is the address of another machine.
+            source = self._owner.sources.get(self._peer.node_id) if has_failed else None
             try:
                 connection = await self._owner.dialer.dial(
-                    self._peer.candidates, self._lane, self._peer.node_id
+                    self._peer.candidates, self._lane, self._peer.node_id, source
                 )
             except PeerUnreachable as error:
+                has_failed = True
                 self._owner.reports.peer_unreachable(self._peer.node_id, str(error))
                 await self._sleep(self._backoff.next())
                 continue
+            has_failed = False
             await self._use(connection)
 
     async def _use(self, connection: PeerConnection) -> None:
@@ -183,7 +189,9 @@ class Peer:
         connection: PeerConnection | None = None
         error: KvnodeError | None = None
         try:
-            connection = await self._owner.dialer.dial(self.candidates, Lane.SNAPSHOT, self.node_id)
+            connection = await self._owner.dialer.dial(
+                self.candidates, Lane.SNAPSHOT, self.node_id, self._source_in_use()
+            )
             await SnapshotStreamSender(connection).run(term, meta, next_chunk)
         except KvnodeError as failure:
             error = failure
@@ -194,6 +202,11 @@ class Peer:
             if connection is not None:
                 connection.abort("snapshot stream finished")
         done(error)
+
+    def _source_in_use(self) -> Source | None:
+        """Return the peer's source address if the bulk lane is connected to it."""
+        source, bulk = self._owner.sources.get(self.node_id), self.bulk.connection
+        return source if source and bulk and bulk.host == source.ip else None
 
     async def close(self) -> None:
         """Stop both lanes; their connections are closed when this returns."""

@@ -12,7 +12,7 @@ import asyncio
 import socket
 import threading
 from collections.abc import Awaitable, Callable
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvnode.errors import PeerUnreachable
 from kvnode.net.addresses import Address, is_ip, parse_address
@@ -20,6 +20,9 @@ from kvnode.net.addresses import Address, is_ip, parse_address
 LOOKUPS_MAX: Final = 32
 CANDIDATES_MAX: Final = 8
 """Maximum number of addresses tried for one peer."""
+SOURCES_MAX: Final = 1024
+SOURCE_TTL_S: Final = 60.0
+"""How long a peer's source address is dialed. This outlasts the usual DNS caches."""
 
 Resolve = Callable[[Address], Awaitable[list[Address]]]
 """Returns the IP addresses of a host, preferred ones first, each with the port."""
@@ -70,6 +73,36 @@ class ThreadResolver:
 
         threading.Thread(target=work, name=f"resolve-{host}"[:15], daemon=True).start()
         return future
+
+
+class Source(NamedTuple):
+    """A peer's advertised address, and the IP address that it last connected from."""
+
+    advertised: Address
+    ip: str
+    expires_at: float
+
+
+class Sources:
+    """Remembers where peers connected from, because DNS may still return a recreated pod's old address."""
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self._by_node: dict[str, Source] = {}
+
+    def record(self, node_id: str, advertised: str, ip: str) -> None:
+        """Record an accepted handshake, unless the peer advertises an IP address, which needs no DNS."""
+        self._by_node.pop(node_id, None)
+        for address in parse_candidates((advertised,)):
+            if is_ip(ip) and not is_ip(address.host):
+                self._by_node[node_id] = Source(address, ip, self._clock() + SOURCE_TTL_S)
+        if len(self._by_node) > SOURCES_MAX:
+            del self._by_node[next(iter(self._by_node))]
+
+    def get(self, node_id: str) -> Source | None:
+        """Return a peer's source, or None if it has not connected recently."""
+        source = self._by_node.get(node_id)
+        return source if source is not None and self._clock() < source.expires_at else None
 
 
 def _getaddrinfo(host: str) -> list[str] | OSError:

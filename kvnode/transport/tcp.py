@@ -41,7 +41,7 @@ from kvnode.transport.peer import Peer, PeerLane
 from kvnode.transport.peer_tls import PLAIN_REFUSED, PeerTls
 from kvnode.transport.reports import Reports
 from kvnode.transport.requests import Responder
-from kvnode.transport.resolve import Resolve, ThreadResolver
+from kvnode.transport.resolve import Resolve, Sources, ThreadResolver
 from kvnode.transport.secret import PeerSecrets
 from kvnode.transport.settings import TransportSettings
 from kvnode.transport.snapshot_stream import SnapshotStreamReceiver
@@ -104,6 +104,7 @@ class TcpTransport:
         self.tls = tls
         self.secrets = secrets
         self.dialer = Dialer(self, resolve or ThreadResolver(), tls)
+        self.sources = Sources(self.loop.time)
         self.reports = Reports(self.loop.time)
         self.metrics = self.reports.metrics
         self.is_removed: Callable[[NodeId], bool] = _never_removed
@@ -418,6 +419,8 @@ class TcpTransport:
                 other.abort("a newer process of the same node has connected")
         if theirs.node_id == self._hello.node_id:
             return
+        if not connection.dialed:
+            self.sources.record(theirs.node_id, theirs.address, connection.host)
         peer = self._peers.get(theirs.node_id)
         if peer is not None and not connection.dialed:
             peer.nudge()  # the peer is up, so skip the backoff

@@ -88,3 +88,15 @@ def test_malformed_and_duplicate_candidates_are_skipped():
         Address("::1", 2),
     ]
     assert len(parse_candidates(tuple(f"h{n}:1" for n in range(100)))) == 8
+
+
+def test_sources_expire_and_are_limited():
+    now = 0.0
+    sources = module.Sources(lambda: now)
+    for number in range(module.SOURCES_MAX + 1):
+        sources.record(str(number), "pod:8300", "10.0.0.7")
+    sources.record("1", "10.0.0.1:8300", "10.0.0.7")  # an IP address needs no fallback
+    assert sources.get("0") is sources.get("1") is None
+    assert sources.get("2")[:2] == (Address("pod", 8300), "10.0.0.7")
+    now = module.SOURCE_TTL_S
+    assert sources.get("2") is None

@@ -380,6 +380,18 @@ async def test_name_resolution_times_out(net):
     assert "name resolution timed out" in str(error)
 
 
+async def test_peer_is_reached_at_its_source_address_while_dns_is_wrong(net):
+    async def resolve(address):
+        if address.host == "kvnode-b":
+            raise PeerUnreachable("cannot resolve kvnode-b")
+        return [address]
+
+    a = await net.start("a", resolve=resolve)
+    b = await net.start(hello=net.hello("b", address="kvnode-b:0"))
+    net.connect(a, b)
+    await net.until(lambda: a.connected() == {"b": True})
+
+
 async def test_two_addresses_of_one_node_make_one_connection_per_lane(net):
     a, b = await net.start("a"), await net.start("b")
     a.set_peers({"b": (b.address, f"localhost:{b.port}")})
