@@ -1,6 +1,23 @@
 # Default values of the chart. `make docs` generates the tables in README.md from the `# --` comments.
 # values.schema.json rejects unknown values. A key without a value (`tolerations:`) selects the default, except that it
 # clears `resources` and the security contexts.
+#
+# Most installations need only the first three sections. values-production.yaml turns on the next four.
+
+# ## Image
+
+image:
+  # -- Image name, including the registry. There is no public image yet: build one from the Dockerfile and push it to
+  # your registry.
+  repository: kvnode
+  # -- Image tag. Defaults to the chart's appVersion.
+  tag: ""
+  # -- Image digest (`sha256:…`). Takes precedence over the tag.
+  digest: ""
+  # -- Image pull policy.
+  pullPolicy: IfNotPresent
+  # -- Image pull Secrets: `[registry]` or `[{name: registry}]`.
+  pullSecrets: []
 
 # ## Cluster
 
@@ -9,80 +26,63 @@
 # on upgrade, so upgrades preserve the effect of `kubectl scale`.
 replicas: null
 
-# -- Bootstrap a new cluster when all volumes are empty. The pods wait for `replicas` nodes. They read that number from
-# a ConfigMap on first start, so changing it later neither restarts pods nor bootstraps again. If `false`, pods only
-# join an existing cluster.
-bootstrap: true
+# -- Resources of the kvnode container. There is no CPU limit, because throttling delays heartbeats and causes needless
+# leader elections.
+resources:
+  requests:
+    cpu: 100m
+    memory: 256Mi
+  limits:
+    memory: 1Gi
 
 # -- Agent settings (docs/reference/settings.md), such as `log_level: debug` or `value_bytes_max: 1MiB`. A change
 # triggers a rolling restart. Settings that the chart manages (names, addresses, ports, directories) are rejected.
 settings: {}
 
-# -- Additional arguments for `kvnode agent`.
-extraArgs: []
+# ## Storage
 
-# -- DNS domain of the Kubernetes cluster.
-clusterDomain: cluster.local
-
-membership:
-  # -- Remove scaled-down pods from the Raft configuration automatically. On SIGTERM, a pod whose ordinal is at or above
-  # the StatefulSet's `spec.replicas` requests its own removal and waits for it. The leader removes pods that died
-  # first. This gives the pods a token and a Role that can `get` their StatefulSet. If `false`, run `kvnode operator
-  # raft remove-peer` yourself.
-  automaticRemoval: true
-  # -- Run a Job that removes members before a `helm upgrade` that lowers `replicas`. Useful only if `automaticRemoval`
-  # is off or pods are killed without a grace period.
-  preUpgradeHook: false
-
-# ## Read replicas
-
-# Read replicas hold all data, serve `?stale` reads locally and never vote. They add read capacity but no fault
-# tolerance.
-readReplicas:
-  # -- Deploy read replicas.
-  enabled: false
-  # -- Number of read replicas. Ignored with autoscaling.
-  replicas: 1
-  # -- Storage mode, `perPod` or `ephemeral`. Defaults to `persistence.mode`. Read replicas hold only copies of the
-  # data.
-  mode: ""
-  # -- Size of each claim. Defaults to `persistence.perPod.size`.
-  size: ""
-  # -- StorageClass of each claim. Defaults to `persistence.perPod.storageClass`.
-  storageClass: ""
-  # -- Resource requests and limits. Defaults to the top-level `resources`.
-  resources: {}
-  # -- Node selector. Defaults to the top-level `nodeSelector`.
-  nodeSelector: {}
-  # -- Tolerations. Defaults to the top-level `tolerations`.
-  tolerations: []
-  # -- Affinity. Defaults to the top-level `affinity`.
-  affinity: {}
-  # -- Topology spread constraints. Defaults to the top-level `topologySpreadConstraints`.
-  topologySpreadConstraints: []
-  # -- PriorityClass. Defaults to the top-level `priorityClassName`.
-  priorityClassName: ""
-  service:
-    # -- Type of the read replicas' Service. This section also accepts the other keys of `service`, except the IP
-    # families.
-    type: ClusterIP
-    # -- Labels of the read replicas' Service.
-    labels: {}
-    # -- Annotations of the read replicas' Service.
+persistence:
+  # -- Storage mode. `perPod`: one claim per pod (volumeClaimTemplates). `shared`: one ReadWriteMany claim with a
+  # directory per pod (subPathExpr). `ephemeral`: an emptyDir, whose data is lost with the pod.
+  mode: perPod
+  # -- Mount path of the data volume.
+  mountPath: /data
+  perPod:
+    # -- StorageClass. Empty selects the cluster's default, and `-` selects no class, for statically provisioned
+    # volumes.
+    storageClass: ""
+    # -- Size of each claim. This is immutable in a StatefulSet; docs/operations/kubernetes.md explains how to expand
+    # volumes.
+    size: 1Gi
+    # -- Access modes of each claim. ReadWriteOncePod prevents a second pod with the same name from mounting the volume.
+    accessModes: [ReadWriteOnce]
+    # -- Annotations of the claims.
     annotations: {}
-  autoscaling:
-    # -- Scale the read replicas with a HorizontalPodAutoscaler.
-    enabled: false
-    # -- Minimum number of read replicas.
-    minReplicas: 1
-    # -- Maximum number of read replicas.
-    maxReplicas: 5
-    # -- Target CPU utilization as a percentage of the request. 0 disables scaling on CPU.
-    targetCPUUtilizationPercentage: 70
-    # -- Additional metrics, in autoscaling/v2 format.
-    metrics: []
-    # -- Scaling behavior, in autoscaling/v2 format.
-    behavior: {}
+    # -- Labels of the claims.
+    labels: {}
+    # -- Label selector for statically provisioned volumes.
+    selector: {}
+    retention:
+      # -- Retention of the claims when the StatefulSet is deleted: `Retain` or `Delete`.
+      whenDeleted: Retain
+      # -- Retention of a claim when its pod is scaled down. With `Retain`, a returning pod learns that it was removed,
+      # quarantines its old data and joins as a new member.
+      whenScaled: Retain
+  shared:
+    # -- Existing claim in the release's namespace. If empty, the chart creates a claim, which uninstall keeps.
+    existingClaim: ""
+    # -- StorageClass of the created claim. Empty selects the cluster's default, and `-` selects no class.
+    storageClass: ""
+    # -- Size of the created claim, for all pods together.
+    size: 3Gi
+    # -- Directory of each pod in the claim. The parent must be writable by the pod's user, because the kubelet creates
+    # the directory as root with the parent's mode, and `fsGroup` has no effect on most NFS servers.
+    subPathExpr: $(POD_NAME)
+  ephemeral:
+    # -- Set to `Memory` for a RAM disk, which counts toward the pod's memory usage.
+    medium: ""
+    # -- Size limit, such as `1Gi`. Empty means no limit.
+    sizeLimit: ""
 
 # ## TLS and secrets
 
@@ -135,9 +135,9 @@ peerSecret:
 # ## ACLs
 
 acl:
-  # -- Enable ACLs (docs/operations/acls.md). A Job generates three tokens once and stores them in the Secret `…-acl`:
-  # `management` (full access), `metrics` (for Prometheus) and `jobs` (for `helm test` and scaling down). Upgrades and
-  # uninstall keep them.
+  # -- Enable ACLs (docs/operations/acls.md). A Job generates tokens once and stores them in the Secret `…-acl`:
+  # `management` (full access), `metrics` (for Prometheus), `jobs` (for tests and scaling down) and, with `dnsService`,
+  # `dns`. Upgrades and uninstall keep them.
   enabled: false
   # -- Decision when no rule matches: `deny`, `allow`, or `warn`, which allows the request but logs it if `deny` would
   # have denied it.
@@ -147,10 +147,15 @@ acl:
   # -- Key of the management token in `existingSecret`.
   existingSecretKey: management
   # -- Policies to create, in the format of Consul's API: `[{Name: shop, Rules: 'key_prefix "shop/" { policy = "write"
-  # }'}]`.
+  # }'}]`. An upgrade deletes the policies, roles and binding rules that you remove from the values.
   policies: []
   # -- Roles to create: `[{Name: shop, Policies: [{Name: shop}]}]`.
   roles: []
+  # -- Give the queries to `dnsService` their own token, instead of the anonymous one. `null` means `true`, unless the
+  # release already serves DNS without it.
+  dnsToken: null
+  # -- Rules of the DNS token. Every client that reaches `dnsService` can resolve the names that they allow.
+  dnsRules: 'node_prefix "" { policy = "read" } service_prefix "" { policy = "read" } query_prefix "" { policy = "read" }'
   kubernetes:
     # -- Let pods log in with their service account token through the `kubernetes` auth method. This binds a dedicated
     # service account to the ClusterRole `system:auth-delegator`, which lets it review tokens.
@@ -228,132 +233,78 @@ restore:
   s3Url: ""
   # -- Path of the snapshot in the claim. A directory selects its newest `.snap` file.
   file: "."
+  # -- Name that precedes the timestamp of the snapshots, such as `kv-kvnode`. Required if the directory has snapshots
+  # of several releases.
+  source: ""
   # -- Time limit of the restore in seconds.
   activeDeadlineSeconds: 1800
 
-# ## Jobs
+# ## Monitoring (all but the dashboard require the Prometheus Operator)
 
-# Values for all one-off pods: backup, restore, Secret generation, ACL setup, scale-down and `helm test`. An empty
-# PriorityClass, security context, node selector or toleration list is inherited from the kvnode pods.
-jobs:
-  # -- Labels of the Jobs and CronJobs.
-  labels: {}
-  # -- Annotations of the Jobs and CronJobs.
-  annotations: {}
-  # -- Labels of the Job pods. The default disables Istio's sidecar, which keeps a Job from completing unless it is a
-  # native sidecar.
-  podLabels:
-    sidecar.istio.io/inject: "false"
-  # -- Annotations of the Job pods.
-  podAnnotations:
-    linkerd.io/inject: disabled
-  # -- Resources of the Job containers. Set a CPU limit if a ResourceQuota covers `limits.cpu`.
-  resources:
-    requests:
-      cpu: 50m
-      memory: 128Mi
-    limits:
-      memory: 512Mi
-  # -- PriorityClass of the Job pods.
-  priorityClassName: ""
-  # -- Security context of the Job pods.
-  podSecurityContext: {}
-  # -- Security context of the Job containers.
-  securityContext: {}
-  # -- Node selector of the Job pods.
-  nodeSelector: {}
-  # -- Tolerations of the Job pods.
-  tolerations: []
-
-# ## Parent charts
-
-# -- Used only by a parent chart that declares this dependency with `condition: kvnode.enabled`.
-enabled: true
-
-global:
-  # -- Overrides the registry in `image.repository`.
-  imageRegistry: ""
-  # -- Additional image pull Secrets: `[registry]` or `[{name: registry}]`.
-  imagePullSecrets: []
-  # -- Default StorageClass of all claims. The claims of an existing release keep their class.
-  storageClass: ""
-
-# ## Names
-
-# -- Overrides the chart name in object names.
-nameOverride: ""
-
-# -- Overrides the full name of objects. At most 52 characters.
-fullnameOverride: ""
-
-# -- Labels for every object. They are not added to selectors or claim templates, which are immutable.
-commonLabels: {}
-
-# -- Annotations for every object.
-commonAnnotations: {}
-
-# -- Annotations for the StatefulSets, such as those of a reloader.
-statefulSetAnnotations: {}
-
-# ## Image
-
-image:
-  # -- Image name, including the registry. There is no public image yet: build one from the Dockerfile and push it to
-  # your registry.
-  repository: kvnode
-  # -- Image tag. Defaults to the chart's appVersion.
-  tag: ""
-  # -- Image digest (`sha256:…`). Takes precedence over the tag.
-  digest: ""
-  # -- Image pull policy.
-  pullPolicy: IfNotPresent
-  # -- Image pull Secrets: `[registry]` or `[{name: registry}]`.
-  pullSecrets: []
-
-# ## Storage
-
-persistence:
-  # -- Storage mode. `perPod`: one claim per pod (volumeClaimTemplates). `shared`: one ReadWriteMany claim with a
-  # directory per pod (subPathExpr). `ephemeral`: an emptyDir, whose data is lost with the pod.
-  mode: perPod
-  # -- Mount path of the data volume.
-  mountPath: /data
-  perPod:
-    # -- StorageClass. Empty selects the cluster's default, and `-` selects no class, for statically provisioned
-    # volumes.
-    storageClass: ""
-    # -- Size of each claim. This is immutable in a StatefulSet; docs/operations/kubernetes.md explains how to expand
-    # volumes.
-    size: 1Gi
-    # -- Access modes of each claim. ReadWriteOncePod prevents a second pod with the same name from mounting the volume.
-    accessModes: [ReadWriteOnce]
-    # -- Annotations of the claims.
-    annotations: {}
-    # -- Labels of the claims.
+metrics:
+  serviceMonitor:
+    # -- Create a ServiceMonitor.
+    enabled: false
+    # -- Scrape interval. Empty selects the Prometheus default.
+    interval: ""
+    # -- Scrape timeout. Empty selects the Prometheus default.
+    scrapeTimeout: ""
+    # -- Labels that your Prometheus uses to select the ServiceMonitor.
     labels: {}
-    # -- Label selector for statically provisioned volumes.
-    selector: {}
-    retention:
-      # -- Retention of the claims when the StatefulSet is deleted: `Retain` or `Delete`.
-      whenDeleted: Retain
-      # -- Retention of a claim when its pod is scaled down. With `Retain`, a returning pod learns that it was removed,
-      # quarantines its old data and joins as a new member.
-      whenScaled: Retain
-  shared:
-    # -- Existing claim in the release's namespace. If empty, the chart creates a claim, which uninstall keeps.
-    existingClaim: ""
-    # -- StorageClass of the created claim. Empty selects the cluster's default, and `-` selects no class.
-    storageClass: ""
-    # -- Size of the created claim, for all pods together.
-    size: 3Gi
-    # -- Directory of each pod in the claim. The parent must be writable by the pod's user, because the kubelet creates
-    # the directory as root with the parent's mode, and `fsGroup` has no effect on most NFS servers.
-    subPathExpr: $(POD_NAME)
-  ephemeral:
-    # -- Set to `Memory` for a RAM disk, which counts toward the pod's memory usage.
-    medium: ""
-    # -- Size limit, such as `1Gi`. Empty means no limit.
-    sizeLimit: ""
+    # -- Annotations of the ServiceMonitor.
+    annotations: {}
+    # -- Namespace of the ServiceMonitor. Defaults to the release's. The `tls` and `acl` Secrets must also exist there.
+    namespace: ""
+    # -- Give the labels of samples precedence over those of the target.
+    honorLabels: false
+    # -- Relabelings of targets.
+    relabelings: []
+    # -- Relabelings of samples.
+    metricRelabelings: []
+  podMonitor:
+    # -- Create a PodMonitor. Cannot be combined with the ServiceMonitor.
+    enabled: false
+    # -- Scrape interval. Empty selects the Prometheus default.
+    interval: ""
+    # -- Scrape timeout. Empty selects the Prometheus default.
+    scrapeTimeout: ""
+    # -- Labels that your Prometheus uses to select the PodMonitor.
+    labels: {}
+    # -- Annotations of the PodMonitor.
+    annotations: {}
+    # -- Namespace of the PodMonitor. Defaults to the release's. The `tls` and `acl` Secrets must also exist there.
+    namespace: ""
+    # -- Give the labels of samples precedence over those of the target.
+    honorLabels: false
+    # -- Relabelings of targets.
+    relabelings: []
+    # -- Relabelings of samples.
+    metricRelabelings: []
+  prometheusRule:
+    # -- Create a PrometheusRule with the chart's alerts.
+    enabled: false
+    # -- Labels that your Prometheus uses to select the PrometheusRule.
+    labels: {}
+    # -- Labels added to every alert.
+    alertLabels: {}
+    # -- Names of alerts to disable.
+    disabled: []
+    # -- Alert when a volume has fewer free bytes than this.
+    volumeFreeBytes: 134217728
+    # -- Alert when the 99th percentile of request latency exceeds this many seconds.
+    latencySeconds: 1
+    # -- Alert when the last successful backup is older than this many seconds.
+    backupMaxAgeSeconds: 93600
+    # -- Additional rules.
+    extraRules: []
+  dashboard:
+    # -- Create a ConfigMap with a Grafana dashboard.
+    enabled: false
+    # -- Labels that Grafana's sidecar uses to find the ConfigMap.
+    labels:
+      grafana_dashboard: "1"
+    # -- Annotations of the ConfigMap, such as the Grafana folder.
+    annotations: {}
 
 # ## Network
 
@@ -529,43 +480,77 @@ preStopSeconds: 3
 # -- PriorityClass of the pods.
 priorityClassName: ""
 
-# ## Probes
+# ## Read replicas
 
-probes:
-  # The probe paths are fixed: /health/startup, /health/live and /health/ready.
-  startup:
-    # -- Probe interval in seconds.
-    periodSeconds: 2
-    # -- Probe timeout in seconds.
-    timeoutSeconds: 3
-    # -- Failures before the container is restarted. The default allows ten minutes to replay a long log.
-    failureThreshold: 300
-  liveness:
-    # -- Probe interval in seconds.
-    periodSeconds: 10
-    # -- Probe timeout in seconds.
-    timeoutSeconds: 5
-    # -- Failures before the container is restarted. The probe checks only that the event loop responds, not the quorum
-    # or the disk.
-    failureThreshold: 6
-  readiness:
-    # -- Probe interval in seconds.
-    periodSeconds: 5
-    # -- Probe timeout in seconds.
-    timeoutSeconds: 3
-    # -- Failures before the pod is removed from the client Service.
-    failureThreshold: 2
+# Read replicas hold all data, serve `?stale` reads locally and never vote. They add read capacity but no fault
+# tolerance.
+readReplicas:
+  # -- Deploy read replicas.
+  enabled: false
+  # -- Number of read replicas. Ignored with autoscaling.
+  replicas: 1
+  # -- Storage mode, `perPod` or `ephemeral`. Defaults to `persistence.mode`. Read replicas hold only copies of the
+  # data.
+  mode: ""
+  # -- Size of each claim. Defaults to `persistence.perPod.size`.
+  size: ""
+  # -- StorageClass of each claim. Defaults to `persistence.perPod.storageClass`.
+  storageClass: ""
+  # -- Resource requests and limits. Defaults to the top-level `resources`.
+  resources: {}
+  # -- Node selector. Defaults to the top-level `nodeSelector`.
+  nodeSelector: {}
+  # -- Tolerations. Defaults to the top-level `tolerations`.
+  tolerations: []
+  # -- Affinity. Defaults to the top-level `affinity`.
+  affinity: {}
+  # -- Topology spread constraints. Defaults to the top-level `topologySpreadConstraints`.
+  topologySpreadConstraints: []
+  # -- PriorityClass. Defaults to the top-level `priorityClassName`.
+  priorityClassName: ""
+  service:
+    # -- Type of the read replicas' Service. This section also accepts the other keys of `service`, except the IP
+    # families.
+    type: ClusterIP
+    # -- Labels of the read replicas' Service.
+    labels: {}
+    # -- Annotations of the read replicas' Service.
+    annotations: {}
+  autoscaling:
+    # -- Scale the read replicas with a HorizontalPodAutoscaler.
+    enabled: false
+    # -- Minimum number of read replicas.
+    minReplicas: 1
+    # -- Maximum number of read replicas.
+    maxReplicas: 5
+    # -- Target CPU utilization as a percentage of the request. 0 disables scaling on CPU.
+    targetCPUUtilizationPercentage: 70
+    # -- Additional metrics, in autoscaling/v2 format.
+    metrics: []
+    # -- Scaling behavior, in autoscaling/v2 format.
+    behavior: {}
+
+# ## Membership
+
+# -- Bootstrap a new cluster when all volumes are empty. The pods wait for `replicas` nodes. They read that number from
+# a ConfigMap on first start, so changing it later neither restarts pods nor bootstraps again. If `false`, pods only
+# join an existing cluster.
+bootstrap: true
+
+# -- DNS domain of the Kubernetes cluster.
+clusterDomain: cluster.local
+
+membership:
+  # -- Remove scaled-down pods from the Raft configuration automatically. On SIGTERM, a pod whose ordinal is at or above
+  # the StatefulSet's `spec.replicas` requests its own removal and waits for it. The leader removes pods that died
+  # first. This gives the pods a token and a Role that can `get` their StatefulSet. If `false`, run `kvnode operator
+  # raft remove-peer` yourself.
+  automaticRemoval: true
+  # -- Run a Job that removes members before a `helm upgrade` that lowers `replicas`. Useful only if `automaticRemoval`
+  # is off or pods are killed without a grace period.
+  preUpgradeHook: false
 
 # ## Pods
-
-# -- Resources of the kvnode container. There is no CPU limit, because throttling delays heartbeats and causes needless
-# leader elections.
-resources:
-  requests:
-    cpu: 100m
-    memory: 256Mi
-  limits:
-    memory: 1Gi
 
 # -- Security context of the pods. The default meets the "restricted" Pod Security Standard.
 podSecurityContext:
@@ -628,9 +613,123 @@ dnsConfig: {}
 # -- Host aliases of the pods.
 hostAliases: []
 
+# ## Probes
+
+probes:
+  # The probe paths are fixed: /health/startup, /health/live and /health/ready.
+  startup:
+    # -- Probe interval in seconds.
+    periodSeconds: 2
+    # -- Probe timeout in seconds.
+    timeoutSeconds: 3
+    # -- Failures before the container is restarted. The default allows ten minutes to replay a long log.
+    failureThreshold: 300
+  liveness:
+    # -- Probe interval in seconds.
+    periodSeconds: 10
+    # -- Probe timeout in seconds.
+    timeoutSeconds: 5
+    # -- Failures before the container is restarted. The probe checks only that the event loop responds, not the quorum
+    # or the disk.
+    failureThreshold: 6
+  readiness:
+    # -- Probe interval in seconds.
+    periodSeconds: 5
+    # -- Probe timeout in seconds.
+    timeoutSeconds: 3
+    # -- Failures before the pod is removed from the client Service.
+    failureThreshold: 2
+
+# ## Jobs
+
+# Values for all one-off pods: backup, restore, Secret generation, ACL setup, scale-down and tests. An empty
+# PriorityClass, security context, node selector or toleration list is inherited from the kvnode pods.
+jobs:
+  # -- Labels of the Jobs and CronJobs.
+  labels: {}
+  # -- Annotations of the Jobs and CronJobs.
+  annotations: {}
+  # -- Labels of the Job pods. The default disables Istio's sidecar, which keeps a Job from completing unless it is a
+  # native sidecar.
+  podLabels:
+    sidecar.istio.io/inject: "false"
+  # -- Annotations of the Job pods.
+  podAnnotations:
+    linkerd.io/inject: disabled
+  # -- Resources of the Job containers. Set a CPU limit if a ResourceQuota covers `limits.cpu`.
+  resources:
+    requests:
+      cpu: 50m
+      memory: 128Mi
+    limits:
+      memory: 512Mi
+  # -- PriorityClass of the Job pods.
+  priorityClassName: ""
+  # -- Security context of the Job pods.
+  podSecurityContext: {}
+  # -- Security context of the Job containers.
+  securityContext: {}
+  # -- Node selector of the Job pods.
+  nodeSelector: {}
+  # -- Tolerations of the Job pods.
+  tolerations: []
+  # -- Additional environment variables of the Job containers, such as `HTTPS_PROXY` or `AWS_CA_BUNDLE`.
+  extraEnv: []
+  # -- ConfigMaps and Secrets that supply environment variables to the Job containers.
+  extraEnvFrom: []
+  # -- Additional volumes of the Job pods. Hooks run before Helm creates `extraObjects`, so their sources must exist.
+  extraVolumes: []
+  # -- Additional volume mounts of the Job containers.
+  extraVolumeMounts: []
+
+# ## Test
+
+tests:
+  # -- Provide a `helm test` pod that writes a key, reads it from every pod, transfers leadership and reads it again.
+  enabled: true
+
+loadTest:
+  # -- Provide a suspended CronJob that runs `kvnode bench --verify` against the release (docs/operations/kubernetes.md).
+  enabled: false
+  # -- Arguments of `kvnode bench`.
+  args: ["--mix=put=20,get=80", --connections=32, --duration=60]
+
+# ## Names
+
+# -- Overrides the chart name in object names.
+nameOverride: ""
+
+# -- Overrides the full name of objects. At most 52 characters.
+fullnameOverride: ""
+
+# -- Labels for every object. They are not added to selectors or claim templates, which are immutable.
+commonLabels: {}
+
+# -- Annotations for every object.
+commonAnnotations: {}
+
+# -- Annotations for the StatefulSets, such as those of a reloader.
+statefulSetAnnotations: {}
+
+# ## Parent charts
+
+# -- Used only by a parent chart that declares this dependency with `condition: kvnode.enabled`.
+enabled: true
+
+global:
+  # -- Overrides the registry in `image.repository`.
+  imageRegistry: ""
+  # -- Additional image pull Secrets: `[registry]` or `[{name: registry}]`.
+  imagePullSecrets: []
+  # -- Default StorageClass of all claims. The claims of an existing release keep their class.
+  storageClass: ""
+
 # ## Extras (evaluated as templates)
 
 # An entry replaces the chart's own entry with the same name (or `mountPath`).
+
+# -- Additional arguments for `kvnode agent`.
+extraArgs: []
 
 # -- Additional environment variables: `[{name: KVNODE_LOG_LEVEL, value: debug}]`. They take precedence over `settings`.
 extraEnv: []
@@ -655,76 +754,3 @@ extraContainers: []
 
 # -- Additional Kubernetes objects, as maps or strings.
 extraObjects: []
-
-# ## Monitoring (all but the dashboard require the Prometheus Operator)
-
-metrics:
-  serviceMonitor:
-    # -- Create a ServiceMonitor.
-    enabled: false
-    # -- Scrape interval. Empty selects the Prometheus default.
-    interval: ""
-    # -- Scrape timeout. Empty selects the Prometheus default.
-    scrapeTimeout: ""
-    # -- Labels that your Prometheus uses to select the ServiceMonitor.
-    labels: {}
-    # -- Annotations of the ServiceMonitor.
-    annotations: {}
-    # -- Namespace of the ServiceMonitor. Defaults to the release's. The `tls` and `acl` Secrets must also exist there.
-    namespace: ""
-    # -- Give the labels of samples precedence over those of the target.
-    honorLabels: false
-    # -- Relabelings of targets.
-    relabelings: []
-    # -- Relabelings of samples.
-    metricRelabelings: []
-  podMonitor:
-    # -- Create a PodMonitor. Cannot be combined with the ServiceMonitor.
-    enabled: false
-    # -- Scrape interval. Empty selects the Prometheus default.
-    interval: ""
-    # -- Scrape timeout. Empty selects the Prometheus default.
-    scrapeTimeout: ""
-    # -- Labels that your Prometheus uses to select the PodMonitor.
-    labels: {}
-    # -- Annotations of the PodMonitor.
-    annotations: {}
-    # -- Namespace of the PodMonitor. Defaults to the release's. The `tls` and `acl` Secrets must also exist there.
-    namespace: ""
-    # -- Give the labels of samples precedence over those of the target.
-    honorLabels: false
-    # -- Relabelings of targets.
-    relabelings: []
-    # -- Relabelings of samples.
-    metricRelabelings: []
-  prometheusRule:
-    # -- Create a PrometheusRule with the chart's alerts.
-    enabled: false
-    # -- Labels that your Prometheus uses to select the PrometheusRule.
-    labels: {}
-    # -- Labels added to every alert.
-    alertLabels: {}
-    # -- Names of alerts to disable.
-    disabled: []
-    # -- Alert when a volume has fewer free bytes than this.
-    volumeFreeBytes: 134217728
-    # -- Alert when the 99th percentile of request latency exceeds this many seconds.
-    latencySeconds: 1
-    # -- Alert when the last successful backup is older than this many seconds.
-    backupMaxAgeSeconds: 93600
-    # -- Additional rules.
-    extraRules: []
-  dashboard:
-    # -- Create a ConfigMap with a Grafana dashboard.
-    enabled: false
-    # -- Labels that Grafana's sidecar uses to find the ConfigMap.
-    labels:
-      grafana_dashboard: "1"
-    # -- Annotations of the ConfigMap, such as the Grafana folder.
-    annotations: {}
-
-# ## Test
-
-tests:
-  # -- Provide a `helm test` pod that writes a key, reads it from every pod, transfers leadership and reads it again.
-  enabled: true

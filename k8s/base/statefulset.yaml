@@ -32,6 +32,8 @@ spec:
         app.kubernetes.io/name: kvnode
         app.kubernetes.io/instance: kvnode
         app.kubernetes.io/component: server
+      annotations:
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
     spec:
       serviceAccountName: kvnode
       automountServiceAccountToken: false
@@ -150,6 +152,9 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /data
+            # For commands under `kubectl exec`, such as `kvnode snapshot save -`.
+            - name: tmp
+              mountPath: /tmp
             - name: bootstrap
               mountPath: /etc/kvnode/bootstrap
               readOnly: true
@@ -157,6 +162,8 @@ spec:
               mountPath: /var/run/secrets/kubernetes.io/serviceaccount
               readOnly: true
       volumes:
+        - name: tmp
+          emptyDir: {}
         - name: bootstrap
           configMap:
             name: kvnode-bootstrap

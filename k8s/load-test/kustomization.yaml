@@ -1,5 +1,10 @@
-# Generates load inside the cluster: kubectl apply -k k8s/load-test, then kubectl logs -f job/kvnode-load-test. The last
-# log line is the result as JSON. For more load than one client can generate, raise `parallelism`.
+# Generates load for the cluster of k8s/base. For a Helm release, use the chart's `loadTest` values instead.
+#
+#   kubectl apply -k k8s/load-test
+#   kubectl wait --for=jsonpath={.status.ready}=1 job/kvnode-load-test --timeout 5m
+#   kubectl logs -f job/kvnode-load-test
+#
+# The last log line is the result as JSON. For more load than one client can generate, raise `parallelism`.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -332,7 +332,7 @@ def test_new_chart_version_restarts_no_pods() -> None:
     """Pod labels include neither the chart version nor the application version."""
     template = the(render("helm-4"), "StatefulSet")["spec"]["template"]
     assert not [key for key in template["metadata"]["labels"] if "chart" in key or "version" in key]
-    assert "annotations" not in template["metadata"]
+    assert __version__ not in json.dumps(template["metadata"])
 
 
 def test_names_stay_within_what_kubernetes_allows() -> None:
@@ -468,6 +468,74 @@ def test_old_backups_in_the_claim_are_deleted_by_their_age(tmp_path: Path) -> No
     ]
     left = sorted(left_after_backup(tmp_path, names, KEEP="0", KEEP_DAYS="2"))
     assert (len(left), left[0]) == (2, names[1])
+
+
+SHARED = "kv-20260102T000000Z.snap kv-20260103T000000Z.snap kv-b-20260101T000000Z.snap"
+
+
+@pytest.mark.parametrize(
+    ("files", "source", "expected"),
+    [
+        (SHARED, "", "several clusters: kv kv-b;"),
+        (SHARED, "kv", "restore kv-20260103T000000Z.snap"),
+        (SHARED, "kv-b", "restore kv-b-20260101T000000Z.snap"),
+        (SHARED, "other", "no snapshot of other"),
+        ("kv-20260102T000000Z.snap manual.snap", "", "several clusters: kv manual;"),
+        ("consul-9.snap consul-10.snap consul-11.snap.part", "", "restore consul-10.snap"),
+        ("notes.txt", "", "has no snapshot; it contains: notes.txt"),
+    ],
+)
+def test_restore_takes_the_newest_snapshot_of_one_cluster(
+    files: str, source: str, expected: str, tmp_path: Path
+) -> None:
+    program = tmp_path / "kvnode"
+    program.write_text('#!/bin/sh\n[ $1 = kv ] && echo 0 || echo "$2 ${4##*/}"\n')
+    program.chmod(0o755)
+    claim = tmp_path / "backup"
+    claim.mkdir()
+    for file in files.split():
+        (claim / file).touch()
+    env = {"PATH": f"{tmp_path}:/usr/bin:/bin", "SNAPSHOT": str(claim), "SOURCE": source}
+    command = ["sh", "-eu", str(CHART / "files" / "restore.sh")]
+    done = subprocess.run(command, env=env, check=False, capture_output=True, text=True)
+    assert expected in done.stdout + done.stderr
+    assert (done.returncode == 0) == expected.startswith("restore")
+
+
+def test_job_extras_reach_every_job() -> None:
+    mount = {"name": "ca", "mountPath": "/ca"}
+    jobs = {
+        "extraEnv": [{"name": "HTTPS_PROXY", "value": "proxy:3128"}],
+        "extraEnvFrom": [{"secretRef": {"name": "more"}}],
+        "extraVolumes": [{"name": "ca", "configMap": {"name": "ca"}}],
+        "extraVolumeMounts": [mount],
+    }
+    values = yaml.safe_load(values_of("production")) | {
+        "jobs": jobs,
+        "backup": {"enabled": True, "existingClaim": "nfs", "upload": {"image": "rclone"}},
+        "restore": {"enabled": True, "existingClaim": "nfs"},
+        "membership": {"preUpgradeHook": True},
+        "loadTest": {"enabled": True},
+    }
+    pods = dict(pod_specs(render("helm-4", values)))
+    del pods["StatefulSet/kvnode"]
+    assert len(pods) == 8
+    for owner, spec in pods.items():
+        assert spec["volumes"][-1:] == jobs["extraVolumes"], owner
+        for container in [*spec.get("initContainers", []), *spec["containers"]]:
+            assert container["env"][-1:] == jobs["extraEnv"], owner
+            assert container["envFrom"] == jobs["extraEnvFrom"], owner
+            assert container["volumeMounts"][-1] == mount, owner
+
+
+def test_helm_test_can_print_its_logs() -> None:
+    """``helm test --logs`` reads the log of every test hook after the test."""
+    hooks = {
+        o["kind"]: annotations["helm.sh/hook-delete-policy"]
+        for o in render("helm-4")
+        if (annotations := o["metadata"].get("annotations", {})).get("helm.sh/hook") == "test"
+    }
+    assert hooks == {"Pod": "before-hook-creation"}
 
 
 def test_backups_to_s3_need_no_claim() -> None:

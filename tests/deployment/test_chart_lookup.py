@@ -35,14 +35,17 @@ def owned(name: str) -> dict[str, Any]:
     }
 
 
-def stateful(name: str, replicas: int) -> dict[str, Any]:
+def stateful(name: str, replicas: int, **container: Any) -> dict[str, Any]:
     claims = [
         {"metadata": {"name": "data"}, "spec": {}},
         {"metadata": {"name": "more"}, "spec": {"storageClassName": "slow"}},
     ]
     return {
         "apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": owned(name),
-        "spec": {"replicas": replicas, "volumeClaimTemplates": claims},
+        "spec": {
+            "replicas": replicas, "volumeClaimTemplates": claims,
+            "template": {"spec": {"containers": [container]}},
+        },
     }  # fmt: skip
 
 
@@ -113,6 +116,7 @@ def api() -> Iterator[str]:
         f"{STATEFULSETS}/kv-kvnode": stateful("kv-kvnode", 5),
         f"{STATEFULSETS}/kv-kvnode-read": stateful("kv-kvnode-read", 3),
         f"{STATEFULSETS}/2kv-kvnode": stateful("2kv-kvnode", 3),
+        f"{STATEFULSETS}/dns-kvnode": stateful("dns-kvnode", 3, args=["--dns-port=8600"]),
         f"{CONFIG_MAPS}/old-kvnode-bootstrap": config_map("old-kvnode-bootstrap", {}),
         f"{CONFIG_MAPS}/acl-kvnode-bootstrap": config_map(
             "acl-kvnode-bootstrap",
@@ -172,6 +176,19 @@ def test_only_a_new_install_with_acls_gains_a_peer_secret_and_keeps_it(
     assert ("peer-secret" in [volume["name"] for volume in pod["volumes"]]) is has_secret
     recorded = the(objects, "ConfigMap", f"{release}-kvnode-bootstrap")["metadata"]
     assert ("kvnode/peer-secret" in recorded.get("annotations", {})) is has_secret
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("release", "chosen", "has_token"),
+    [("new", None, True), ("new", False, False), ("dns", None, False), ("dns", True, True)],
+)
+def test_dns_gets_a_token_unless_it_already_runs_without_one(
+    api: str, release: str, chosen: bool | None, has_token: bool
+) -> None:
+    values = {"acl": {"enabled": True, "dnsToken": chosen}, "dnsService": {"enabled": True}}
+    pods = the(upgraded("helm-4", api, release, values), "StatefulSet", f"{release}-kvnode")
+    assert ("KVNODE_ACL_DNS_TOKEN" in json.dumps(pods)) is has_token
 
 
 def test_existing_claim_does_not_adopt_the_global_storage_class(api: str) -> None:

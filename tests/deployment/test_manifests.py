@@ -11,6 +11,7 @@ import yaml
 from kvnode import __version__
 from kvnode.config.loading import LoadedConfig, load
 from tests.deployment.charts import (
+    COMPONENT,
     KUBECTLS,
     KUBERNETES,
     LOADER,
@@ -18,6 +19,7 @@ from tests.deployment.charts import (
     Object,
     expanded,
     kustomized,
+    labels_of,
     parsed,
     pod_specs,
     render,
@@ -56,14 +58,10 @@ def test_manifests_are_found() -> None:
 
 @pytest.mark.parametrize("kubectl", KUBECTLS)
 def test_base_matches_the_chart_defaults(kubectl: str) -> None:
-    """Keep the two in sync. They may differ only in Helm's labels and hooks."""
-    chart = [o for o in render("helm-4", crds=()) if "helm.sh/hook" not in annotations(o)]
+    """Keep the two in sync. They may differ only in Helm's labels and the objects of ``helm test``."""
+    chart = [o for o in render("helm-4", crds=()) if labels_of(o)[COMPONENT] != "test"]
     base = objects_in("base", kubectl)
     assert [normal(o) for o in base] == [normal(o) for o in chart]
-
-
-def annotations(o: Object) -> dict[str, str]:
-    return o["metadata"].get("annotations") or {}
 
 
 def normal(o: Object) -> Object:

@@ -76,9 +76,9 @@ def pods(tmp_path: Path) -> Iterator[list[Node]]:
 
 def test_example_commands_give_the_documented_output(pods: list[Node]) -> None:
     first, second, third = pods
-    first.start()
-    second.start()
-    ready(first, second)
+    for node in pods:
+        node.start()
+    ready(*pods)
     assert curl(first) == ["You've hit kubia-0", "Data stored on this pod: No data posted yet"]
     assert curl(first, "-X", "POST", "-d", "Hey there!") == ["Data stored on pod kubia-0"]
     assert curl(first) == ["You've hit kubia-0", "Data stored on this pod: Hey there!"]
@@ -87,12 +87,10 @@ def test_example_commands_give_the_documented_output(pods: list[Node]) -> None:
     (added,) = yaml.safe_load(patch["patches"][0]["patch"])
     for node in pods:
         node.flags.append(added["value"])
-    for node in (second, first):
+    for node in (third, second, first):
         assert node.stop() == 0
         node.start()
         ready(node)
-    third.start()
-    ready(third)
     assert curl(second, "-X", "POST", "-d", "The sun is shining") == ["Data stored on pod kubia-1"]
     assert curl(third, "-X", "POST", "-d", "The weather is sweet") == ["Data stored on pod kubia-2"]
     service = "kubia.default.svc.cluster.local"

@@ -8,11 +8,27 @@
 {{- if not .Values.acl.existingSecret }}
 - management
 {{- end }}
-- metrics
-- jobs
+{{- range include "kvnode.storedTokens" . | fromYaml | keys | sortAlpha }}
+- {{ . }}
+{{- end }}
 {{- end -}}
 
-{{/* Secret name and key of a token. Arguments: (dict "root" $ "key" "management" | "metrics" | "jobs"). */}}
+{{/* The tokens that the ACL Job registers, by Secret key, each with the description and rules of its policy. */}}
+{{- define "kvnode.storedTokens" -}}
+metrics:
+  Description: For Prometheus
+  Rules: agent_prefix "" { policy = "read" }
+jobs:
+  Description: For helm test, the load test and scaling down
+  Rules: {{ .Files.Get "files/jobs.hcl" | quote }}
+{{- if .Values.dnsService.enabled }}
+dns:
+  Description: For DNS queries
+  Rules: {{ .Values.acl.dnsRules | quote }}
+{{- end }}
+{{- end -}}
+
+{{/* Secret name and key of a token. Arguments: (dict "root" $ "key" "management" | "metrics" | "jobs" | "dns"). */}}
 {{- define "kvnode.tokenRef" -}}
 {{- if and (eq .key "management") .root.Values.acl.existingSecret -}}
 name: {{ .root.Values.acl.existingSecret | quote }}
@@ -41,13 +57,14 @@ key: {{ .key }}
 {{/* The input document for `kvnode acl apply`. */}}
 {{- define "kvnode.aclDocument" -}}
 {{- $acl := .Values.acl -}}
-{{- $metrics := dict "Name" "kvnode-metrics" "Description" "For Prometheus" "Rules" "agent_prefix \"\" { policy = \"read\" }" -}}
-{{- $jobs := dict "Name" "kvnode-jobs" "Description" "For helm test, and for scaling down" "Rules" (.Files.Get "files/jobs.hcl") -}}
+{{- $policies := list -}}
 {{- $tokens := list -}}
-{{- range $key := list "metrics" "jobs" -}}
-{{- $tokens = append $tokens (dict "SecretID" (printf "@/etc/kvnode/acl/%s" $key) "Description" (printf "kvnode-%s" $key) "Policies" (list (dict "Name" (printf "kvnode-%s" $key)))) -}}
+{{- range $key, $policy := include "kvnode.storedTokens" . | fromYaml -}}
+{{- $name := printf "kvnode-%s" $key -}}
+{{- $policies = append $policies (set $policy "Name" $name) -}}
+{{- $tokens = append $tokens (dict "SecretID" (printf "@/etc/kvnode/acl/%s" $key) "Description" $name "Policies" (list (dict "Name" $name))) -}}
 {{- end -}}
-{{- $document := dict "Policies" (concat (list $metrics $jobs) $acl.policies) "Roles" $acl.roles "Tokens" $tokens -}}
+{{- $document := dict "Policies" (concat $policies $acl.policies) "Roles" $acl.roles "Tokens" $tokens -}}
 {{- if $acl.kubernetes.enabled -}}
 {{- $config := dict "Host" "https://kubernetes.default.svc" "CACert" "@/etc/kvnode/reviewer/ca.crt" "ServiceAccountJWT" "@/etc/kvnode/reviewer/token" -}}
 {{- $_ := set $document "AuthMethods" (list (dict "Name" "kubernetes" "Type" "kubernetes" "MaxTokenTTL" $acl.kubernetes.maxTokenTTL "Config" $config)) -}}

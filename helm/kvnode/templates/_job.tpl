@@ -77,6 +77,32 @@ securityContext:
 {{- end }}
 {{- end -}}
 
+{{/* Add `jobs.extraEnv` and the other extras to a pod spec and all its containers. Arguments: (list $ yaml). */}}
+{{- define "kvnode.withJobExtras" -}}
+{{- $root := first . -}}
+{{- $jobs := $root.Values.jobs -}}
+{{- if or $jobs.extraEnv $jobs.extraEnvFrom $jobs.extraVolumes $jobs.extraVolumeMounts -}}
+{{- $spec := last . | fromYaml -}}
+{{- $lists := list (list $spec "volumes" $jobs.extraVolumes "name") -}}
+{{- range concat ($spec.initContainers | default list) $spec.containers -}}
+{{- $lists = concat $lists (list (list . "env" $jobs.extraEnv "name") (list . "volumeMounts" $jobs.extraVolumeMounts "mountPath")) -}}
+{{- if $jobs.extraEnvFrom -}}
+{{- $_ := set . "envFrom" (concat (.envFrom | default list) (tpl (toYaml $jobs.extraEnvFrom) $root | fromYamlArray)) -}}
+{{- end -}}
+{{- end -}}
+{{- range $lists -}}
+{{- if index . 2 -}}
+{{- $own := get (first .) (index . 1) | default list | toYaml -}}
+{{- $all := include "kvnode.replaced" (dict "root" $root "own" $own "more" (index . 2) "key" (last .)) -}}
+{{- $_ := set (first .) (index . 1) (fromYamlArray $all) -}}
+{{- end -}}
+{{- end -}}
+{{- toYaml $spec -}}
+{{- else -}}
+{{- last . -}}
+{{- end -}}
+{{- end -}}
+
 {{/* S3 endpoint and credentials, in the standard AWS environment variables. */}}
 {{- define "kvnode.s3Env" -}}
 {{- $s3 := .Values.backup.s3 -}}

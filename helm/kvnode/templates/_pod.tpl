@@ -220,10 +220,18 @@ volumes:
       {{- include "kvnode.tokenRef" (dict "root" . "key" "management") | nindent 6 }}
 {{ include "kvnode.tokenEnv" (dict "root" . "key" "management") }}
 {{- end }}
-{{- if include "kvnode.https" . }}
+{{- if and .Values.acl.enabled .Values.dnsService.enabled .Values.acl.dnsToken }}
+- name: KVNODE_ACL_DNS_TOKEN
+  valueFrom:
+    secretKeyRef:
+      {{- include "kvnode.tokenRef" (dict "root" . "key" "dns") | nindent 6 }}
+{{- end }}
+{{- if or (include "kvnode.https" .) (ne (int .Values.ports.http) 8500) }}
 # For `kubectl exec … kvnode members`.
 - name: CONSUL_HTTP_ADDR
-  value: https://localhost:{{ .Values.ports.http }}
+  value: {{ include "kvnode.scheme" . }}://localhost:{{ .Values.ports.http }}
+{{- end }}
+{{- if include "kvnode.https" . }}
 - name: CONSUL_CACERT
   value: /etc/kvnode/tls/ca.crt
 {{- if .Values.tls.verifyClients }}
@@ -245,6 +253,11 @@ volumes:
   {{- if eq $mode "shared" }}
   subPathExpr: {{ $storage.shared.subPathExpr | quote }}
   {{- end }}
+{{- if ne $storage.mountPath "/tmp" }}
+# For commands under `kubectl exec`, such as `kvnode snapshot save -`. The root file system is read-only.
+- name: tmp
+  mountPath: /tmp
+{{- end }}
 {{- if not $reader }}
 - name: bootstrap
   mountPath: /etc/kvnode/bootstrap
@@ -279,6 +292,8 @@ volumes:
 {{- $reader := eq .component "reader" -}}
 {{- with .root -}}
 {{- $storage := .Values.persistence -}}
+- name: tmp
+  emptyDir: {}
 {{- if not $reader }}
 - name: bootstrap
   configMap:
@@ -354,11 +369,11 @@ spec:
 {{- /* Pod annotations. The checksum triggers a rolling restart when `settings` changes. */ -}}
 {{- define "kvnode.podAnnotations" -}}
 {{- $annotations := merge (dict) .Values.podAnnotations .Values.commonAnnotations -}}
+{{- /* Otherwise the cluster autoscaler never evicts a pod that has an emptyDir. */ -}}
+{{- $annotations = merge $annotations (dict "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" "tmp") -}}
 {{- if .Values.settings -}}
 {{- $annotations = merge $annotations (dict "kvnode/settings-checksum" (toJson .Values.settings | sha256sum)) -}}
 {{- end -}}
-{{- with $annotations -}}
 annotations:
-  {{- toYaml . | nindent 2 }}
-{{- end -}}
+  {{- toYaml $annotations | nindent 2 }}
 {{- end -}}

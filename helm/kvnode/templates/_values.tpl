@@ -4,6 +4,7 @@ Normalize .Values in place. Every template includes this first.
   `--reuse-values` from an older chart.
 - `global` and `openshift` are applied to the values that the templates read.
 - `peerSecret.generate` is turned on for a new install with ACLs.
+- `acl.dnsToken` is decided if it is unset.
 - Pull Secrets and Ingress hosts given as strings are converted to maps.
 */}}
 {{- define "kvnode.values" -}}
@@ -21,6 +22,7 @@ cluster.
 {{- if lookup "apps/v1" "StatefulSet" .Release.Namespace $old }}{{ $_ := set .Values "fullnameOverride" $old }}{{ end -}}
 {{- end -}}
 {{- include "kvnode.settlePeerSecret" . -}}
+{{- include "kvnode.settleDnsToken" . -}}
 {{- $global := .Values.global -}}
 {{- $image := .Values.image -}}
 {{- if or $scaled $global.storageClass -}}
@@ -69,6 +71,18 @@ exists, and if so creates a secret that still accepts peers without one.
 {{- $_ := set $secret "generate" true -}}
 {{- $_ := set $secret "automatic" true -}}
 {{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
+Decide whether DNS uses the chart's token. By default, pods that already serve DNS without it continue to do so: the token may
+expose more names, and queries would fail until the Job has registered it at the end of the upgrade.
+*/}}
+{{- define "kvnode.settleDnsToken" -}}
+{{- $acl := .Values.acl -}}
+{{- if and $acl.enabled .Values.dnsService.enabled (kindIs "invalid" $acl.dnsToken) -}}
+{{- $pods := (lookup "apps/v1" "StatefulSet" .Release.Namespace (include "kvnode.fullname" .)).spec | toJson -}}
+{{- $_ := set $acl "dnsToken" (or (contains "KVNODE_ACL_DNS_TOKEN" $pods) (not (contains "--dns-port=" $pods))) -}}
 {{- end -}}
 {{- end -}}
 

@@ -1,7 +1,8 @@
 {{- include "kvnode.values" . -}}
 {{- /*
 The secrets Job generates the tokens that nodes and clients mount. This Job registers those tokens and their policies in
-the cluster. It is idempotent, because Argo CD runs it on every sync.
+the cluster, and deletes the objects that it created earlier and the values no longer list. It is idempotent,
+because Argo CD runs it on every sync.
 */ -}}
 {{- if include "kvnode.acl" . }}
 {{- $name := printf "%s-acl" (include "kvnode.fullname" .) }}
@@ -17,7 +18,7 @@ data:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  {{- include "kvnode.jobMetadata" (dict "root" . "name" $name "component" "acl" "annotations" (dict "helm.sh/hook" "post-install,post-upgrade" "helm.sh/hook-weight" "5" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded")) | nindent 2 }}
+  {{- include "kvnode.jobMetadata" (dict "root" . "name" $name "component" "acl" "annotations" (dict "helm.sh/hook" "post-install,post-upgrade,post-rollback" "helm.sh/hook-weight" "5" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded")) | nindent 2 }}
 spec:
   # This runs after a restore, which imports ACLs only into a cluster that has none. It needs retries because some nodes
   # may not have ACLs enabled yet during a rolling restart.
@@ -27,51 +28,7 @@ spec:
     metadata:
       {{- include "kvnode.jobPodMetadata" (dict "root" . "component" "acl") | nindent 6 }}
     spec:
-      {{- include "kvnode.jobPod" (dict "root" . "account" "" "fsGroup" false) | nindent 6 }}
-      containers:
-        - name: acl
-          image: {{ include "kvnode.image" . | quote }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
-          args: [acl, apply, /etc/kvnode/access/access.json]
-          env:
-            {{- include "kvnode.clientEnv" . | nindent 12 }}
-            {{- include "kvnode.tokenEnv" (dict "root" . "key" "management") | nindent 12 }}
-          {{- include "kvnode.jobContainer" (dict "root" .) | nindent 10 }}
-          volumeMounts:
-            - name: access
-              mountPath: /etc/kvnode/access
-              readOnly: true
-            - name: tokens
-              mountPath: /etc/kvnode/acl
-              readOnly: true
-            {{- if .Values.acl.kubernetes.enabled }}
-            - name: reviewer
-              mountPath: /etc/kvnode/reviewer
-              readOnly: true
-            {{- end }}
-            {{- with include "kvnode.clientMounts" . }}
-            {{- . | nindent 12 }}
-            {{- end }}
-      volumes:
-        - name: access
-          configMap:
-            name: {{ $name }}
-        - name: tokens
-          secret:
-            secretName: {{ $name }}
-            items:
-              - key: metrics
-                path: metrics
-              - key: jobs
-                path: jobs
-        {{- if .Values.acl.kubernetes.enabled }}
-        - name: reviewer
-          secret:
-            secretName: {{ $reviewer }}
-        {{- end }}
-        {{- with include "kvnode.clientVolumes" . }}
-        {{- . | nindent 8 }}
-        {{- end }}
+      {{- include "kvnode.withJobExtras" (list . (include "kvnode.aclPod" .)) | nindent 6 }}
 {{- if .Values.acl.kubernetes.enabled }}
 ---
 apiVersion: v1
@@ -102,3 +59,54 @@ subjects:
     namespace: {{ .Release.Namespace }}
 {{- end }}
 {{- end }}
+
+{{- define "kvnode.aclPod" -}}
+{{- $name := printf "%s-acl" (include "kvnode.fullname" .) -}}
+{{- $reviewer := printf "%s-reviewer" (include "kvnode.fullname" .) -}}
+{{ include "kvnode.jobPod" (dict "root" . "account" "" "fsGroup" false) }}
+containers:
+  - name: acl
+    image: {{ include "kvnode.image" . | quote }}
+    imagePullPolicy: {{ .Values.image.pullPolicy }}
+    # The owner omits the release's name, so that a release takes over the objects that it restores from another.
+    args: [acl, apply, --owner=helm, --prune, /etc/kvnode/access/access.json]
+    env:
+      {{- include "kvnode.clientEnv" . | nindent 6 }}
+      {{- include "kvnode.tokenEnv" (dict "root" . "key" "management") | nindent 6 }}
+    {{- include "kvnode.jobContainer" (dict "root" .) | nindent 4 }}
+    volumeMounts:
+      - name: access
+        mountPath: /etc/kvnode/access
+        readOnly: true
+      - name: tokens
+        mountPath: /etc/kvnode/acl
+        readOnly: true
+      {{- if .Values.acl.kubernetes.enabled }}
+      - name: reviewer
+        mountPath: /etc/kvnode/reviewer
+        readOnly: true
+      {{- end }}
+      {{- with include "kvnode.clientMounts" . }}
+      {{- . | nindent 6 }}
+      {{- end }}
+volumes:
+  - name: access
+    configMap:
+      name: {{ $name }}
+  - name: tokens
+    secret:
+      secretName: {{ $name }}
+      items:
+        {{- range include "kvnode.storedTokens" . | fromYaml | keys | sortAlpha }}
+        - key: {{ . }}
+          path: {{ . }}
+        {{- end }}
+  {{- if .Values.acl.kubernetes.enabled }}
+  - name: reviewer
+    secret:
+      secretName: {{ $reviewer }}
+  {{- end }}
+  {{- with include "kvnode.clientVolumes" . }}
+  {{- . | nindent 2 }}
+  {{- end }}
+{{- end -}}

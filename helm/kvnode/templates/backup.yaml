@@ -55,95 +55,7 @@ spec:
         metadata:
           {{- include "kvnode.jobPodMetadata" (dict "root" . "component" "backup") | nindent 10 }}
         spec:
-          {{- include "kvnode.jobPod" (dict "root" . "account" (empty $s3.url | ternary "" $s3.serviceAccountName) "fsGroup" true) | nindent 10 }}
-          {{- $upload := .Values.backup.upload.image }}
-          {{- if $upload }}
-          # Saving is an init container, so the upload starts only after the snapshot has been checked.
-          initContainers:
-          {{- else }}
-          containers:
-          {{- end }}
-            - name: save
-              image: {{ include "kvnode.image" . | quote }}
-              imagePullPolicy: {{ .Values.image.pullPolicy }}
-              command:
-                - sh
-                - -euc
-                - |
-                  {{- .Files.Get "files/backup.sh" | nindent 18 }}
-              env:
-                {{- include "kvnode.clientEnv" . | nindent 16 }}
-                {{- with include "kvnode.tokenEnv" (dict "root" . "key" "management") }}
-                {{- . | nindent 16 }}
-                {{- end }}
-                {{- if $s3.url }}
-                {{- include "kvnode.s3Env" . | nindent 16 }}
-                - name: S3_URL
-                  value: {{ $s3.url | quote }}
-                {{- end }}
-                - name: TIMEOUT
-                  value: {{ .Values.backup.activeDeadlineSeconds | int64 | quote }}
-                - name: KEEP
-                  value: {{ .Values.backup.keep | toString | quote }}
-                {{- with .Values.backup.keepDays }}
-                - name: KEEP_DAYS
-                  value: {{ . | toString | quote }}
-                {{- end }}
-                {{- if .Values.backup.verify }}
-                - name: VERIFY
-                  value: "true"
-                {{- end }}
-                - name: NAME
-                  value: {{ include "kvnode.fullname" . }}
-              {{- include "kvnode.jobContainer" (dict "root" . "resources" .Values.backup.resources) | nindent 14 }}
-              volumeMounts:
-                {{- if not $s3.url }}
-                - name: backup
-                  mountPath: /backup
-                {{- end }}
-                # Scratch space for unpacking and checking the snapshot. The root file system is read-only.
-                - name: tmp
-                  mountPath: /tmp
-                {{- with include "kvnode.clientMounts" . }}
-                {{- . | nindent 16 }}
-                {{- end }}
-          {{- if $upload }}
-          containers:
-            - name: upload
-              image: {{ $upload | quote }}
-              {{- with .Values.backup.upload.command }}
-              command:
-                {{- toYaml . | nindent 16 }}
-              {{- end }}
-              {{- with .Values.backup.upload.args }}
-              args:
-                {{- toYaml . | nindent 16 }}
-              {{- end }}
-              {{- with .Values.backup.upload.env }}
-              env:
-                {{- toYaml . | nindent 16 }}
-              {{- end }}
-              {{- with .Values.backup.upload.envFrom }}
-              envFrom:
-                {{- toYaml . | nindent 16 }}
-              {{- end }}
-              {{- include "kvnode.jobContainer" (dict "root" . "resources" .Values.backup.resources) | nindent 14 }}
-              volumeMounts:
-                - name: backup
-                  mountPath: /backup
-                  readOnly: true
-          {{- end }}
-          volumes:
-            {{- if not $s3.url }}
-            - name: backup
-              persistentVolumeClaim:
-                claimName: {{ $claim | quote }}
-            {{- end }}
-            - name: tmp
-              emptyDir: {}
-            {{- with include "kvnode.clientVolumes" . }}
-            {{- . | nindent 12 }}
-            {{- end }}
+          {{- include "kvnode.withJobExtras" (list . (include "kvnode.backupPod" .)) | nindent 10 }}
 {{- end }}
 
 {{- define "kvnode.claimPod" -}}
@@ -164,4 +76,98 @@ spec:
     - name: backup
       persistentVolumeClaim:
         claimName: {{ .claim | quote }}
+{{- end -}}
+
+{{- define "kvnode.backupPod" -}}
+{{- $claim := .Values.backup.existingClaim | default (include "kvnode.named" (list . "backup" "CronJob")) -}}
+{{- $s3 := .Values.backup.s3 -}}
+{{ include "kvnode.jobPod" (dict "root" . "account" (empty $s3.url | ternary "" $s3.serviceAccountName) "fsGroup" true) }}
+{{- $upload := .Values.backup.upload.image }}
+{{- if $upload }}
+# Saving is an init container, so the upload starts only after the snapshot has been checked.
+initContainers:
+{{- else }}
+containers:
+{{- end }}
+  - name: save
+    image: {{ include "kvnode.image" . | quote }}
+    imagePullPolicy: {{ .Values.image.pullPolicy }}
+    command:
+      - sh
+      - -euc
+      - |
+        {{- .Files.Get "files/backup.sh" | nindent 8 }}
+    env:
+      {{- include "kvnode.clientEnv" . | nindent 6 }}
+      {{- with include "kvnode.tokenEnv" (dict "root" . "key" "management") }}
+      {{- . | nindent 6 }}
+      {{- end }}
+      {{- if $s3.url }}
+      {{- include "kvnode.s3Env" . | nindent 6 }}
+      - name: S3_URL
+        value: {{ $s3.url | quote }}
+      {{- end }}
+      - name: TIMEOUT
+        value: {{ .Values.backup.activeDeadlineSeconds | int64 | quote }}
+      - name: KEEP
+        value: {{ .Values.backup.keep | toString | quote }}
+      {{- with .Values.backup.keepDays }}
+      - name: KEEP_DAYS
+        value: {{ . | toString | quote }}
+      {{- end }}
+      {{- if .Values.backup.verify }}
+      - name: VERIFY
+        value: "true"
+      {{- end }}
+      - name: NAME
+        value: {{ include "kvnode.fullname" . }}
+    {{- include "kvnode.jobContainer" (dict "root" . "resources" .Values.backup.resources) | nindent 4 }}
+    volumeMounts:
+      {{- if not $s3.url }}
+      - name: backup
+        mountPath: /backup
+      {{- end }}
+      # Scratch space for unpacking and checking the snapshot. The root file system is read-only.
+      - name: tmp
+        mountPath: /tmp
+      {{- with include "kvnode.clientMounts" . }}
+      {{- . | nindent 6 }}
+      {{- end }}
+{{- if $upload }}
+containers:
+  - name: upload
+    image: {{ $upload | quote }}
+    {{- with .Values.backup.upload.command }}
+    command:
+      {{- toYaml . | nindent 6 }}
+    {{- end }}
+    {{- with .Values.backup.upload.args }}
+    args:
+      {{- toYaml . | nindent 6 }}
+    {{- end }}
+    {{- with .Values.backup.upload.env }}
+    env:
+      {{- toYaml . | nindent 6 }}
+    {{- end }}
+    {{- with .Values.backup.upload.envFrom }}
+    envFrom:
+      {{- toYaml . | nindent 6 }}
+    {{- end }}
+    {{- include "kvnode.jobContainer" (dict "root" . "resources" .Values.backup.resources) | nindent 4 }}
+    volumeMounts:
+      - name: backup
+        mountPath: /backup
+        readOnly: true
+{{- end }}
+volumes:
+  {{- if not $s3.url }}
+  - name: backup
+    persistentVolumeClaim:
+      claimName: {{ $claim | quote }}
+  {{- end }}
+  - name: tmp
+    emptyDir: {}
+  {{- with include "kvnode.clientVolumes" . }}
+  {{- . | nindent 2 }}
+  {{- end }}
 {{- end -}}

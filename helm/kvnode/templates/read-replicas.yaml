@@ -66,9 +66,7 @@ spec:
     metadata:
       labels:
         {{- toYaml (merge (dict) $selector .Values.podLabels .Values.commonLabels) | nindent 8 }}
-      {{- with include "kvnode.podAnnotations" . }}
-      {{- . | nindent 6 }}
-      {{- end }}
+      {{- include "kvnode.podAnnotations" . | nindent 6 }}
     spec:
       {{- include "kvnode.podSpec" (dict "root" . "component" "reader" "own" $name "headless" (include "kvnode.readHeadless" .) "selector" $selector "mode" $mode) | nindent 6 }}
   {{- if eq $mode "perPod" }}

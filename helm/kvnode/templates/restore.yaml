@@ -1,7 +1,6 @@
 {{- include "kvnode.values" . -}}
 {{- /* This runs only after the first install. Upgrades never restore a snapshot. */ -}}
 {{- if .Values.restore.enabled }}
-{{- $url := .Values.restore.s3Url }}
 {{- $name := include "kvnode.named" (list . "restore" "Job") }}
 apiVersion: batch/v1
 kind: Job
@@ -14,51 +13,60 @@ spec:
     metadata:
       {{- include "kvnode.jobPodMetadata" (dict "root" . "component" "restore") | nindent 6 }}
     spec:
-      {{- include "kvnode.jobPod" (dict "root" . "account" (empty $url | ternary "" .Values.backup.s3.serviceAccountName) "fsGroup" true) | nindent 6 }}
-      containers:
-        - name: restore
-          image: {{ include "kvnode.image" . | quote }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
-          command:
-            - sh
-            - -euc
-            - |
-              {{- .Files.Get "files/restore.sh" | nindent 14 }}
-          env:
-            {{- include "kvnode.clientEnv" . | nindent 12 }}
-            {{- with include "kvnode.tokenEnv" (dict "root" . "key" "management") }}
-            {{- . | nindent 12 }}
-            {{- end }}
-            - name: TIMEOUT
-              value: {{ .Values.restore.activeDeadlineSeconds | int64 | quote }}
-            - name: SNAPSHOT
-              value: {{ $url | default (printf "/backup/%s" .Values.restore.file) | quote }}
-            {{- if $url }}
-            {{- include "kvnode.s3Env" . | nindent 12 }}
-            {{- end }}
-          {{- include "kvnode.jobContainer" (dict "root" . "resources" .Values.backup.resources) | nindent 10 }}
-          volumeMounts:
-            {{- if not $url }}
-            - name: backup
-              mountPath: /backup
-              readOnly: true
-            {{- end }}
-            # Scratch space for unpacking and checking the snapshot. The root file system is read-only.
-            - name: tmp
-              mountPath: /tmp
-            {{- with include "kvnode.clientMounts" . }}
-            {{- . | nindent 12 }}
-            {{- end }}
-      volumes:
-        {{- if not $url }}
-        - name: backup
-          persistentVolumeClaim:
-            claimName: {{ .Values.restore.existingClaim | quote }}
-            readOnly: true
-        {{- end }}
-        - name: tmp
-          emptyDir: {}
-        {{- with include "kvnode.clientVolumes" . }}
-        {{- . | nindent 8 }}
-        {{- end }}
+      {{- include "kvnode.withJobExtras" (list . (include "kvnode.restorePod" .)) | nindent 6 }}
 {{- end }}
+
+{{- define "kvnode.restorePod" -}}
+{{- $url := .Values.restore.s3Url -}}
+{{ include "kvnode.jobPod" (dict "root" . "account" (empty $url | ternary "" .Values.backup.s3.serviceAccountName) "fsGroup" true) }}
+containers:
+  - name: restore
+    image: {{ include "kvnode.image" . | quote }}
+    imagePullPolicy: {{ .Values.image.pullPolicy }}
+    command:
+      - sh
+      - -euc
+      - |
+        {{- .Files.Get "files/restore.sh" | nindent 8 }}
+    env:
+      {{- include "kvnode.clientEnv" . | nindent 6 }}
+      {{- with include "kvnode.tokenEnv" (dict "root" . "key" "management") }}
+      {{- . | nindent 6 }}
+      {{- end }}
+      - name: TIMEOUT
+        value: {{ .Values.restore.activeDeadlineSeconds | int64 | quote }}
+      - name: SNAPSHOT
+        value: {{ $url | default (printf "/backup/%s" .Values.restore.file) | quote }}
+      {{- with .Values.restore.source }}
+      - name: SOURCE
+        value: {{ . | quote }}
+      {{- end }}
+      {{- if $url }}
+      {{- include "kvnode.s3Env" . | nindent 6 }}
+      {{- end }}
+    {{- include "kvnode.jobContainer" (dict "root" . "resources" .Values.backup.resources) | nindent 4 }}
+    volumeMounts:
+      {{- if not $url }}
+      - name: backup
+        mountPath: /backup
+        readOnly: true
+      {{- end }}
+      # Scratch space for unpacking and checking the snapshot. The root file system is read-only.
+      - name: tmp
+        mountPath: /tmp
+      {{- with include "kvnode.clientMounts" . }}
+      {{- . | nindent 6 }}
+      {{- end }}
+volumes:
+  {{- if not $url }}
+  - name: backup
+    persistentVolumeClaim:
+      claimName: {{ .Values.restore.existingClaim | quote }}
+      readOnly: true
+  {{- end }}
+  - name: tmp
+    emptyDir: {}
+  {{- with include "kvnode.clientVolumes" . }}
+  {{- . | nindent 2 }}
+  {{- end }}
+{{- end -}}

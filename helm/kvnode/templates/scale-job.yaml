@@ -19,29 +19,34 @@ spec:
     metadata:
       {{- include "kvnode.jobPodMetadata" (dict "root" . "component" "scale") | nindent 6 }}
     spec:
-      {{- include "kvnode.jobPod" (dict "root" . "account" $name "fsGroup" false) | nindent 6 }}
-      containers:
-        - name: scale
-          image: {{ include "kvnode.image" . | quote }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
-          args: [kubernetes, scale-down, "--to={{ int .Values.replicas }}", "--statefulset={{ include "kvnode.fullname" . }}"]
-          env:
-            {{- include "kvnode.clientEnv" . | nindent 12 }}
-            {{- with include "kvnode.tokenEnv" (dict "root" . "key" "jobs") }}
-            {{- . | nindent 12 }}
-            {{- end }}
-          {{- include "kvnode.jobContainer" (dict "root" .) | nindent 10 }}
-          volumeMounts:
-            - name: api-access
-              mountPath: /var/run/secrets/kubernetes.io/serviceaccount
-              readOnly: true
-            {{- with include "kvnode.clientMounts" . }}
-            {{- . | nindent 12 }}
-            {{- end }}
-      volumes:
-        - name: api-access
-          {{- include "kvnode.apiAccess" . | nindent 10 }}
-        {{- with include "kvnode.clientVolumes" . }}
-        {{- . | nindent 8 }}
-        {{- end }}
+      {{- include "kvnode.withJobExtras" (list . (include "kvnode.scalePod" .)) | nindent 6 }}
 {{- end }}
+
+{{- define "kvnode.scalePod" -}}
+{{- $name := include "kvnode.named" (list . "scale" "Job") -}}
+{{ include "kvnode.jobPod" (dict "root" . "account" $name "fsGroup" false) }}
+containers:
+  - name: scale
+    image: {{ include "kvnode.image" . | quote }}
+    imagePullPolicy: {{ .Values.image.pullPolicy }}
+    args: [kubernetes, scale-down, "--to={{ int .Values.replicas }}", "--statefulset={{ include "kvnode.fullname" . }}"]
+    env:
+      {{- include "kvnode.clientEnv" . | nindent 6 }}
+      {{- with include "kvnode.tokenEnv" (dict "root" . "key" "jobs") }}
+      {{- . | nindent 6 }}
+      {{- end }}
+    {{- include "kvnode.jobContainer" (dict "root" .) | nindent 4 }}
+    volumeMounts:
+      - name: api-access
+        mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+        readOnly: true
+      {{- with include "kvnode.clientMounts" . }}
+      {{- . | nindent 6 }}
+      {{- end }}
+volumes:
+  - name: api-access
+    {{- include "kvnode.apiAccess" . | nindent 4 }}
+  {{- with include "kvnode.clientVolumes" . }}
+  {{- . | nindent 2 }}
+  {{- end }}
+{{- end -}}

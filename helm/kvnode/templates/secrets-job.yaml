@@ -31,7 +31,7 @@ spec:
     metadata:
       {{- include "kvnode.jobPodMetadata" (dict "root" . "component" "secrets") | nindent 6 }}
     spec:
-      {{- include "kvnode.secretsPod" (dict "root" . "name" $name "generated" $generated "automatic" .Values.peerSecret.automatic) | nindent 6 }}
+      {{- include "kvnode.withJobExtras" (list . (include "kvnode.secretsPod" (dict "root" . "name" $name "generated" $generated "automatic" .Values.peerSecret.automatic))) | nindent 6 }}
 {{- if $generated }}
 ---
 {{- $renewal := include "kvnode.named" (list . "renewal" "CronJob") }}
@@ -54,7 +54,7 @@ spec:
         metadata:
           {{- include "kvnode.jobPodMetadata" (dict "root" . "component" "secrets") | nindent 10 }}
         spec:
-          {{- include "kvnode.secretsPod" (dict "root" . "name" $renewal "generated" $generated) | nindent 10 }}
+          {{- include "kvnode.withJobExtras" (list . (include "kvnode.secretsPod" (dict "root" . "name" $renewal "generated" $generated))) | nindent 10 }}
 {{- end }}
 {{- end }}
 

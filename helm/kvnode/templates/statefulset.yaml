@@ -34,9 +34,7 @@ spec:
       {{- /* Omit the chart version, so that a chart upgrade alone does not restart the pods. */}}
       labels:
         {{- toYaml (merge (include "kvnode.selectorLabels" . | fromYaml) .Values.podLabels .Values.commonLabels) | nindent 8 }}
-      {{- with include "kvnode.podAnnotations" . }}
-      {{- . | nindent 6 }}
-      {{- end }}
+      {{- include "kvnode.podAnnotations" . | nindent 6 }}
     spec:
       {{- include "kvnode.podSpec" (dict "root" . "component" "server" "own" $fullname "headless" (include "kvnode.headless" .) "selector" $selector "mode" $storage.mode) | nindent 6 }}
   {{- if or (eq $storage.mode "perPod") .Values.extraVolumeClaimTemplates }}

@@ -1,6 +1,10 @@
 # Creates ConfigMaps from literals, files and an env file, and uses them as environment variables, arguments and files.
 # A ConfigMap is limited to 1 MiB and does not notify applications of changes, so a Job copies the data into kvnode,
 # which has neither limitation.
+#
+#   kubectl apply -k k8s/examples/configmap
+#   kubectl wait --for=condition=Complete job/config-import --timeout 5m
+#   kubectl exec config-0 -- kvnode kv get --recurse app/
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [node.yaml, import.yaml]

@@ -56,7 +56,9 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: settings, mountPath: /etc/kvnode, readOnly: true}
+            - {name: tmp, mountPath: /tmp}
       volumes:
+        - {name: tmp, emptyDir: {}}
         - name: settings
           configMap: {name: node-settings}
   volumeClaimTemplates:

@@ -2,8 +2,10 @@
 # sidecar keeps them up to date, and `kvnode exec --watch` restarts it when its environment variables change.
 #
 #   kubectl apply -k k8s/base && kubectl apply -k k8s/examples/configuration
+#   kubectl rollout status statefulset kvnode
 #   kubectl exec kvnode-0 -- kvnode kv import --prefix shop/ files/motd=hello env/COLOUR=blue
-#   kubectl logs deployment/shop -c shop -f
+#   kubectl rollout status deployment shop
+#   kubectl logs deployment/shop -c shop -f &
 #   kubectl exec kvnode-0 -- kvnode kv put shop/env/COLOUR green
 #
 # The init container fails and is retried until the keys exist.

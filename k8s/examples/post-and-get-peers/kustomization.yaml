@@ -2,6 +2,7 @@
 # top of that example or by itself.
 #
 #   kubectl apply -k k8s/examples/post-and-get-peers
+#   kubectl rollout status statefulset kubia
 #   kubectl proxy &
 #   api=localhost:8001/api/v1/namespaces/default
 #   curl -X POST -d 'The sun is shining' $api/services/kubia-public/proxy/
@@ -9,9 +10,6 @@
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [../post-and-get]
-replicas:
-  - name: kubia
-    count: 3
 patches:
   - target: {kind: StatefulSet, name: kubia}
     patch: |

@@ -28,7 +28,7 @@ metadata:
   name: kubia
 spec:
   serviceName: kubia
-  replicas: 2
+  replicas: 3
   podManagementPolicy: Parallel
   selector:
     matchLabels:
@@ -51,7 +51,7 @@ spec:
             - --node-name=$(POD_NAME)
             - --advertise=$(POD_NAME).kubia.$(POD_NAMESPACE).svc.cluster.local
             - --join-srv=_raft._tcp.kubia.$(POD_NAMESPACE).svc.cluster.local
-            - --bootstrap-expect=2
+            - --bootstrap-expect=3
             - --data-dir=/var/data
             - --client=0.0.0.0
             - --http-port=8080
@@ -77,6 +77,9 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /var/data}
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        - {name: tmp, emptyDir: {}}
   volumeClaimTemplates:
     - metadata:
         name: data

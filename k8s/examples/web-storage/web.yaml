@@ -69,6 +69,9 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: www, mountPath: /data}
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        - {name: tmp, emptyDir: {}}
   volumeClaimTemplates:
     - metadata:
         name: www

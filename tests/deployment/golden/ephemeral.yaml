@@ -81,18 +81,14 @@ spec:
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-    helm.sh/hook-weight: '-20'
   labels:
-    app.kubernetes.io/component: jobs
+    app.kubernetes.io/component: test
     app.kubernetes.io/instance: kvnode
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: kvnode
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: kvnode-0.1.0
-  name: kvnode-jobs
+  name: kvnode-test
   namespace: default
 spec:
   egress:
@@ -120,7 +116,7 @@ kind: Pod
 metadata:
   annotations:
     helm.sh/hook: test
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-delete-policy: before-hook-creation
     linkerd.io/inject: disabled
   labels:
     app.kubernetes.io/component: test
@@ -334,6 +330,8 @@ spec:
   serviceName: kvnode-headless
   template:
     metadata:
+      annotations:
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
       labels:
         app.kubernetes.io/component: server
         app.kubernetes.io/instance: kvnode
@@ -416,6 +414,8 @@ spec:
         volumeMounts:
         - mountPath: /data
           name: data
+        - mountPath: /tmp
+          name: tmp
         - mountPath: /etc/kvnode/bootstrap
           name: bootstrap
           readOnly: true
@@ -451,6 +451,8 @@ spec:
         topologyKey: topology.kubernetes.io/zone
         whenUnsatisfiable: ScheduleAnyway
       volumes:
+      - emptyDir: {}
+        name: tmp
       - configMap:
           name: kvnode-bootstrap
         name: bootstrap

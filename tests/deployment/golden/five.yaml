@@ -87,18 +87,14 @@ spec:
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-    helm.sh/hook-weight: '-20'
   labels:
-    app.kubernetes.io/component: jobs
+    app.kubernetes.io/component: test
     app.kubernetes.io/instance: kvnode
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: kvnode
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: kvnode-0.1.0
-  name: kvnode-jobs
+  name: kvnode-test
   namespace: default
 spec:
   egress:
@@ -126,7 +122,7 @@ kind: Pod
 metadata:
   annotations:
     helm.sh/hook: test
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-delete-policy: before-hook-creation
     linkerd.io/inject: disabled
   labels:
     app.kubernetes.io/component: test
@@ -343,6 +339,8 @@ spec:
   serviceName: kvnode-headless
   template:
     metadata:
+      annotations:
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
       labels:
         app.kubernetes.io/component: server
         app.kubernetes.io/instance: kvnode
@@ -425,6 +423,8 @@ spec:
         volumeMounts:
         - mountPath: /data
           name: data
+        - mountPath: /tmp
+          name: tmp
         - mountPath: /etc/kvnode/bootstrap
           name: bootstrap
           readOnly: true
@@ -460,6 +460,8 @@ spec:
         topologyKey: topology.kubernetes.io/zone
         whenUnsatisfiable: ScheduleAnyway
       volumes:
+      - emptyDir: {}
+        name: tmp
       - configMap:
           name: kvnode-bootstrap
         name: bootstrap

@@ -89,18 +89,15 @@ kind: NetworkPolicy
 metadata:
   annotations:
     contact: platform@example.org
-    helm.sh/hook: test
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-    helm.sh/hook-weight: '-20'
   labels:
-    app.kubernetes.io/component: jobs
+    app.kubernetes.io/component: test
     app.kubernetes.io/instance: kvnode
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: kvnode
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: kvnode-0.1.0
     team: platform
-  name: store-jobs
+  name: store-test
   namespace: default
 spec:
   egress:
@@ -129,7 +126,7 @@ metadata:
   annotations:
     contact: platform@example.org
     helm.sh/hook: test
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-delete-policy: before-hook-creation
     linkerd.io/inject: disabled
   labels:
     app.kubernetes.io/component: test
@@ -373,6 +370,7 @@ spec:
   template:
     metadata:
       annotations:
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
         contact: platform@example.org
         note: here
       labels:
@@ -406,6 +404,8 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: metadata.namespace
+        - name: CONSUL_HTTP_ADDR
+          value: http://localhost:9500
         image: registry.example:5000/kv/kvnode@sha256:0000000000000000000000000000000000000000000000000000000000000000
         imagePullPolicy: Always
         lifecycle:
@@ -459,6 +459,8 @@ spec:
         volumeMounts:
         - mountPath: /data
           name: data
+        - mountPath: /tmp
+          name: tmp
         - mountPath: /etc/kvnode/bootstrap
           name: bootstrap
           readOnly: true
@@ -496,6 +498,8 @@ spec:
         topologyKey: topology.kubernetes.io/zone
         whenUnsatisfiable: ScheduleAnyway
       volumes:
+      - emptyDir: {}
+        name: tmp
       - configMap:
           name: store-bootstrap
         name: bootstrap

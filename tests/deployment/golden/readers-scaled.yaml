@@ -404,7 +404,7 @@ kind: Pod
 metadata:
   annotations:
     helm.sh/hook: test
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-delete-policy: before-hook-creation
     linkerd.io/inject: disabled
   labels:
     app.kubernetes.io/component: test
@@ -878,6 +878,8 @@ spec:
   serviceName: kvnode-headless
   template:
     metadata:
+      annotations:
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
       labels:
         app.kubernetes.io/component: server
         app.kubernetes.io/instance: kvnode
@@ -972,6 +974,8 @@ spec:
         volumeMounts:
         - mountPath: /data
           name: data
+        - mountPath: /tmp
+          name: tmp
         - mountPath: /etc/kvnode/bootstrap
           name: bootstrap
           readOnly: true
@@ -1010,6 +1014,8 @@ spec:
         topologyKey: topology.kubernetes.io/zone
         whenUnsatisfiable: ScheduleAnyway
       volumes:
+      - emptyDir: {}
+        name: tmp
       - configMap:
           name: kvnode-bootstrap
         name: bootstrap
@@ -1077,6 +1083,8 @@ spec:
   serviceName: kvnode-read-headless
   template:
     metadata:
+      annotations:
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
       labels:
         app.kubernetes.io/component: reader
         app.kubernetes.io/instance: kvnode
@@ -1169,6 +1177,8 @@ spec:
         volumeMounts:
         - mountPath: /data
           name: data
+        - mountPath: /tmp
+          name: tmp
         - mountPath: /etc/kvnode/tls
           name: tls
           readOnly: true
@@ -1204,6 +1214,8 @@ spec:
         topologyKey: topology.kubernetes.io/zone
         whenUnsatisfiable: ScheduleAnyway
       volumes:
+      - emptyDir: {}
+        name: tmp
       - name: tls
         secret:
           secretName: kvnode-tls

@@ -97,18 +97,14 @@ spec:
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-    helm.sh/hook-weight: '-20'
   labels:
-    app.kubernetes.io/component: jobs
+    app.kubernetes.io/component: test
     app.kubernetes.io/instance: kvnode
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: kvnode
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: kvnode-0.1.0
-  name: kvnode-jobs
+  name: kvnode-test
   namespace: default
 spec:
   egress:
@@ -136,7 +132,7 @@ kind: Pod
 metadata:
   annotations:
     helm.sh/hook: test
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-delete-policy: before-hook-creation
     linkerd.io/inject: disabled
   labels:
     app.kubernetes.io/component: test
@@ -354,6 +350,7 @@ spec:
   template:
     metadata:
       annotations:
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
         kvnode/settings-checksum: c2012efc38930e7ed6e1847aafa1468a30f642b034fc049da31ef1843815e5c5
       labels:
         app.kubernetes.io/component: server
@@ -444,6 +441,8 @@ spec:
         volumeMounts:
         - mountPath: /data
           name: data
+        - mountPath: /tmp
+          name: tmp
         - mountPath: /etc/kvnode/bootstrap
           name: bootstrap
           readOnly: true
@@ -482,6 +481,8 @@ spec:
         topologyKey: topology.kubernetes.io/zone
         whenUnsatisfiable: ScheduleAnyway
       volumes:
+      - emptyDir: {}
+        name: tmp
       - configMap:
           name: kvnode-bootstrap
         name: bootstrap

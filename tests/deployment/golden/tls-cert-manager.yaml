@@ -207,16 +207,23 @@ spec:
         - "# Restore a snapshot into a new cluster. This must be idempotent, because Argo CD runs it on every sync. It fails
           if the\n# cluster has keys, unless this script restored them. If SNAPSHOT is a directory, its newest snapshot is
           used.\nif [ -n \"${S3_CA_CERT:-}\" ]; then\n    AWS_CA_BUNDLE=$(mktemp) && export AWS_CA_BUNDLE && printf '%s\\n'
-          \"$S3_CA_CERT\" > \"$AWS_CA_BUNDLE\"\nfi\ntries=0\nattempts=0\nuntil [ \"$attempts\" -ge 5 ]; do\n    if keys=$(kvnode
-          kv list --count); then\n        if [ \"$keys\" != 0 ]; then\n            if [ \"$(kvnode kv list --count kvnode/restored)\"
-          = 0 ]; then\n                echo \"the cluster already has keys; to replace them, run: kvnode snapshot restore\"
-          >&2\n                exit 1\n            fi\n            echo \"already restored from $(kvnode kv get kvnode/restored)\"\n
-          \           exit 0\n        fi\n        if [ -d \"$SNAPSHOT\" ]; then\n            SNAPSHOT=$(ls -1 \"$SNAPSHOT\"/*.snap
-          | sort | tail -n 1)\n        fi\n        kvnode snapshot inspect ${TIMEOUT:+--timeout \"$TIMEOUT\"} \"$SNAPSHOT\"\n
-          \       # --once writes the key kvnode/restored with the data, so the next attempt can detect success if the response
-          is\n        # lost.\n        kvnode snapshot restore ${TIMEOUT:+--timeout \"$TIMEOUT\"} --once \"$SNAPSHOT\" &&
-          exit 0\n        attempts=$((attempts + 1))\n    fi\n    tries=$((tries + 1))\n    [ \"$tries\" -lt 120 ] || { echo
-          \"the cluster is not responding\" >&2; exit 1; }\n    sleep 2\ndone\nexit 1\n"
+          \"$S3_CA_CERT\" > \"$AWS_CA_BUNDLE\"\nfi\n# Print the newest snapshot of a directory. Timestamps are comparable
+          only within the backups of one cluster, so this fails\n# if the names differ in more than their timestamp, unless
+          SOURCE selects one name.\nnewest() {\n    sources=$(ls -1 \"$1\" | sed -En 's/-[0-9]{8}T[0-9]{6}Z\\.snap$//p; t;
+          s/[-_.0-9:TZ]*\\.snap$//p' | sort -u)\n    if [ -z \"${SOURCE:-}\" ] && [ \"$(echo \"$sources\" | wc -l)\" -gt 1
+          ]; then\n        echo \"$1 has snapshots of several clusters:\" $sources\"; set restore.source to one, or restore.file
+          to a file\" >&2\n        return 1\n    fi\n    found=$(ls -1 \"$1\" | grep -E \"${SOURCE:+^$SOURCE-[0-9]+T[0-9]+Z}\\.snap\\$\"
+          | sort -V | tail -n 1)\n    [ -n \"$found\" ] || { echo \"$1 has no snapshot${SOURCE:+ of $SOURCE}; it contains:\"
+          $(ls \"$1\") >&2; return 1; }\n    echo \"$1/$found\"\n}\ntries=0\nattempts=0\nuntil [ \"$attempts\" -ge 5 ]; do\n
+          \   if keys=$(kvnode kv list --count); then\n        if [ \"$keys\" != 0 ]; then\n            if [ \"$(kvnode kv
+          list --count kvnode/restored)\" = 0 ]; then\n                echo \"the cluster already has keys; to replace them,
+          run: kvnode snapshot restore\" >&2\n                exit 1\n            fi\n            echo \"already restored
+          from $(kvnode kv get kvnode/restored)\"\n            exit 0\n        fi\n        if [ -d \"$SNAPSHOT\" ]; then\n
+          \           SNAPSHOT=$(newest \"$SNAPSHOT\")\n        fi\n        kvnode snapshot inspect ${TIMEOUT:+--timeout \"$TIMEOUT\"}
+          \"$SNAPSHOT\"\n        # --once writes the key kvnode/restored with the data, so the next attempt can detect success
+          if the response is\n        # lost.\n        kvnode snapshot restore ${TIMEOUT:+--timeout \"$TIMEOUT\"} --once \"$SNAPSHOT\"
+          && exit 0\n        attempts=$((attempts + 1))\n    fi\n    tries=$((tries + 1))\n    [ \"$tries\" -lt 120 ] || {
+          echo \"the cluster is not responding\" >&2; exit 1; }\n    sleep 2\ndone\nexit 1\n"
         env:
         - name: CONSUL_HTTP_ADDR
           value: https://kvnode:8500
@@ -370,7 +377,7 @@ kind: Pod
 metadata:
   annotations:
     helm.sh/hook: test
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-delete-policy: before-hook-creation
     linkerd.io/inject: disabled
   labels:
     app.kubernetes.io/component: test
@@ -638,6 +645,8 @@ spec:
   serviceName: kvnode-headless
   template:
     metadata:
+      annotations:
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
       labels:
         app.kubernetes.io/component: server
         app.kubernetes.io/instance: kvnode
@@ -737,6 +746,8 @@ spec:
         volumeMounts:
         - mountPath: /data
           name: data
+        - mountPath: /tmp
+          name: tmp
         - mountPath: /etc/kvnode/bootstrap
           name: bootstrap
           readOnly: true
@@ -778,6 +789,8 @@ spec:
         topologyKey: topology.kubernetes.io/zone
         whenUnsatisfiable: ScheduleAnyway
       volumes:
+      - emptyDir: {}
+        name: tmp
       - configMap:
           name: kvnode-bootstrap
         name: bootstrap

@@ -349,7 +349,7 @@ kind: Pod
 metadata:
   annotations:
     helm.sh/hook: test
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-delete-policy: before-hook-creation
     linkerd.io/inject: disabled
   labels:
     app.kubernetes.io/component: test
@@ -747,6 +747,8 @@ spec:
   serviceName: kvnode-headless
   template:
     metadata:
+      annotations:
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
       labels:
         app.kubernetes.io/component: server
         app.kubernetes.io/instance: kvnode
@@ -842,6 +844,8 @@ spec:
         volumeMounts:
         - mountPath: /data
           name: data
+        - mountPath: /tmp
+          name: tmp
         - mountPath: /etc/kvnode/bootstrap
           name: bootstrap
           readOnly: true
@@ -883,6 +887,8 @@ spec:
         topologyKey: topology.kubernetes.io/zone
         whenUnsatisfiable: ScheduleAnyway
       volumes:
+      - emptyDir: {}
+        name: tmp
       - configMap:
           name: kvnode-bootstrap
         name: bootstrap

@@ -1,0 +1,964 @@
+apiVersion: v1
+data:
+  access.json: "{\n  \"Policies\": [\n    {\n      \"Description\": \"For DNS queries\",\n      \"Name\": \"kvnode-dns\",\n
+    \     \"Rules\": \"node_prefix \\\"\\\" { policy = \\\"read\\\" } service_prefix \\\"\\\" { policy = \\\"read\\\" } query_prefix
+    \\\"\\\" { policy = \\\"read\\\" }\"\n    },\n    {\n      \"Description\": \"For helm test, the load test and scaling
+    down\",\n      \"Name\": \"kvnode-jobs\",\n      \"Rules\": \"key_prefix \\\"helm-test/\\\" { policy = \\\"write\\\" }\\nkey_prefix
+    \\\"load-test/\\\" { policy = \\\"write\\\" }\\nnode_prefix \\\"\\\" { policy = \\\"read\\\" }\\noperator = \\\"write\\\"\\n\"\n
+    \   },\n    {\n      \"Description\": \"For Prometheus\",\n      \"Name\": \"kvnode-metrics\",\n      \"Rules\": \"agent_prefix
+    \\\"\\\" { policy = \\\"read\\\" }\"\n    }\n  ],\n  \"Roles\": [],\n  \"Tokens\": [\n    {\n      \"Description\": \"kvnode-dns\",\n
+    \     \"Policies\": [\n        {\n          \"Name\": \"kvnode-dns\"\n        }\n      ],\n      \"SecretID\": \"@/etc/kvnode/acl/dns\"\n
+    \   },\n    {\n      \"Description\": \"kvnode-jobs\",\n      \"Policies\": [\n        {\n          \"Name\": \"kvnode-jobs\"\n
+    \       }\n      ],\n      \"SecretID\": \"@/etc/kvnode/acl/jobs\"\n    },\n    {\n      \"Description\": \"kvnode-metrics\",\n
+    \     \"Policies\": [\n        {\n          \"Name\": \"kvnode-metrics\"\n        }\n      ],\n      \"SecretID\": \"@/etc/kvnode/acl/metrics\"\n
+    \   }\n  ]\n}\n"
+kind: ConfigMap
+metadata:
+  labels:
+    app.kubernetes.io/component: acl
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-acl
+  namespace: default
+---
+apiVersion: v1
+data:
+  kvnode-0.toml: 'bootstrap_expect = 3
+
+    '
+  kvnode-1.toml: 'bootstrap_expect = 3
+
+    '
+  kvnode-2.toml: 'bootstrap_expect = 3
+
+    '
+kind: ConfigMap
+metadata:
+  annotations:
+    kvnode/peer-secret: automatic
+  labels:
+    app.kubernetes.io/component: server
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-bootstrap
+  namespace: default
+---
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  labels:
+    app.kubernetes.io/component: test
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-load-test
+  namespace: default
+spec:
+  jobTemplate:
+    spec:
+      backoffLimit: 0
+      template:
+        metadata:
+          annotations:
+            linkerd.io/inject: disabled
+          labels:
+            app.kubernetes.io/component: test
+            app.kubernetes.io/instance: kvnode
+            app.kubernetes.io/name: kvnode
+            sidecar.istio.io/inject: 'false'
+        spec:
+          automountServiceAccountToken: false
+          containers:
+          - args:
+            - bench
+            - --verify
+            - --prefix=load-test/$(POD_NAME)/
+            - --mix=put=20,get=80
+            - --connections=32
+            - --duration=60
+            env:
+            - name: CONSUL_HTTP_ADDR
+              value: http://kvnode:8500
+            - name: CONSUL_HTTP_TOKEN
+              valueFrom:
+                secretKeyRef:
+                  key: jobs
+                  name: kvnode-acl
+            - name: POD_NAME
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.name
+            image: kvnode:0.1.0
+            imagePullPolicy: IfNotPresent
+            name: load
+            resources:
+              limits:
+                memory: 512Mi
+              requests:
+                cpu: 50m
+                memory: 128Mi
+            securityContext:
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              readOnlyRootFilesystem: true
+          enableServiceLinks: false
+          restartPolicy: Never
+          securityContext:
+            runAsGroup: 10001
+            runAsNonRoot: true
+            runAsUser: 10001
+            seccompProfile:
+              type: RuntimeDefault
+      ttlSecondsAfterFinished: 86400
+  schedule: '@yearly'
+  suspend: true
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  annotations:
+    helm.sh/hook: post-install,post-upgrade,post-rollback
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: '5'
+  labels:
+    app.kubernetes.io/component: acl
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-acl
+  namespace: default
+spec:
+  activeDeadlineSeconds: 900
+  backoffLimit: 8
+  template:
+    metadata:
+      annotations:
+        linkerd.io/inject: disabled
+      labels:
+        app.kubernetes.io/component: acl
+        app.kubernetes.io/instance: kvnode
+        app.kubernetes.io/name: kvnode
+        sidecar.istio.io/inject: 'false'
+    spec:
+      automountServiceAccountToken: false
+      containers:
+      - args:
+        - acl
+        - apply
+        - --owner=helm
+        - --prune
+        - /etc/kvnode/access/access.json
+        env:
+        - name: CONSUL_HTTP_ADDR
+          value: http://kvnode:8500
+        - name: CONSUL_HTTP_TOKEN
+          valueFrom:
+            secretKeyRef:
+              key: management
+              name: kvnode-acl
+        image: kvnode:0.1.0
+        imagePullPolicy: IfNotPresent
+        name: acl
+        resources:
+          limits:
+            memory: 512Mi
+          requests:
+            cpu: 50m
+            memory: 128Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        volumeMounts:
+        - mountPath: /etc/kvnode/access
+          name: access
+          readOnly: true
+        - mountPath: /etc/kvnode/acl
+          name: tokens
+          readOnly: true
+      enableServiceLinks: false
+      restartPolicy: Never
+      securityContext:
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
+      volumes:
+      - configMap:
+          name: kvnode-acl
+        name: access
+      - name: tokens
+        secret:
+          items:
+          - key: dns
+            path: dns
+          - key: jobs
+            path: jobs
+          - key: metrics
+            path: metrics
+          secretName: kvnode-acl
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: '-10'
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-secrets
+  namespace: default
+spec:
+  activeDeadlineSeconds: 120
+  backoffLimit: 5
+  template:
+    metadata:
+      annotations:
+        linkerd.io/inject: disabled
+      labels:
+        app.kubernetes.io/component: secrets
+        app.kubernetes.io/instance: kvnode
+        app.kubernetes.io/name: kvnode
+        sidecar.istio.io/inject: 'false'
+    spec:
+      automountServiceAccountToken: false
+      containers:
+      - args:
+        - kubernetes
+        - ensure-secrets
+        - --peer-secret=kvnode-peer-secret
+        - --peer-secret-key=secret
+        - --statefulset=kvnode
+        - --token-secret=kvnode-acl
+        - --token-key=management
+        - --token-key=dns
+        - --token-key=jobs
+        - --token-key=metrics
+        image: kvnode:0.1.0
+        imagePullPolicy: IfNotPresent
+        name: secrets
+        resources:
+          limits:
+            memory: 512Mi
+          requests:
+            cpu: 50m
+            memory: 128Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        volumeMounts:
+        - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+          name: api-access
+          readOnly: true
+      enableServiceLinks: false
+      restartPolicy: Never
+      securityContext:
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
+      serviceAccountName: kvnode-secrets
+      volumes:
+      - name: api-access
+        projected:
+          sources:
+          - serviceAccountToken:
+              expirationSeconds: 3600
+              path: token
+          - configMap:
+              items:
+              - key: ca.crt
+                path: ca.crt
+              name: kube-root-ca.crt
+          - downwardAPI:
+              items:
+              - fieldRef:
+                  fieldPath: metadata.namespace
+                path: namespace
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  labels:
+    app.kubernetes.io/component: server
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode
+  namespace: default
+spec:
+  egress:
+  - ports:
+    - port: 8300
+      protocol: TCP
+    - port: 8080
+      protocol: TCP
+    to:
+    - podSelector:
+        matchLabels:
+          app.kubernetes.io/component: server
+          app.kubernetes.io/instance: kvnode
+          app.kubernetes.io/name: kvnode
+  - ports:
+    - port: 53
+      protocol: UDP
+    - port: 53
+      protocol: TCP
+  - ports:
+    - port: 443
+      protocol: TCP
+    - port: 6443
+      protocol: TCP
+  ingress:
+  - from:
+    - podSelector:
+        matchLabels:
+          app.kubernetes.io/component: server
+          app.kubernetes.io/instance: kvnode
+          app.kubernetes.io/name: kvnode
+    ports:
+    - port: 8300
+      protocol: TCP
+  - ports:
+    - port: 8080
+      protocol: TCP
+  - ports:
+    - port: 8600
+      protocol: UDP
+    - port: 8600
+      protocol: TCP
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/component: server
+      app.kubernetes.io/instance: kvnode
+      app.kubernetes.io/name: kvnode
+  policyTypes:
+  - Ingress
+  - Egress
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  labels:
+    app.kubernetes.io/component: jobs
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-jobs
+  namespace: default
+spec:
+  egress:
+  - {}
+  podSelector:
+    matchExpressions:
+    - key: app.kubernetes.io/component
+      operator: In
+      values:
+      - acl
+      - backup
+      - restore
+      - scale
+      - secrets
+      - test
+    matchLabels:
+      app.kubernetes.io/instance: kvnode
+      app.kubernetes.io/name: kvnode
+  policyTypes:
+  - Ingress
+  - Egress
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: '-20'
+  labels:
+    app.kubernetes.io/component: jobs
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-jobs-hook
+  namespace: default
+spec:
+  egress:
+  - {}
+  podSelector:
+    matchExpressions:
+    - key: app.kubernetes.io/component
+      operator: In
+      values:
+      - acl
+      - backup
+      - restore
+      - scale
+      - secrets
+      - test
+    matchLabels:
+      app.kubernetes.io/instance: kvnode
+      app.kubernetes.io/name: kvnode
+  policyTypes:
+  - Ingress
+  - Egress
+---
+apiVersion: v1
+kind: Pod
+metadata:
+  annotations:
+    helm.sh/hook: test
+    helm.sh/hook-delete-policy: before-hook-creation
+    linkerd.io/inject: disabled
+  labels:
+    app.kubernetes.io/component: test
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+    sidecar.istio.io/inject: 'false'
+  name: kvnode-test
+  namespace: default
+spec:
+  activeDeadlineSeconds: 120
+  automountServiceAccountToken: false
+  containers:
+  - command:
+    - sh
+    - -euc
+    - "# Write a key, read it from every pod, transfer leadership and read it again. The pod spec sets PODS and VALUE.\nkey=helm-test/$VALUE\nleader()
+      { kvnode members --output json | python3 -c 'import json, sys; print(*[m[\"name\"] for m in json.load(sys.stdin) if
+      m[\"leader\"]])'; }\nread_everywhere() {\n    for pod in $PODS; do\n        found=$(kvnode kv get --http-addr \"$pod\"
+      \"$key\")\n        [ \"$found\" = \"$VALUE\" ] || { echo \"$pod returned '$found'\" >&2; exit 1; }\n    done\n    echo
+      \"every pod returned the value\"\n}\n\nkvnode kv put \"$key\" \"$VALUE\"\nread_everywhere\nbefore=$(leader)\ncase $PODS
+      in\n*\" \"*)\n    kvnode operator raft transfer-leader\n    tries=0\n    while after=$(leader) && { [ -z \"$after\"
+      ] || [ \"$after\" = \"$before\" ]; }; do\n        tries=$((tries + 1))\n        [ \"$tries\" -lt 30 ] || { echo \"$before
+      is still the leader\" >&2; exit 1; }\n        sleep 1\n    done\n    echo \"$before transferred leadership to $after\"\n
+      \   read_everywhere\n    ;;\nesac\nkvnode kv delete \"$key\"\necho \"kvnode works\"\n"
+    env:
+    - name: CONSUL_HTTP_ADDR
+      value: http://kvnode:8500
+    - name: CONSUL_HTTP_TOKEN
+      valueFrom:
+        secretKeyRef:
+          key: jobs
+          name: kvnode-acl
+    - name: PODS
+      value: http://kvnode-0.kvnode-headless.default.svc:8080 http://kvnode-1.kvnode-headless.default.svc:8080 http://kvnode-2.kvnode-headless.default.svc:8080
+    - name: VALUE
+      valueFrom:
+        fieldRef:
+          fieldPath: metadata.uid
+    image: kvnode:0.1.0
+    imagePullPolicy: IfNotPresent
+    name: test
+    resources:
+      limits:
+        memory: 512Mi
+      requests:
+        cpu: 50m
+        memory: 128Mi
+    securityContext:
+      allowPrivilegeEscalation: false
+      capabilities:
+        drop:
+        - ALL
+      readOnlyRootFilesystem: true
+  enableServiceLinks: false
+  restartPolicy: Never
+  securityContext:
+    runAsGroup: 10001
+    runAsNonRoot: true
+    runAsUser: 10001
+    seccompProfile:
+      type: RuntimeDefault
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  labels:
+    app.kubernetes.io/component: server
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode
+  namespace: default
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/component: server
+      app.kubernetes.io/instance: kvnode
+      app.kubernetes.io/name: kvnode
+  unhealthyPodEvictionPolicy: IfHealthyBudget
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  labels:
+    app.kubernetes.io/component: server
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode
+  namespace: default
+rules:
+- apiGroups:
+  - apps
+  resourceNames:
+  - kvnode
+  resources:
+  - statefulsets
+  verbs:
+  - get
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: '-20'
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-secrets
+  namespace: default
+rules:
+- apiGroups:
+  - ''
+  resources:
+  - secrets
+  verbs:
+  - create
+- apiGroups:
+  - ''
+  resourceNames:
+  - kvnode-peer-secret
+  - kvnode-acl
+  resources:
+  - secrets
+  verbs:
+  - get
+  - patch
+- apiGroups:
+  - apps
+  resourceNames:
+  - kvnode
+  resources:
+  - statefulsets
+  verbs:
+  - get
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  labels:
+    app.kubernetes.io/component: server
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode
+  namespace: default
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: kvnode
+subjects:
+- kind: ServiceAccount
+  name: kvnode
+  namespace: default
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: '-20'
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-secrets
+  namespace: default
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: kvnode-secrets
+subjects:
+- kind: ServiceAccount
+  name: kvnode-secrets
+  namespace: default
+---
+apiVersion: v1
+kind: Service
+metadata:
+  labels:
+    app.kubernetes.io/component: client
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode
+  namespace: default
+spec:
+  ports:
+  - name: http
+    port: 8500
+    targetPort: http
+  selector:
+    app.kubernetes.io/component: server
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/name: kvnode
+  type: ClusterIP
+---
+apiVersion: v1
+kind: Service
+metadata:
+  labels:
+    app.kubernetes.io/component: dns
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-dns
+  namespace: default
+spec:
+  ports:
+  - name: dns-udp
+    port: 53
+    protocol: UDP
+    targetPort: 8600
+  - name: dns-tcp
+    port: 53
+    protocol: TCP
+    targetPort: 8600
+  selector:
+    app.kubernetes.io/component: server
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/name: kvnode
+  type: ClusterIP
+---
+apiVersion: v1
+kind: Service
+metadata:
+  labels:
+    app.kubernetes.io/component: peers
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-headless
+  namespace: default
+spec:
+  clusterIP: None
+  ports:
+  - name: raft
+    port: 8300
+    targetPort: raft
+  - name: http
+    port: 8080
+    targetPort: http
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/component: server
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/name: kvnode
+---
+apiVersion: v1
+automountServiceAccountToken: false
+kind: ServiceAccount
+metadata:
+  labels:
+    app.kubernetes.io/component: server
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode
+  namespace: default
+---
+apiVersion: v1
+automountServiceAccountToken: false
+kind: ServiceAccount
+metadata:
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: '-20'
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-secrets
+  namespace: default
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  labels:
+    app.kubernetes.io/component: server
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode
+  namespace: default
+spec:
+  minReadySeconds: 5
+  persistentVolumeClaimRetentionPolicy:
+    whenDeleted: Retain
+    whenScaled: Retain
+  podManagementPolicy: Parallel
+  replicas: 3
+  revisionHistoryLimit: 10
+  selector:
+    matchLabels:
+      app.kubernetes.io/component: server
+      app.kubernetes.io/instance: kvnode
+      app.kubernetes.io/name: kvnode
+  serviceName: kvnode-headless
+  template:
+    metadata:
+      annotations:
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
+      labels:
+        app.kubernetes.io/component: server
+        app.kubernetes.io/instance: kvnode
+        app.kubernetes.io/name: kvnode
+    spec:
+      automountServiceAccountToken: false
+      containers:
+      - args:
+        - agent
+        - --node-name=$(POD_NAME)
+        - --advertise=$(POD_NAME).kvnode-headless.$(POD_NAMESPACE).svc.cluster.local
+        - --join-srv=_raft._tcp.kvnode-headless.$(POD_NAMESPACE).svc.cluster.local
+        - --data-dir=/data
+        - --bind=0.0.0.0
+        - --client=0.0.0.0
+        - --http-port=8080
+        - --peer-port=8300
+        - --dns-port=8600
+        - --config-file=/etc/kvnode/bootstrap/$(POD_NAME).toml
+        - --kubernetes-statefulset=kvnode
+        - --majority-wait-s=30
+        - --peer-secret-file=/etc/kvnode/peer-secret/secret
+        - --acl-enabled
+        - --acl-default-policy=deny
+        env:
+        - name: POD_NAME
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.name
+        - name: POD_NAMESPACE
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.namespace
+        - name: KVNODE_ACL_INITIAL_MANAGEMENT
+          valueFrom:
+            secretKeyRef:
+              key: management
+              name: kvnode-acl
+        - name: CONSUL_HTTP_TOKEN
+          valueFrom:
+            secretKeyRef:
+              key: management
+              name: kvnode-acl
+        - name: KVNODE_ACL_DNS_TOKEN
+          valueFrom:
+            secretKeyRef:
+              key: dns
+              name: kvnode-acl
+        - name: CONSUL_HTTP_ADDR
+          value: http://localhost:8080
+        image: kvnode:0.1.0
+        imagePullPolicy: IfNotPresent
+        lifecycle:
+          preStop:
+            exec:
+              command:
+              - sleep
+              - '3'
+        livenessProbe:
+          failureThreshold: 6
+          httpGet:
+            path: /health/live
+            port: http
+          periodSeconds: 10
+          timeoutSeconds: 5
+        name: kvnode
+        ports:
+        - containerPort: 8080
+          name: http
+          protocol: TCP
+        - containerPort: 8300
+          name: raft
+          protocol: TCP
+        readinessProbe:
+          failureThreshold: 2
+          httpGet:
+            path: /health/ready
+            port: http
+          periodSeconds: 5
+          timeoutSeconds: 3
+        resources:
+          limits:
+            memory: 1Gi
+          requests:
+            cpu: 100m
+            memory: 256Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        startupProbe:
+          failureThreshold: 300
+          httpGet:
+            path: /health/startup
+            port: http
+          periodSeconds: 2
+          timeoutSeconds: 3
+        terminationMessagePolicy: FallbackToLogsOnError
+        volumeMounts:
+        - mountPath: /data
+          name: data
+        - mountPath: /tmp
+          name: tmp
+        - mountPath: /etc/kvnode/bootstrap
+          name: bootstrap
+          readOnly: true
+        - mountPath: /etc/kvnode/peer-secret
+          name: peer-secret
+          readOnly: true
+        - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+          name: api-access
+          readOnly: true
+      enableServiceLinks: false
+      securityContext:
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
+      serviceAccountName: kvnode
+      terminationGracePeriodSeconds: 60
+      topologySpreadConstraints:
+      - labelSelector:
+          matchLabels:
+            app.kubernetes.io/component: server
+            app.kubernetes.io/instance: kvnode
+            app.kubernetes.io/name: kvnode
+        maxSkew: 1
+        topologyKey: kubernetes.io/hostname
+        whenUnsatisfiable: ScheduleAnyway
+      - labelSelector:
+          matchLabels:
+            app.kubernetes.io/component: server
+            app.kubernetes.io/instance: kvnode
+            app.kubernetes.io/name: kvnode
+        maxSkew: 1
+        topologyKey: topology.kubernetes.io/zone
+        whenUnsatisfiable: ScheduleAnyway
+      volumes:
+      - emptyDir: {}
+        name: tmp
+      - configMap:
+          name: kvnode-bootstrap
+        name: bootstrap
+      - name: peer-secret
+        secret:
+          items:
+          - key: secret
+            path: secret
+          secretName: kvnode-peer-secret
+      - name: api-access
+        projected:
+          sources:
+          - serviceAccountToken:
+              expirationSeconds: 3600
+              path: token
+          - configMap:
+              items:
+              - key: ca.crt
+                path: ca.crt
+              name: kube-root-ca.crt
+          - downwardAPI:
+              items:
+              - fieldRef:
+                  fieldPath: metadata.namespace
+                path: namespace
+  updateStrategy:
+    rollingUpdate:
+      partition: 0
+    type: RollingUpdate
+  volumeClaimTemplates:
+  - metadata:
+      labels:
+        app.kubernetes.io/component: server
+        app.kubernetes.io/instance: kvnode
+        app.kubernetes.io/name: kvnode
+      name: data
+    spec:
+      accessModes:
+      - ReadWriteOnce
+      resources:
+        requests:
+          storage: 1Gi

@@ -1,0 +1,1 @@
+../../../helm/kvnode/values-production.yaml
