@@ -101,9 +101,9 @@ soak: install-dev ## simulate random seeds on all cores for SOAK_MINUTES=60, or 
 	$(BIN)/python -m tests.simulation.soak --minutes $(SOAK_MINUTES)
 
 .PHONY: test-kubernetes
-test-kubernetes: install-dev system-packages tools ## test the chart on Kubernetes 1.20, built once from Debian's source (needs root)
-	@sh scripts/build_kubernetes.sh
-	KVNODE_TEST_KUBERNETES=1 $(BIN)/pytest -v -m "" tests/deployment/test_real_cluster.py $(PYTEST_ARGS)
+test-kubernetes: install-dev system-packages tools ## test the chart on a three-node Kubernetes (needs root and micromamba)
+	@tests/deployment/kubernetes.sh install
+	KVNODE_TEST_KUBERNETES=$${KVNODE_TEST_KUBERNETES:-1} $(BIN)/pytest -v -m "" tests/deployment/live $(PYTEST_ARGS)
 
 .PHONY: test-ecosystem
 test-ecosystem: install-dev ## test Vault, Nomad, Traefik, Prometheus and OpenTofu from conda-forge (needs micromamba)

@@ -102,18 +102,28 @@ def _configure() -> None:
     )
 
 
-def build_image() -> None:
+def build_image(*, compiled: bool = False) -> None:
     """Build the image from the working tree, reusing cached layers."""
     if podman("image", "exists", BASE_NAME, check=False).returncode:
         _make_base()
         podman("import", "--quiet", str(BASE), BASE_NAME, timeout_s=300)
     # Mount the machine's CA certificates during the build, for privately signed package indexes.
     mounts = ["--volume", f"{CERTIFICATES}:{CERTIFICATES}:ro"] if CERTIFICATES.exists() else []
+    build = ["build", "--isolation=chroot", "--network=host", "--pull=never", "--format=docker"]
+    build += mounts
+    argument = "COMPILED=false"
+    if compiled:  # unlike the real base image, ours has no Python headers
+        context, base = STORE / "headers", "localhost/python-headers:1"
+        context.mkdir(exist_ok=True)
+        (context / "Dockerfile").write_text(
+            f"FROM {BASE_NAME}\n"
+            "RUN apt-get update && apt-get install --yes --no-install-recommends python3-dev\n"
+        )
+        podman(*build, "--tag", base, str(context), timeout_s=600)
+        argument = f"BASE_IMAGE={base}"
     done = podman(
-        "build", "--isolation", "chroot", "--network", "host", "--pull=never", "--format", "docker",
-        # unlike the real base image, this one has no Python headers
-        "--build-arg", "COMPILED=false",
-        *mounts, "--tag", IMAGE, str(ROOT), check=False, timeout_s=600,
+        *build, "--build-arg", argument, "--tag", IMAGE, str(ROOT),
+        check=False, timeout_s=2400 if compiled else 600,
     )  # fmt: skip
     output = done.stdout + done.stderr
     if done.returncode and "Failed to establish a new connection" in output:

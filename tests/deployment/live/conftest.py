@@ -1,0 +1,38 @@
+"""These tests need a real Kubernetes, so only ``make test-kubernetes`` runs them."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.deployment.containers import lacks_containers
+from tests.deployment.live.cluster import Namespace, kubernetes, until
+
+MODE = os.environ.get("KVNODE_TEST_KUBERNETES", "")
+collect_ignore_glob = [] if MODE else ["test_*.py"]
+
+
+@pytest.fixture(scope="session")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    assert not lacks_containers()
+    with kubernetes(tmp_path_factory.mktemp("images"), compiled=MODE == "compiled"):
+        yield
+
+
+@pytest.fixture
+def kv(cluster: None, tmp_path: Path) -> Iterator[Namespace]:
+    """Provide a namespace that enforces the "restricted" Pod Security Standard."""
+    namespace = Namespace(tmp_path)
+    namespace.sh(f"kubectl create namespace {namespace.name}")
+    label = "pod-security.kubernetes.io/enforce=restricted"
+    namespace.sh(f"kubectl label namespace {namespace.name} {label}")
+    until(lambda: "default" in namespace.sh("kubectl get serviceaccount"), "the service account")
+    yield namespace
+    # pytest shows this if the test failed.
+    print(namespace.sh("kubectl get pods -o wide; kubectl events --types Warning | tail -n 20"))
+    logs = "kubectl logs -l '!none' --prefix --tail 15 --ignore-errors"
+    print(namespace.sh(logs, check=False))
+    namespace.sh(f"kubectl delete namespace {namespace.name} --wait=false")
