@@ -13,7 +13,8 @@ from kvnode.errors import PermissionDenied
 from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.commands.acl import AclWrite
 from kvnode.store.commands.base import Command
-from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck, missing_service_message
+from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
+from kvnode.store.commands.catalog_apply import missing_service_message
 from kvnode.store.commands.catalog_txn import as_deregister, as_register, find_record
 from kvnode.store.commands.cluster import AutopilotSet, EventFire
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet

@@ -47,7 +47,7 @@ class EventFired(NamedTuple):
 
 
 class IndexChange(NamedTuple):
-    """A named index has advanced (see ``commands.catalog.advance_index``)."""
+    """A named index has advanced (see ``commands.catalog_apply.advance_index``)."""
 
     index: int  # type: ignore[assignment]  # a field, not tuple.index
     name: bytes

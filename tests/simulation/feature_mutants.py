@@ -17,7 +17,7 @@ from kvnode.replica.membership.rollback import RollbackDetector
 from kvnode.replica.membership.upgrade import Upgrade
 from kvnode.scheduling.steps import Steps, finish
 from kvnode.store.batch import Batch
-from kvnode.store.commands import catalog, kv, sessions, txn_apply
+from kvnode.store.commands import catalog_apply, kv, sessions, txn_apply
 from kvnode.store.commands.acl import Permitted
 from kvnode.store.commands.kv import KvDelete
 from kvnode.store.commands.sessions import KvLock, KvUnlock
@@ -182,7 +182,7 @@ FEATURE_MUTANTS: tuple[Mutant, ...] = (
         "sessions",
         "cluster",
         10,
-        replacing(catalog, "_end_sessions", _outlives),
+        replacing(catalog_apply, "_end_sessions", _outlives),
         workloads=("registry",),
     ),
     Mutant(

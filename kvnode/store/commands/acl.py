@@ -18,7 +18,7 @@ from kvnode.feature_levels import since
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.commands.base import HANDLERS, NUMBERS, Command, adds_data, applies
-from kvnode.store.commands.catalog import advance_index
+from kvnode.store.commands.catalog_apply import advance_index
 from kvnode.store.commands.cluster import read_level
 from kvnode.store.encoding.history import AUTHOR_BYTES_MAX
 from kvnode.store.encoding.records import (
@@ -35,7 +35,7 @@ from kvnode.store.engine import RowSource, scan_in_chunks
 from kvnode.store.results import Refused, Result
 
 ACL_INDEX: Final = "acl"
-"""Name of the index that every ACL change advances (``catalog.advance_index``)."""
+"""Name of the index that every ACL change advances (``catalog_apply.advance_index``)."""
 _INDEX_KEY: Final = INDEXES + ACL_INDEX.encode()
 QUERY_INDEX: Final = "acl.queries"
 """Name of the index of prepared queries. It begins with ``ACL_INDEX``, so one prefix watch covers both."""

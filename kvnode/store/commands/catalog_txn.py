@@ -7,13 +7,8 @@ from contextlib import closing
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.catalog_reads import CatalogReader
-from kvnode.store.commands.catalog import (
-    Deregister,
-    Register,
-    RegistrationError,
-    deregister,
-    register_in,
-)
+from kvnode.store.commands.catalog import Deregister, Register
+from kvnode.store.commands.catalog_apply import RegistrationError, deregister, register_in
 from kvnode.store.encoding.catalog import (
     AnyRecord,
     Check,

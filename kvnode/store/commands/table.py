@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from kvnode.store.commands import (
     acl,
-    catalog,
+    catalog_apply,
     cluster,
     history,
     idempotency,
@@ -25,7 +25,7 @@ MODULES = (
     kv,
     sessions,
     txn_apply,
-    catalog,
+    catalog_apply,
     cluster,
     history,
     kv_extra,

@@ -1,0 +1,400 @@
+"""Execution of the catalog commands.
+
+The semantics follow Consul's state store, including its indexes. Each kind of read has its own index
+(``advance_index``). A registration that changes nothing advances no index, and a change to a node or its
+checks advances the indexes of its services. A session is invalidated by the same entry that makes one of its
+checks critical, or that removes the check or the node.
+
+The handlers are deterministic (RC-28) and never read a clock; the leader runs the timers (RC-61).
+"""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+from kvnode.scheduling.steps import Steps
+from kvnode.store.batch import Batch
+from kvnode.store.catalog_reads import CatalogReader
+from kvnode.store.changes import CheckChange, IndexChange
+from kvnode.store.commands.base import applies
+from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
+from kvnode.store.commands.sessions import SessionDestroy, destroy_session
+from kvnode.store.encoding.catalog import (
+    CHECK_INDEX,
+    CRITICAL,
+    EXTINCTION_INDEX,
+    MEMBER_CHECK,
+    NODE_INDEX,
+    SERVICE_INDEX,
+    Check,
+    Node,
+    Record,
+    Service,
+    check_key,
+    decode_check,
+    decode_node,
+    decode_service,
+    encode_record,
+    fold,
+    forget_decoded,
+    node_key,
+    service_key,
+)
+from kvnode.store.encoding.records import (
+    BOUND,
+    BY_NAME,
+    BY_SERVICE,
+    CHECKS,
+    INDEXES,
+    NODES,
+    SERVICES,
+    decode_tombstone,
+    encode_tombstone,
+    find,
+    key_range,
+)
+from kvnode.store.engine import Row
+from kvnode.store.results import RefusalReason, Refused, Result
+
+_NO_NODE = "Missing node registration"
+_NO_SERVICE = "Missing service registration"
+
+
+class RegistrationError(Exception):
+    """A registration is invalid. The caller must discard its partial writes."""
+
+    def __init__(self, reason: str, text: str = "") -> None:
+        """``text`` is the message for the client, if it is more detailed than ``reason``."""
+        super().__init__(text or reason)
+        self.reason = reason
+
+
+@applies(Register, 11, adds_data=True)
+def register(batch: Batch, index: int, command: Register) -> Steps[Result]:
+    """Apply a registration, or none of it if any part is invalid."""
+    fork = batch.fork()
+    try:
+        yield from register_in(fork, index, command)
+    except RegistrationError as error:
+        return Result(Refused(RefusalReason.REGISTRY, key=str(error).encode()), index)
+    batch.merge(fork)
+    return Result(True, index)
+
+
+def register_in(batch: Batch, index: int, command: Register) -> Steps[None]:
+    """Write a registration to a forked batch, which the caller must discard on error.
+
+    Raises:
+        RegistrationError: A referenced node or service is missing, or the node name is taken.
+    """
+    found = CatalogReader(batch).node(command.node)
+    if command.record is not None and not (found is not None and command.skip_node_update):
+        yield from _set_node(batch, index, command.record, found, forced=command.forced)
+    elif found is None:
+        raise RegistrationError(_NO_NODE)
+    if command.service is not None:
+        yield from _set_service(batch, index, command.service)
+    for check in command.checks:
+        yield from set_check(batch, index, check, keep_status=command.keep_status)
+        yield
+    if command.service is not None and command.replace_checks:
+        kept = {fold(check.check_id) for check in command.checks}
+        for check in (yield from _checks_of(batch, command.node, command.service.service_id)):
+            if check.is_local and fold(check.check_id) not in kept:
+                yield from remove_check(batch, index, check)
+
+
+@applies(Deregister, 12)
+def deregister(batch: Batch, index: int, command: Deregister) -> Steps[Result]:
+    """Remove a service, a check or a node."""
+    if (result := (yield from batch.apply_precomputed(index, command))) is not None:
+        return result
+    node, service_id, check_id, if_critical, keeps_unbound = command
+    if if_critical:
+        check = CatalogReader(batch).check(node, if_critical)
+        if check is None or check.status != CRITICAL or check.service_id != service_id:
+            return Result(True, index)
+    if service_id:
+        service = CatalogReader(batch).service(node, service_id)
+        if service is not None:
+            yield from remove_service(batch, index, service)
+    elif check_id:
+        check = CatalogReader(batch).check(node, check_id)
+        if check is not None:
+            yield from remove_check(batch, index, check)
+    else:
+        found = CatalogReader(batch).node(node)
+        if found is not None:
+            yield from remove_node(batch, index, found, keeps_unbound=keeps_unbound)
+    return Result(True, index)
+
+
+@applies(UpdateCheck, 13)
+def update_check(batch: Batch, index: int, command: UpdateCheck) -> Steps[Result]:
+    """Store the result of a local check."""
+    check = CatalogReader(batch).check(command.node, command.check_id)
+    if check is None or not check.is_local or check.type != command.type:
+        return Result(False, index)
+    check = check._replace(status=command.status, output=command.output)
+    yield from set_check(batch, index, check)
+    return Result(True, index)
+
+
+# -- reading ----------------------------------------------------------------------------------------
+
+
+def _rows(batch: Batch, table: bytes, prefix: bytes) -> Steps[list[Row]]:
+    """Return the rows under a prefix in key order, reading one row per step."""
+    found: list[Row] = []
+    with closing(batch.scan(*key_range(table, prefix))) as rows:
+        for row in rows:
+            found.append(row)
+            yield
+    found.sort()  # a batch scan returns the batch's own writes first
+    return found
+
+
+def _checks_of(batch: Batch, node: str, service_id: str) -> Steps[list[Check]]:
+    """Return the checks of a service, ordered by ID."""
+    prefix = fold(node, service_id) + b"\0"
+    found: list[Check] = []
+    for row, _ in (yield from _rows(batch, BY_SERVICE, prefix)):
+        raw = CHECKS + fold(node) + b"\0" + row[len(BY_SERVICE) + len(prefix) :]
+        if (check := find(batch.get, raw, decode_check)) is not None:
+            found.append(check)
+        yield
+    return found
+
+
+# -- indexes ----------------------------------------------------------------------------------------
+
+
+def service_index_name(name: str) -> str:
+    """Return the name of the index that reads of this service report."""
+    return f"service.{name}"
+
+
+def advance_index(batch: Batch, index: int, name: str) -> None:
+    """Advance the named catalog index and queue a notification for its watchers."""
+    raw = INDEXES + fold(name)
+    old = batch.get(raw)
+    if old is None or decode_tombstone(raw, old) != index:
+        batch.put(raw, encode_tombstone(raw, index), old)
+        batch.changes.append(IndexChange(index, raw[1:]))
+
+
+def _touch_services_of(batch: Batch, index: int, node: str) -> Steps[None]:
+    """Advance the index of every service on a node, at most once per entry.
+
+    A service that the entry writes later advances its own index, so a second pass would change nothing.
+    """
+    if batch.touched_nodes.get(fold(node)) == index:
+        return
+    batch.touched_nodes[fold(node)] = index
+    for row in (yield from _rows(batch, SERVICES, fold(node) + b"\0")):
+        advance_index(batch, index, service_index_name(decode_service(*row).name))
+        yield
+
+
+def _instance_removed(batch: Batch, index: int, name: str) -> Steps[None]:
+    """Update the indexes after an instance of a service was removed, possibly the last one."""
+    prefix = fold(name) + b"\0"
+    start = BY_NAME + prefix
+    known = batch.instances.get(start)
+    if known is None:
+        with closing(batch.scan(*key_range(BY_NAME, prefix))) as rows:
+            known = next((raw for raw, _ in rows), None)
+    elif batch.get(known) is None:
+        # Cache the last row. A node's services are removed in order, so this scan runs only once.
+        left = yield from _rows(batch, BY_NAME, prefix)
+        known = left[-1][0] if left else None
+    if known is not None:
+        batch.instances[start] = known
+        advance_index(batch, index, service_index_name(name))
+        return
+    raw = INDEXES + fold(service_index_name(name))
+    old = batch.get(raw)
+    if old is not None:
+        batch.remove(raw, old)
+    batch.changes.append(IndexChange(index, raw[1:]))
+    advance_index(batch, index, EXTINCTION_INDEX)
+
+
+# -- writing ----------------------------------------------------------------------------------------
+
+
+def _put(batch: Batch, raw: bytes, record: Record) -> None:
+    batch.put(raw, encode_record(raw, record), batch.get(raw))
+
+
+def _drop(batch: Batch, raw: bytes) -> None:
+    old = batch.get(raw)
+    assert old is not None, "it was just read"
+    batch.remove(raw, old)
+    forget_decoded(raw)
+
+
+def _set_node(
+    batch: Batch, index: int, node: Node, found: Node | None, *, forced: bool
+) -> Steps[None]:
+    if found is not None and _is_unchanged(node, found):
+        return
+    if node.node_id and (found is None or found.node_id != node.node_id):
+        for row in (yield from _rows(batch, NODES, b"")):
+            yield
+            other = decode_node(*row)
+            if fold(other.name) == fold(node.name):
+                if other.node_id and not forced and _is_healthy(batch, other.name):
+                    reason = _name_reserved_message(node, other)
+                    raise RegistrationError(reason, f"failed inserting node: {reason}")
+            elif other.node_id == node.node_id:
+                # The node was renamed. As in Consul, the old node is removed with its services and
+                # checks.
+                found = other
+                yield from remove_node(batch, index, other, keeps_unbound=False)
+    create = found.create_index if found is not None else index
+    _put(batch, node_key(node.name), node._replace(create_index=create, modify_index=index))
+    advance_index(batch, index, NODE_INDEX)
+    yield from _touch_services_of(batch, index, node.name)
+
+
+def _name_reserved_message(node: Node, other: Node) -> str:
+    return (
+        f'Error while renaming Node ID: "{node.node_id}" ({node.address}): '
+        f"Node name {node.name} is reserved by node {other.node_id} with name {other.name} "
+        f"({other.address})"
+    )
+
+
+def _is_healthy(batch: Batch, node: str) -> bool:
+    check = CatalogReader(batch).check(node, MEMBER_CHECK)
+    return check is not None and check.status != CRITICAL
+
+
+def _is_unchanged(wanted: Node | Service | Check, found: Node | Service | Check) -> bool:
+    """Whether two records are equal apart from their indexes."""
+    return wanted == found._replace(
+        create_index=wanted.create_index, modify_index=wanted.modify_index
+    )
+
+
+def _set_service(batch: Batch, index: int, service: Service) -> Steps[None]:
+    raw = service_key(service.node, service.service_id)
+    found = CatalogReader(batch).service(service.node, service.service_id)
+    if found is not None and _is_unchanged(service, found):
+        return
+    create = index if found is None else found.create_index
+    _put(batch, raw, service._replace(create_index=create, modify_index=index))
+    end = b"\0" + raw[1:]
+    batch.overlay[BY_NAME + fold(service.name) + end] = b""
+    advance_index(batch, index, SERVICE_INDEX)
+    advance_index(batch, index, service_index_name(service.name))
+    if found is not None and fold(found.name) != fold(service.name):
+        batch.overlay[BY_NAME + fold(found.name) + end] = None
+        yield from _instance_removed(batch, index, found.name)
+
+
+def set_check(batch: Batch, index: int, check: Check, *, keep_status: bool = False) -> Steps[None]:
+    """Write a check. If it is critical, invalidate the sessions that are bound to it.
+
+    Raises:
+        RegistrationError: The check's node or service does not exist.
+    """
+    node = CatalogReader(batch).node(check.node)
+    if node is None:
+        text = f"failed inserting check: {_NO_NODE} on node {_quoted(check.node)}"
+        raise RegistrationError(_NO_NODE, text)
+    found = CatalogReader(batch).check(check.node, check.check_id)
+    if check.service_id:
+        service = CatalogReader(batch).service(check.node, check.service_id)
+        if service is None:
+            raise RegistrationError(_NO_SERVICE, missing_service_message(check))
+        check = check._replace(service_name=service.name, service_tags=service.tags)
+    if keep_status and found is not None:
+        check = check._replace(status=found.status, output=found.output)
+    if check.status == CRITICAL:
+        yield from _end_sessions(batch, index, check.node, check.check_id)
+    batch.changes.append(CheckChange(check))
+    if found is not None and _is_unchanged(check, found):
+        return
+    create = index if found is None else found.create_index
+    raw = check_key(check.node, check.check_id)
+    _put(batch, raw, check._replace(create_index=create, modify_index=index))
+    if found is not None:
+        batch.overlay[_by_service(found)] = None
+    batch.overlay[_by_service(check)] = b""
+    yield from _check_touched(batch, index, check)
+
+
+def missing_service_message(check: Check) -> str:
+    """Return the error message for a check whose service does not exist."""
+    if check.is_local:
+        return f"ServiceID {_quoted(check.service_id)} does not exist"
+    return f"failed inserting check: {_NO_SERVICE} on node {_quoted(check.node)}"
+
+
+def _quoted(name: str) -> str:
+    return '"' + name.replace("\\", "\\\\").replace('"', '\\"') + '"'
+
+
+def _by_service(check: Check) -> bytes:
+    return BY_SERVICE + fold(check.node, check.service_id, check.check_id)
+
+
+def _check_touched(batch: Batch, index: int, check: Check) -> Steps[None]:
+    advance_index(batch, index, CHECK_INDEX)
+    if check.service_id:
+        advance_index(batch, index, service_index_name(check.service_name))
+    else:
+        yield from _touch_services_of(batch, index, check.node)
+
+
+def remove_check(batch: Batch, index: int, check: Check) -> Steps[None]:
+    """Remove an existing check and invalidate its sessions."""
+    yield from _check_touched(batch, index, check)
+    if not check.service_id:
+        advance_index(batch, index, SERVICE_INDEX)
+    _drop(batch, check_key(check.node, check.check_id))
+    batch.overlay[_by_service(check)] = None
+    batch.changes.append(CheckChange(check._replace(status="", is_local=False)))
+    yield
+    yield from _end_sessions(batch, index, check.node, check.check_id)
+
+
+def remove_service(batch: Batch, index: int, service: Service) -> Steps[None]:
+    """Remove an existing service and its checks."""
+    for check in (yield from _checks_of(batch, service.node, service.service_id)):
+        yield from remove_check(batch, index, check)
+    raw = service_key(service.node, service.service_id)
+    _drop(batch, raw)
+    batch.overlay[BY_NAME + fold(service.name) + b"\0" + raw[1:]] = None
+    advance_index(batch, index, SERVICE_INDEX)
+    advance_index(batch, index, CHECK_INDEX)
+    yield from _instance_removed(batch, index, service.name)
+    yield
+
+
+def remove_node(batch: Batch, index: int, node: Node, *, keeps_unbound: bool) -> Steps[None]:
+    """Remove an existing node with its services and checks."""
+    prefix = fold(node.name) + b"\0"
+    # Read the checks first, because a later scan would skip all removed rows within a single step.
+    checks = yield from _rows(batch, CHECKS, prefix)
+    for row in (yield from _rows(batch, SERVICES, prefix)):
+        yield from remove_service(batch, index, decode_service(*row))
+    for raw, record in checks:
+        if batch.get(raw) is not None:
+            yield from remove_check(batch, index, decode_check(raw, record))
+        yield
+    _drop(batch, node_key(node.name))
+    advance_index(batch, index, NODE_INDEX)
+    if not keeps_unbound:
+        yield from _end_sessions(batch, index, node.name, "")
+
+
+def _end_sessions(batch: Batch, index: int, node: str, check_id: str) -> Steps[None]:
+    """Invalidate the sessions that are bound to a check, or to the node if ``check_id`` is empty."""
+    prefix = fold(node, check_id) + b"\0"
+    for raw, _ in (yield from _rows(batch, BOUND, prefix)):
+        session_id = raw[len(BOUND) + len(prefix) :].decode("ascii")
+        yield from destroy_session(batch, index, SessionDestroy(session_id))
+        yield
