@@ -122,18 +122,16 @@ def as_written(value: Any) -> Any:
     """
     if not isinstance(value, tuple):
         return value
-    if type(value) is tuple:
-        for inner in value:
-            if isinstance(inner, tuple):
-                break
-        else:
-            return value  # avoid the copy: there may be thousands of these
     shape = _SHAPES.get(type(value))
-    size = len(value)
     if shape is not None:
-        while size > shape.written and value[size - 1] == shape.defaults[size - 1]:
+        size, written, defaults = len(value), shape.written, shape.defaults
+        while size > written and value[size - 1] == defaults[size - 1]:
             size -= 1
-    return tuple(map(as_written, value[:size]))
+        value = value[:size]
+    for inner in value:
+        if inner and isinstance(inner, tuple):
+            return tuple([as_written(each) if isinstance(each, tuple) else each for each in value])
+    return tuple(value)
 
 
 def release_of(level: int) -> str:

@@ -30,6 +30,7 @@ from kvnode.process.logs import Logs
 _LOG = structlog.get_logger("kvnode.agent")
 
 _SWITCH_INTERVAL_S = 0.0005
+_M_TRIM_THRESHOLD = -1
 _M_MMAP_THRESHOLD = -3
 """From glibc's ``malloc.h``."""
 _MAPPED_BYTES_MIN = 512 * 1024
@@ -117,6 +118,8 @@ def _tune_allocator() -> None:
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None) if sys.platform == "linux" else None
     if mallopt is not None:
         mallopt(_M_MMAP_THRESHOLD, _MAPPED_BYTES_MIN)
+        # With the default of 128 KiB, each batch of large values would shrink and regrow the heap.
+        mallopt(_M_TRIM_THRESHOLD, 2 * _MAPPED_BYTES_MIN)
 
 
 @contextmanager

@@ -175,6 +175,10 @@ class _Write:
         self, owner: _Owner, sizes: dict[bytes, int], service: Service | None, *, replace: bool
     ) -> None:
         before = self._usage(owner)
+        if service is not None and not sizes and not before.checks:
+            # Without checks no limit applies, but later checks copy the fields of this service.
+            self._record(owner, before, _of_service(service))
+            return
         # A registration writes its service before its checks, so they copy the new tags.
         copied = before if service is None else _of_service(service)
         change = copied._replace(
@@ -191,8 +195,12 @@ class _Write:
                     raise limits.LimitError(f"{owner}: {error}") from error
         self._written_bytes += sum(change.checks.values())
         limits.WRITTEN_CHECKS_SIZE.check(self._written_bytes)
-        self.usage[owner.key] = before.merged(change)
-        self.changes.append((owner.key, change))
+        self._record(owner, before, change)
+
+    def _record(self, owner: _Owner, before: _Usage, change: _Usage) -> None:
+        key = owner.key
+        self.usage[key] = before.merged(change)
+        self.changes.append((key, change))
 
     def _usage(self, owner: _Owner) -> _Usage:
         key = owner.key

@@ -241,9 +241,10 @@ def _frame(
     seed: int, offset: int, frame_type: int, flags: int, payload: bytes, count: int, first: int
 ) -> bytes:
     assert offset % ALIGN == 0, "a frame header must lie in one sector"
-    body = payload + _PADDING[: _padding_bytes(len(payload))]
-    head = _FRAME.pack(_FRAME_MAGIC, frame_type, flags, len(payload), count, first, crc32(body), 0)
-    return b"".join((_CRC.pack(crc32(head, seed ^ offset)), head, body))
+    padding = _PADDING[: _padding_bytes(len(payload))]
+    checksum = crc32(padding, crc32(payload))
+    head = _FRAME.pack(_FRAME_MAGIC, frame_type, flags, len(payload), count, first, checksum, 0)
+    return b"".join((_CRC.pack(crc32(head, seed ^ offset)), head, payload, padding))
 
 
 def _read_header(data: bytes, at: int, seed: int) -> tuple[int, int, int, int, int, int] | None:

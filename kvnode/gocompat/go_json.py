@@ -10,13 +10,16 @@ import json
 import math
 import re
 from binascii import a2b_base64
-from typing import Any, TypeVar
+from collections.abc import Container
+from typing import Any, Final, TypeVar
 
 from kvnode.limits import JSON_DEPTH, JSON_VALUES
 
 T = TypeVar("T")
 
 UINT64_MAX = 2**64 - 1
+_UINT64: Final[Container[int]] = range(UINT64_MAX + 1)
+_INT64: Final[Container[int]] = range(-(2**63) + 1, 2**63)
 _LONE_SURROGATE = re.compile(r"[\ud800-\udfff]")
 _SURROGATE_ESCAPE = re.compile(r"\\u[dD][89a-fA-F]")
 _HIGH = r"\\u[dD][89abAB][0-9a-fA-F]{2}"
@@ -63,7 +66,9 @@ def load(body: bytes) -> Any:
     """
     document = _replace_lone_surrogates(_decode(body).lstrip(_SPACE))
     value = _read(document, _BODY_DECODER)[0]
-    _check_size(value)
+    is_flat = document.count("[") + document.count("{") <= JSON_DEPTH.maximum
+    if not is_flat or len(document) > JSON_VALUES.maximum:  # each value has at least one character
+        _check_size(value)
     return value
 
 
@@ -109,7 +114,8 @@ def load_file(data: bytes) -> Any:
 
 
 def _decode(data: bytes) -> str:
-    encoding = json.detect_encoding(data)
+    is_utf8 = len(data) > 1 and data[0] in b"[{" and data[1] != 0
+    encoding = "utf-8" if is_utf8 else json.detect_encoding(data)
     try:
         return data.decode(encoding)
     except UnicodeDecodeError as error:
@@ -218,13 +224,13 @@ class JsonFields:
 
     def uint(self, name: str) -> int:
         """Return an unsigned 64-bit integer field, or 0 if it is missing."""
-        return self._number(name, range(UINT64_MAX + 1), "uint64")
+        return self._number(name, _UINT64, "uint64")
 
     def integer(self, name: str) -> int:
         """Return a signed 64-bit integer field, or 0 if it is missing."""
-        return self._number(name, range(-(2**63) + 1, 2**63), "int")
+        return self._number(name, _INT64, "int")
 
-    def _number(self, name: str, wanted: range, kind: str) -> int:
+    def _number(self, name: str, wanted: Container[int], kind: str) -> int:
         value = self.get(name)
         if value is None:
             return 0

@@ -22,7 +22,7 @@ from typing import Any, Final
 
 from kvnode.scheduling.steps import Steps, finish, free
 from kvnode.store.batch import Batch
-from kvnode.store.commands.acl import without_permit
+from kvnode.store.commands.acl import Permitted, without_permit
 from kvnode.store.commands.base import HANDLERS, Command
 from kvnode.store.commands.catalog import Deregister
 from kvnode.store.commands.idempotency import Idempotent
@@ -58,16 +58,23 @@ _TREES_MAX: Final = 8
 """Maximum number of trees in a transaction that are examined to find a large one."""
 _ROWS_PER_STEP: Final = 16
 """Keys of a tree that are deleted per step."""
+_CANDIDATES: Final = frozenset(
+    {KvDeleteTree, KvCopy, SessionDestroy, Deregister, Txn, Idempotent, Permitted}
+)
+"""The commands that may have a precomputable part."""
+_DELETE_TREE: Final = int(Verb.DELETE_TREE)
 
 
 def precomputable_parts(command: Command) -> list[Command]:
     """Return the candidates for precomputation: the command itself, or a transaction's tree deletes."""
+    if type(command) not in _CANDIDATES:
+        return []
     command = without_permit(command)
     if isinstance(command, Idempotent):
         command = command.command
     if not isinstance(command, Txn):
         return [command] if extent_of(command) is not None else []
-    trees: list[Command] = [KvDeleteTree(op.key) for op in command.ops if op[0] == Verb.DELETE_TREE]
+    trees: list[Command] = [KvDeleteTree(op.key) for op in command.ops if op[0] == _DELETE_TREE]
     return trees[:_TREES_MAX] if trees and all(op.record is None for op in command.ops) else []
 
 

@@ -17,7 +17,7 @@ from kvnode.replica.membership.rollback import RollbackDetector
 from kvnode.replica.membership.upgrade import Upgrade
 from kvnode.scheduling.steps import Steps, finish
 from kvnode.store.batch import Batch
-from kvnode.store.commands import catalog_apply, kv, sessions, txn_apply
+from kvnode.store.commands import catalog_apply, kv, kv_put, sessions, txn_apply
 from kvnode.store.commands.acl import Permitted
 from kvnode.store.commands.kv import KvDelete
 from kvnode.store.commands.sessions import KvLock, KvUnlock
@@ -64,7 +64,7 @@ def _forgets_older(delays: LockDelays, key: bytes) -> bool:
     return found is not None and found[0] > delays._indexes[0] and _real_is_running(delays, key)
 
 
-_real_lock_key = sessions.lock_key
+_real_lock_key = kv_put.lock_key
 
 
 def _ignores_as_of(batch: Any, index: int, command: KvLock) -> Result:
@@ -78,7 +78,7 @@ def _takes_over(batch: Any, index: int, command: KvLock) -> Result:
     record = batch.get(raw)
     pair = None if record is None else decode_key(raw, record)
     if pair is not None and pair.session not in ("", command.session):
-        sessions.unlock_key(batch, index, KvUnlock(command.key, pair.value, pair.session))
+        kv_put.unlock_key(batch, index, KvUnlock(command.key, pair.value, pair.session))
     return _real_lock_key(batch, index, command)
 
 

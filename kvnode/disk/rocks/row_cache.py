@@ -13,7 +13,7 @@ from itertools import islice
 from typing import Final
 
 from kvnode.disk.rocks.priority import yield_gil
-from kvnode.store.encoding.records import KV
+from kvnode.store.encoding.records import INDEXES, KV, NODES, SERVICES, SESSIONS
 from kvnode.store.engine import Write
 
 ROW_OVERHEAD: Final = 110
@@ -27,8 +27,9 @@ PARTS: Final = 1024
 shard.
 """
 _MASK: Final = PARTS - 1
-_TABLE: Final = KV[0]
-"""Only the KV table is cached. Other rows are rarely read individually."""
+_TABLES: Final = KV + SESSIONS + INDEXES + NODES + SERVICES
+_IS_CACHED: Final = bytes([table in _TABLES for table in range(256)])
+"""Whether a table is cached, by its byte. Writes read single rows of these tables."""
 
 
 class RowCache:
@@ -62,7 +63,7 @@ class RowCache:
     def add(self, key: bytes, value: bytes | None) -> None:
         """Cache a value that was read from the engine."""
         self._is_read = True
-        if value is not None and self._shard_bytes and key[0] == _TABLE:
+        if value is not None and self._shard_bytes and _IS_CACHED[key[0]]:
             self._put(key, value)
 
     def update(self, batch: Collection[Write]) -> None:
@@ -73,7 +74,7 @@ class RowCache:
             self.forget()
         else:
             for key, value in batch:
-                if key[0] == _TABLE:
+                if _IS_CACHED[key[0]]:
                     self._put(key, value)
 
     def _put(self, key: bytes, value: bytes | None) -> None:

@@ -36,7 +36,7 @@ from kvnode.replica.facade import ReadView
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.txn import ADDING_VERBS, WRITING_VERBS, Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import AnyRecord, Check, Node, Service
-from kvnode.store.encoding.records import KVPair
+from kvnode.store.encoding.records import KVPair, named
 from kvnode.store.encoding.validation import checker
 from kvnode.store.readable import DataVersion, ReadableStore
 from kvnode.store.results import Result, TxnError, TxnErrorReason, TxnOutcome
@@ -45,6 +45,7 @@ from kvnode.store.view import View
 _VERBS: Final = {
     verb.name.lower().replace("_", "-"): verb for verb in Verb if verb is not Verb.UNKNOWN
 }
+_UNKNOWN: Final = Verb.UNKNOWN
 _READING: Final = frozenset({Verb.GET, Verb.GET_OR_EMPTY, Verb.GET_TREE})
 _TREES: Final = frozenset({Verb.GET_TREE, Verb.DELETE_TREE})
 _RECORDS: Final = ("Node", "Service", "Check")
@@ -171,7 +172,7 @@ class _TxnBuilder:
 
     def _add_kv(self, members: JsonFields) -> None:
         verb_name = members.text("Verb", "", "api.KVOp")
-        verb = _VERBS.get(verb_name, Verb.UNKNOWN)
+        verb = _VERBS.get(verb_name, _UNKNOWN)
         key, value = members.text("Key").encode(), members.base64("Value")
         flags, index, session = (
             members.uint("Flags"),
@@ -198,9 +199,9 @@ class _TxnBuilder:
         if session:
             with suppress(ApiError):  # an invalid ID is reported when the operation runs
                 session = canonical(session)
-        if verb is Verb.UNKNOWN:
+        if verb is _UNKNOWN:
             self._failing[len(self._ops)] = f"unknown KV verb {quote(verb_name)}"
-        op = TxnOp(verb, key, value, flags, index, session)
+        op = named(TxnOp, (verb, key, value, flags, index, session, None))
         self._append(op, writes=verb in WRITING_VERBS)
 
     def _mark_invalid(self, what: str) -> None:

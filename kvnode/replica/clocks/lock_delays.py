@@ -103,11 +103,13 @@ class LockDelays:
                 return Result(False, index)
             return command._replace(as_of=index)
         locks = [(at, op) for at, op in enumerate(command.ops) if op.verb == Verb.LOCK]
+        if not locks:
+            return command
         delayed = [at for at, op in locks if self.is_running(op.key)]
         if delayed:
             errors = tuple([TxnError(at, int(TxnErrorReason.LOCK_DELAY)) for at in delayed])
             return Result(TxnOutcome((), errors), index)
-        return command._replace(as_of=index) if locks else command
+        return command._replace(as_of=index)
 
     def _stamp(self, command: Command) -> Command:
         """Stamp a command with the index up to which lock-delays were checked.

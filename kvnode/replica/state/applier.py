@@ -55,6 +55,11 @@ DEFERRED_WHILE_SAVING_MAX: Final = 128
 _COMMAND: Final = int(EntryKind.COMMAND)
 
 
+def _put_weight(size: int) -> int:
+    """Return the bytes that a put counts toward ``BATCH_BYTES_MAX``. Its value adds no rows."""
+    return min(size, 512 + size // 16)
+
+
 class Applier:
     """Applies committed entries to one node's store, and completes the writes that wait for them."""
 
@@ -201,14 +206,15 @@ class Applier:
             if len(batch) == BATCH_ENTRIES_MAX or size >= BATCH_BYTES_MAX or index in alone:
                 yield from self._run(committed[first:at], batch, membership_changed)
                 batch, first, size, membership_changed = [], at, 0, False
-            size += len(data)
             if kind != _COMMAND:
                 batch.append((index, None))
+                size += len(data)
                 membership_changed |= kind == EntryKind.MEMBERSHIP
                 continue
             stamps[index] = stamp_of(data)
             own = pending.at(index, term) if pending.has_proposed else None
             command = own.command if own is not None else decode(data)
+            size += _put_weight(len(data)) if type(command) is KvSet else len(data)
             if type(command) is RestoreFinish:
                 # Whether the restore can finish depends on all earlier entries, so apply them first.
                 yield from self._run(committed[first:at], batch, membership_changed)

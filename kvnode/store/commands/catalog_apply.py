@@ -38,6 +38,7 @@ from kvnode.store.encoding.catalog import (
     fold,
     forget_decoded,
     node_key,
+    replace_decoded,
     service_key,
 )
 from kvnode.store.encoding.records import (
@@ -52,6 +53,7 @@ from kvnode.store.encoding.records import (
     encode_tombstone,
     find,
     key_range,
+    named,
 )
 from kvnode.store.engine import Row
 from kvnode.store.results import RefusalReason, Refused, Result
@@ -180,7 +182,7 @@ def advance_index(batch: Batch, index: int, name: str) -> None:
     old = batch.get(raw)
     if old is None or decode_tombstone(raw, old) != index:
         batch.put(raw, encode_tombstone(raw, index), old)
-        batch.changes.append(IndexChange(index, raw[1:]))
+        batch.changes.append(named(IndexChange, (index, raw[1:])))
 
 
 def _touch_services_of(batch: Batch, index: int, node: str) -> Steps[None]:
@@ -224,7 +226,9 @@ def _instance_removed(batch: Batch, index: int, name: str) -> Steps[None]:
 
 
 def _put(batch: Batch, raw: bytes, record: Record) -> None:
-    batch.put(raw, encode_record(raw, record), batch.get(raw))
+    encoded = encode_record(raw, record)
+    batch.put(raw, encoded, batch.get(raw))
+    replace_decoded(raw, encoded, record)
 
 
 def _drop(batch: Batch, raw: bytes) -> None:
@@ -271,7 +275,7 @@ def _is_healthy(batch: Batch, node: str) -> bool:
     return check is not None and check.status != CRITICAL
 
 
-def _is_unchanged(wanted: Node | Service | Check, found: Node | Service | Check) -> bool:
+def _is_unchanged(wanted: Record, found: Record) -> bool:
     """Whether two records are equal apart from their indexes."""
     return wanted == found._replace(
         create_index=wanted.create_index, modify_index=wanted.modify_index
@@ -286,10 +290,12 @@ def _set_service(batch: Batch, index: int, service: Service) -> Steps[None]:
     create = index if found is None else found.create_index
     _put(batch, raw, service._replace(create_index=create, modify_index=index))
     end = b"\0" + raw[1:]
-    batch.overlay[BY_NAME + fold(service.name) + end] = b""
+    is_renamed = found is not None and fold(found.name) != fold(service.name)
+    if found is None or is_renamed:
+        batch.overlay[BY_NAME + fold(service.name) + end] = b""
     advance_index(batch, index, SERVICE_INDEX)
     advance_index(batch, index, service_index_name(service.name))
-    if found is not None and fold(found.name) != fold(service.name):
+    if found is not None and is_renamed:
         batch.overlay[BY_NAME + fold(found.name) + end] = None
         yield from _instance_removed(batch, index, found.name)
 

@@ -22,14 +22,11 @@ from kvnode.store.encoding.records import (
     TOMBSTONES,
     TREE_TOMBSTONES,
     Cause,
-    KVPair,
     decode_key,
     decode_order_key,
-    encode_key,
     holder_of,
     key_range,
     order_stop,
-    ttl_of,
 )
 from kvnode.store.results import Result
 
@@ -144,52 +141,6 @@ def delete_rows(batch: Batch, index: int, rows: Iterable[tuple[bytes, bytes]]) -
         deleted += 1
         yield
     return deleted
-
-
-KEEP_TTL: Final = -1
-"""The ``ttl_ns`` for ``put_pair`` that leaves a key's TTL unchanged."""
-
-
-def put_pair(
-    batch: Batch,
-    pair: KVPair,
-    former: KVPair | None,
-    old: bytes | None,
-    cause: Cause,
-    ttl_ns: int = 0,
-) -> int:
-    """Write a key unless only its modify index would change. Return the resulting modify index.
-
-    Args:
-        batch: Receives the write.
-        pair: The new state of the key. Its modify index is the entry's index.
-        former: The previous state, or None for a new key.
-        old: The encoded record of ``former``.
-        cause: The operation to record in the history.
-        ttl_ns: The TTL, which starts now; 0 for none, or ``KEEP_TTL``. A write that only restarts the
-            TTL is a renewal and does not count as a change.
-    """
-    key, value, flags, create, index, lock_index, session = pair
-    before = None if old is None else ttl_of(old)
-    ttl = before if ttl_ns == KEEP_TTL else (index, ttl_ns) if ttl_ns else None
-    same = former is not None and pair._replace(modify_index=former.modify_index) == former
-    if same and (before is None) == (ttl is None):
-        assert former is not None
-        index = former.modify_index
-        if ttl == before:
-            return index
-    raw = KV + key
-    record = encode_key(raw, value, flags, create, index, lock_index, session.encode(), ttl)
-    batch.put(raw, record, old)
-    if ttl is None and before is not None:
-        batch.end_ttl(key)
-    elif ttl is not None and ttl != before:
-        batch.begin_ttl(key, *ttl)
-    if index != pair.modify_index:
-        return index
-    batch.count += old is None
-    batch.changed(index, key, old, cause)
-    return index
 
 
 class ReapTombstones(NamedTuple):

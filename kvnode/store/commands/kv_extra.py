@@ -12,8 +12,8 @@ from typing import Annotated, Final, NamedTuple
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.commands.base import applies
-from kvnode.store.commands.kv import KEEP_TTL, drop_key, put_pair
-from kvnode.store.commands.sessions import matches
+from kvnode.store.commands.kv import drop_key
+from kvnode.store.commands.kv_put import KEEP_TTL, matches, put_pair
 from kvnode.store.encoding.records import KV, Cause, KVPair, decode_key, key_range, ttl_of
 from kvnode.store.encoding.validation import INT64_MAX, INT64_MIN, Int63, at_most, between
 from kvnode.store.results import RefusalReason, Refused, Result

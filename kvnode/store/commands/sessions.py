@@ -9,7 +9,6 @@ lock fail (``KvLock.as_of``).
 from __future__ import annotations
 
 from contextlib import closing
-from enum import IntEnum
 from typing import Annotated, Final, NamedTuple
 
 from kvnode.errors import CorruptLog
@@ -17,7 +16,9 @@ from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.changes import SessionChange
 from kvnode.store.commands.base import applies
-from kvnode.store.commands.kv import drop_key, put_pair
+from kvnode.store.commands.kv import drop_key
+from kvnode.store.commands.kv_put import PutMode as PutMode
+from kvnode.store.commands.kv_put import lock_key, put_key, unlock_key
 from kvnode.store.encoding.catalog import (
     CRITICAL,
     bound_keys,
@@ -27,18 +28,14 @@ from kvnode.store.encoding.catalog import (
 )
 from kvnode.store.encoding.records import (
     DELAY_ORDER,
-    DELAYS,
     DELETE,
     HELD,
     KV,
     LOCK_DELAY_MAX_NS,
     RELEASE,
-    SESSION_ID_CHARACTERS,
     SESSIONS,
     Cause,
-    KVPair,
     Session,
-    decode_delay,
     decode_order_key,
     encode_session,
     holder_of,
@@ -48,19 +45,6 @@ from kvnode.store.encoding.records import (
 )
 from kvnode.store.encoding.validation import Int63, SessionId, Signed, at_most, is_ascii, one_of
 from kvnode.store.results import RefusalReason, Refused, Result
-
-
-def matches(cas: int | None, pair: KVPair | None) -> bool:
-    """Whether a key satisfies a compare-and-set condition (see ``KvSet.cas``)."""
-    return cas is None or cas == (0 if pair is None else pair.modify_index)
-
-
-class PutMode(IntEnum):
-    """The effect of a ``KvPut`` on the key's lock. The numbers are stored on disk."""
-
-    SET = 0
-    LOCK = 1
-    UNLOCK = 2
 
 
 class KvPut(NamedTuple):
@@ -86,39 +70,7 @@ class KvPut(NamedTuple):
     """See ``KvLock.as_of``."""
 
 
-_CAUSES: Final[dict[int, Cause]] = {
-    PutMode.SET: Cause.PUT,
-    PutMode.LOCK: Cause.ACQUIRE,
-    PutMode.UNLOCK: Cause.RELEASE,
-}
-
-
-@applies(KvPut, 30, adds_data=lambda put: put.mode != PutMode.UNLOCK, idempotent=True)
-def put_key(batch: Batch, index: int, command: KvPut) -> Result:
-    """Set, lock or release a key."""
-    key, value, flags, cas, session, mode, keep, ttl_ns, as_of = command
-    old, pair = batch.pair(key)
-    if not matches(cas, pair):
-        return Result(False, index)
-    lock_index = 0
-    holder = pair.session if pair is not None else ""
-    if mode == PutMode.LOCK:
-        acquired = take_lock(batch, key, pair, session, as_of)
-        if acquired is None or acquired is False:  # 0 is a valid LockIndex
-            return Result(acquired, index)
-        lock_index, holder = acquired, session
-    elif mode == PutMode.UNLOCK:
-        if pair is None or not session or pair.session != session:
-            return Result(False, index)
-        batch.overlay[HELD + session.encode() + key] = None
-        lock_index, holder = pair.lock_index, ""
-    create = index
-    if pair is not None:
-        create = pair.create_index
-        if keep:
-            value, flags = pair.value, pair.flags
-    new_pair = KVPair(key, value, flags, create, index, lock_index, holder)
-    return Result(True, index, put_pair(batch, new_pair, pair, old, _CAUSES[mode], ttl_ns))
+applies(KvPut, 30, adds_data=lambda put: put.mode != PutMode.UNLOCK, idempotent=True)(put_key)
 
 
 class KvLock(NamedTuple):
@@ -139,37 +91,7 @@ class KvLock(NamedTuple):
     """
 
 
-@applies(KvLock, 5, adds_data=True, idempotent=True)
-def lock_key(batch: Batch, index: int, command: KvLock) -> Result:
-    """Lock a key and set it. If the session already holds the lock, only the value and flags change."""
-    key, value, session, flags, as_of = command
-    put = KvPut(key, value, flags, None, session, PutMode.LOCK, as_of=as_of)
-    return put_key(batch, index, put)
-
-
-def take_lock(
-    batch: Batch, key: bytes, pair: KVPair | None, session: str, as_of: int
-) -> int | None:
-    """Acquire the lock on a key whose current state is ``pair``. The caller must then write the key.
-
-    Returns:
-        The key's new LockIndex. False if another session holds the key or a lock-delay is in effect,
-        and None if the session does not exist; nothing changes in these cases.
-    """
-    holder = session.encode()
-    if not exists(batch, holder):
-        return None
-    if pair is not None and pair.session == session:
-        return pair.lock_index
-    if pair is not None and pair.session:
-        return False
-    delay = batch.get(DELAYS + key)
-    if delay is not None:
-        if decode_delay(DELAYS + key, delay)[0] > as_of:
-            return False
-        batch.end_delay(DELAYS + key, delay)
-    batch.overlay[HELD + holder + key] = b""
-    return pair.lock_index + 1 if pair is not None else 1
+applies(KvLock, 5, adds_data=True, idempotent=True)(lock_key)
 
 
 class KvUnlock(NamedTuple):
@@ -184,16 +106,7 @@ class KvUnlock(NamedTuple):
     flags: int = 0
 
 
-@applies(KvUnlock, 6, idempotent=True)
-def unlock_key(batch: Batch, index: int, command: KvUnlock) -> Result:
-    """Release a key and set it. LockIndex is preserved, and no lock-delay starts."""
-    key, value, session, flags = command
-    return put_key(batch, index, KvPut(key, value, flags, None, session, PutMode.UNLOCK))
-
-
-def exists(batch: Batch, session_id: bytes) -> bool:
-    """Whether there is a session with this ID."""
-    return len(session_id) == SESSION_ID_CHARACTERS and batch.get(SESSIONS + session_id) is not None
+applies(KvUnlock, 6, idempotent=True)(unlock_key)
 
 
 CHECKS_MAX: Final = 0xFFFF

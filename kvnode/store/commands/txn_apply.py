@@ -20,13 +20,18 @@ from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.commands.base import applies
 from kvnode.store.commands.catalog_txn import delete_record, find_by_id, find_record, set_record
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, delete_key, delete_tree
-from kvnode.store.commands.kv_put import put
-from kvnode.store.commands.sessions import KvLock, KvUnlock, lock_key, unlock_key
+from kvnode.store.commands.kv_put import lock_key, put, unlock_key
 from kvnode.store.commands.txn import ADDING_VERBS, PAIR_OVERHEAD, Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import AnyRecord, Record
-from kvnode.store.encoding.records import KV, KVPair, decode_key, key_range
+from kvnode.store.encoding.records import KV, KVPair, decode_key, key_range, named
 from kvnode.store.encoding.results import pack
 from kvnode.store.results import Result, TxnError, TxnErrorReason, TxnOutcome, TxnRecord
+
+_OPS_PER_STEP: Final = 4
+"""Operations on single keys per step."""
+_CAS: Final = int(Verb.CAS)
+_GET_TREE: Final = int(Verb.GET_TREE)
+_DELETE_TREE: Final = int(Verb.DELETE_TREE)
 
 
 @applies(
@@ -40,29 +45,30 @@ def run_txn(batch: Batch, index: int, command: Txn) -> Steps[Result]:
     outcome = yield from evaluate(fork, index, command)
     if not outcome.errors:
         batch.merge(fork)
-    return Result(outcome, index)
+    return named(Result, (outcome, index, 0))
 
 
 def evaluate(batch: Batch, index: int, command: Txn) -> Steps[TxnOutcome]:
     """Run the operations on ``batch``. The caller decides whether to commit the writes."""
     run = _Run(batch, index, command)
     for position, op in enumerate(command.ops):
-        if op[0] == Verb.DELETE_TREE:
+        if op[0] == _DELETE_TREE:
             yield from delete_tree(batch, index, KvDeleteTree(op.key))
             continue
         step = _VERB_HANDLERS.get(op[0])
         if op.record is not None:
             reason = yield from _catalog_operation(run, op, op.record)
-        elif op[0] == Verb.GET_TREE:
+        elif op[0] == _GET_TREE:
             reason = yield from _get_tree(run, op)
         else:
             reason = _fail(TxnErrorReason.UNKNOWN_VERB) if step is None else step(run, op)
         if reason is not None:
             run.errors.append(TxnError(position, *reason))
-        yield
+        if position % _OPS_PER_STEP == _OPS_PER_STEP - 1 or op.record is not None:
+            yield
     if run.errors:
         return TxnOutcome((), tuple(run.errors))
-    return TxnOutcome(tuple(run.pairs), (), tuple(run.records))
+    return named(TxnOutcome, (tuple(run.pairs), (), tuple(run.records)))
 
 
 _Failure = tuple[int, int | str]
@@ -156,7 +162,7 @@ def _catalog_operation(run: _Run, op: TxnOp, wanted: AnyRecord) -> Steps[_Failur
 
 def _set(run: _Run, op: TxnOp) -> _Failure | None:
     verb, key, value, flags, known, _, _ = op
-    cas = known if verb == Verb.CAS else None
+    cas = known if verb == _CAS else None
     if not put(run.batch, run.index, (key, value, flags, cas)).value:
         return _fail(TxnErrorReason.STALE_SET)
     run.written(key)
@@ -167,7 +173,7 @@ def _lock(run: _Run, op: TxnOp) -> _Failure | None:
     batch = run.batch
     if not op.session:
         return _fail(TxnErrorReason.MISSING_SESSION)
-    command = KvLock(op.key, op.value, op.session, op.flags, run.as_of)
+    command = (op.key, op.value, op.session, op.flags, run.as_of)
     acquired = lock_key(batch, run.index, command).value
     if acquired is None:
         return _fail(TxnErrorReason.INVALID_SESSION)
@@ -182,7 +188,7 @@ def _lock(run: _Run, op: TxnOp) -> _Failure | None:
 def _unlock(run: _Run, op: TxnOp) -> _Failure | None:
     if not op.session:
         return _fail(TxnErrorReason.MISSING_SESSION)
-    command = KvUnlock(op.key, op.value, op.session, op.flags)
+    command = (op.key, op.value, op.session, op.flags)
     if not unlock_key(run.batch, run.index, command).value:
         return _fail(TxnErrorReason.LOCK_NOT_HELD)
     run.written(op.key)

@@ -206,7 +206,7 @@ class AnyRecord(NamedTuple):
 
 def fold(*names: str) -> bytes:
     """Lowercase the ASCII letters of the names and join them with NUL, for use in a raw key."""
-    return b"\0".join([name.encode("utf-8", "surrogateescape").lower() for name in names])
+    return "\0".join(names).encode("utf-8", "surrogateescape").lower()
 
 
 def is_membership_check(check_id: str) -> bool:
@@ -293,6 +293,17 @@ class DecodedRows:
         self.bytes += len(record)
         return decoded
 
+    def replace(self, raw: bytes, record: bytes, decoded: Record) -> None:
+        """Update a cached row that was just written, so that its next write need not decode it."""
+        known = self._rows.get(raw)
+        if known is None:
+            return
+        if self.bytes + len(record) - len(known[0]) > DECODED_BYTES_MAX:
+            self.forget(raw)
+        else:
+            self._rows[raw] = record, decoded
+            self.bytes += len(record) - len(known[0])
+
     def forget(self, raw: bytes) -> None:
         """Evict a row that was changed or deleted."""
         known = self._rows.pop(raw, None)
@@ -302,6 +313,7 @@ class DecodedRows:
 
 _DECODED: Final = DecodedRows()
 forget_decoded: Final = _DECODED.forget
+replace_decoded: Final = _DECODED.replace
 decode_node: Final[Callable[[bytes, bytes], Node]] = partial(_DECODED.read, Node)
 decode_service: Final[Callable[[bytes, bytes], Service]] = partial(_DECODED.read, Service)
 decode_check: Final[Callable[[bytes, bytes], Check]] = partial(_DECODED.read, Check)

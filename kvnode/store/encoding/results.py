@@ -13,6 +13,7 @@ from typing import Any, Final
 from kvnode.errors import CorruptLog
 
 _SIZE: Final = Struct("<I")
+_SHORT_SIZES: Final = [_SIZE.pack(size) for size in range(128)]
 _SMALL: Final = {None: b"N", True: b"T", False: b"F"}
 _VALUES: Final = {ord(tag): value for value, tag in _SMALL.items()}
 
@@ -23,21 +24,37 @@ def pack(value: Any) -> bytes:
     Raises:
         TypeError: The value has an unsupported type.
     """
-    if value is None or isinstance(value, bool):
-        return _SMALL[value]
-    if isinstance(value, int):
-        return _sized(b"I", b"%d" % int(value))
-    if isinstance(value, bytes):
-        return _sized(b"B", value)
+    parts: list[bytes] = []
+    _write(value, parts)
+    return b"".join(parts)
+
+
+def _write(value: object, parts: list[bytes]) -> None:
     if isinstance(value, str):
-        return _sized(b"S", value.encode())
-    if isinstance(value, tuple):
-        return b"L" + _SIZE.pack(len(value)) + b"".join(map(pack, value))
-    raise TypeError(f"cannot encode a value of type {type(value).__name__}")
+        _write_sized(b"S", value.encode(), parts)
+    elif isinstance(value, tuple):
+        parts.append(b"L")
+        parts.append(_size(len(value)))
+        for item in value:
+            _write(item, parts)
+    elif value is None or isinstance(value, bool):
+        parts.append(_SMALL[value])
+    elif isinstance(value, int):
+        _write_sized(b"I", b"%d" % int(value), parts)
+    elif isinstance(value, bytes):
+        _write_sized(b"B", value, parts)
+    else:
+        raise TypeError(f"cannot encode a value of type {type(value).__name__}")
 
 
-def _sized(tag: bytes, content: bytes) -> bytes:
-    return tag + _SIZE.pack(len(content)) + content
+def _write_sized(tag: bytes, content: bytes, parts: list[bytes]) -> None:
+    parts.append(tag)
+    parts.append(_size(len(content)))
+    parts.append(content)
+
+
+def _size(size: int) -> bytes:
+    return _SHORT_SIZES[size] if size < len(_SHORT_SIZES) else _SIZE.pack(size)
 
 
 def unpack(data: bytes) -> Any:

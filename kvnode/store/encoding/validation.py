@@ -43,6 +43,8 @@ def is_text(value: object) -> TypeGuard[str]:
     """Whether the value is a string that can be encoded as UTF-8."""
     if type(value) is not str:
         return False
+    if value.isascii():
+        return True
     try:
         value.encode()
     except UnicodeEncodeError:
@@ -125,12 +127,15 @@ def constructor(hint: Any) -> Callable[..., Any]:
 
     This is the class itself unless it contains named tuples, which the log stores as plain tuples.
     """
-    inner = {at: build for at, kind in enumerate(_fields(hint)) if (build := _builder(kind))}
+    inner = [(at, build) for at, kind in enumerate(_fields(hint)) if (build := _builder(kind))]
     if not inner:
         return hint  # type: ignore[no-any-return]
 
     def construct(*values: Any) -> Any:
-        built = [inner[at](value) if at in inner else value for at, value in enumerate(values)]
+        built = list(values)
+        for at, build in inner:
+            if at < len(built):
+                built[at] = build(built[at])
         return hint(*built)
 
     return construct
