@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from struct import error as StructError
 from typing import Final
 
 from kvnode.errors import InvariantBroken
-from kvnode.scheduling.steps import Steps
+from kvnode.scheduling.steps import Job, Steps
 from kvnode.store.batch import Batch
 from kvnode.store.changes import Change
 from kvnode.store.commands.base import Command
@@ -66,6 +67,8 @@ def apply_entries(
             batch.begin_entry(stamps.get(index, b""))
             try:
                 outcome = handler(batch, index + offset, command)
+                if not isinstance(outcome, Result):
+                    outcome = _first_step(outcome)
             except UNSTORABLE as error:
                 raise unstorable(index, command, error) from error
             if not isinstance(outcome, Result):
@@ -75,6 +78,22 @@ def apply_entries(
         # The batch is not committed yet, but ``Store.digest_at`` ignores slots above the applied index.
         digests[index % ring_size] = batch.digest
     return None
+
+
+def _first_step(steps: Steps[Result]) -> Result | Steps[Result]:
+    """Run the first step of a handler. Return its result if that was all, or else the remaining steps."""
+    try:
+        job = next(steps)
+    except StopIteration as end:
+        result: Result = end.value
+        return result
+    return _after(job, steps)
+
+
+def _after(job: Job | None, steps: Steps[Result]) -> Steps[Result]:
+    with closing(steps):
+        yield job
+        return (yield from steps)
 
 
 def notify_listeners(

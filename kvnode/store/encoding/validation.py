@@ -131,7 +131,11 @@ def constructor(hint: Any) -> Callable[..., Any]:
     if not inner:
         return hint  # type: ignore[no-any-return]
 
+    plain = inner[0][0]
+
     def construct(*values: Any) -> Any:
+        if len(values) <= plain:
+            return hint(*values)
         built = list(values)
         for at, build in inner:
             if at < len(built):
