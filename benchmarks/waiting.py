@@ -39,10 +39,11 @@ _CONNECT_BATCH = 200
 
 
 class ManyKvnode(Kvnode):
-    """A kvnode cluster with a raised connection limit."""
+    """A kvnode cluster with a raised connection limit, which also logs short event-loop stalls."""
 
     def _argv(self, node: int) -> Sequence[str]:
-        return [*super()._argv(node), f"--http-connections-max={CONNECTIONS_MAX}"]
+        limit = f"--http-connections-max={CONNECTIONS_MAX}"
+        return [*super()._argv(node), limit, "--log-level=debug"]
 
 
 class ManyConsul(Consul):

@@ -13,7 +13,7 @@ from contextlib import AsyncExitStack, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import structlog
 
@@ -35,6 +35,7 @@ from kvnode.agent.loop_monitor import LoopMonitor
 from kvnode.agent.metrics import DiskCollector, MemoryCollector, RaftCollector, TransportCollector
 from kvnode.agent.process import Process
 from kvnode.agent.quarantine_cleanup import QuarantineCleaner
+from kvnode.agent.replica_log import ReplicaLog
 from kvnode.agent.security import Security
 from kvnode.agent.settings import (
     discovery,
@@ -214,7 +215,7 @@ class Agent:
                 tried=self._discovery.tried,
                 scale=api.request_scale if api is not None else None,
                 on_fatal=self._process.fail,
-                trace=_trace,
+                trace=ReplicaLog(loop.time).write,
             )
 
             def set_write_rejection(reason: str) -> None:
@@ -504,8 +505,10 @@ def _engine_of(replica: Replica) -> RocksEngine:
 
 
 def _name_of(replica: Replica, node_id: str) -> str:
-    member = replica.raft.membership.member(NodeId(node_id))
-    return member.name if member is not None else ""
+    known = replica.raft.membership.member(NodeId(node_id)) or replica.book.hello_of(
+        NodeId(node_id)
+    )
+    return known.name if known is not None else ""
 
 
 def _is_caught_up(replica: Replica) -> bool:
@@ -520,14 +523,3 @@ def _lease_clock() -> Callable[[], float]:
     if hasattr(time, "CLOCK_BOOTTIME"):
         return partial(time.clock_gettime, time.CLOCK_BOOTTIME)
     return time.monotonic
-
-
-_WARNINGS: Final = frozenset(
-    {"disk_slow", "disk_stalled", "loop_stalled", "lost_quorum", "no_leader"}
-)
-
-
-def _trace(event: str, fields: dict[str, Any]) -> None:
-    """Log an event of the Raft core or the replica."""
-    log = _LOG.warning if event in _WARNINGS else _LOG.info
-    log(event, **fields)

@@ -57,8 +57,10 @@ _SIGNAL: Final = signal.SIGURG
 """Only this signal's handler is invoked. No signal is sent, so no system call is interrupted."""
 _STACK_DEPTH: Final = 6
 """The number of functions in a log line, starting with the innermost."""
-_WAITED_S: Final = 0.1
-"""A stall that was mostly waiting is logged only from this duration on, because a busy machine has many."""
+_NOTICEABLE_S: Final = 0.1
+"""A shorter stall is logged at level debug, or not at all if it was mostly waiting. Healthy nodes have them,
+for example at startup.
+"""
 BUCKETS_S: Final = (0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5)
 """Upper bounds of the histogram."""
 _WORK: Final = "work"
@@ -174,17 +176,20 @@ class LoopMonitor(Collector):
         elif worked_s < LONG_S:
             cause = _WAITING
         self._histograms[cause].observe(lasted_s)
-        if cause == _WAITING and lasted_s < _WAITED_S:
+        is_noticeable = lasted_s >= _NOTICEABLE_S
+        if cause == _WAITING and not is_noticeable:
             return
         stack = " < ".join(self._functions)
-        if self._limiter.allows(f"{cause} {stack.partition(':')[0]}", time.monotonic()):
-            _LOG.info(
+        key = f"{is_noticeable} {cause} {stack.partition(':')[0]}"
+        if self._limiter.allows(key, time.monotonic()):
+            log = _LOG.info if is_noticeable else _LOG.debug
+            log(
                 "loop_turn_was_long",
                 seconds=round(lasted_s, 3),
                 processor_seconds=round(worked_s, 3),
                 cause=cause,
                 doing=stack or "unknown",
-                detail="the event loop was blocked, so no request was served",
+                detail="the event loop was blocked, which delayed requests",
             )
 
     # -- the metric ---------------------------------------------------------------------------------

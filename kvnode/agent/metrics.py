@@ -94,7 +94,7 @@ class RaftCollector(Collector):
         )
         yield CounterMetricFamily(
             "kvnode_raft_writes_failed",
-            "Accepted writes that ended with an error, such as a timeout or a lost leader.",
+            "Accepted writes that failed for a temporary reason, such as a timeout or a lost leader.",
             value=pending.writes_failed,
         )
         yield GaugeMetricFamily(

@@ -32,6 +32,7 @@ _LEVELS = {
 _FILE_NAME = "kvnode.log"
 _LEVEL_NUMBERS = {name.lower(): number for name, number in logging.getLevelNamesMapping().items()}
 _LEVEL_LABELS = {"warning": "WARN", "critical": "ERROR"}
+_LEADING_FIELDS = ("timestamp", "level", "event", "node")
 _NODE_ID_FIELDS = ("peer", "leader", "member", "to")
 """The fields that may hold a node ID."""
 ACCESS_EVENT = "request_completed"
@@ -137,6 +138,7 @@ class Logs:
         ]
         if not text:
             shared.append(structlog.processors.format_exc_info)
+        shared.append(_lead_with_summary)
         self._processors = [*shared, self._show_followers, last]
         # aiohttp and asyncio log through the standard library.
         handler = logging.StreamHandler(self._tee)
@@ -242,6 +244,13 @@ class Logs:
             if (node_id := event.get(field)) and (name := self.name_of(str(node_id))):
                 event.setdefault(f"{field}_name", name)
         return event
+
+
+def _lead_with_summary(
+    _logger: Any, _method: str, event: MutableMapping[str, Any]
+) -> MutableMapping[str, Any]:
+    """Move the time, the level and the event's name to the front, so that JSON lines can be skimmed."""
+    return {name: event[name] for name in _LEADING_FIELDS if name in event} | dict(event)
 
 
 def _file_path(given: str) -> Path:

@@ -12,6 +12,7 @@ import structlog
 from kvnode.errors import RemoteProtocolError
 from kvnode.net.cluster_ids import is_successor
 from kvnode.ports import Hello
+from kvnode.process.repeats import RepeatFilter
 from kvnode.raft.types import NodeId
 from kvnode.tls.listener import HandshakeRejection
 from kvnode.transport.handshake import Lane, RefusedFrame, RejectReason
@@ -29,6 +30,7 @@ class Reports:
         self.metrics = TransportMetrics()
         self._time = time
         self._limiter = LogLimiter()
+        self._unreachable = RepeatFilter()
 
     def _may_log(self, key: str) -> bool:
         return self._limiter.allows(key, self._time())
@@ -37,6 +39,7 @@ class Reports:
 
     def peer_connected(self, node_id: NodeId) -> None:
         """Report that both lanes to a peer are up."""
+        self._unreachable.reset(node_id)
         log.info("peer_connected", peer=node_id)
 
     def peer_lost(self, node_id: NodeId, lane: Lane, reason: str) -> None:
@@ -46,7 +49,10 @@ class Reports:
 
     def peer_unreachable(self, node_id: NodeId, reason: str) -> None:
         """Report that a peer was not found at any of its addresses."""
-        if self._may_log(f"unreachable {node_id}"):
+        summary = self._unreachable.admit(node_id, self._time())
+        if summary:
+            log.warning("peer_unreachable", peer=node_id, reason=reason, **summary)
+        elif summary is not None and self._may_log(f"unreachable {node_id}"):
             log.info("peer_unreachable", peer=node_id, reason=reason)
 
     def message_unsendable(self, node_id: NodeId) -> None:

@@ -56,6 +56,13 @@ async def test_follower_has_its_own_level(logs: Logs, tmp_path: Path) -> None:
     assert written(tmp_path) == ["stumbled"]
 
 
+def test_line_begins_with_time_level_and_event(logs: Logs, tmp_path: Path) -> None:
+    _LOG.warning("stumbled", why="a stone")
+    logging.getLogger("library").warning("fell")
+    lines = (tmp_path / "log").read_text().splitlines()
+    assert [list(json.loads(line))[:3] for line in lines] == [["timestamp", "level", "event"]] * 2
+
+
 def test_a_line_is_written_in_one_piece(logs: Logs, monkeypatch: pytest.MonkeyPatch) -> None:
     """The nodes of ``kvnode dev`` share a terminal, so their lines must not interleave."""
     pieces: list[str] = []

@@ -517,6 +517,7 @@ def test_leader_outage_is_logged_once_with_the_missing_members(cluster: Cluster)
     cluster.until(lambda: cluster.leader() is not None)
     cluster.run(20.0)
     assert len(last.events("no_leader")) == 1
+    assert [55 < fields["seconds"] < 70 for fields in last.events("outage_ended")] == [True]
 
 
 def test_leader_with_a_hung_disk_transfers_leadership(cluster: Cluster) -> None:

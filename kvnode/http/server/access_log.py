@@ -67,11 +67,12 @@ class AccessLog:
             request_id = request_id or secrets.token_hex(16)
             error = _ERROR_CODE.search(response_head)
             trace = _TRACEPARENT.match(head.headers.fields.get("traceparent", "").lower())
+            path = head.path.decode("utf-8", "replace")  # the router rejects control characters
             fields = {
                 "client": client,
                 "method": head.method,
                 "route": route,
-                "path": _printable(head.path) if route in _KEY_ROUTES else None,
+                "path": path[:PATH_CHARACTERS_MAX] if route in _KEY_ROUTES else None,
                 "status": status,
                 "error": error[1].decode() if error else None,
                 "seconds": round(seconds, 6),
@@ -98,9 +99,3 @@ class AccessLog:
         if self._access is None:
             return None
         return self._access.accessor(secret_of(head.query, head.headers.secret))
-
-
-def _printable(path: bytes) -> str:
-    """Truncate a path, and replace the characters that could alter a terminal or split a line."""
-    text = path.decode("utf-8", "replace")[:PATH_CHARACTERS_MAX]
-    return text if text.isprintable() else "".join(c if c.isprintable() else "\ufffd" for c in text)

@@ -110,6 +110,7 @@ class Formation:
     def _wait(self, reason: str = "") -> None:
         """Schedule the next round, and update ``reason`` if one is given."""
         self.reason = reason or self.reason
+        self._node.trace("cluster_awaited", {"reason": self.reason})
         self._busy = False
         delay = self._node.settings.discovery_interval_s
         jitter = 0.5 + self._node.rng.random()

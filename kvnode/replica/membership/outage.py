@@ -1,4 +1,4 @@
-"""Logs once per outage that the cluster has had no leader for a while, and which voters are unreachable."""
+"""Logs that a member has had no leader for a while, which voters it cannot reach, and the recovery."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from kvnode.replica.node import NodeContext
 
 OUTAGE_MS: Final = 15_000
 """Longer than an election or a node restart takes."""
+REMINDER_MS: Final = 300_000
 
 
 class OutageReport:
@@ -17,28 +18,39 @@ class OutageReport:
     def __init__(self, node: NodeContext, contact: LeaderContact) -> None:
         self._node = node
         self._contact = contact
-        self._reported = False
+        self._member_since: float | None = None
+        self._outage_ms = 0
+        self._next_report_ms = OUTAGE_MS
 
     def poll(self) -> None:
-        """Log ``no_leader`` once the outage exceeds ``OUTAGE_MS``, at most once per outage."""
-        lost_ms = self._contact.lost_ms()
-        if lost_ms < OUTAGE_MS:
-            self._reported = False
-            return
-        if self._reported:
-            return
-        self._reported = True
+        """Log ``no_leader`` after ``OUTAGE_MS`` and then every ``REMINDER_MS``, and ``outage_ended``.
+
+        Call this only while the node belongs to a cluster. The wait for a bootstrap is not an outage.
+        """
+        now = self._node.scheduler.time()
+        if self._member_since is None:
+            self._member_since = now
+        lost_ms = min(self._contact.lost_ms(), int((now - self._member_since) * 1000))
+        if lost_ms < self._outage_ms and self._next_report_ms > OUTAGE_MS:
+            self._node.trace("outage_ended", {"seconds": self._outage_ms // 1000})
+            self._next_report_ms = OUTAGE_MS
+        self._outage_ms = lost_ms
+        if lost_ms >= self._next_report_ms:
+            self._next_report_ms = lost_ms + REMINDER_MS
+            self._report()
+
+    def _report(self) -> None:
         node = self._node
         membership = node.raft.membership
         connected = node.transport.connected()
-        others = [
-            member
-            for member in membership.members
-            if member.node_id in membership.voters - {node.raft.id}
-        ]
+        others = membership.voters - {node.raft.id}
         fields = {
-            "seconds": lost_ms // 1000,
-            "not_reached": [member.name for member in others if not connected.get(member.node_id)],
+            "seconds": self._outage_ms // 1000,
+            "not_reached": sorted(
+                member.name
+                for member in membership.members
+                if member.node_id in others and not connected.get(member.node_id)
+            ),
             "voters": len(membership.voters),
             "needed": len(membership.voters) // 2 + 1,
         }

@@ -204,7 +204,7 @@ class PendingRequests:
             self.bytes -= len(request.data)
             if request.may_have_run:
                 value, error = _after_uncertain_attempt(value, error)
-            if error is not None:
+            if isinstance(error, NotNow):
                 self.writes_failed += 1
         try:
             request.done(value, error)

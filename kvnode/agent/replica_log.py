@@ -1,0 +1,76 @@
+"""Logs the events of the Raft core and the replica: assigns their levels, and summarizes repeats."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+import structlog
+
+from kvnode.process.repeats import RepeatFilter
+
+_LOG = structlog.get_logger("kvnode.agent")
+
+_ERRORS: Final = frozenset(
+    {"cluster_replaced", "completion_failed", "digest_mismatch", "no_leader", "volume_rolled_back"}
+)
+_WARNINGS: Final = frozenset({
+    "disk_slow", "disk_stalled", "loop_stalled", "lost_quorum", "member_lost", "member_stuck",
+    "member_unreachable", "removal_not_reached", "removed_from_cluster", "restore_given_up",
+    "scale_unknown", "snapshot_send_failed", "transfer_abandoned", "volume_handed_over",
+})  # fmt: skip
+_RETRIED: Final = frozenset({
+    "became_candidate", "became_pre_candidate", "cluster_awaited", "snapshot_needed",
+    "snapshot_send_failed", "snapshot_sending",
+})  # fmt: skip
+"""Events that repeat until one of ``_PROGRESS`` occurs."""
+_PROGRESS: Final = frozenset({"cluster_joined", "leader_known", "snapshot_sent"})
+_DETAILS: Final = {
+    "became_pre_candidate": "no leader is known, so this node asks the voters for an election",
+    "lost_quorum": "this leader cannot reach a majority of the voters, so it steps down",
+}
+
+
+class ReplicaLog:
+    """Receives the replica's ``trace`` calls."""
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        """``clock`` returns monotonic seconds."""
+        self._clock = clock
+        self._repeats = RepeatFilter()
+
+    def write(self, event: str, fields: dict[str, Any]) -> None:
+        """Log an event, unless it repeats one that was logged recently."""
+        if event in _PROGRESS:
+            self._repeats.clear()
+        elif event in _RETRIED:
+            key = (event, fields.get("to"), fields.get("reason"))
+            summary = self._repeats.admit(key, self._clock())
+            if summary is None:
+                return
+            fields = fields | summary
+        if detail := _outage_detail(fields) if event == "no_leader" else _DETAILS.get(event):
+            fields = {"detail": detail} | fields
+        if event in _ERRORS:
+            _LOG.error(event, **fields)
+        elif event in _WARNINGS or "repeats" in fields:
+            _LOG.warning(event, **fields)
+        else:
+            _LOG.info(event, **fields)
+
+
+def _outage_detail(fields: dict[str, Any]) -> str:
+    """Describe the effect of ``no_leader``, its likely cause and the remedy."""
+    missing, voters, needed = fields["not_reached"], fields["voters"], fields["needed"]
+    effect = "this node serves only stale reads"
+    if not voters:
+        return f"{effect}: it has not received the cluster's members; check the leader's log"
+    if voters - len(missing) >= needed:
+        return (
+            f"{effect}, although it reaches a majority; check the other nodes' logs, and look for "
+            "slow disks, CPU throttling and packet loss"
+        )
+    return (
+        f"{effect}: it reaches {voters - len(missing)} of {voters} voters, and a leader needs {needed}; "
+        f"start or reconnect {', '.join(missing)}"
+    )

@@ -1,0 +1,42 @@
+"""An outage and a pending bootstrap each produce a few readable lines."""
+
+from __future__ import annotations
+
+from structlog.testing import capture_logs
+
+from kvnode.agent.replica_log import ReplicaLog
+from tests.replica.harness import Cluster
+
+
+def test_outage_is_one_error_and_its_retries_are_summarized() -> None:
+    now = 0
+    log = ReplicaLog(lambda: now)
+    outage = {"seconds": 15, "not_reached": ["n2", "n3"], "voters": 3, "needed": 2}
+    with capture_logs() as lines:
+        for now in range(100):
+            log.write("became_pre_candidate", {"term": 2})
+            if now == 15:
+                log.write("no_leader", outage)
+        log.write("leader_known", {"term": 3})
+        log.write("became_pre_candidate", {"term": 3})
+    assert [(line["log_level"], line["event"], line.get("repeats")) for line in lines] == [
+        ("info", "became_pre_candidate", None),
+        ("error", "no_leader", None),
+        ("warning", "became_pre_candidate", 60),
+        ("info", "leader_known", None),
+        ("info", "became_pre_candidate", None),
+    ]
+    assert "1 of 3 voters, and a leader needs 2; start or reconnect n2, n3" in lines[1]["detail"]
+
+
+def test_slow_bootstrap_reports_its_reason_and_is_not_an_outage() -> None:
+    cluster = Cluster(3)
+    first, *others = cluster.machines
+    first.start()
+    cluster.run(20.0)
+    assert first.events("cluster_awaited")[0] == {"reason": "found 1 of 3 expected nodes"}
+    for other in others:
+        other.start()
+    cluster.until(lambda: cluster.leader() is not None)
+    cluster.run(1.0)
+    assert first.events("no_leader") == []
