@@ -74,7 +74,7 @@ class DiskCollector(Collector):
 
 
 class RaftCollector(Collector):
-    """Exports commit latency, leader changes and the state of the request queue."""
+    """Exports commit latency, leader changes, and pending and rejected requests."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
@@ -96,6 +96,11 @@ class RaftCollector(Collector):
             "kvnode_raft_writes_failed",
             "Accepted writes that failed for a temporary reason, such as a timeout or a lost leader.",
             value=pending.writes_failed,
+        )
+        yield GaugeMetricFamily(
+            "kvnode_volume_low",
+            "1 while the free space is below the reserve, so that writes other than deletes are rejected.",
+            value=float(bool(self._replica.write_refusal)),
         )
         yield GaugeMetricFamily(
             "kvnode_raft_requests_pending",

@@ -49,7 +49,7 @@
       operator raft list-peers` and remove it with `kvnode operator raft remove-peer --name NAME`.
 - alert: KvnodeNoFailureTolerated
   expr: >-
-    (kvnode_raft_peers_connected{ {{- $pods -}} } + 1 <= floor(kvnode_raft_voters{ {{- $pods -}} } / 2) + 1)
+    (kvnode_raft_voters_connected{ {{- $pods -}} } <= floor(kvnode_raft_voters{ {{- $pods -}} } / 2) + 1)
     and kvnode_raft_is_leader{ {{- $pods -}} } == 1 and kvnode_raft_voters{ {{- $pods -}} } > 2
   for: 5m
   labels:
@@ -57,7 +57,7 @@
   annotations:
     summary: kvnode in {{`{{ $labels.namespace }}`}} will lose quorum if one more pod fails
     description: >-
-      The leader reaches just enough members for a quorum. Do not drain or restart healthy pods.
+      The leader reaches just enough voters for a quorum. Do not drain or restart healthy pods.
 - alert: KvnodeMajorityOnOneHost
   expr: >-
     max by (namespace) (count by (namespace, node) (kube_pod_info{ {{- $pods -}} , node!=""}))
@@ -84,7 +84,7 @@
     description: >-
       The cluster tolerates no more failures than with one voter fewer, and every write waits for one more voter.
 - alert: KvnodeLeaderChanges
-  expr: max by (namespace) (changes(kvnode_raft_term{ {{- $pods -}} }[15m])) > 4
+  expr: max by (namespace) (increase(kvnode_raft_leader_changes_total{ {{- $pods -}} }[15m])) >= 5
   for: 5m
   labels:
     severity: warning
@@ -113,7 +113,9 @@
       stale reads and does not help to commit writes. Look for `protocol_violated`, `message_unsendable` or
       `snapshot_send_failed` in its log and the leader's.
 - alert: KvnodeVolumeFull
-  expr: kvnode_volume_free_bytes{ {{- $pods -}} } < {{ $rule.volumeFreeBytes | int64 }} or kvnode_log_spare_missing{ {{- $pods -}} } == 1
+  expr: >-
+    kvnode_volume_free_bytes{ {{- $pods -}} } < {{ $rule.volumeFreeBytes | int64 }}
+    or kvnode_volume_low{ {{- $pods -}} } == 1 or kvnode_log_spare_missing{ {{- $pods -}} } == 1
   for: 5m
   labels:
     severity: critical
@@ -162,19 +164,62 @@
 {{- end }}
 - alert: KvnodeSlow
   expr: >-
-    histogram_quantile(0.99, sum by (namespace, pod, le)
-    (rate(kvnode_http_request_duration_seconds_bucket{ {{- $pods -}} }[5m]))) > {{ $rule.latencySeconds }}
+    histogram_quantile(0.99, sum by (namespace, pod, kind, le)
+    (rate(kvnode_http_client_duration_seconds_bucket{ {{- $pods -}} }[5m]))) > {{ $rule.latencySeconds }}
   for: 10m
   labels:
     severity: warning
   annotations:
-    summary: {{`"{{ $labels.pod }} has high request latency"`}}
+    summary: {{`"{{ $labels.pod }} has high {{ $labels.kind }} latency"`}}
     description: >-
-      The 99th percentile of request latency is {{`{{ $value | humanizeDuration }}`}}.
+      The 99th percentile is {{`{{ $value | humanizeDuration }}`}}, without blocking queries and streams.
+- alert: KvnodeSlowDisk
+  expr: >-
+    histogram_quantile(0.99, sum by (namespace, pod, le)
+    (rate(kvnode_log_sync_duration_seconds_bucket{ {{- $pods -}} }[5m]))) > 0.5
+  for: 10m
+  labels:
+    severity: warning
+  annotations:
+    summary: {{`"{{ $labels.pod }} has high fsync latency"`}}
+    description: >-
+      The 99th percentile is {{`{{ $value | humanizeDuration }}`}}. Check the volume's IOPS limit and its other users.
+- alert: KvnodeSlowCommits
+  expr: >-
+    histogram_quantile(0.99, sum by (namespace, pod, le)
+    (rate(kvnode_raft_commit_duration_seconds_bucket{ {{- $pods -}} }[5m]))) > 0.5
+  for: 10m
+  labels:
+    severity: warning
+  annotations:
+    summary: {{`"the leader {{ $labels.pod }} has high commit latency"`}}
+    description: >-
+      The 99th percentile is {{`{{ $value | humanizeDuration }}`}}. Check the voters' disks and the network between them.
+- alert: KvnodeChecksLate
+  expr: >-
+    histogram_quantile(0.99, sum by (namespace, pod, le)
+    (rate(kvnode_check_lateness_seconds_bucket{ {{- $pods -}} }[5m]))) > 10
+  for: 10m
+  labels:
+    severity: warning
+  annotations:
+    summary: {{`"{{ $labels.pod }} starts its health checks late"`}}
+    description: >-
+      The 99th percentile of the delay is {{`{{ $value | humanizeDuration }}`}}, so failures are detected late. Lengthen the
+      checks' intervals, shorten their timeouts, or register them on more nodes.
+- alert: KvnodeWritesFailing
+  expr: rate(kvnode_raft_writes_failed_total{ {{- $pods -}} }[5m]) > 0
+  for: 15m
+  labels:
+    severity: warning
+  annotations:
+    summary: {{`"writes keep failing on {{ $labels.pod }}"`}}
+    description: >-
+      Writes time out, lose their leader or find none. Some of them may have taken effect.
 - alert: KvnodeErrors
   expr: >-
-    sum by (namespace, pod) (rate(kvnode_http_requests_total{ {{- $pods -}},status=~"5.."}[5m]))
-    / sum by (namespace, pod) (rate(kvnode_http_requests_total{ {{- $pods -}} }[5m])) > 0.05
+    sum by (namespace, pod) (rate(kvnode_http_client_errors_total{ {{- $pods -}} }[5m]))
+    / sum by (namespace, pod) (rate(kvnode_http_client_requests_total{ {{- $pods -}} }[5m])) > 0.05
   for: 10m
   labels:
     severity: warning
