@@ -265,9 +265,9 @@ spec:
         severity: warning
     - alert: KvnodeNoFailureTolerated
       annotations:
-        description: The leader reaches just enough members for a quorum. Do not drain or restart healthy pods.
+        description: The leader reaches just enough voters for a quorum. Do not drain or restart healthy pods.
         summary: kvnode in {{ $labels.namespace }} will lose quorum if one more pod fails
-      expr: (kvnode_raft_peers_connected{namespace="default",pod=~"kvnode-[0-9]+"} + 1 <= floor(kvnode_raft_voters{namespace="default",pod=~"kvnode-[0-9]+"}
+      expr: (kvnode_raft_voters_connected{namespace="default",pod=~"kvnode-[0-9]+"} <= floor(kvnode_raft_voters{namespace="default",pod=~"kvnode-[0-9]+"}
         / 2) + 1) and kvnode_raft_is_leader{namespace="default",pod=~"kvnode-[0-9]+"} == 1 and kvnode_raft_voters{namespace="default",pod=~"kvnode-[0-9]+"}
         > 2
       for: 5m
@@ -299,7 +299,8 @@ spec:
       annotations:
         description: Check for CPU throttling, a slow disk or packet loss.
         summary: kvnode in {{ $labels.namespace }} has frequent leader elections
-      expr: max by (namespace) (changes(kvnode_raft_term{namespace="default",pod=~"kvnode-[0-9]+"}[15m])) > 4
+      expr: max by (namespace) (increase(kvnode_raft_leader_changes_total{namespace="default",pod=~"kvnode-[0-9]+"}[15m]))
+        >= 5
       for: 5m
       labels:
         severity: warning
@@ -326,8 +327,8 @@ spec:
       annotations:
         description: The node rejects writes before its volume is completely full. Delete keys or expand the volume.
         summary: the volume of {{ $labels.pod }} is nearly full
-      expr: kvnode_volume_free_bytes{namespace="default",pod=~"kvnode-[0-9]+"} < 134217728 or kvnode_log_spare_missing{namespace="default",pod=~"kvnode-[0-9]+"}
-        == 1
+      expr: kvnode_volume_free_bytes{namespace="default",pod=~"kvnode-[0-9]+"} < 134217728 or kvnode_volume_low{namespace="default",pod=~"kvnode-[0-9]+"}
+        == 1 or kvnode_log_spare_missing{namespace="default",pod=~"kvnode-[0-9]+"} == 1
       for: 5m
       labels:
         severity: critical
@@ -352,19 +353,57 @@ spec:
         severity: warning
     - alert: KvnodeSlow
       annotations:
-        description: The 99th percentile of request latency is {{ $value | humanizeDuration }}.
-        summary: '{{ $labels.pod }} has high request latency'
-      expr: histogram_quantile(0.99, sum by (namespace, pod, le) (rate(kvnode_http_request_duration_seconds_bucket{namespace="default",pod=~"kvnode-[0-9]+"}[5m])))
+        description: The 99th percentile is {{ $value | humanizeDuration }}, without blocking queries and streams.
+        summary: '{{ $labels.pod }} has high {{ $labels.kind }} latency'
+      expr: histogram_quantile(0.99, sum by (namespace, pod, kind, le) (rate(kvnode_http_client_duration_seconds_bucket{namespace="default",pod=~"kvnode-[0-9]+"}[5m])))
         > 1
       for: 10m
+      labels:
+        severity: warning
+    - alert: KvnodeSlowDisk
+      annotations:
+        description: The 99th percentile is {{ $value | humanizeDuration }}. Check the volume's IOPS limit and its other users.
+        summary: '{{ $labels.pod }} has high fsync latency'
+      expr: histogram_quantile(0.99, sum by (namespace, pod, le) (rate(kvnode_log_sync_duration_seconds_bucket{namespace="default",pod=~"kvnode-[0-9]+"}[5m])))
+        > 0.5
+      for: 10m
+      labels:
+        severity: warning
+    - alert: KvnodeSlowCommits
+      annotations:
+        description: The 99th percentile is {{ $value | humanizeDuration }}. Check the voters' disks and the network between
+          them.
+        summary: the leader {{ $labels.pod }} has high commit latency
+      expr: histogram_quantile(0.99, sum by (namespace, pod, le) (rate(kvnode_raft_commit_duration_seconds_bucket{namespace="default",pod=~"kvnode-[0-9]+"}[5m])))
+        > 0.5
+      for: 10m
+      labels:
+        severity: warning
+    - alert: KvnodeChecksLate
+      annotations:
+        description: The 99th percentile of the delay is {{ $value | humanizeDuration }}, so failures are detected late. Lengthen
+          the checks' intervals, shorten their timeouts, or register them on more nodes.
+        summary: '{{ $labels.pod }} starts its health checks late'
+      expr: histogram_quantile(0.99, sum by (namespace, pod, le) (rate(kvnode_check_lateness_seconds_bucket{namespace="default",pod=~"kvnode-[0-9]+"}[5m])))
+        > 10
+      for: 10m
+      labels:
+        severity: warning
+    - alert: KvnodeWritesFailing
+      annotations:
+        description: Writes time out, lose their leader or find none. Some of them may have taken effect.
+        summary: writes keep failing on {{ $labels.pod }}
+      expr: rate(kvnode_raft_writes_failed_total{namespace="default",pod=~"kvnode-[0-9]+"}[5m]) > 0
+      for: 15m
       labels:
         severity: warning
     - alert: KvnodeErrors
       annotations:
         description: The usual causes are a missing leader and overload.
         summary: '{{ $labels.pod }} fails {{ $value | humanizePercentage }} of its requests with a 5xx status'
-      expr: sum by (namespace, pod) (rate(kvnode_http_requests_total{namespace="default",pod=~"kvnode-[0-9]+",status=~"5.."}[5m]))
-        / sum by (namespace, pod) (rate(kvnode_http_requests_total{namespace="default",pod=~"kvnode-[0-9]+"}[5m])) > 0.05
+      expr: sum by (namespace, pod) (rate(kvnode_http_client_errors_total{namespace="default",pod=~"kvnode-[0-9]+"}[5m]))
+        / sum by (namespace, pod) (rate(kvnode_http_client_requests_total{namespace="default",pod=~"kvnode-[0-9]+"}[5m]))
+        > 0.05
       for: 10m
       labels:
         severity: warning
