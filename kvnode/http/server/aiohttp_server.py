@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable
+from time import perf_counter
 
 from aiohttp import web
 from multidict import CIMultiDict
@@ -68,7 +69,6 @@ class AiohttpHandler:
         self._access_log = access_log
         self._admission_control = admission_control
         self._configured_headers = header_pairs(configured_head(settings.http_response_headers))
-        self._loop = asyncio.get_running_loop()
         self._streams = Streams(settings, admission_control)
         self._uploads = Uploads(settings, admission_control)
         self._budget = TimeBudget(settings.list_budget_s)
@@ -92,7 +92,7 @@ class AiohttpHandler:
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
         """Handle one request from its start to its response. Errors are returned as responses."""
-        started = self._loop.time()
+        started = perf_counter()
         admission = self._admission_control
         assert isinstance(request.protocol, AiohttpConnection), "created by this server"
         delegated = request.protocol.delegated
@@ -131,7 +131,7 @@ class AiohttpHandler:
                 return await self._stream(delegated, request, response, line, label, close)
         except asyncio.CancelledError:
             if not is_streaming:
-                seconds = self._loop.time() - started
+                seconds = perf_counter() - started
                 self._access_log.record(head, label, address_of(delegated), seconds, CLIENT_CLOSED)
             raise
         finally:
@@ -147,7 +147,7 @@ class AiohttpHandler:
         self, delegated: DelegatedRequest, label: str, started: float, response: Response | Stream
     ) -> bytes:
         """Count and log a response or the start of a stream. Return its ``X-Request-Id`` line, if any."""
-        head, seconds = delegated.head, self._loop.time() - started
+        head, seconds = delegated.head, perf_counter() - started
         untimed, size = STREAM, None
         if isinstance(response, Response):
             untimed, size = BLOCKING if is_blocking(head) else "", len(response.body)

@@ -12,6 +12,7 @@ import re
 from collections import deque
 from collections.abc import Callable
 from email.utils import formatdate
+from time import perf_counter
 from typing import Final, cast
 
 from kvnode.errors import Overloaded
@@ -166,13 +167,14 @@ class FastPathExchange:
     __slots__ = ("connection", "head", "label", "parked", "response", "size", "started", "task")
 
     def __init__(
-        self, connection: FastPathConnection, head: RequestHead, label: str, size: int, now: float
+        self, connection: FastPathConnection, head: RequestHead, label: str, size: int
     ) -> None:
         self.connection = connection
         self.head = head
         self.label = label
         self.size = size
-        self.started = now
+        self.started = perf_counter()
+        """Not the loop time, which has a resolution of 1 ms and stands still during an iteration."""
         self.response: Response | None = None
         self.parked: BlockingQuery | None = None
         """The handle of a blocking query."""
@@ -196,7 +198,7 @@ class FastPathExchange:
         self._leave()
         server = self.connection.fast_server
         if server.access_log.is_on:
-            client, seconds = self.connection.address, server.time() - self.started
+            client, seconds = self.connection.address, perf_counter() - self.started
             server.access_log.record(self.head, self.label, client, seconds, CLIENT_CLOSED)
 
     def _leave(self) -> None:
@@ -244,19 +246,19 @@ class FastPathExchange:
             response = errors.admit(response, admission, v1=v1, write=write)
         self.response = response
         self._leave()
-        head, now = self.head, server.time()
+        head, seconds = self.head, perf_counter() - self.started
         if server.access_log.is_on or head.headers.request_id:
             line = server.access_log.record(
-                head, self.label, connection.address, now - self.started,
+                head, self.label, connection.address, seconds,
                 response.status, response.head, len(response.body),
             )  # fmt: skip
             self.response = Response(response.status, response.head + line, response.body)
         untimed = BLOCKING if head.query and is_blocking(head) else ""
         recorder = server.recorder
-        recorder.observe(self.label, head.method, response.status, now - self.started, untimed)
+        recorder.observe(self.label, head.method, response.status, seconds, untimed)
         recorder.fast += 1
         try:
-            connection.flush(now)
+            connection.flush(server.time())
         except BaseException:
             connection.abort()  # otherwise the client would mistake the next response for this one
             raise
@@ -631,7 +633,7 @@ class FastPathConnection(asyncio.Protocol):
         admission = server.admission_control
         overload = None if is_probe(head.path) else admission.refusal()
         label = found.route.path if isinstance(found, RouteMatch) else found[0]
-        exchange = FastPathExchange(self, head, label, len(body), server.time())
+        exchange = FastPathExchange(self, head, label, len(body))
         admission.enter()
         admission.body_bytes += len(body)
         self._pending.append(exchange)
