@@ -24,6 +24,7 @@ from kvnode.replica.facade import ReadView, ReplicaFacade
 from kvnode.replica.watches import Watches
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.base import Command
+from kvnode.store.encoding.records import named
 from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Result
 
@@ -59,7 +60,7 @@ class Request(NamedTuple):
     @property
     def caller(self) -> Caller:
         """The origin of the request, for authorization and the audit log."""
-        return Caller(self.secret, self.address, self.method, self.route)
+        return caller_of(self)
 
     @property
     def name(self) -> str:
@@ -70,6 +71,11 @@ class Request(NamedTuple):
     def options(self) -> QueryOptions:
         """The parsed query string."""
         return parse_options(self.query)
+
+
+def caller_of(request: Request) -> Caller:
+    """Return ``request.caller``. Compiled code calls a function much faster than a tuple's property."""
+    return named(Caller, (request.secret, request.address, request.method, request.route))
 
 
 KEYS: Final[Callable[[ReplicaFacade], Watches]] = attrgetter("watches")

@@ -9,11 +9,14 @@ from __future__ import annotations
 
 import posixpath
 from html import escape
+from typing import Final
 from urllib.parse import quote_from_bytes
 
 from kvnode.http.messages import HTML_TYPE, TEXT_TYPE, Response
 
 _HEX = {f"{n:02x}".encode(): bytes([n]) for n in range(256)}
+_PERCENT: Final = ord("%")
+"""Searching bytes for an integer is several times faster than for a one-byte string."""
 _SAFE = "/$&+,:;=@!*'()"
 """The characters that Go does not escape in a path, in addition to letters, digits and ``-_.~``."""
 
@@ -45,15 +48,16 @@ def resolve(method: str, raw_path: bytes, raw_query: bytes) -> bytes | Response:
         raw_query: The query string as received, which a redirect preserves.
     """
     path = raw_path
-    if b"%" in raw_path:
+    if _PERCENT in raw_path:
         decoded = unquote(raw_path)
         if decoded is None:
             return BAD_ESCAPE
         path = decoded
     # Go's strings can hold any bytes, and an invalid UTF-8 byte counts as printable there.
-    if not path.decode("utf-8", "replace").isprintable():
+    text = path.decode("utf-8", "replace")
+    if not text.isprintable():
         return _with_reason(Response(400), _UNPRINTABLE, path)
-    if b"//" in path or b"/." in path:
+    if "//" in text or "/." in text:
         clean = clean_path(path)
         if clean != path:
             return _with_reason(redirect(method, clean, raw_query), _UNCLEAN, path)

@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import lru_cache
-from typing import NamedTuple
+from typing import Final, NamedTuple
+
+from multidict import istr
 
 from kvnode.gocompat.go_text import parse_duration_ns, parse_uint, quote
 from kvnode.http.query_string import parse_query
 from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import Consistency
 
-_ENTERPRISE_HEADERS = (("X-Consul-Namespace", "Namespaces"), ("X-Consul-Partition", "Partitions"))
+_NAMESPACE: Final = istr("X-Consul-Namespace")
+_PARTITION: Final = istr("X-Consul-Partition")
 WAIT_DEFAULT_S = 300.0
 WAIT_MAX_S = 600.0
-_CACHED_QUERY_BYTES_MAX = 128
+_CACHED_QUERY_BYTES_MAX: Final = 128
+_CACHED_QUERIES_MAX: Final = 256
 
 
 class QueryOptions(NamedTuple):
@@ -83,7 +86,14 @@ def parse_options(raw: bytes) -> QueryOptions:
     """Parse a query string. Short ones are cached, because clients repeat a few of them."""
     if not raw:
         return NO_OPTIONS
-    return _parse_cached(raw) if len(raw) <= _CACHED_QUERY_BYTES_MAX else _parse(raw)
+    options = _CACHE.get(raw)
+    if options is None:
+        options = _parse(raw)
+        if len(raw) <= _CACHED_QUERY_BYTES_MAX:
+            if len(_CACHE) >= _CACHED_QUERIES_MAX:
+                _CACHE.clear()
+            _CACHE[raw] = options
+    return options
 
 
 def _failed(values: dict[str, list[str]], message: str) -> QueryOptions:
@@ -150,7 +160,9 @@ def reject_namespace(headers: Mapping[str, str]) -> None:
     Raises:
         ApiError: One of the two headers has a value.
     """
-    for header, feature in _ENTERPRISE_HEADERS:
+    if _NAMESPACE not in headers and _PARTITION not in headers:
+        return
+    for header, feature in ((_NAMESPACE, "Namespaces"), (_PARTITION, "Partitions")):
         if headers.get(header):
             reason = f"{feature} are a Consul Enterprise feature"
             raise ApiError(400, f'Bad request: Invalid header: "{header}" - {reason}')
@@ -162,8 +174,8 @@ def _wait_s(raw: str) -> float:
     return min(wait_s, WAIT_MAX_S) if wait_s > 0 else WAIT_DEFAULT_S
 
 
-_parse_cached = lru_cache(maxsize=256)(_parse)
-NO_OPTIONS = QueryOptions({}, Consistency.DEFAULT, b"leader", 0.0, 0, WAIT_DEFAULT_S, False)
+_CACHE: Final[dict[bytes, QueryOptions]] = {}
+NO_OPTIONS: Final = QueryOptions({}, Consistency.DEFAULT, b"leader", 0.0, 0, WAIT_DEFAULT_S, False)
 """The options of an empty query string."""
 LOCAL = NO_OPTIONS._replace(consistency=Consistency.STALE, effective=b"stale")
 """The options for reading this node's local state."""
@@ -173,4 +185,5 @@ def secret_of(query: bytes, in_headers: str) -> str:
     """Return the request's token secret. The query parameter takes precedence over headers, as in
     Consul.
     """
-    return (parse_options(query).first("token") if b"token=" in query else "") or in_headers
+    tokens = parse_options(query).values.get("token")
+    return (tokens[0] if tokens else "") or in_headers

@@ -110,7 +110,7 @@ class Router:
             for path, methods in self._paths.items()
             if path.endswith(b"/") and path != b"/"
         }
-        self._prefix_bytes_max = max(map(len, self._prefixes), default=0)
+        self._prefix_lengths = sorted({len(path) for path in self._prefixes})
         self._innermost = frozenset(
             [
                 path
@@ -169,13 +169,13 @@ class Router:
         found = self._paths.get(path)
         if found is not None:
             return found
-        end = path.find(b"/", 1) + 1
-        while 0 < end <= self._prefix_bytes_max:
-            prefix = path[:end]
-            found = self._prefixes.get(prefix, found)
-            if prefix in self._innermost:
-                break
-            end = path.find(b"/", end) + 1
+        for length in self._prefix_lengths:
+            prefix = path[:length]
+            methods = self._prefixes.get(prefix)
+            if methods is not None:
+                found = methods
+                if prefix in self._innermost:
+                    break
         return found
 
 

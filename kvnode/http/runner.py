@@ -29,9 +29,18 @@ from kvnode.http.idempotency import Stamp
 from kvnode.http.listing.key_lists import UNREADABLE, KeyListQuery
 from kvnode.http.listing.list_builder import ListBuilder, ListResult
 from kvnode.http.messages import VARY, Respond, Response, prettified
-from kvnode.http.operations import Listing, Operation, Read, ReadResult, ReplicaCall, Request, Write
+from kvnode.http.operations import (
+    Listing,
+    Operation,
+    Read,
+    ReadResult,
+    ReplicaCall,
+    Request,
+    Write,
+    caller_of,
+)
 from kvnode.http.parameters import DC, IDEMPOTENCY_KEY
-from kvnode.http.query_options import LOCAL, QueryOptions, reject_namespace
+from kvnode.http.query_options import LOCAL, QueryOptions, parse_options, reject_namespace
 from kvnode.http.route_permissions import OPERATOR_WRITE, data_permissions_only, no_permission
 from kvnode.http.router import HandlerResult, Route
 from kvnode.net.api_error import ApiError
@@ -114,7 +123,7 @@ class Runner:
             if access is not None:
                 task.add_done_callback(partial(self._audit_task, route, request))
             return task
-        caller = ANONYMOUS_CALLER if access is None else request.caller
+        caller = ANONYMOUS_CALLER if access is None else caller_of(request)
         stamp = None if request.method == "GET" else self._stamp(route, request)
         if isinstance(operation, Read) and operation.watch is None:
             view = self._replica.read_now(operation.options.consistency)
@@ -130,12 +139,12 @@ class Runner:
             return True
         if needs is None or needs is OPERATOR_WRITE:
             return False
-        is_stale = bool(request.query) and request.options.consistency is Consistency.STALE
+        is_stale = parse_options(request.query).consistency is Consistency.STALE
         if is_stale and not access.is_current(request.secret):
             return False
         if needs is not data_permissions_only:
             try:
-                access.check(request.caller, needs(request, self._replica.store))
+                access.check(caller_of(request), needs(request, self._replica.store))
             except PermissionDenied:
                 return False
         return True
@@ -176,7 +185,7 @@ class Runner:
         if is_guarded and isinstance(operation, Read):
             operation = self._reauthorized(route, request, operation)
         # Errors of the handler take precedence, as in Consul.
-        if request.query and "dc" in request.options.values and DC in route.parameters:
+        if "dc" in parse_options(request.query).values and DC in route.parameters:
             try:
                 request.options.check_datacenter(self._settings.datacenter)
             except ApiError:
@@ -521,7 +530,7 @@ def _check_namespace(route: Route, request: Request) -> None:
     """Reject a request that selects a namespace or a partition."""
     if route.namespaced:
         reject_namespace(request.headers)
-        if request.query and request.options.enterprise:
+        if parse_options(request.query).enterprise:
             raise ApiError(400, request.options.enterprise)
 
 

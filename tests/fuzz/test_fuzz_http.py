@@ -24,6 +24,7 @@ from kvnode.http.operations import Read, Write
 from kvnode.http.paths import resolve
 from kvnode.http.query_options import parse_options
 from kvnode.http.query_string import encode_query, parse_query
+from kvnode.http.router import Router
 from kvnode.http.routes import kv
 from kvnode.http.server.headers import HeadParser, RequestHead
 from kvnode.store.commands.base import Command, check_command
@@ -488,7 +489,7 @@ def golang_case(rng: random.Random) -> None:
     block = mutate(rng, b"Host: x\r\nContent-Length: 12\r\nConnection: close").partition(
         b"\r\n\r\n"
     )[0]
-    head = HeadParser().parse(mutate(rng, b"GET /a HTTP/1.1"), block + b"\r\n\r\n")
+    head = HeadParser(Router(())).parse(mutate(rng, b"GET /a HTTP/1.1"), block + b"\r\n\r\n")
     assert head.headers.length >= 0 if isinstance(head, RequestHead) else head.status == 400
 
 

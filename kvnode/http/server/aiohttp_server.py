@@ -96,7 +96,7 @@ class AiohttpHandler:
         admission = self._admission_control
         assert isinstance(request.protocol, AiohttpConnection), "created by this server"
         delegated = request.protocol.delegated
-        head, match = delegated.head, delegated.found
+        head, match = delegated.head, delegated.head.found
         close, method, label = self.closing, head.method, "overload"
         v1 = head.path.startswith(b"/v1")
         response: Response | Stream

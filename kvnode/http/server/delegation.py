@@ -13,8 +13,6 @@ from typing import Any, Final, Protocol
 
 from httptools import HttpParserError, HttpRequestParser
 
-from kvnode.http.messages import Response
-from kvnode.http.router import RouteMatch
 from kvnode.http.server.headers import RequestHead
 
 _CONTINUE: Final = b"HTTP/1.1 100 "
@@ -85,15 +83,13 @@ class DelegatedRequest(asyncio.Transport):
         owner: Owner,
         transport: asyncio.Transport,
         head: RequestHead,
-        found: RouteMatch | tuple[str, Response],
         *,
         is_last: bool,
     ) -> None:
-        """Prepare the request. ``found`` is the router's result, and ``is_last`` ends the connection."""
+        """Prepare the request. If ``is_last``, the connection closes after its response."""
         super().__init__()
         self.owner = owner
         self.head = head
-        self.found = found
         self.is_last = is_last
         self.waits = False
         """True if the request may take minutes: a blocking query, an endless stream or a restore."""

@@ -90,7 +90,6 @@ class FastPathServer:
     ) -> None:
         """``make_delegate`` creates the aiohttp server's protocol for one request."""
         self.settings = settings
-        self.router = router
         self.runner = runner
         self.recorder = recorder
         self.access_log = access_log
@@ -100,7 +99,7 @@ class FastPathServer:
         self.connections: set[FastPathConnection] = set()
         self.closing = False
         self.screening = screening
-        self.parser = HeadParser()
+        self.parser = HeadParser(router)
         self._configured_head = configured_head(settings.http_response_headers)
         self._denies = settings.denies
         self._loop = asyncio.get_running_loop()
@@ -542,11 +541,10 @@ class FastPathConnection(asyncio.Protocol):
             return self._reject_malformed(head)
         if self._refusal is not None and not is_probe(head.path):
             return self._reject(_error_response(self._refusal, head))
-        found = server.router.find(head.method, head.path, head.query)
-        if not self._is_plain(head, found):
+        if not self._is_plain(head):
             if pending or not self._may_start(head, _DELEGATED_S):
                 return self._wait()
-            return body_at - at if self._delegate(head, found) else self._wait()
+            return body_at - at if self._delegate(head) else self._wait()
         if pending and (head.method != "GET" or self._write_in_progress):
             return self._wait()
         stop = body_at + head.headers.length
@@ -555,7 +553,7 @@ class FastPathConnection(asyncio.Protocol):
             return self._admit_part(data, at)
         if not self._may_start(head, _RESPONSE_S):
             return self._wait()
-        self._begin(head, found, _piece(data, body_at, stop) if stop > body_at else b"")
+        self._begin(head, _piece(data, body_at, stop) if stop > body_at else b"")
         return stop - at
 
     def _wait(self) -> int:
@@ -563,9 +561,9 @@ class FastPathConnection(asyncio.Protocol):
         self._blocked = True
         return 0
 
-    def _is_plain(self, head: RequestHead, found: RouteMatch | tuple[str, Response]) -> bool:
+    def _is_plain(self, head: RequestHead) -> bool:
         """Return whether the fast path can serve a request."""
-        server, headers = self.fast_server, head.headers
+        server, headers, found = self.fast_server, head.headers, head.found
         if not (server.settings.fast_path and headers.is_plain and head.method in _METHODS):
             return False
         if head.is_http10 or self._lacks_certificate:
@@ -625,11 +623,9 @@ class FastPathConnection(asyncio.Protocol):
         if head.headers.close or self.fast_server.closing or self._refusal is not None:
             self._last = True
 
-    def _begin(
-        self, head: RequestHead, found: RouteMatch | tuple[str, Response], body: bytes
-    ) -> None:
+    def _begin(self, head: RequestHead, body: bytes) -> None:
         """Start a complete request, and reserve its place in the response order."""
-        server = self.fast_server
+        server, found = self.fast_server, head.found
         admission = server.admission_control
         overload = None if is_probe(head.path) else admission.refusal()
         label = found.route.path if isinstance(found, RouteMatch) else found[0]
@@ -674,14 +670,14 @@ class FastPathConnection(asyncio.Protocol):
 
     # --- delegated requests ----------------------------------------------------------------
 
-    def _delegate(self, head: RequestHead, found: RouteMatch | tuple[str, Response]) -> bool:
+    def _delegate(self, head: RequestHead) -> bool:
         """Pass a request to the aiohttp server. Return False if the client must read responses first."""
         self._send()
         if self._writing_paused:
             return False
         self._open(head)
         self.resume_reading()
-        self._delegated = DelegatedRequest(self, self._transport, head, found, is_last=self._last)
+        self._delegated = DelegatedRequest(self, self._transport, head, is_last=self._last)
         self._delegated.start(self.fast_server.make_delegate)
         return True
 

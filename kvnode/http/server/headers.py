@@ -4,7 +4,7 @@ Both servers use the result, so they cannot disagree about a request. As in Go's
 contain raw UTF-8, and the first value of a repeated header applies. Unlike there, a bare line feed is
 rejected, because a proxy in front of the node may not treat it as the end of a line.
 
-Clients repeat their headers on a keep-alive connection, so most header blocks cost one cache lookup.
+Clients repeat their headers and often their request line, so each of the two is cached.
 """
 
 from __future__ import annotations
@@ -14,9 +14,10 @@ from collections.abc import Mapping
 from typing import Final, final
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
-from multidict import CIMultiDict, CIMultiDictProxy
+from multidict import CIMultiDict, CIMultiDictProxy, istr
 
 from kvnode.http.messages import TEXT_TYPE, Response
+from kvnode.http.router import RouteMatch, Router
 
 LINES_MAX: Final = 1000
 """The limit on the header lines of a request."""
@@ -29,11 +30,28 @@ URL_TOO_LONG: Final = Response(
 HEADERS_TOO_LARGE: Final = Response(431, TEXT_TYPE, b"the request headers are too large\n")
 
 _CACHED_BLOCK_BYTES_MAX: Final = 768
-_CACHED_BLOCKS_MAX: Final = 256
+_CACHED_LINE_BYTES_MAX: Final = 256
+_CACHED_MAX: Final = 256
+"""The number of cached request lines, and of cached header blocks."""
 _ASCII: Final = bytes([byte if byte < 128 else ord("x") for byte in range(256)])
 """A translation table that hides non-ASCII bytes from llhttp, which rejects them in a target."""
 _REQUEST_ID: Final = re.compile(r"[ -~]{1,128}")
 _TLS_HANDSHAKE: Final = b"\x16\x03"
+
+# An ``istr`` is looked up without converting its case first.
+_AUTHORIZATION: Final = istr("Authorization")
+_CONNECTION: Final = istr("Connection")
+_CONTENT_LENGTH: Final = istr("Content-Length")
+_EXPECT: Final = istr("Expect")
+_HOST: Final = istr("Host")
+_ORIGIN: Final = istr("Origin")
+_PROXY_CONNECTION: Final = istr("Proxy-Connection")
+"""llhttp treats it like ``Connection``."""
+_SITE: Final = istr("Sec-Fetch-Site")
+_TOKEN: Final = istr("X-Consul-Token")
+_TRANSFER_ENCODING: Final = istr("Transfer-Encoding")
+_UPGRADE: Final = istr("Upgrade")
+_X_REQUEST_ID: Final = istr("X-Request-Id")
 
 
 def bad_request(reason: str) -> Response:
@@ -51,17 +69,19 @@ class ParsedHeaders:
         """The values by case-insensitive name."""
         self.close: Final = close
         """Whether the client closes the connection after this request."""
-        self.length: Final = int(fields.get("Content-Length", "0").lstrip("0") or "0")
+        length = fields[_CONTENT_LENGTH].lstrip("0") if _CONTENT_LENGTH in fields else ""
+        self.length: Final = int(length) if length else 0
         """The length of the body in bytes, unless it is chunked."""
-        self.is_chunked: Final = "Transfer-Encoding" in fields
-        self.is_plain: Final = not self.is_chunked and "Expect" not in fields
+        self.is_chunked: Final = _TRANSFER_ENCODING in fields
+        self.is_plain: Final = not self.is_chunked and _EXPECT not in fields
         """Whether a body of known length follows without an interim response."""
-        self.is_from_browser: Final = "Origin" in fields or "Sec-Fetch-Site" in fields
-        self.secret: Final = fields.get("X-Consul-Token", "").strip() or bearer_of(
-            fields.get("Authorization", "")
-        )
+        self.is_from_browser: Final = _ORIGIN in fields or _SITE in fields
+        secret = fields[_TOKEN].strip() if _TOKEN in fields else ""
+        if not secret and _AUTHORIZATION in fields:
+            secret = bearer_of(fields[_AUTHORIZATION])
+        self.secret: Final = secret
         """The ACL token secret, or empty."""
-        request_id = fields.get("X-Request-Id", "")
+        request_id = fields.get(_X_REQUEST_ID, "")
         self.request_id: Final = (
             request_id if request_id and _REQUEST_ID.fullmatch(request_id) else ""
         )
@@ -69,16 +89,29 @@ class ParsedHeaders:
 
 
 @final
-class RequestHead:
-    """A valid request line with its header lines."""
+class _RequestLine:
+    """A valid request line and its route."""
 
-    def __init__(self, method: str, target: bytes, is_http10: bool, headers: ParsedHeaders) -> None:
-        """Split ``target`` into the path and the query, which both remain encoded."""
+    def __init__(self, method: str, target: bytes, is_http10: bool, router: Router) -> None:
         path, _, query = target.partition(b"?")
         self.method: Final = method
         self.path: Final = path
         self.query: Final = query
         self.is_http10: Final = is_http10
+        self.found: Final = router.find(method, path, query)
+
+
+@final
+class RequestHead:
+    """A valid request line with its header lines. The path and the query are still encoded."""
+
+    def __init__(self, line: _RequestLine, headers: ParsedHeaders) -> None:
+        self.method: Final = line.method
+        self.path: Final = line.path
+        self.query: Final = line.query
+        self.is_http10: Final = line.is_http10
+        self.found: Final[RouteMatch | tuple[str, Response]] = line.found
+        """The result of ``Router.find``."""
         self.headers: Final = headers
 
 
@@ -93,11 +126,16 @@ class _Fields:
 
 
 class HeadParser:
-    """Parses request heads. It keeps no state of a connection, so one instance serves all of them."""
+    """Parses and routes request heads. It keeps no state of a connection, so one instance serves all."""
 
-    def __init__(self) -> None:
-        self._lines = HttpRequestParser(None)
+    def __init__(self, router: Router) -> None:
+        self.router = router
+        self._lines: dict[bytes, _RequestLine] = {}
         self._blocks: dict[bytes, ParsedHeaders] = {}
+        self._fields = _Fields()
+        # Creating a parser costs more than using it, so each is reused while it is between two requests.
+        self._line_parser = HttpRequestParser(None)
+        self._block_parser: HttpRequestParser | None = None
 
     def parse(self, line: bytes, block: bytes) -> RequestHead | Response:
         """Return the parsed request head, or the response that rejects it.
@@ -106,43 +144,85 @@ class HeadParser:
             line: The request line, without its CRLF.
             block: The header lines and the empty line that follows them.
         """
+        known = self._lines.get(line)
+        if known is None:
+            parsed = self._parse_line(line)
+            if isinstance(parsed, Response):
+                return parsed
+            known = parsed
+            if len(line) <= _CACHED_LINE_BYTES_MAX:
+                if len(self._lines) >= _CACHED_MAX:
+                    self._lines.clear()
+                self._lines[line] = known
+        headers = None if known.is_http10 else self._blocks.get(block)
+        if headers is None:
+            fields = self._parse_block(block, known.is_http10)
+            if isinstance(fields, Response):
+                return fields
+            headers = fields
+            if len(block) <= _CACHED_BLOCK_BYTES_MAX and not known.is_http10:
+                if len(self._blocks) >= _CACHED_MAX:
+                    self._blocks.clear()
+                self._blocks[block] = headers
+        return RequestHead(known, headers)
+
+    def _parse_line(self, line: bytes) -> _RequestLine | Response:
         is_http10 = not line.endswith(b" HTTP/1.1")
-        if is_http10 or b"\n" in line or not self._is_valid(line):
+        if is_http10 or 10 in line or not self._is_valid(line):  # 10 is the line feed
             error = check_start(line + b"\r\n")
             if error is not None:
                 return error
             if is_http10 and not line.endswith(b" HTTP/1.0"):
                 return bad_request("the protocol must be HTTP/1.1 or HTTP/1.0")
-        headers = _parse_block(block, b"1.0") if is_http10 else self._parse_cached(block)
-        if isinstance(headers, Response):
-            return headers
         words = line.split()
         target = words[1]
         if not target.startswith(b"/"):
             if not target.lower().startswith(b"http://"):
                 return bad_request("invalid request target")
             target = b"/" + target[7:].partition(b"/")[2]
-        return RequestHead(words[0].decode(), target, is_http10, headers)
+        return _RequestLine(words[0].decode(), target, is_http10, self.router)
 
     def _is_valid(self, line: bytes) -> bool:
-        """Check an HTTP/1.1 request line as a request without headers, which leaves llhttp reusable."""
+        """Check an HTTP/1.1 request line as a request without headers."""
         try:
-            self._lines.feed_data(line + b"\r\n\r\n")
+            self._line_parser.feed_data(line + b"\r\n\r\n")
         except (HttpParserError, HttpParserUpgrade):
-            self._lines = HttpRequestParser(None)
+            self._line_parser = HttpRequestParser(None)
             return False
         return True
 
-    def _parse_cached(self, block: bytes) -> ParsedHeaders | Response:
-        cached = self._blocks.get(block)
-        if cached is not None:
-            return cached
-        headers = _parse_block(block, b"1.1")
-        if isinstance(headers, ParsedHeaders) and len(block) <= _CACHED_BLOCK_BYTES_MAX:
-            if len(self._blocks) >= _CACHED_BLOCKS_MAX:
-                self._blocks.clear()
-            self._blocks[block] = headers
+    def _parse_block(self, block: bytes, is_http10: bool) -> ParsedHeaders | Response:
+        if len(block) > LINES_MAX and block.count(b"\n") > LINES_MAX + 1:
+            return HEADERS_TOO_LARGE
+        parser = self._block_parser or HttpRequestParser(self._fields)
+        self._block_parser = None
+        self._fields.pairs.clear()
+        head = b"PUT / HTTP/1.1\r\n" + block
+        try:
+            parser.feed_data(head)
+        except HttpParserError as error:
+            return check_start(head) or bad_request(str(error))
+        except HttpParserUpgrade:
+            pass  # a server may ignore the offer of another protocol (RFC 9110 §7.8)
+        fields = CIMultiDict(self._fields.pairs)
+        if _HOST in fields:
+            if len(fields.getall(_HOST)) > 1:
+                return bad_request("too many Host headers")
+        elif not is_http10:
+            return bad_request("missing required Host header")
+        options = _joined(fields, _CONNECTION) if _CONNECTION in fields else ""
+        close = "close" in options or (is_http10 and "keep-alive" not in options)
+        headers = ParsedHeaders(CIMultiDictProxy(fields), close=close)
+        if headers.is_chunked and _joined(fields, _TRANSFER_ENCODING) != "chunked":
+            return bad_request("the only supported Transfer-Encoding is chunked")
+        has_ended = not (headers.length or headers.is_chunked or _UPGRADE in fields)
+        if has_ended and not close and _PROXY_CONNECTION not in fields:
+            self._block_parser = parser
         return headers
+
+
+def _joined(fields: CIMultiDict[str], name: str) -> str:
+    return ",".join(fields.getall(name)).lower()
 
 
 def check_start(data: bytes) -> Response | None:
@@ -158,32 +238,6 @@ def check_start(data: bytes) -> Response | None:
     except HttpParserUpgrade:
         pass
     return None
-
-
-def _parse_block(block: bytes, version: bytes) -> ParsedHeaders | Response:
-    collected = _Fields()
-    parser = HttpRequestParser(collected)
-    if len(block) > LINES_MAX and block.count(b"\n") > LINES_MAX + 1:
-        return HEADERS_TOO_LARGE
-    head = b"PUT / HTTP/%b\r\n%b" % (version, block)
-    try:
-        parser.feed_data(head)
-    except HttpParserError as error:
-        return check_start(head) or bad_request(str(error))
-    except HttpParserUpgrade:
-        pass  # a server may ignore the offer of another protocol (RFC 9110 §7.8)
-    fields = CIMultiDict(collected.pairs)
-    hosts = len(fields.getall("Host", ()))
-    if hosts > 1:
-        return bad_request("too many Host headers")
-    if not hosts and version == b"1.1":
-        return bad_request("missing required Host header")
-    codings = fields.getall("Transfer-Encoding", None)
-    if codings is not None and ",".join(codings).lower() != "chunked":
-        return bad_request("the only supported Transfer-Encoding is chunked")
-    options = ",".join(fields.getall("Connection", ())).lower()
-    close = "close" in options or (version == b"1.0" and "keep-alive" not in options)
-    return ParsedHeaders(CIMultiDictProxy(fields), close=close)
 
 
 def configured_head(headers: tuple[str, ...]) -> bytes:

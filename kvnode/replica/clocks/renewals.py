@@ -35,6 +35,7 @@ from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index
 from kvnode.replica.clocks.leader_clock import LeaderClock
 from kvnode.replica.node import NodeContext
+from kvnode.replica.requests.dispatcher import Arrivals
 from kvnode.store.commands.base import check_command
 from kvnode.store.commands.sessions import SessionCreate
 from kvnode.store.encoding.records import Session
@@ -105,6 +106,7 @@ class Renewals:
         self._waiting: deque[_Renewal] = deque()
         self._confirmed: deque[_Confirmed] = deque()
         """Batches that are waiting for this leader's store to catch up."""
+        self._arrivals = Arrivals(node)
         self._requests = 0
         """The number of batches in flight."""
         self._sent = 0
@@ -135,6 +137,8 @@ class Renewals:
     def flush(self) -> None:
         """Start the queued renewals on the leader, or forward them to it. Called in every cycle."""
         node = self._node
+        if self._arrivals.should_wait(len(self._waiting)):
+            return
         while self._waiting and self._requests < REQUESTS_MAX:
             leader = node.raft.leader_id
             if leader is None or (node.is_leader and node.raft.is_transferring):

@@ -55,7 +55,7 @@ _READS_PER_STEP: Final = 8
 """The number of reads served between checks of the time budget."""
 
 
-class _Arrivals:
+class Arrivals:
     """Delays a batch while more requests keep arriving.
 
     A batch of twenty requests costs about as much as a batch of one, and many clients send at about the
@@ -120,8 +120,8 @@ class Dispatcher:
         self.on_report: Callable[[Command, int], None] = lambda _command, _index: None
         """Called with each appended command that may update a health check, and its log index."""
         self._growth = GrowthGuard(node.store)
-        self._writes = _Arrivals(node)
-        self._reads = _Arrivals(node)
+        self._writes = Arrivals(node)
+        self._reads = Arrivals(node)
         self._responses = WorkQueue(node.settings.reads_budget_s, node.scheduler)
         self._long: list[tuple[int, int]] = []
         """The log index and weight of each long write that may still be unapplied."""

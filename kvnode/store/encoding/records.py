@@ -446,12 +446,28 @@ def encode_session(raw: bytes, session: Session) -> bytes:
     return marked(raw, numbers + join_parts([text.encode() for text in texts]))
 
 
+_DECODED_SESSIONS: Final[dict[tuple[bytes, bytes], Session]] = {}
+_DECODED_SESSIONS_MAX: Final = 512
+_DECODED_SESSION_BYTES_MAX: Final = 256
+
+
 def decode_session(raw: bytes, record: bytes) -> Session:
-    """Decode a session record.
+    """Decode a session record. Small ones are cached, because a renewal decodes one up to four times.
 
     Raises:
         CorruptLog: The record is corrupt or has an unknown version.
     """
+    session = _DECODED_SESSIONS.get((raw, record))
+    if session is None:
+        session = _decode_session(raw, record)
+        if len(record) <= _DECODED_SESSION_BYTES_MAX:
+            if len(_DECODED_SESSIONS) >= _DECODED_SESSIONS_MAX:
+                _DECODED_SESSIONS.clear()
+            _DECODED_SESSIONS[raw, record] = session
+    return session
+
+
+def _decode_session(raw: bytes, record: bytes) -> Session:
     try:
         version, behavior, create, modify, delay, ttl_ns, checks, services = (
             SESSION_BODY.unpack_from(record, MARK_BYTES)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.http.messages import Response
+from kvnode.http.router import Router
 from kvnode.http.server.headers import HeadParser, RequestHead
 from tests.conformance.wire import read_wire_response
 from tests.http.conftest import Node
@@ -14,7 +15,7 @@ LINE = b"PUT /v1/kv/a HTTP/1.1"
 
 
 def parse(lines: bytes, line: bytes = LINE) -> RequestHead | Response:
-    return HeadParser().parse(line, lines + b"\r\n")
+    return HeadParser(Router(())).parse(line, lines + b"\r\n")
 
 
 @pytest.mark.parametrize(
@@ -68,7 +69,7 @@ def test_ambiguous_headers_are_rejected(lines: bytes) -> None:
 
 
 def test_parser_recovers_from_an_invalid_line() -> None:
-    parser = HeadParser()
+    parser = HeadParser(Router(()))
     for line in (
         b"GET /\x01 HTTP/1.1",
         b"GET /a\n\nGET /b HTTP/1.1",
@@ -77,6 +78,20 @@ def test_parser_recovers_from_an_invalid_line() -> None:
     ):
         assert isinstance(parser.parse(line, b"Host: a\r\n\r\n"), Response)
         assert isinstance(parser.parse(LINE, b"Host: a\r\n\r\n"), RequestHead)
+
+
+def test_no_header_block_affects_the_next_one() -> None:
+    parser = HeadParser(Router(()))
+    earlier = (
+        b"Content-Length: 99", b"Content-Length: 0", b"Transfer-Encoding: chunked", b"Transfer-Encoding:",
+        b"Connection: close", b"Proxy-Connection: close", b"Connection: upgrade\r\nUpgrade: h2c",
+        b"Connection: upgrade", b"X-Consul-Token: secret", b"X-Consul-Token: secret\r\nno colon",
+    )  # fmt: skip
+    for number, lines in enumerate(earlier):
+        parser.parse(LINE, b"Host: a\r\n%b\r\n\r\n" % lines)
+        head = parser.parse(LINE, b"Host: %d\r\n\r\n" % number)
+        assert isinstance(head, RequestHead), lines
+        assert dict(head.headers.fields) == {"Host": str(number)}
 
 
 BODIES = {
