@@ -232,7 +232,11 @@ class FastPathExchange:
 
     def respond_prettified(self, response: Response) -> None:
         """Accept the response to a ``?pretty`` request."""
-        self.respond(prettified(response))
+        try:
+            response = prettified(response)
+        except Exception as error:  # noqa: BLE001  # the client must get a response
+            response = _error_response(error, self.head)
+        self.respond(response)
 
     def respond(self, response: Response) -> None:
         """Accept the response. This may be called after the client has disconnected."""

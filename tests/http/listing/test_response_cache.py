@@ -11,12 +11,15 @@ from typing import Any
 import pytest
 
 from kvnode.http.listing.json_stream import Document
+from kvnode.http.listing.response_cache import BYTES_MAX, ResponseCache
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.catalog import Register
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.sessions import SessionCreate
 from kvnode.store.encoding.catalog import Node, Service
 from kvnode.store.encoding.records import RELEASE
+from kvnode.store.readable import DataVersion
+from tests.acl.conftest import MANAGEMENT, AclClient
 from tests.conformance.wire import read_wire_response
 from tests.http import conftest
 from tests.http.conftest import Start
@@ -85,3 +88,39 @@ async def test_response_is_built_once_per_change_for_all_watchers(
         assert node.replica.store.applied_index > before + WATCHERS / 2, "keys were written"
         assert len(built) == 1
     writing.cancel()
+
+
+def test_long_questions_count_toward_the_size_limit() -> None:
+    cache, version = ResponseCache(), DataVersion(1)
+    questions = [
+        Document(f"{number}" * (BYTES_MAX // 3), lambda _view: NotImplemented)
+        for number in range(4)
+    ]
+    for question in questions:
+        cache.keep(version, question, b"[]", 2)
+    assert [cache.find(version, question) for question in questions] == [b"[]", b"[]", None, None]
+
+
+@pytest.mark.parametrize("path", ["/v1/health/service/web?stale", "/v1/catalog/services?stale"])
+async def test_cached_response_follows_the_token_its_policy_and_the_catalog(
+    start: Start, path: str
+) -> None:
+    client = AclClient(
+        await start(acl_enabled=True, acl_default_policy="deny", acl_initial_management=MANAGEMENT)
+    )
+    await write(client.node, registration(1))
+    reader = await client.token('service "web" { policy = "read" } node "n1" { policy = "read" }')
+    other = await client.token('node "n1" { policy = "read" }')
+
+    async def sees_service(token: dict[str, Any]) -> bool:
+        response = await client.ask("GET", path, secret=token["SecretID"])
+        assert response.status == 200
+        return "web" in response.text
+
+    assert [await sees_service(token) for token in (reader, other) * 2] == [True, False] * 2
+    for token, source in ((reader, other), (other, reader)):
+        body = json.dumps({"Policies": source["Policies"]})
+        assert (await client.ask("PUT", f"/v1/acl/token/{token['AccessorID']}", body)).status == 200
+    assert [await sees_service(token) for token in (reader, other)] == [False, True]
+    assert (await client.ask("PUT", "/v1/catalog/deregister", b'{"Node": "n1"}')).status == 200
+    assert not await sees_service(other)
