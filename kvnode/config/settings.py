@@ -229,9 +229,9 @@ class Config:
         consul_json=("dns_config.udp_answer_limit",),
     )
     dns_udp_bytes_max: int = _dns(
-        65_467,
-        "Maximum size of a UDP response, even if the client accepts more. Lower it on a network where "
-        "source addresses can be spoofed.",
+        8192,
+        "Maximum size of a UDP response, even if the client accepts more. It limits the amplification "
+        "of queries with a spoofed source address.",
         unit="bytes",
         bounds=(512, 65_467),
     )

@@ -23,7 +23,6 @@ def sample(name: str) -> tuple[Any, str]:
     """Return a non-default value that is compatible with all other defaults, and its string form."""
     setting = SETTINGS[name]
     fitting = {
-        "dns_udp_bytes_max": 4096,
         "tick_ms": 25,
         "heartbeat_ms": 150,
         "election_timeout_ms": 2000,

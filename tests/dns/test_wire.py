@@ -44,7 +44,7 @@ async def test_response_fills_but_never_exceeds_the_clients_size(
 
 @pytest.mark.parametrize(
     ("size", "settings", "count"),
-    [(8192, {}, 135), (65535, {}, 150), (8192, {"dns_udp_bytes_max": 4096}, 67)],
+    [(8192, {}, 135), (65535, {}, 135), (65535, {"dns_udp_bytes_max": 65_467}, 150)],
 )
 async def test_client_with_a_large_buffer_gets_more_instances(
     replica: FakeReplica, size: int, settings: dict[str, int], count: int
