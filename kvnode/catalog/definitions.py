@@ -210,10 +210,8 @@ def _kind(definition: CheckDefinition) -> str:
         raise ApiError(400, "Invalid check: Interval and TTL cannot both be specified")
     if kinds and kinds != ["alias"] and not definition.interval_ns:
         raise ApiError(400, _INTERVAL)
-    if len(kinds) > 1 and kinds != [
-        "http",
-        "tcp",
-    ]:  # released versions accept that pair, and use HTTP
+    # Released versions accept HTTP together with TCP, and use HTTP.
+    if len(kinds) > 1 and kinds != ["http", "tcp"]:
         raise ApiError(
             400,
             f"Invalid check: it can have only one type, but has fields for {' and '.join(kinds)}",

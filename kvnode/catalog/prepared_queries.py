@@ -28,7 +28,7 @@ from kvnode.store.commands.acl import (
     read_acl_row,
     read_acl_rows,
 )
-from kvnode.store.encoding.catalog import CRITICAL, PASSING
+from kvnode.store.encoding.catalog import CRITICAL, MEMBER_CHECK, PASSING, UNREACHABLE_CHECK
 from kvnode.store.encoding.records import SESSIONS, Session, decode_session, find
 from kvnode.store.engine import RowSource
 
@@ -120,11 +120,14 @@ class PreparedQuery(NamedTuple):
     def selection(self) -> Selection:
         """The criteria by which the query selects instances."""
         service = self.definition["Service"]
+        ignored = tuple(service["IgnoreCheckIDs"] or ())
+        if MEMBER_CHECK in ignored:  # both checks report the failure of the node
+            ignored += (UNREACHABLE_CHECK,)
         return Selection(
             service["Service"],
             tuple([tag.lower() for tag in service["Tags"] or ()]),
             service["OnlyPassing"],
-            tuple(service["IgnoreCheckIDs"] or ()),
+            ignored,
             tuple((service["NodeMeta"] or {}).items()),
             tuple((service["ServiceMeta"] or {}).items()),
             bool(service.get("Connect")),

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import gzip
 from typing import Any
 
 import pytest
 
 from kvnode.store.commands.catalog import Register
-from kvnode.store.encoding.catalog import Check, Node, Service
+from kvnode.store.encoding.catalog import UNREACHABLE_CHECK, Check, Node, Service
 from tests.backup.conftest import ANOTHER_ID, NewSite, Site, skipped
 from tests.store.checks import check
 
@@ -62,6 +63,15 @@ async def test_services_without_a_member_to_own_them_are_reported(
     report = await target.restore(await source.save())
     assert skipped(report) == {"service": ["agent/db", "kvnode-0/web-1"]}
     assert list((await local(target))[0]) == ["web-2"]
+
+
+async def test_an_archive_omits_the_check_of_an_unreachable_member(site: Site) -> None:
+    """Consul and release 0.2.0 would restore it, and the node would stay unhealthy forever."""
+    unreachable = Check("kvnode-0", UNREACHABLE_CHECK, "", "critical", is_local=True)
+    site.apply(Register("kvnode-0", checks=(unreachable,)))
+    content = gzip.decompress(await site.save())
+    assert b"serfHealth" in content
+    assert UNREACHABLE_CHECK.encode() not in content
 
 
 async def test_an_external_node_with_a_serf_health_check_is_restored(

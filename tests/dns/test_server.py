@@ -27,7 +27,7 @@ from kvnode.replica.facade import Consistency
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.acl import AclWrite
 from kvnode.store.commands.catalog import Register
-from kvnode.store.encoding.catalog import Check, Node, Service
+from kvnode.store.encoding.catalog import UNREACHABLE_CHECK, Check, Node, Service
 from kvnode.store.store import Store
 from tests.dns_server import DnsServer as OtherServer
 from tests.http.fake_replica import FakeReplica
@@ -342,6 +342,17 @@ async def test_prepared_query_sets_the_ttl() -> None:
         for name in ("q.1", "q"):
             answer = await look_up(server, f"{name}.query.consul")
             assert answer.header.rcode == RCODE.NXDOMAIN
+
+
+async def test_prepared_query_that_ignores_serf_health_keeps_an_unreachable_node() -> None:
+    replica = FakeReplica()
+    register(replica, 10, Service("n1", "web", "web", port=80))
+    unreachable = Check("n1", UNREACHABLE_CHECK, "", "critical", is_local=True)
+    replica.store.apply_batch([(11, Register("n1", checks=(unreachable,)))])
+    async with running(replica) as server:
+        for index, ignored, count in ((12, ["c"], 0), (13, ["serfHealth"], 1)):
+            define(replica, index, IgnoreCheckIDs=ignored)
+            assert len((await look_up(server, "q.1.query.consul")).rr) == count
 
 
 async def answered(server: DnsServer, name: str, kind: str = "A") -> DNSRecord:

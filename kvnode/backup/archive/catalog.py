@@ -83,7 +83,9 @@ def catalog_records(view: View, datacenter: str) -> Iterator[bytes]:
         for service in list(catalog.services(node.name)):
             yield write_record(REGISTER, {**head, b"Service": _service_fields(service)})
         for check in list(catalog.checks(node.name)):
-            yield write_record(REGISTER, {**head, b"Check": _check_fields(check)})
+            # After a restore, neither Consul nor an earlier release would ever remove this check.
+            if not (check.is_local and check.check_id == UNREACHABLE_CHECK):
+                yield write_record(REGISTER, {**head, b"Check": _check_fields(check)})
 
 
 def _service_fields(service: Service) -> Fields:
@@ -276,7 +278,6 @@ class CatalogRecordReader:
         if is_member:
             found.services.pop(fold(MEMBER_SERVICE), None)
             found.checks.pop(fold(MEMBER_CHECK), None)
-            found.checks.pop(fold(UNREACHABLE_CHECK), None)
         checks = []
         for check in found.checks.values():
             if check.service_id and fold(check.service_id) not in found.services:
