@@ -457,9 +457,10 @@ class Agent:
         if self._http is not None:
             self._http.reload_tokens(loaded.config)
             self._http.access_log.configure(loaded.config.access_log)
+        problems = [problem] if problem else []
         if self._security is not None:
             await self._security.poll(again=True)
-        problems = [problem] if problem else []
+            problems += self._security.problems
         if self._services is not None:
             self._services.change(loaded.definitions)
             problems += await self._services.wait(self._config.request_timeout_s)

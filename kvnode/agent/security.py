@@ -91,6 +91,12 @@ class Security(Collector):
             return None
         return lambda: certificate.value.http
 
+    @property
+    def problems(self) -> list[str]:
+        """The reasons why the current files are not in use."""
+        reloaders = (self._certificate, self._secrets)
+        return [each.problem for each in reloaders if each is not None and each.problem]
+
     async def poll(self, *, again: bool = False) -> None:
         """Reload the files that have changed, or all of them if ``again`` is set."""
         async with self._busy:

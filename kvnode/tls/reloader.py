@@ -29,6 +29,7 @@ class Reloader(Generic[T]):
         value: The value loaded from the newest valid files.
         reloads: Number of successful reloads.
         failures: Number of failed reloads.
+        problem: Why the latest reload failed, or empty if it did not.
     """
 
     def __init__(self, what: str, paths: tuple[str, ...], make: Callable[[], T]) -> None:
@@ -49,6 +50,7 @@ class Reloader(Generic[T]):
         self.value = make()
         self.reloads = 0
         self.failures = 0
+        self.problem = ""
 
     def refresh(self, *, again: bool = False) -> bool:
         """Poll the files and reload the value if they changed. Blocks, and must not run concurrently.
@@ -62,12 +64,14 @@ class Reloader(Generic[T]):
         before = self._stat_files()
         if before == self._seen and not again:
             return False
+        self.problem = ""
         try:
             value = self._make()
         except SettingError as error:
             # The new key may not have been written yet. Its arrival will count as another change.
             self._seen = before
             self.failures += 1
+            self.problem = f"the {self._what} was not reloaded: {error}"
             _LOG.error("reload_refused", what=self._what, error=str(error), kept="the one in use")
             return False
         if self._stat_files() != before:

@@ -110,6 +110,12 @@ async def test_changed_files_are_reloaded_and_counted(files, tmp_path):
         assert found["kvnode_tls_reload_failures_total", what] == 1
     assert security.secrets.proving == TWO.encode()
     assert "short" not in str([entry for entry in logs if "secret" in entry["what"]])
+    reported_problems = [problem.partition(" was not reloaded")[0] for problem in security.problems]
+    assert reported_problems == ["the certificate", "the peer secret"]
+    files.issue()
+    path.write_text(TWO)
+    await security.poll()
+    assert security.problems == []
 
 
 async def test_files_are_polled_without_a_signal(files, monkeypatch):
