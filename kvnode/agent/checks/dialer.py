@@ -70,10 +70,9 @@ class Dialer:
 
     @asynccontextmanager
     async def connect(
-        self, target: str, definition: CheckDefinition, *, use_tls: bool, protocol: str = ""
+        self, address: Address, definition: CheckDefinition, *, use_tls: bool, protocol: str = ""
     ) -> AsyncIterator[Streams]:
-        """Open a TCP connection to the first address of ``target`` that accepts one."""
-        address = parse_target(target)
+        """Open a TCP connection to the first IP address of the host that accepts one."""
         context = await self._tls_context(definition, protocol) if use_tls else None
         name = (definition.tls_server_name or address.host) if use_tls else None
         reader, writer = await _first_success(
@@ -95,6 +94,8 @@ async def _first_success(
     addresses: list[Address], attempt: Callable[[Address], Awaitable[T]], limit_s: float | None
 ) -> T:
     """Try the addresses in order, each but the last for at most ``limit_s``. Raise the first error."""
+    if len(addresses) == 1:
+        return await attempt(addresses[0])
     errors: list[OSError] = []
     for address in addresses:
         try:

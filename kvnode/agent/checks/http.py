@@ -20,7 +20,7 @@ import httptools
 from kvnode.agent.checks.dialer import Dialer
 from kvnode.agent.checks.results import ProbeResult
 from kvnode.catalog.definitions import OUTPUT_MAX
-from kvnode.net.addresses import Address
+from kvnode.net.addresses import Address, parse_address
 from kvnode.store.encoding.catalog import CRITICAL, PASSING, WARNING, CheckDefinition
 
 HEAD_BYTES_MAX: Final = 256 * 1024
@@ -45,46 +45,53 @@ def describe(definition: CheckDefinition) -> str:
     return f"HTTP {(definition.method or 'GET').upper()} {url}"
 
 
-async def probe(
-    dialer: Dialer, definition: CheckDefinition, deadline: asyncio.Timeout
-) -> ProbeResult:
-    """Send a check's request. The status code decides the result, even if the body is incomplete.
+class HttpProbe:
+    """Runs one check repeatedly. The request is encoded only once, to save CPU time."""
 
-    Args:
-        dialer: Opens the connections.
-        definition: The check.
-        deadline: The caller's timeout. It is taken over once the final status code has arrived.
+    def __init__(self, definition: CheckDefinition) -> None:
+        """Raises ``ValueError`` if the URL, the method or a header is invalid."""
+        self.definition = definition
+        self._description = describe(definition)
+        headers = [(name, value) for name, values in definition.header for value in values]
+        method = (definition.method or "GET").upper()
+        self._request = _Request(method, definition.http, headers, definition.body.encode())
+        self._encoded = self._request.encode()
 
-    Raises:
-        OSError, ValueError: There was no valid response.
-    """
-    headers = [(name, value) for name, values in definition.header for value in values]
-    method = (definition.method or "GET").upper()
-    request = _Request(method, definition.http, headers, definition.body.encode())
-    for _ in range(REQUESTS_MAX):
-        address, use_tls, data = request.encode()
-        async with dialer.connect(str(address), definition, use_tls=use_tls) as (reader, writer):
-            writer.write(data)
-            response = _Response(decompress=request.accepts_gzip)
-            with response:
-                await response.read_head(reader)
-                location = response.headers.get(b"location")
-                if location and response.code in _REDIRECTS and not definition.disable_redirects:
-                    request = request.redirected(response.code, quote(location, punctuation))
-                    continue
-                until = deadline.when()
-                deadline.reschedule(None)
-                if method == "HEAD":
-                    response.tail = b""  # some servers send a body anyway
-                else:
-                    await response.read_body(reader, until)
+    async def run(self, dialer: Dialer, deadline: asyncio.Timeout) -> ProbeResult:
+        """Send the request. The status code decides the result, even if the body is incomplete.
+
+        Args:
+            dialer: Opens the connections.
+            deadline: The caller's timeout. It is taken over once the final status code has arrived.
+
+        Raises:
+            OSError, ValueError: There was no valid response.
+        """
+        definition, request = self.definition, self._request
+        for _ in range(REQUESTS_MAX):
+            address, use_tls, data = self._encoded if request is self._request else request.encode()
+            async with dialer.connect(address, definition, use_tls=use_tls) as (reader, writer):
+                writer.write(data)
+                response = _Response(decompress=request.accepts_gzip)
+                with response:
+                    await response.read_head(reader)
+                    if response.location and not definition.disable_redirects:
+                        request = request.redirected(response.code, response.location)
+                        continue
+                    until = deadline.when()
+                    deadline.reschedule(None)
+                    if request.method == "HEAD":
+                        response.tail = b""  # some servers send a body anyway
+                    else:
+                        await response.read_body(reader, until)
+            return self._result(response)
+        raise ValueError(f"stopped after {REQUESTS_MAX} redirects")
+
+    def _result(self, response: _Response) -> ProbeResult:
         status = PASSING if 200 <= response.code < 300 else CRITICAL
         reason = f"{response.code} {response.reason.decode(errors='replace')}".strip()
-        output = (
-            f"{describe(definition)}: {reason} Output: {response.tail.decode(errors='replace')}"
-        )
+        output = f"{self._description}: {reason} Output: {response.tail.decode(errors='replace')}"
         return ProbeResult(WARNING if response.code == 429 else status, output)
-    raise ValueError(f"stopped after {REQUESTS_MAX} redirects")
 
 
 class _Request(NamedTuple):
@@ -135,14 +142,22 @@ class _Request(NamedTuple):
         target = quote((url.path or "/") + (f"?{url.query}" if url.query else ""), punctuation)
         lines = [f"{self.method} {target} HTTP/1.1", *map(": ".join, headers), "\r\n"]
         address = Address(url.hostname or "localhost", url.port or _PORTS[url.scheme])
-        return address, url.scheme == "https", "\r\n".join(lines).encode() + self.body
+        return (
+            parse_address(str(address)),
+            url.scheme == "https",
+            "\r\n".join(lines).encode() + self.body,
+        )
 
     def redirected(self, code: int, location: str) -> _Request:
-        """Return the request that follows a redirect. Credentials are not passed to another host."""
+        """Return the request that follows a redirect.
+
+        Credentials are not passed to another host, or from HTTPS to HTTP.
+        """
         url, dropped = urljoin(self.url, location), set[str]()
         if urlsplit(location).netloc:
             dropped.add("host")
-        if urlsplit(url).hostname != urlsplit(self.url).hostname:
+        old, new = urlsplit(self.url), urlsplit(url)
+        if new.hostname != old.hostname or (old.scheme, new.scheme) == ("https", "http"):
             dropped.update(_CREDENTIAL_HEADERS)
         headers = [header for header in self.headers if header[0].lower() not in dropped]
         if code in (307, 308):
@@ -179,6 +194,12 @@ class _Response:
     def __exit__(self, *_: object) -> None:
         del self._parser  # it refers to this object
 
+    @property
+    def location(self) -> str:
+        """The target of a redirect, or empty if the response is not one."""
+        is_redirect = self.code in _REDIRECTS
+        return quote(self.headers.get(b"location", b""), punctuation) if is_redirect else ""
+
     async def read_head(self, reader: asyncio.StreamReader) -> None:
         received = 0
         while not self.code:
@@ -187,7 +208,7 @@ class _Response:
             if not (data := await reader.read(_READ_BYTES)):
                 raise ConnectionError("the server closed the connection without a response")
             received += len(data)
-            self._feed(data)
+            await self._feed(data)
 
     async def read_body(self, reader: asyncio.StreamReader, until: float | None) -> None:
         """Read as much of the body as is valid and arrives in time."""
@@ -199,15 +220,19 @@ class _Response:
                     if not data:
                         return
                     received += len(data)
-                    self._feed(data)
+                    await self._feed(data)
 
-    def _feed(self, data: bytes) -> None:
+    async def _feed(self, data: bytes) -> None:
         try:
             self._parser.feed_data(data)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
             if not self.code:
                 raise ValueError(f"the response is not valid HTTP: {error}") from None
             self._is_done = True
+        if len(data) == _READ_BYTES:
+            await asyncio.sleep(
+                0
+            )  # reading buffered data never yields, and tiny chunks parse slowly
 
     def on_status(self, part: bytes) -> None:
         if not self.code:

@@ -71,7 +71,8 @@ class _Client:
 async def _connect(
     dialer: Dialer, target: str, definition: CheckDefinition, *, use_tls: bool
 ) -> AsyncIterator[_Client]:
-    async with dialer.connect(target, definition, use_tls=use_tls, protocol="h2") as streams:
+    address = parse_target(target)
+    async with dialer.connect(address, definition, use_tls=use_tls, protocol="h2") as streams:
         try:
             client = _Client(streams)
             yield client

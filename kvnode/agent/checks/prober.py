@@ -7,7 +7,7 @@ import importlib
 from typing import Final
 
 from kvnode.agent.checks import http
-from kvnode.agent.checks.dialer import Dialer, timeout_s
+from kvnode.agent.checks.dialer import Dialer, parse_target, timeout_s
 from kvnode.agent.checks.results import ProbeResult
 from kvnode.catalog.definitions import OUTPUT_MAX
 from kvnode.store.encoding.catalog import CRITICAL, PASSING, Check
@@ -49,7 +49,12 @@ class Prober:
 
     def __init__(self) -> None:
         self._dialer = Dialer()
+        self._http_probes: dict[str, http.HttpProbe] = {}
         self._has_http2 = False
+
+    def forget(self, check_id: str) -> None:
+        """Drop the cached request of a check that was removed."""
+        self._http_probes.pop(check_id, None)
 
     async def probe(self, check: Check) -> ProbeResult:
         """Run a check once, within its timeout. A failure is returned as a critical result."""
@@ -70,7 +75,10 @@ class Prober:
     async def _probe(self, check: Check, deadline: asyncio.Timeout) -> ProbeResult:
         definition, dialer = check.definition, self._dialer
         if check.type == "http":
-            return await http.probe(dialer, definition, deadline)
+            probe = self._http_probes.get(check.check_id)
+            if probe is None or probe.definition != definition:
+                probe = self._http_probes[check.check_id] = http.HttpProbe(definition)
+            return await probe.run(dialer, deadline)
         if check.type in ("grpc", "h2ping"):
             from kvnode.agent.checks.http2 import check_grpc, ping
 
@@ -78,6 +86,7 @@ class Prober:
         if check.type == "udp":
             await dialer.send_datagram(definition.udp)
         else:
-            async with dialer.connect(definition.tcp, definition, use_tls=definition.tcp_use_tls):
+            address = parse_target(definition.tcp)
+            async with dialer.connect(address, definition, use_tls=definition.tcp_use_tls):
                 pass
         return ProbeResult(PASSING, f"{describe(check)}: Success")

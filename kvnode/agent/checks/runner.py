@@ -168,6 +168,7 @@ class CheckRunner(Collector):
         entry = self._scheduled.pop(check_id)
         self._deadlines.drop(check_id)
         self._recorder.forget(check_id)
+        self._prober.forget(check_id)
         if entry.task is not None:
             entry.task.cancel()
         if not self._scheduled:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import gzip
 
 import pytest
 
-from kvnode.agent.checks.http import BODY_BYTES_MAX, HEAD_BYTES_MAX
+from kvnode.agent.checks.http import BODY_BYTES_MAX, HEAD_BYTES_MAX, _Request, _Response
 from kvnode.agent.checks.prober import Prober
 from tests.agent.checks.conftest import FAILED, OK, Target, check
 
@@ -151,6 +152,25 @@ async def test_redirect_adjusts_the_method_and_the_credentials(
     assert result.status == "passing"
     assert target.requests[1].startswith(method + b" /x ")
     assert (b"Authorization" in target.requests[1]) == is_authorized
+
+
+@pytest.mark.parametrize(("location", "is_kept"), [("/x", True), ("http://h/x", False)])
+def test_credentials_do_not_follow_a_redirect_out_of_tls(location: str, is_kept: bool) -> None:
+    request = _Request("GET", "https://h/", [("Authorization", "t")], b"")
+    assert bool(request.redirected(302, location).headers) == is_kept
+
+
+async def test_buffered_body_is_parsed_in_several_event_loop_iterations() -> None:
+    reader = asyncio.StreamReader()
+    reader.feed_data(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
+    reader.feed_data(b"1\r\nx\r\n" * 6000 + b"0\r\n\r\n")
+    response = _Response(decompress=False)
+    other_work = asyncio.create_task(asyncio.sleep(0))
+    with response:
+        await response.read_head(reader)
+        await response.read_body(reader, None)
+    assert other_work.done()
+    assert response.tail == b"x" * 4096
 
 
 @pytest.mark.parametrize(
