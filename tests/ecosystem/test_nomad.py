@@ -145,6 +145,11 @@ def test_nomad_deploys_and_scales_a_job_through_a_failover(testbed: Testbed) -> 
     testbed.until(lambda: is_deployed(1))
     testbed.until(lambda: greetings() == ["goodbye", "goodbye"])
     assert len(testbed.srv_ports("greeter.service.consul")) == 2
+
+    testbed.restart_node()
+    testbed.until(lambda: testbed.api("PUT", "/v1/kv/apps/greeting", "again"))
+    testbed.until(lambda: greetings() == ["again", "again"])
+    testbed.until(lambda: len(testbed.srv_ports("greeter.service.consul")) == 2)
     assert testbed.denied() == set()
 
     nomad("DELETE", "job/greeter")

@@ -23,6 +23,7 @@ PAYLOAD_BYTES = 400_000
 
 
 def test_opentofu_keeps_its_lock_and_state_through_a_failover(testbed: Testbed) -> None:
+    testbed.use_load_balancer()
     testbed.authorize("tofu")
     testbed.write("backend.tf", testbed.recipe("backend.tf"))
     testbed.write("main.tf", CONFIGURATION)

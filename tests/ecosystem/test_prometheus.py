@@ -18,6 +18,7 @@ def test_prometheus_follows_services_through_a_failover(testbed: Testbed) -> Non
         targets = request("GET", f"http://127.0.0.1:{port}/api/v1/targets")["data"]["activeTargets"]
         return {target["labels"]["job"] for target in targets if target["health"] == "up"}
 
+    testbed.use_load_balancer()
     testbed.authorize("prometheus")
     with WebServer("orders_total 1\n") as exporter:
         testbed.register("shop", exporter.server_port, "metrics")

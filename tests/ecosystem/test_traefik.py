@@ -24,6 +24,7 @@ def test_traefik_follows_services_and_keys_through_a_failover(testbed: Testbed) 
         "global: {checkNewVersion: false, sendAnonymousUsage: false}\n"
         f"entryPoints: {{web: {{address: '127.0.0.1:{port}'}}}}\n"
     )
+    testbed.use_load_balancer()
     testbed.authorize("traefik")
     with WebServer("one") as one, WebServer("two") as two, WebServer("hidden") as hidden:
         testbed.register("web", one.server_port, "traefik.enable=true")

@@ -58,4 +58,10 @@ def test_vault_keeps_its_secrets_through_both_failovers(testbed: Testbed) -> Non
     for name, password in (("before", "one"), ("after", "two")):
         secret = testbed.until(lambda name=name: vault(second, "GET", f"secret/{name}"))
         assert secret["data"] == {"password": password}
+
+    testbed.restart_node()
+    testbed.until(lambda: vault(second, "PUT", "secret/last", {"password": "three"}) == "")
+    testbed.until(lambda: testbed.srv_ports("active.vault.service.consul") == {second})
+    secret = testbed.until(lambda: vault(second, "GET", "secret/after"))
+    assert secret["data"] == {"password": "two"}
     assert testbed.denied() == set()

@@ -18,6 +18,7 @@ import dns.message
 import dns.query
 
 from tests.chaos.processes import Node
+from tests.ecosystem.load_balancer import LoadBalancer
 from tests.ports import free_ports
 
 T = TypeVar("T")
@@ -51,7 +52,10 @@ def request(method: str, url: str, body: Any = None, headers: dict[str, str] | N
 
 
 class Testbed:
-    """A cluster and the programs of one test. The programs connect to ``node``, which is a follower."""
+    """A cluster and the programs of one test.
+
+    The test connects to ``node``, which is a follower. So do the programs, unless there is a load balancer.
+    """
 
     __test__ = False
 
@@ -60,6 +64,7 @@ class Testbed:
         self.management = str(uuid.uuid4())
         self._dns_secret = str(uuid.uuid4())
         self._token = ""
+        self._balancer: LoadBalancer | None = None
         self._processes: list[subprocess.Popen[bytes]] = []
         ports = free_ports(9)
         self._dns_ports = {f"kvnode-{number}": ports[6 + number] for number in range(3)}
@@ -80,6 +85,8 @@ class Testbed:
             process.wait()
         for node in self.nodes:
             node.kill()
+        if self._balancer is not None:
+            self._balancer.close()
 
     # -- the cluster ----------------------------------------------------------------------------------
 
@@ -105,18 +112,33 @@ class Testbed:
         running = (node for node in self.nodes if node.is_running)
         return next((node for node in running if address.endswith(f":{node.peer_port}")), None)
 
+    def _other_leader(self) -> Node | None:
+        """Return the leader, unless it is ``node``."""
+        leader = self._leader()
+        if leader is not self.node:
+            return leader
+        self.api("POST", "/v1/operator/raft/transfer-leader")  # after an unplanned election
+        return None
+
+    def use_load_balancer(self) -> None:
+        """Connect the programs to the leader, through a load balancer that falls back to ``node``."""
+        leader = self.until(self._other_leader)
+        self._balancer = LoadBalancer([leader.http_port, self.node.http_port])
+
     def kill_leader(self) -> None:
         """Kill the leader with SIGKILL, and wait for the next one."""
-
-        def other_leader() -> Node | None:
-            leader = self._leader()
-            if leader is not self.node:
-                return leader
-            self.api("POST", "/v1/operator/raft/transfer-leader")  # after an unplanned election
-            return None
-
-        self.until(other_leader).kill()
+        leader = self.until(self._other_leader)
+        if self._balancer is not None and leader.http_port not in self._balancer.used:
+            # After an unplanned election, the programs' node is not the leader. It must still fail.
+            leader = next(n for n in self.nodes if n.http_port == self._balancer.ports[0])
+        leader.kill()
         self.until(self._leader)
+
+    def restart_node(self) -> None:
+        """Kill ``node`` with SIGKILL, and start it again."""
+        self.node.kill()
+        self.node.start()
+        self.until(lambda: request("GET", f"{self.node.url}/health/ready") is not None)
 
     def register(self, name: str, port: int, *tags: str) -> None:
         """Register a healthy instance with the ID ``name-port`` and a TCP check."""
@@ -144,7 +166,8 @@ class Testbed:
         """Return the block that follows a file name in the manual, with this cluster's address."""
         block = re.search(rf"`{re.escape(name)}`:\n\n```\w+\n(.*?)```", PAGE.read_text(), re.DOTALL)
         assert block, f"{PAGE.name} has no block for {name}"
-        return block[1].replace("127.0.0.1:8500", f"127.0.0.1:{self.node.http_port}")
+        port = self._balancer.server_address[1] if self._balancer else self.node.http_port
+        return block[1].replace("127.0.0.1:8500", f"127.0.0.1:{port}")
 
     def authorize(self, program: str) -> None:
         """Create the token for all programs of this test, with the policy in the manual."""
