@@ -54,7 +54,7 @@ def call(method: str, url: str, body: bytes = b"", timeout_s: float = 10.0) -> b
 
 def executable(name: str) -> str:
     """Return the program in NAME_BIN, or else the one from `download.sh`, or else the one on PATH."""
-    cached = ROOT / f".cache/{name}/root/usr/bin/{name}"
+    cached = ROOT / ".cache" / name / "root/usr/bin" / name
     return os.environ.get(f"{name.upper()}_BIN") or (str(cached) if cached.exists() else name)
 
 
