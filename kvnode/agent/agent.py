@@ -36,6 +36,7 @@ from kvnode.agent.metrics import DiskCollector, MemoryCollector, RaftCollector, 
 from kvnode.agent.process import Process
 from kvnode.agent.quarantine_cleanup import QuarantineCleaner
 from kvnode.agent.replica_log import ReplicaLog
+from kvnode.agent.report import report
 from kvnode.agent.security import Security
 from kvnode.agent.settings import (
     discovery,
@@ -224,7 +225,8 @@ class Agent:
             def set_volume_full(is_full: bool) -> None:
                 replica.is_volume_full = is_full
 
-            reserve = reserve_bytes(volume_bytes(config.data_dir))
+            volume_size = volume_bytes(config.data_dir)
+            reserve = reserve_bytes(volume_size)
             replica.restorer.volume = Volume(data_dir.free_bytes, reserve)
             space = DiskSpaceMonitor(
                 free_bytes=data_dir.free_bytes,
@@ -291,6 +293,7 @@ class Agent:
                 )
             )
             stack.push_async_callback(http.close)
+            replica.node.report = partial(report, replica, space, volume_size, http.recorder)
 
             snapshots.report = None
             probes.close()

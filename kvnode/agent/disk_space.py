@@ -106,6 +106,8 @@ class DiskSpaceMonitor:
         self._rows_then = 0
         """Number of keys at the last attempt to reclaim space."""
         self._tried_at = 0.0
+        self.free: int | None = None
+        """The free bytes at the last poll, or None before the first."""
         self.is_rejecting = False
         self.full = False
 
@@ -125,6 +127,7 @@ class DiskSpaceMonitor:
             # If the volume has failed, the next sync fails too and stops the node.
             self._scheduler.call_later(INTERVAL_S, self.start)
             return
+        self.free = free
         is_low = free < _LOW_SPACE_RESERVES * self._reserve
         self._scheduler.call_later(_LOW_SPACE_INTERVAL_S if is_low else INTERVAL_S, self.start)
         full = _is_below(free, full_bytes(self._reserve), self.full)

@@ -181,6 +181,23 @@ class PodStatus(NamedTuple):
     """The kvnode version."""
     level: int = 0
     """The highest feature level that the pod supports (``kvnode.feature_levels``)."""
+    membership: str = ""
+    """``voter``, ``learner`` or ``read-replica``; empty if the pod is not a member."""
+    voters: int = 0
+    """The number of voters in the cluster."""
+    problem: str = ""
+    """The pod's description of a problem. This field and the following ones are the pod's own report,
+    which needs feature level 2.
+    """
+    free_bytes: int = 0
+    volume_bytes: int = 0
+    """The size of the data volume, or 0 if it and ``free_bytes`` are unknown."""
+    reads: int = 0
+    """The number of clients' reads since the pod started. ``writes`` and ``errors`` count likewise."""
+    writes: int = 0
+    errors: int = 0
+    latency: tuple[tuple[float, int], ...] = ()
+    """A histogram of those requests: the upper bound of each bucket in seconds, and its count."""
 
 
 class PodValue(NamedTuple):

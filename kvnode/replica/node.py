@@ -71,6 +71,8 @@ class NodeContext:
         """Why writes that add data are rejected (RC-70); empty if they are accepted. Set by the agent."""
         self.is_volume_full = False
         """Whether the volume is too full for any log entry (RC-70). Set by the agent."""
+        self.report: Callable[[], dict[str, object]] = dict
+        """Returns the fields of ``PodStatus`` that the node reports about itself. Set by the agent."""
         self.is_cycle_due = False
         self._budget = TimeBudget(budget_table.STORE_S, scheduler)
 

@@ -12,6 +12,7 @@ from typing import Any
 from kvnode.errors import KvnodeError, PeerUnreachable
 from kvnode.feature_levels import version_of
 from kvnode.ports import Done, Hello
+from kvnode.raft.types import Membership, NodeId
 from kvnode.replica.facade import Consistency, PodStatus, PodValue, ReadView
 from kvnode.replica.membership.addresses import AddressBook
 from kvnode.replica.node import NodeContext
@@ -20,6 +21,8 @@ from kvnode.wire_limits import ADDRESSES_MAX
 
 QUERY_TIMEOUT_S = 1.0
 """The timeout of each round of requests. ``ask`` makes two rounds."""
+
+_COUNTS = ("free_bytes", "volume_bytes", "reads", "writes", "errors")
 
 UNREACHABLE = PodStatus(
     address="", reachable=False, error="", name="", node_id="", cluster_id="", role="", term=0,
@@ -43,15 +46,19 @@ def query(
 ) -> None:
     """Query the given addresses and all members: first for their status, then for their digest."""
     membership = node.raft.membership
-    names = {book.address(m): m.name for m in membership.members if m.node_id != node.raft.id}
+    members = {book.address(m): m for m in membership.members if m.node_id != node.raft.id}
     own = node.own_member().address
-    wanted = list(dict.fromkeys((own, *addresses, *names)))[:ADDRESSES_MAX]
+    wanted = list(dict.fromkeys((own, *addresses, *members)))[:ADDRESSES_MAX]
     rows: dict[str, PodStatus] = {}
 
     def on_status(address: str, value: tuple[Hello, Any] | None, error: KvnodeError | None) -> None:
         row = _row(address, value, error)
-        # An unreachable node cannot report its name, so take it from the membership.
-        rows[address] = row if row.reachable else row._replace(name=names.get(address, ""))
+        node_id = NodeId(row.node_id)
+        if not row.reachable and address in members:  # it cannot report its name
+            node_id, row = members[address].node_id, row._replace(name=members[address].name)
+        rows[address] = row._replace(
+            membership=_membership(membership, node_id), voters=len(membership.voters)
+        )
         if len(rows) == len(wanted):
             _compare(node, [rows[known] for known in wanted], done)
 
@@ -71,6 +78,24 @@ def query(
         )
 
 
+def _membership(membership: Membership, node_id: NodeId) -> str:
+    if node_id in membership.voters:
+        return "voter"
+    if node_id in membership.read_replicas:
+        return "read-replica"
+    return "learner" if node_id in membership.learners else ""
+
+
+def _with_report(row: PodStatus, report: Any) -> PodStatus:
+    """Add a pod's report to its row. A missing or malformed report is ignored."""
+    try:
+        counts: dict[str, Any] = {name: int(report[name]) for name in _COUNTS}
+        latency = tuple([(float(bound), int(count)) for bound, count in report["latency"]])
+        return row._replace(problem=str(report["problem"]), latency=latency, **counts)
+    except (TypeError, ValueError, KeyError, OverflowError):
+        return row
+
+
 def _row(address: str, value: tuple[Hello, Any] | None, error: KvnodeError | None) -> PodStatus:
     if value is None:
         return UNREACHABLE._replace(address=address, error=str(error))
@@ -88,7 +113,11 @@ def _row(address: str, value: tuple[Hello, Any] | None, error: KvnodeError | Non
 
 
 def _compare(node: NodeContext, rows: list[PodStatus], done: Done[list[PodStatus]]) -> None:
-    """Fetch each member's digest at the newest index that all of them have applied."""
+    """Fetch each member's report, and its digest at the newest index that all of them have applied.
+
+    The first row is this node's.
+    """
+    own_address = rows[0].address
     seen: set[str] = set()
     unique = []
     for row in rows:
@@ -100,20 +129,37 @@ def _compare(node: NodeContext, rows: list[PodStatus], done: Done[list[PodStatus
     cluster = node.cluster_id
     ours = [row for row in unique if row.reachable and row.cluster_id == cluster and cluster]
     if not ours:
-        done(unique, None)
+        done([_with_report(unique[0], node.report()), *unique[1:]], None)
         return
     common = min(row.applied_index for row in ours)
     newest = max(row.applied_index for row in ours)
     digests: dict[str, str] = {}
+    reports: dict[str, Any] = {own_address: node.report()}
+    reporting = [r for r in ours if r.level >= LEVELS["report"] and r.node_id != node.raft.id]
+    expected = len(reports) + len(reporting)
+
+    def finish_if_complete() -> None:
+        if len(digests) == len(ours) and len(reports) == expected:
+            complete = [_with_report(row, reports.get(row.address)) for row in unique]
+            done([_finish(row, digests, common, newest) for row in complete], None)
+
+    def on_report(
+        address: str, value: tuple[Hello, Any] | None, _error: KvnodeError | None
+    ) -> None:
+        reports[address] = value[1] if value is not None else None
+        finish_if_complete()
 
     def on_digest(
         address: str, value: tuple[Hello, Any] | None, _error: KvnodeError | None
     ) -> None:
         digest = value[1] if value is not None else ""
         digests[address] = digest if isinstance(digest, str) else ""
-        if len(digests) == len(ours):
-            done([_finish(row, digests, common, newest) for row in unique], None)
+        finish_if_complete()
 
+    for row in reporting:
+        node.transport.request_address(
+            row.address, "report", None, QUERY_TIMEOUT_S, partial(on_report, row.address)
+        )
     for row in ours:
         if row.node_id == node.raft.id:
             digest = node.store.digest_at(common) or ""

@@ -422,6 +422,7 @@ class Replica:
             "upgrade": self.upgrade.serve_upgrade,
             "pod": self._serve_pod,
             "value": self._serve_value,
+            "report": self._serve_report,
             "digest": self.digest_checker.serve_digest,
             "diverged": self.digest_checker.serve_diverged,
             "has_room": self.step_down_monitor.serve_has_space,
@@ -654,6 +655,9 @@ class Replica:
 
     def _serve_pod(self, _sender: Hello, _payload: Any, done: Done[Any]) -> None:
         self.read(Consistency.STALE, lambda _view, _error: done(pods.describe(self.node), None))
+
+    def _serve_report(self, _sender: Hello, _payload: Any, done: Done[Any]) -> None:
+        done(self.node.report(), None)
 
     def _serve_value(self, _sender: Hello, payload: Any, done: Done[Any]) -> None:
         key = payload if type(payload) is bytes else b""

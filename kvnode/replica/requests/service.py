@@ -33,6 +33,7 @@ FOR_MEMBERS = frozenset(
         "upgrade",
         "has_room",
         "value",
+        "report",
         "prepare",
         "prepare_command",
         "restore_prepared",
@@ -50,6 +51,7 @@ LEVELS: Final = {
     "prepare_command": 1,
     "restore_prepared": 1,
     "write of a large deletion": 1,
+    "report": 2,
 }
 """The feature level of each method or behaviour that version 0.1.0 lacks. Use one only with peers whose
 ``Hello.level`` is high enough. "write of a large deletion" means that the peer allows extra time for a

@@ -1,0 +1,28 @@
+"""Builds the node's report about itself, which ``/pods`` collects for ``kvnode status``."""
+
+from __future__ import annotations
+
+from kvnode.agent.disk_space import DiskSpaceMonitor
+from kvnode.http.request_counters import RequestCounters
+from kvnode.process.histogram import Histogram
+from kvnode.replica.facade import ReplicaFacade
+
+
+def report(
+    replica: ReplicaFacade, space: DiskSpaceMonitor, volume_bytes: int, requests: RequestCounters
+) -> dict[str, object]:
+    """Return the reported fields of ``PodStatus``. ``volume_bytes`` is the volume's size at startup."""
+    status, traffic, latency = replica.status(), requests.client_traffic(), Histogram()
+    for durations in traffic.durations.values():
+        latency.add(durations)
+    # Slower requests count in the last bucket, because JSON has no infinity.
+    counts = [*latency.counts[:-2], sum(latency.counts[-2:])]
+    return {
+        "problem": status.reason or status.behind,
+        "free_bytes": space.free or 0,
+        "volume_bytes": 0 if space.free is None else max(volume_bytes, space.free),
+        "reads": traffic.requests["read"],
+        "writes": traffic.requests["write"],
+        "errors": traffic.errors,
+        "latency": [list(bucket) for bucket in zip(latency.bounds_s, counts, strict=True)],
+    }
