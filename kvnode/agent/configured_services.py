@@ -173,13 +173,7 @@ class ConfiguredServices:
         self._invalid.clear()
         for definition in sorted(self._definitions, key=lambda one: one.kind != "service"):
             try:
-                if definition.kind == "service":
-                    command = bodies.service_registration(
-                        definition.body, self._node, replace_checks=False
-                    )
-                else:
-                    command = bodies.check_registration(definition.body, self._node)
-                check_command(command)
+                command = registration_of(definition, self._node)
             except (ApiError, BadRequest, TypeError, ValueError) as error:
                 no_scripts = "script checks are not implemented"
                 self._reject(definition, no_scripts if str(error) == NO_SCRIPTS else str(error))
@@ -208,6 +202,20 @@ class ConfiguredServices:
     def _write_configured_ids(self, named: Iterable[Named]) -> None:
         data = json.dumps(sorted(named)).encode()
         write_atomically(OsFileSystem(), self._directory, FILE, data)
+
+
+def registration_of(definition: Definition, node: str) -> Register:
+    """Return the validated command that registers a definition on a node.
+
+    Raises:
+        ApiError, BadRequest, TypeError, ValueError: The definition is invalid.
+    """
+    if definition.kind == "service":
+        command = bodies.service_registration(definition.body, node, replace_checks=False)
+    else:
+        command = bodies.check_registration(definition.body, node)
+    check_command(command)
+    return command
 
 
 def _registration_ids(command: Register) -> Iterator[Named]:

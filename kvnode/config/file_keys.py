@@ -27,12 +27,21 @@ _BY_KEY: dict[str, tuple[Setting, int]] = {
 }
 """The setting and rank of each key. If several keys set the same setting, the highest rank wins."""
 _LEVELS_MAX = 4
+_SIMILARITY_MIN = 0.84
 
 
 def read_file_keys(
-    document: dict[str, Any], where: str, notices: list[Notice], keys: dict[str, FileValue]
+    document: dict[str, Any],
+    where: str,
+    notices: list[Notice],
+    keys: dict[str, FileValue],
+    *,
+    strict: bool = False,
 ) -> dict[str, Value]:
     """Return the settings of one file, and record each of its keys in ``keys``.
+
+    With ``strict``, a misspelled setting is an error. Files in Consul's formats are not strict, because
+    many of Consul's keys resemble a setting.
 
     Raises:
         SettingError: A key has an invalid value, or is unknown and looks like a security setting.
@@ -48,7 +57,7 @@ def read_file_keys(
             continue  # see apply_listeners
         setting, rank = _BY_KEY.get(key, (None, 0))
         if setting is None:
-            _report_unknown(key, raw, place, notices)
+            _report_unknown(key, raw, place, notices, strict=strict)
         elif key in ("verify_incoming", "verify_incoming_https") and raw is False:
             continue  # Consul verifies clients if either key is true
         elif setting.kind == "list":
@@ -112,19 +121,32 @@ def _apply_https_port(found: dict[str, Value], https: FileValue, notices: list[N
         notices.append(Notice("member_ignored", detail))
 
 
-def _report_unknown(key: str, raw: Any, place: str, notices: list[Notice]) -> None:
+def _report_unknown(key: str, raw: Any, place: str, notices: list[Notice], *, strict: bool) -> None:
     """Report a key that is not a setting, unless ignoring it makes no difference.
 
     Raises:
-        SettingError: The key looks like a security setting.
+        SettingError: The key looks like a security setting, or with ``strict``, like any setting.
     """
     if consul.is_silent(key, raw) or has_requirement(key):
         return
+    similar = _similar_key(key)
+    hint = f"; did you mean {similar}?" if similar else ""
     if looks_like_security_setting(key) and not consul.is_harmless(key) and not is_off(raw):
         raise SettingError(
-            f"{place}: unknown security setting, which would not take effect; correct or remove it"
+            f"{place}: unknown security setting, which would not take effect; correct or remove it{hint}"
         )
-    notices.append(Notice("member_ignored", f"{place} has no effect here"))
+    if strict and similar:
+        raise SettingError(f"{place}: unknown setting{hint}")
+    notices.append(Notice("member_ignored", f"{place} has no effect here{hint}"))
+
+
+def _similar_key(key: str) -> str:
+    """Return the key that ``key`` is probably a misspelling of, or an empty string."""
+    from difflib import get_close_matches
+
+    is_consul_key = consul.is_harmless(key) or key.endswith(("_wan", "_ipv4", "_ipv6"))
+    matches = get_close_matches(key.replace("-", "_"), _BY_KEY, n=1, cutoff=_SIMILARITY_MIN)
+    return matches[0] if matches and not is_consul_key else ""
 
 
 def _flattened(document: dict[str, Any], prefix: str, where: str) -> Iterator[tuple[str, Any]]:

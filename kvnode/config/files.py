@@ -73,8 +73,12 @@ def _document(
 ) -> tuple[str, dict[str, Any]]:
     if not content.strip():
         notices.append(Notice("config_file_empty", str(path)))
-    form = _FORMATS.get(path.suffix.lower(), form) if form == "auto" else form
-    return str(path), parse_document(content, str(path), form)
+    return str(path), parse_document(content, str(path), format_of(path, form))
+
+
+def format_of(path: Path, form: str) -> str:
+    """Return ``form``, or for ``auto`` the format that the file's extension indicates, if any."""
+    return _FORMATS.get(path.suffix.lower(), form) if form == "auto" else form
 
 
 def parse_document(content: bytes, where: str, form: str) -> dict[str, Any]:

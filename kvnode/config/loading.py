@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from kvnode.config.declaration import Value
 from kvnode.config.definitions import Definition, take_definitions
 from kvnode.config.file_keys import apply_listeners, merge_files, read_file_keys
-from kvnode.config.files import parse_document, read_documents
+from kvnode.config.files import format_of, parse_document, read_documents
 from kvnode.config.flags import read_flags
 from kvnode.config.notices import Notice
 from kvnode.config.protections import FileValue, check_protections, looks_like_security_setting
@@ -53,12 +53,15 @@ _SERVICE_LINK_VALUE = re.compile(r"(tcp|udp|sctp)://")
 _SERVICE_LINK_NAME = re.compile(r"KVNODE_(.*_)?(SERVICE_(HOST|PORT.*)|PORT(_\d+_.*)?)")
 
 
-def load(argv: Sequence[str], environ: Mapping[str, str]) -> LoadedConfig:
+def load(
+    argv: Sequence[str], environ: Mapping[str, str], *, require_data_dir: bool = True
+) -> LoadedConfig:
     """Load all settings. The order of precedence is flags, environment variables, files, defaults.
 
     Args:
         argv: The arguments after ``kvnode agent``, as ``--flag value`` or Consul's ``-flag=value``.
         environ: The environment.
+        require_data_dir: False to validate files without the flags that they are used with.
 
     Returns:
         A validated ``Config``, with notices about ignored options.
@@ -77,6 +80,8 @@ def load(argv: Sequence[str], environ: Mapping[str, str]) -> LoadedConfig:
     _drop_cloud_joins(given, notices)
     _apply_domain(given)
     config = _with_implied_defaults(given)
+    if require_data_dir and not config.data_dir and not config.dev:
+        raise SettingError("--data-dir: required (or use --dev for a temporary node)")
     _check(config)
     _check_acl(config, given)
     _check_https_port(config, keys)
@@ -144,14 +149,14 @@ def _read_files(
     """
     found: dict[str, Value] = {}
 
-    def read(document: dict[str, Any], name: str) -> None:
+    def read(document: dict[str, Any], name: str, *, is_toml: bool = False) -> None:
         definitions.extend(take_definitions(document, name))
-        merge_files(found, read_file_keys(document, name, notices, keys))
+        merge_files(found, read_file_keys(document, name, notices, keys, strict=is_toml))
 
     texts = [("CONSUL_LOCAL_CONFIG", environ.get("CONSUL_LOCAL_CONFIG", ""))]
     for path in where.config_file:
         for name, document in read_documents(Path(path), where.config_format, notices):
-            read(document, name)
+            read(document, name, is_toml=format_of(Path(name), where.config_format) == "toml")
     texts += [("-hcl", text) for text in where.hcl]
     for name, text in texts:
         read(parse_document(text.encode(), name, "hcl"), name)
@@ -212,8 +217,6 @@ def _check(config: Config) -> None:
     Raises:
         SettingError: Two settings conflict.
     """
-    if not config.data_dir and not config.dev:
-        raise SettingError("--data-dir: required (or use --dev for a temporary node)")
     if config.heartbeat_ms % config.tick_ms:
         raise SettingError(
             f"--heartbeat-ms: {config.heartbeat_ms} is not a multiple of "
