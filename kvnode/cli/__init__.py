@@ -2,7 +2,7 @@
 
 Results go to stdout and messages to stderr, so every command works in a pipe. ``--output json`` prints
 one JSON document per command. The exit code is 0 for success, 1 for not found, rejected or unreachable,
-2 for a usage error, and 3 for a restore that skipped records.
+2 for a usage error, an invalid request or missing permissions, and 3 for a restore that skipped records.
 
 - ``main.py`` runs a command and turns errors into exit codes. ``loader.py`` imports only that command.
 - ``commands/`` has one module per command or group. Most are clients of a running node through
@@ -13,7 +13,9 @@ one JSON document per command. The exit code is 0 for success, 1 for not found, 
   and ``inputs.py`` parse input; ``formatting.py``, ``output.py`` and ``streams.py`` write output.
 - ``bulk.py`` and ``deletion.py`` write and delete many keys, ``prefixes.py`` selects the keys of a prefix,
   ``key_watcher.py`` waits for changes, ``templates.py`` renders, and ``object_store.py`` talks to S3.
-- ``documentation.py`` generates the reference page.
+- ``acl_*.py`` support the ACL commands, ``diagnosis.py`` explains a cluster's problems for ``status``, and
+  ``log_stream.py`` follows a node's log.
+- ``help.py`` formats ``--help``, and ``documentation.py`` generates the reference page.
 
 ``kvnode agent`` does not use typer: ``kvnode.config`` parses its flags.
 

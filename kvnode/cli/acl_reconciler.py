@@ -11,14 +11,14 @@ import re
 import uuid
 from collections.abc import AsyncIterator, Iterator, Mapping
 from dataclasses import replace
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
+from kvnode.cli.acl_objects import ANONYMOUS_ID, id_of
+from kvnode.cli.acl_text import Item
 from kvnode.cli.connection import Cluster
 from kvnode.client import KvnodeClient
 from kvnode.client.acl import AclKind
 from kvnode.errors import BadRequest, PermissionDenied
-
-Item = dict[str, Any]
 
 KINDS: Final[dict[str, AclKind]] = {
     "Policies": "policy",
@@ -33,7 +33,6 @@ is_owner_name: Final = re.compile(r"[A-Za-z0-9._/:-]{1,128}").fullmatch
 _MARK: Final = re.compile(r" ?\[managed by ([^],]+)(?:, token (\w{8}))?]\Z")
 _NO_OWNER: Final = "acl apply"
 """Marks a token that is matched by its description, so that an unrelated token is never updated."""
-_ANONYMOUS_ID: Final = "00000000-0000-0000-0000-000000000002"
 _TEXT_FIELDS: Final = {
     name.lower(): name
     for name in ("Name", "Description", "AccessorID", "SecretID", "AuthMethod", "BindType",
@@ -89,14 +88,14 @@ class Reconciler:
         obsolete = list(self._obsolete(steps, listed, prune=prune))
         if self._cluster.token and any(kind == "token" for kind, _ in obsolete):
             caller = (await self._kv.acl_self())["AccessorID"]
-            if any(_id(kind, item) == caller for kind, item in obsolete):
+            if any(id_of(kind, item) == caller for kind, item in obsolete):
                 raise BadRequest(
                     "--prune would delete the token that runs this command; use another token"
                 )
         for step in steps:
             yield await self._write(step)
         for kind, item in obsolete:
-            await self._kv.acl_delete(kind, _id(kind, item))
+            await self._kv.acl_delete(kind, id_of(kind, item))
             yield Change(kind.replace("-", " "), _name(kind, item), "deleted")
 
     async def _find(self, kind: AclKind, item: Item, listed: tuple[Item, ...]) -> Item | None:
@@ -139,14 +138,14 @@ class Reconciler:
         self, steps: list[_Step], listed: Mapping[AclKind, tuple[Item, ...]], *, prune: bool
     ) -> Iterator[tuple[AclKind, Item]]:
         """Yield the objects to delete, in reverse dependency order."""
-        retained = {(kind, _id(kind, existing)) for kind, _, existing in steps if existing}
-        retained.add(("token", _ANONYMOUS_ID))  # it cannot be deleted
+        retained = {(kind, id_of(kind, existing)) for kind, _, existing in steps if existing}
+        retained.add(("token", ANONYMOUS_ID))  # it cannot be deleted
         methods = {_key(kind, wanted) for kind, wanted, _ in steps if kind == "auth-method"}
         for kind in reversed(list(listed)):
             for item in listed[kind]:
                 is_replaced = kind == "binding-rule" and (item["AuthMethod"].lower(),) in methods
                 is_owned = prune and _owner_of(item) == self._owner
-                if (is_replaced or is_owned) and (kind, _id(kind, item)) not in retained:
+                if (is_replaced or is_owned) and (kind, id_of(kind, item)) not in retained:
                     yield kind, item
 
     async def _write(self, step: _Step) -> Change:
@@ -160,7 +159,7 @@ class Reconciler:
             fields = {key: value for key, value in fields.items() if key.lower() != "expirationttl"}
         if kind == "auth-method":  # the list omits the configuration
             existing = await self._kv.acl_get(kind, existing["Name"]) or existing
-        updated = await self._kv.acl_update(kind, _id(kind, existing), fields)
+        updated = await self._kv.acl_update(kind, id_of(kind, existing), fields)
         is_same = _content(updated) == _content(existing)
         return Change(word, name, "unchanged" if is_same else "updated")
 
@@ -207,10 +206,6 @@ def _key(kind: AclKind, item: Item) -> tuple[str, ...]:
     variable = variables.get("Name") or variables.get("name") if isinstance(variables, dict) else ""
     values = (*map(item.get, ("AuthMethod", "BindType", "BindName", "Selector")), variable)
     return tuple([str(value or "") for value in values])
-
-
-def _id(kind: AclKind, item: Item) -> str:
-    return str(item[{"token": "AccessorID", "auth-method": "Name"}.get(kind, "ID")])
 
 
 def _name(kind: AclKind, item: Item) -> str:

@@ -145,7 +145,23 @@ def _options(command: Any, context: Any) -> dict[str, Option]:
     return found
 
 
-class Command(TyperCommand):
+class _PlainHelp:
+    """Replaces typer's help and usage line."""
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        """Write the help."""
+        from kvnode.cli.help import format_help
+
+        formatter.write(format_help(self, ctx))
+
+    def collect_usage_pieces(self, ctx: Any) -> list[str]:
+        """Return the words after the command's name in the usage line."""
+        from kvnode.cli.help import usage
+
+        return usage(self)
+
+
+class Command(_PlainHelp, TyperCommand):
     """A command that accepts options and arguments in any order, and turns errors into exit codes."""
 
     any_text = False
@@ -194,11 +210,14 @@ class Command(TyperCommand):
             _usage_error(ctx, str(error))
 
 
-class Group(TyperGroup):
+class Group(_PlainHelp, TyperGroup):
     """A group of ``Command`` objects. The group's own options precede the command's name."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Sort the words, then parse them."""
+        if not args and self.no_args_is_help:
+            typer.echo(ctx.get_help())
+            raise typer.Exit(2)
         options = _options(self, ctx)
         try:
             given = sort(args, options, mixed=False)

@@ -23,6 +23,7 @@ from kvnode.client.results import parse_object
 from kvnode.text.decoding import decode_text, trim
 
 T = TypeVar("T")
+_METAVARS = {"--client-cert": "FILE", "--client-key": "FILE", "--auth-method": "NAME"}
 
 CommandTimeout = Annotated[
     float,
@@ -31,6 +32,15 @@ CommandTimeout = Annotated[
     ),
 ]
 """The ``--timeout`` of commands that make several requests, or long ones."""
+
+
+Stale = Annotated[
+    bool,
+    typer.Option(
+        "--stale",
+        help="Read the node's local state, which works without a leader but may be stale.",
+    ),
+]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,8 +86,10 @@ async def request_object(kv: KvnodeClient, path: str, method: str = "GET") -> di
     return parse_object((await kv.requester.request(method, path, safe=True)).body)
 
 
-def _text(name: str, *variables: str, help: str, panel: str | None = "TLS") -> Any:  # noqa: A002
-    option = typer.Option(name, envvar=[*variables], help=help, rich_help_panel=panel)
+def _text(name: str, *variables: str, help: str, panel: str = "TLS") -> Any:  # noqa: A002
+    option = typer.Option(
+        name, envvar=[*variables], help=help, rich_help_panel=panel, metavar=_METAVARS.get(name)
+    )
     return Annotated[str, option]
 
 
@@ -89,7 +101,7 @@ CONNECTION_OPTIONS: dict[str, tuple[Any, object]] = {
             "CONSUL_HTTP_ADDR",
             help="Address of a node, as http://… or https://…. Several, separated by commas, are "
             "tried in order.",
-            panel=None,
+            panel="Connection",
         ),
         "http://127.0.0.1:8500",
     ),
@@ -103,6 +115,11 @@ CONNECTION_OPTIONS: dict[str, tuple[Any, object]] = {
             ),
         ],
         30.0,
+    ),
+    "datacenter": (
+        # For scripts that were written for Consul. Any name but the cluster's is an error.
+        Annotated[str, typer.Option("--datacenter", hidden=True)],
+        "",
     ),
     "ca_file": (
         _text(
@@ -239,6 +256,8 @@ def _with_options(function: Callable[..., Any]) -> Callable[..., Any]:
             auth_method=trim(given["auth_method"]),
             auth_token_file=os.path.expanduser(trim(given["auth_token_file"])),
         )
+        if "datacenter" not in own and (name := given["datacenter"]):
+            cluster.ask(lambda kv: kv.request("GET", "/v1/status/leader", params={"dc": name}))
         return function(cluster, **{name: given[name] for name in own if name != "cluster"})
 
     command.__name__, command.__doc__ = function.__name__, function.__doc__

@@ -5,18 +5,17 @@
 
 from __future__ import annotations
 
-import inspect
 import re
 import sys
 from collections.abc import Iterator, Sequence
-from enum import Enum, EnumType
 from functools import cache
-from typing import Any, get_args, get_type_hints
+from typing import Any, get_type_hints
 
 from typer.main import get_command
 
 from kvnode.cli.app import app
 from kvnode.cli.connection import CONNECTION_OPTIONS
+from kvnode.cli.help import choices, default_of, placeholders, split_description
 
 _INTRODUCTION = """\
 # Command line
@@ -27,7 +26,8 @@ Results go to stdout and messages to stderr. The exit code is 0 for success, 1 f
 unreachable, and 2 for a usage error, an invalid request or missing permissions. `snapshot restore` exits
 with 3 if it skipped records. Options can precede or follow the arguments,
 and Consul's single dashes (`-http-addr=…`) work too. Most commands print JSON with
-`--output json` (`-o json`). The flags of `kvnode agent` are listed in [Settings](settings.md).
+`--output json` (`-o json`),
+the ACL commands also with `-format=json`. The flags of `kvnode agent` are listed in [Settings](settings.md).
 """
 
 _CONNECTION = """\
@@ -42,7 +42,9 @@ def markdown() -> str:
     """Return the reference page of all commands."""
     commands = dict(_commands(get_command(app), "kvnode"))
     members = commands["kvnode members"]
-    shared = [param for param in members.params if param.name in CONNECTION_OPTIONS]
+    shared = [
+        param for param in members.params if param.name in CONNECTION_OPTIONS and not param.hidden
+    ]
     groups = sorted({name.split()[1] for name in commands})
     first = {group: next(name for name in commands if name.split()[1] == group) for group in groups}
     index = " · ".join(f"[{group}](#{first[group].replace(' ', '-')})" for group in groups)
@@ -71,21 +73,16 @@ def _commands(command: Any, name: str) -> Iterator[tuple[str, Any]]:
 
 
 def _section(name: str, command: Any, params: Sequence[Any]) -> Iterator[str]:
-    arguments = [_placeholder(param) for param in params if param.param_type_name == "argument"]
     yield f"## {name}\n"
-    if arguments:
+    if arguments := list(placeholders(command)):
         yield f"`{' '.join([name, *arguments])}`\n"
-    # The help of a group with a callback is its summary, and the callback has the details.
-    text = inspect.getdoc(command.callback) if hasattr(command, "commands") else command.help
-    text = f"{inspect.cleandoc(text or '')}\n\n{command.epilog or ''}"
-    description, *examples = re.split(r"^Examples?: ", text, flags=re.MULTILINE)
-    for paragraph in description.strip().split("\n\n"):
+    paragraphs, examples = split_description(command)
+    for paragraph in paragraphs:
         yield f"{_escaped(paragraph)}\n"
     if params:
         yield _table(command, params)
     if examples:
-        lines = " ".join(examples[0].split()).split(" · ")
-        yield "\n".join(["```text", *lines, "```\n"])
+        yield "\n".join(["```text", *examples, "```\n"])
 
 
 def _table(command: Any, params: Sequence[Any]) -> str:
@@ -96,11 +93,6 @@ def _table(command: Any, params: Sequence[Any]) -> str:
     return "\n".join(["| Parameter | Description |", "|---|---|", *rows, ""])
 
 
-def _placeholder(argument: Any) -> str:
-    word = argument.name.upper() + ("..." if argument.nargs == -1 else "")
-    return word if argument.required else f"[{word}]"
-
-
 def _spelling(param: Any) -> str:
     if param.param_type_name == "argument":
         return f"`{param.name.upper()}`"
@@ -109,29 +101,16 @@ def _spelling(param: Any) -> str:
 
 def _description(param: Any, hint: Any) -> str:
     sentences = [_escaped(param.help or "")]
-    if enum := next((kind for kind in (hint, *get_args(hint)) if isinstance(kind, EnumType)), None):
-        sentences.append(f"One of {', '.join(f'`{each}`' for each in enum.__members__)}.")
+    if values := choices(hint):
+        sentences.append(f"One of {', '.join(f'`{each}`' for each in values)}.")
     if param.required and param.param_type_name == "option":
         sentences.append("Required.")
-    elif param.default:
-        is_seconds = param.metavar == "DURATION"
-        sentences.append(f"Default: `{_literal(param.default)}{'s' * is_seconds}`.")
+    elif default := default_of(param):
+        sentences.append(f"Default: `{default}`.")
     if param.envvar:
         variable = param.envvar if isinstance(param.envvar, str) else param.envvar[0]
         sentences.append(f"Variable: `{variable}`.")
     return " ".join(sentences)
-
-
-def _literal(value: object) -> str:
-    match value:
-        case Enum():
-            return str(value.value)
-        case bool():
-            return str(value).lower()
-        case float():
-            return f"{value:g}"
-        case _:
-            return str(value)
 
 
 def _escaped(text: str) -> str:

@@ -32,6 +32,11 @@ def seconds(text: str) -> float:
     return number
 
 
+def go_duration(duration_s: float | None) -> str | None:
+    """Return a duration as the API accepts it, or None if it was not given."""
+    return None if duration_s is None else f"{round(duration_s * 1000)}ms"
+
+
 def duration_option(
     *names: str,
     help: str,  # noqa: A002  # typer's name

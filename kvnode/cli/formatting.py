@@ -92,13 +92,12 @@ def format_members(found: Sequence[Member], leader: str, *, in_json: bool) -> by
     if not found:  # a cluster always has members, so ACLs filtered them out
         print_message("kvnode: no member is visible to this token, or no token was given")
     rows = [
-        (m.name, m.address, m.status, _role(m, leader), m.build, m.node_id, m.version)
-        for m in found
+        (m.name, m.address, m.status, _role(m, leader), m.node_id, m.version or "-") for m in found
     ]
-    return table(("name", "address", "status", "role", "build", "id", "version"), rows)
+    return table(("name", "address", "status", "role", "id", "version"), rows)
 
 
 def _role(member: Member, leader: str) -> str:
     if member.address == leader:
         return "leader"
-    return "read replica" if member.read_replica else ""
+    return "read-replica" if member.read_replica else "follower"

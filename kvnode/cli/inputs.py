@@ -6,7 +6,7 @@ import os
 import shutil
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import IO
@@ -14,6 +14,7 @@ from typing import IO
 import typer
 
 from kvnode.cli.output import fail
+from kvnode.text.decoding import decode_text
 
 
 def argument_bytes(given: str) -> bytes:
@@ -82,3 +83,19 @@ def reason(error: Exception) -> str:
     if isinstance(error, OSError) and error.strerror:
         return f"{error.filename}: {error.strerror}" if error.filename else error.strerror
     return str(error)
+
+
+def argument_text(given: str) -> str:
+    """Return ``argument_bytes`` as a string. A file may be UTF-8 or UTF-16."""
+    try:
+        return decode_text(argument_bytes(given))
+    except ValueError as error:
+        fail(f"the input is not text: {error}", code=2)
+
+
+def key_values(option: str, given: Sequence[str] | None) -> dict[str, str]:
+    """Parse the values of a repeatable ``KEY=VALUE`` option."""
+    pairs = [text.partition("=") for text in given or ()]
+    if not all(key and equals for key, equals, _ in pairs):
+        fail(f"{option} must be KEY=VALUE", code=2)
+    return {key: value for key, _, value in pairs}

@@ -38,6 +38,28 @@ _PARTS: Final = {
     "sync": "sync:sync",
     "acl": "acl:app",
     "acl apply": "acl_apply:apply",
+    "acl auth-method": "acl_auth_method:app",
+    "acl binding-rule": "acl_binding_rule:app",
+    "acl policy": "acl_policy:app",
+    "acl role": "acl_role:app",
+    "acl token": "acl_token:app",
+    "login": "login:login",
+    "logout": "login:logout",
+    "catalog": "catalog:app",
+    "services": "services:app",
+    "maint": "services:maint",
+    "health": "health:health",
+    "session": "session:app",
+    "event": "event:event",
+    "info": "node:info",
+    "monitor": "node:monitor",
+    "reload": "node:reload",
+    "join": "node:join",
+    "leave": "node:leave",
+    "force-leave": "node:force_leave",
+    "status": "status:status",
+    "debug": "debug:debug",
+    "validate": "validate:validate",
     "tls": "tls:app",
     "kubernetes": "kubernetes:app",
 }
@@ -96,10 +118,12 @@ def _empty_app() -> typer.Typer:
         name="kvnode",
         help="A replicated, Consul-compatible key-value store: run nodes, read and write keys, "
         "operate the cluster.",
-        epilog="Start here: kvnode dev, then kvnode kv put greeting hello, kvnode kv get greeting.",
+        epilog="Examples: kvnode dev --detach · kvnode kv put greeting hello · kvnode kv get greeting · "
+        "kvnode status",
         no_args_is_help=True,
         add_completion=False,
         pretty_exceptions_enable=False,
+        rich_markup_mode=None,
     )
 
 

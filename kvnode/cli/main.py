@@ -15,7 +15,7 @@ CONSUL_VERSION = "1.22.0"
 
 
 def main(argv: Sequence[str] | None = None) -> NoReturn:
-    """Run the command line and exit: 0 for success, 1 for not found or rejected, 2 for a usage error."""
+    """Run the command line and exit: the package's docstring lists the exit codes."""
     words = list(sys.argv[1:] if argv is None else argv)
     prepare_streams()
     try:

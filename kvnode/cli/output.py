@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
@@ -17,6 +18,7 @@ from kvnode.cli.streams import print_message as print_message
 from kvnode.cli.streams import write
 
 _PREVIEW_CHARACTERS = 60
+_CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
 
 class Output(StrEnum):
@@ -49,6 +51,13 @@ def emit(data: bytes) -> None:
         raise typer.Exit(code)
 
 
+def emit_text(text: str) -> None:
+    """Write text to stdout. On a terminal, control characters are escaped, because others wrote it."""
+    if sys.stdout.isatty():
+        text = _CONTROL.sub(lambda found: repr(found[0])[1:-1], text)
+    emit(text.encode(errors="backslashreplace"))
+
+
 def emit_json(document: Any) -> None:
     """Write one JSON document to stdout."""
     emit(as_json(document))
@@ -61,7 +70,7 @@ def emit_line(document: Any) -> None:
 
 def emit_table(headers: Sequence[str], rows: Iterable[Iterable[object]]) -> None:
     """Write aligned columns."""
-    emit(table(headers, rows))
+    emit_text(table(headers, rows).decode())
 
 
 def preview_value(value: bytes) -> str:
@@ -88,6 +97,14 @@ def finish(output: Output, done: str, refused: str = "", **facts: object) -> Non
         print_message(f"kvnode: {refused}" if refused else done)
     if refused:
         raise typer.Exit(1)
+
+
+def confirm(output: Output, done: str, **facts: object) -> None:
+    """Report a success like ``finish``, but on stdout, where scripts for Consul expect the message."""
+    if output is Output.json:
+        emit_json({"success": True, **facts})
+    else:
+        emit_text(done + "\n")
 
 
 @contextmanager

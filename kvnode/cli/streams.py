@@ -70,7 +70,7 @@ def print_message(message: str) -> None:
 
 
 def report(error: KvnodeError) -> int:
-    """Print an error with a hint, and return the exit code: 2 for an invalid request, and otherwise 1."""
+    """Print an error with a hint. Return the exit code: 2 for an invalid or denied request, else 1."""
     caveat = "; it may still have taken effect" if is_outcome_unknown(error) else ""
     hint = ""
     if isinstance(error, ConnectionRefused) and error.address in _DEFAULT_ADDRESSES:
@@ -78,7 +78,7 @@ def report(error: KvnodeError) -> int:
     elif isinstance(error, PermissionDenied):
         hint = _permission_hint(str(error))
     elif "No cluster leader" in str(error):
-        hint = "; kvnode members shows which nodes are down"
+        hint = "; kvnode status shows why"
         if "stale reads" not in str(error):
             hint += ", and --stale reads without a leader"
     print_message(f"kvnode: {error}{caveat}{hint}")

@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import Final
 
 _COMMANDS: Final = {
-    "auth": "acl apply",
+    "auth": "acl bootstrap",
     "backup": "snapshot save",
     "check": "bench",
     "cp": "kv cp",
     "del": "kv delete",
     "delete": "kv delete",
     "elect": "lock",
-    "endpoint": "members",
+    "endpoint": "status",
     "export": "kv export",
     "get": "kv get",
     "history": "kv history",
@@ -25,21 +25,24 @@ _COMMANDS: Final = {
     "member": "members",
     "move-leader": "operator raft transfer-leader",
     "mv": "kv mv",
+    "policy": "acl policy",
     "put": "kv put",
     "restore": "snapshot restore",
     "rm": "kv delete",
-    "role": "acl apply",
+    "role": "acl role",
     "run": "agent",
     "server": "agent",
-    "session": "lock, or the HTTP API under /v1/session/",
+    "service": "services",
     "set": "kv put",
     "start": "dev",
-    "status": "members",
     "stop": "dev stop",
+    "token": "acl token",
     "txn": "kv txn",
     "up": "dev",
-    "user": "acl apply",
+    "user": "acl token",
     "watch": "kv watch",
+    "services list": "catalog services",
+    "session create": "lock",
     "kv copy": "kv cp",
     "kv del": "kv delete",
     "kv keys": "kv list",
@@ -51,12 +54,6 @@ _COMMANDS: Final = {
     "kv set": "kv put",
     "snapshot status": "snapshot inspect",
 }
-_CONSUL_ONLY: Final = frozenset({
-    "catalog", "event", "force-leave", "info", "join", "leave", "login", "logout", "maint", "monitor",
-    "reload", "services", "acl auth-method", "acl binding-rule", "acl bootstrap", "acl policy",
-    "acl role", "acl token",
-})  # fmt: skip
-"""Consul CLI commands that work against kvnode and have no kvnode equivalent."""
 _OPTIONS: Final = {
     "--acquire": "kvnode lock",
     "--endpoints": "--http-addr",
@@ -71,8 +68,6 @@ _OPTIONS: Final = {
 
 def suggest_command(words: str) -> str:
     """Return the equivalent of an unknown command, or an empty string."""
-    if words in _CONSUL_ONLY:
-        return f"consul {words}: the Consul CLI works with kvnode"
     return f"kvnode {_COMMANDS[words]}" if words in _COMMANDS else ""
 
 

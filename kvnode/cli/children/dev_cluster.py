@@ -19,6 +19,7 @@ import json
 import os
 import signal
 import sys
+import uuid
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass
@@ -28,6 +29,7 @@ from typing import IO
 
 from kvnode.errors import KvnodeError
 
+TOKEN_FILE = "management-token"  # a file name
 _LOOPBACK = "127.0.0.1"
 _TLS_DAYS = 3650
 _STOP_S = 30.0
@@ -54,6 +56,8 @@ class DevClusterPlan:
     """The DNS port of node 0, or -1 for no DNS."""
     tls: bool = False
     """Whether to use TLS and a peer secret, with a generated CA in ``tls_dir``."""
+    acls: bool = False
+    """Whether ACLs deny by default, with a generated management token in ``token_file``."""
     agent_flags: tuple[str, ...] = ()
     """Additional flags that every node gets unchanged."""
 
@@ -67,6 +71,11 @@ class DevClusterPlan:
         """The CA certificate for clients, or empty without TLS."""
         return str(self.tls_dir / "ca.crt") if self.tls else ""
 
+    @property
+    def token_file(self) -> str:
+        """The file with the management token, or empty without ACLs."""
+        return str(self.data_dir / TOKEN_FILE) if self.acls else ""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DevClusterState:
@@ -79,6 +88,8 @@ class DevClusterState:
     ca_file: str = ""
     """The CA certificate for clients, or empty without TLS."""
     dns_port: int = -1
+    token_file: str = ""
+    """The file with the management token, or empty without ACLs."""
 
 
 def node_names_in(data_dir: Path) -> list[str]:
@@ -92,6 +103,18 @@ def urls(plan: DevClusterPlan) -> list[str]:
     """Return the nodes' base addresses."""
     scheme = "https" if plan.tls else "http"
     return [f"{scheme}://{_LOOPBACK}:{plan.http_port + i}" for i in range(plan.nodes)]
+
+
+def state_of(plan: DevClusterPlan) -> DevClusterState:
+    """Return the state of a cluster that this process supervises."""
+    return DevClusterState(
+        pid=os.getpid(),
+        names=[f"kvnode-{i}" for i in range(plan.nodes)],
+        urls=urls(plan),
+        ca_file=plan.ca_file,
+        dns_port=plan.dns_port,
+        token_file=plan.token_file,
+    )
 
 
 def agent_argv(plan: DevClusterPlan, ordinal: int) -> list[str]:
@@ -110,6 +133,7 @@ def agent_argv(plan: DevClusterPlan, ordinal: int) -> list[str]:
         f"--bootstrap-expect={plan.nodes}",
         *joins,
         *(_tls_flags(plan) if plan.tls else ()),
+        *(("--acl-enabled", "--acl-default-policy=deny") if plan.acls else ()),
         *plan.agent_flags,
     ]
 
@@ -145,6 +169,23 @@ def make_certificates(plan: DevClusterPlan) -> None:
     write_file(directory / "peer-secret", make_secret().encode() + b"\n", private=True)
 
 
+def make_token(plan: DevClusterPlan) -> None:
+    """Create the management token, unless it exists.
+
+    Raises:
+        OSError: The file cannot be written.
+    """
+    from kvnode.tls.authority import write_file
+
+    if not Path(plan.token_file).exists():
+        write_file(Path(plan.token_file), f"{uuid.uuid4()}\n".encode(), private=True)
+
+
+def read_token(token_file: str) -> str:
+    """Return the management token, or an empty string if ``token_file`` is empty."""
+    return Path(token_file).read_text().strip() if token_file else ""
+
+
 # -- the lock ---------------------------------------------------------------------------------------
 
 
@@ -172,16 +213,8 @@ def lock_directory(plan: DevClusterPlan) -> Iterator[None]:
     with _lock_file(plan.data_dir, "a") as file:
         if not _try_lock(file):
             raise AlreadyRunning(f"a cluster is already running on {plan.data_dir}")
-        names = [f"kvnode-{i}" for i in range(plan.nodes)]
-        state = DevClusterState(
-            pid=os.getpid(),
-            names=names,
-            urls=urls(plan),
-            ca_file=plan.ca_file,
-            dns_port=plan.dns_port,
-        )
         fresh = _state_path(plan.data_dir).with_suffix(".new")
-        fresh.write_text(json.dumps(asdict(state)) + "\n")
+        fresh.write_text(json.dumps(asdict(state_of(plan))) + "\n")
         fresh.replace(_state_path(plan.data_dir))
         try:
             yield
@@ -271,9 +304,12 @@ async def _start(
 ) -> asyncio.subprocess.Process:
     command = [sys.executable, "-m", "kvnode", "agent", *agent_argv(plan, ordinal)]
     log = (plan.data_dir / f"kvnode-{ordinal}.log").open("ab") if to_files else None
+    # The token is passed in the environment, because other users can read a process's flags.
+    token = {"KVNODE_ACL_INITIAL_MANAGEMENT": read_token(plan.token_file)} if plan.acls else {}
     try:
         return await asyncio.create_subprocess_exec(
             *command,
+            env=os.environ | token,
             stdin=asyncio.subprocess.DEVNULL,
             stdout=log,
             stderr=log,

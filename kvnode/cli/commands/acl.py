@@ -1,7 +1,63 @@
-"""``kvnode acl``: the group of the ACL commands."""
+"""``kvnode acl``: the group of the ACL commands, with ``bootstrap`` and ``set-agent-token``."""
 
 from __future__ import annotations
 
+from typing import Annotated
+
 import typer
 
+from kvnode.cli.acl_objects import Format, FormatOption, show
+from kvnode.cli.connection import Cluster
+from kvnode.cli.inputs import argument_text
+from kvnode.cli.output import Output, OutputOption, confirm, fail
+from kvnode.client.routes import path_segment
+from kvnode.errors import PermissionDenied
+from kvnode.text.decoding import trim
+
 app = typer.Typer(help="Manage ACL policies, roles, tokens and auth methods.", no_args_is_help=True)
+
+
+@app.command("bootstrap")
+def bootstrap(
+    cluster: Cluster,
+    file: Annotated[
+        str, typer.Argument(help="File with a UUID to use as the secret, or - for stdin.")
+    ] = "",
+    output: FormatOption = Format.text,
+) -> None:
+    """Create the first management token. This succeeds only once, and the secret is not shown again.
+
+    Examples: kvnode acl bootstrap · kvnode acl bootstrap management-token
+    """
+    secret = trim(argument_text(file if file == "-" else f"@{file}")) if file else ""
+    if file and not secret:
+        fail(f"{file} is empty; it must contain a UUID", code=2)
+    body = {"BootstrapSecret": secret} if secret else None
+    try:
+        reply = cluster.ask(lambda kv: kv.request("PUT", "/v1/acl/bootstrap", json=body))
+    except PermissionDenied as error:
+        if "reset index" not in str(error):
+            raise
+        fail(
+            f"{error}; a management token exists. If it is lost, write the reset index to the file "
+            "acl-bootstrap-reset in this node's data directory, and try again"
+        )
+    show("token", reply.json(), output, meta=False)
+
+
+@app.command("set-agent-token")
+def set_agent_token(
+    cluster: Cluster,
+    kind: Annotated[str, typer.Argument(help="default or dns.")],
+    secret: Annotated[str, typer.Argument(help="Secret; - reads stdin and @FILE reads a file.")],
+    output: OutputOption = Output.text,
+) -> None:
+    """Set one node's token for DNS queries, or for requests without a token.
+
+    It lasts until the next reload or restart, unless acl_enable_token_persistence is set.
+
+    Examples: kvnode acl set-agent-token dns @dns-token
+    """
+    path, body = f"/v1/agent/token/{path_segment(kind, 'kind')}", {"Token": argument_text(secret)}
+    cluster.ask(lambda kv: kv.request("PUT", path, json=body))
+    confirm(output, f'ACL token "{kind}" set successfully')

@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from kvnode.cli.connection import Cluster, request_object
-from kvnode.cli.durations import duration_option
+from kvnode.cli.durations import duration_option, go_duration
 from kvnode.cli.output import (
     Output,
     OutputOption,
@@ -84,10 +84,10 @@ def set_config(
     """
     wanted = {
         "CleanupDeadServers": cleanup_dead_servers,
-        "LastContactThreshold": _go_duration(last_contact_threshold),
+        "LastContactThreshold": go_duration(last_contact_threshold),
         "MaxTrailingLogs": max_trailing_logs,
         "MinQuorum": min_quorum,
-        "ServerStabilizationTime": _go_duration(server_stabilization_time),
+        "ServerStabilizationTime": go_duration(server_stabilization_time),
     }
     changes = {name: value for name, value in wanted.items() if value is not None}
     if not changes:
@@ -102,10 +102,6 @@ def set_config(
 
     failure = "the parameters were changed concurrently; check them and try again"
     finish(output, "the parameters were changed", "" if cluster.ask(change) else failure)
-
-
-def _go_duration(seconds: float | None) -> str | None:
-    return None if seconds is None else f"{round(seconds * 1000)}ms"
 
 
 @app.command("health")
@@ -123,8 +119,11 @@ def health(
     else:
         columns = {
             "name": "Name", "address": "Address", "role": "Status", "status": "NodeStatus",
-            "contact": "LastContact", "index": "LastIndex", "since": "StableSince",
+            "contact": "LastContact", "index": "LastIndex", "since": "StableSince", "voter": "Voter",
         }  # fmt: skip
+        for server in found["Servers"].values():
+            server["Voter"] = str(server["Status"] in ("leader", "voter")).lower()
+            server["Status"] = "leader" if server["Status"] == "leader" else "follower"
         rows = [
             (*map(server.get, columns.values()), "healthy" if server["Healthy"] else "UNHEALTHY")
             for server in sorted(found["Servers"].values(), key=lambda one: str(one["Name"]))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+import shlex
 import signal
 import socket
 import subprocess
@@ -20,14 +21,18 @@ from typing import Annotated
 import typer
 
 from kvnode.cli.children.dev_cluster import (
+    TOKEN_FILE,
     AlreadyRunning,
     DevClusterPlan,
     DevClusterState,
     down_file,
     lock_directory,
     make_certificates,
+    make_token,
     node_names_in,
+    read_token,
     running_cluster,
+    state_of,
     supervise,
     urls,
     wake,
@@ -39,6 +44,7 @@ from kvnode.cli.output import (
     OutputOption,
     emit_json,
     emit_table,
+    emit_text,
     fail,
     finish,
     print_message,
@@ -48,7 +54,7 @@ from kvnode.errors import KvnodeError, PermissionDenied
 
 app = typer.Typer(
     help="Run a development cluster on this machine, one process per node.",
-    epilog="Examples: kvnode dev · kvnode dev --nodes 5 --http-port 9500 · kvnode dev --tls · "
+    epilog="Examples: kvnode dev · kvnode dev --nodes 5 --http-port 9500 · kvnode dev --secure · "
     "kvnode dev -- --log-level debug · kvnode dev stop kvnode-2 · kvnode dev start kvnode-2",
     invoke_without_command=True,
 )
@@ -124,6 +130,14 @@ def dev(
             help="Enable HTTPS, peer TLS and a peer secret, with a CA created in DIR/tls.",
         ),
     ] = False,
+    secure: Annotated[
+        bool,
+        typer.Option(
+            "--secure",
+            help="Like --tls, and enable ACLs that deny by default. Prints the variables to export. "
+            "The data directory stays secure at later starts.",
+        ),
+    ] = False,
     detach: Annotated[
         bool,
         typer.Option("--detach", help="Run in the background; return once a leader is elected."),
@@ -146,19 +160,26 @@ def dev(
             f"{data_dir} holds the data of {len(existing)} nodes; {count} of them cannot elect a "
             "leader"
         )
+    running = running_cluster(data_dir)
+    if secure and running and not running.token_file:
+        fail(f"a cluster without ACLs is running on {data_dir}; stop it first with kvnode dev stop")
+    secure = secure or (data_dir / TOKEN_FILE).exists()
     plan = DevClusterPlan(
         nodes=count,
         data_dir=data_dir.absolute(),
         http_port=http_port,
         peer_port=peer_port,
-        tls=tls,
+        tls=tls or secure,
+        acls=secure,
         agent_flags=AGENT_FLAGS.get(()),
     )
-    if running_cluster(plan.data_dir) is None:
+    if running is None:
         plan = replace(plan, dns_port=_choose_dns_port(plan, dns_port))
-    if tls:
+    if plan.tls:
         try:
             make_certificates(plan)
+            if secure:
+                make_token(plan)
         except OSError as error:
             fail(f"{error.filename or plan.tls_dir}: {error.strerror}")
     raise typer.Exit(_detached(plan) if detach else _foreground(plan, to_files=to_files))
@@ -237,14 +258,14 @@ def _wait_until(done: Callable[[], bool], late: str) -> None:
 
 @app.command("status")
 def status(data_dir: DataDir = DEFAULT_DATA_DIR, output: OutputOption = Output.text) -> None:
-    """Print the state of each node: leader, voter, learner, dead, or silent (starting or paused).
+    """Print the state of each node: leader, follower, dead, or silent (starting or paused).
 
-    Exits with 1 if there is no leader.
+    In JSON, a follower is a voter or a learner. Exits with 1 if there is no leader.
     """
     state = running_cluster(data_dir)
     if state is None:
         fail(f"nothing is running on {data_dir}")
-    responding, peers = asyncio.run(_probe(state.urls, state.ca_file))
+    responding, peers = asyncio.run(_probe(state.urls, state.ca_file, read_token(state.token_file)))
     rows = [
         (
             name,
@@ -256,7 +277,8 @@ def status(data_dir: DataDir = DEFAULT_DATA_DIR, output: OutputOption = Output.t
     if output is Output.json:
         emit_json([dict(zip(("name", "url", "role"), row, strict=True)) for row in rows])
     else:
-        emit_table(("name", "url", "role"), rows)
+        shown = {"voter": "follower", "learner": "follower"}
+        emit_table(("name", "url", "role"), [(*row[:2], shown.get(row[2], row[2])) for row in rows])
     raise typer.Exit(0 if any(role == "leader" for _, _, role in rows) else 1)
 
 
@@ -344,7 +366,7 @@ def _bind_error(port: int, kind: int) -> str:
 async def _announce(plan: DevClusterPlan) -> None:
     """Print addresses and next steps once there is a leader."""
     leader = await _leader(urls(plan), plan.ca_file)
-    _print_addresses(urls(plan), plan.data_dir, leader, plan.ca_file, plan.dns_port)
+    _print_addresses(state_of(plan), plan.data_dir, leader)
 
 
 def _detached(plan: DevClusterPlan) -> int:
@@ -361,7 +383,7 @@ def _detached(plan: DevClusterPlan) -> int:
             leader = asyncio.run(asyncio.wait_for(_leader(state.urls, state.ca_file), _LEADER_S))
         except TimeoutError:
             fail(f"no leader was elected; the logs are {plan.data_dir}/*.log")
-        _print_addresses(state.urls, plan.data_dir, leader, state.ca_file, state.dns_port)
+        _print_addresses(state, plan.data_dir, leader)
         return 0
     _check_ports(plan)
     plan.data_dir.mkdir(parents=True, exist_ok=True)
@@ -390,7 +412,7 @@ def _detached(plan: DevClusterPlan) -> int:
             print_message(_last_line(plan.data_dir / f"kvnode-{ordinal}.log"))
         return 1
     supervisor.returncode = 0  # it outlives this process on purpose, so Popen must not warn
-    _print_addresses(urls(plan), plan.data_dir, leader, plan.ca_file, plan.dns_port)
+    _print_addresses(state_of(plan), plan.data_dir, leader)
     print_message(
         f"logs: {plan.data_dir}/*.log; to stop: kvnode dev stop --data-dir {plan.data_dir}"
     )
@@ -434,9 +456,11 @@ async def _leader(addresses: Sequence[str], ca_file: str) -> str:
         await asyncio.sleep(0.1)
 
 
-async def _probe(addresses: Sequence[str], ca_file: str) -> tuple[list[str], tuple[RaftPeer, ...]]:
+async def _probe(
+    addresses: Sequence[str], ca_file: str, token: str = ""
+) -> tuple[list[str], tuple[RaftPeer, ...]]:
     """Return the responding addresses, and the Raft peers from the first node that knows a leader."""
-    tls, token = ClientTls(ca_file=ca_file), token_from_environment()
+    tls, token = ClientTls(ca_file=ca_file), token or token_from_environment()
 
     async def probe_node(address: str) -> tuple[RaftPeer, ...] | None:
         async with KvnodeClient(
@@ -473,16 +497,24 @@ async def _itself_if_leader(client: KvnodeClient) -> tuple[RaftPeer]:
     return (RaftPeer(name=name, node_id="", address="", leader=True, voter=True, last_index=0),)
 
 
-def _print_addresses(
-    addresses: Sequence[str], data_dir: Path, leader: str, ca_file: str, dns_port: int
-) -> None:
+def _print_addresses(state: DevClusterState, data_dir: Path, leader: str) -> None:
+    """Print addresses and next steps. With ACLs, print the variables on stdout, for ``eval``."""
+    addresses, ca_file, dns_port = state.urls, state.ca_file, state.dns_port
     first, curl = addresses[0], f"curl --cacert {ca_file}" if ca_file else "curl"
     lines = [
         f"{len(addresses)} node{'s' * (len(addresses) > 1)}, {leader} leads, data in {data_dir}:"
     ]
     lines += [f"  kvnode-{i}  {address}" for i, address in enumerate(addresses)]
+    lines.append(f"web UI: {first}/ui/")
+    if state.token_file:
+        lines.append(
+            "TLS, a peer secret and default-deny ACLs are on. Export these, then run kvnode status:"
+        )
+        print_message("\n".join(lines))
+        variables = {"HTTP_ADDR": first, "CACERT": ca_file, "HTTP_TOKEN_FILE": state.token_file}
+        emit_text("".join(f"export KVNODE_{k}={shlex.quote(v)}\n" for k, v in variables.items()))
+        return
     lines += [
-        f"web UI: {first}/ui/",
         "try:",
         f"  {curl} -X POST -d hello {first}/kv/greeting",
         f"  {curl} {addresses[-1]}/kv/greeting",
@@ -491,5 +523,5 @@ def _print_addresses(
     if dns_port > 0:
         lines.append(f"  dig @127.0.0.1 -p {dns_port} consul.service.consul SRV")
     if ca_file:
-        lines.append(f"  KVNODE_CACERT={ca_file} kvnode members --http-addr {first}")
+        lines.append(f"  KVNODE_CACERT={ca_file} kvnode status --http-addr {first}")
     print_message("\n".join(lines))

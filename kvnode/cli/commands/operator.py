@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from kvnode.cli.connection import Cluster, CommandTimeout
+from kvnode.cli.connection import Cluster, CommandTimeout, Stale
 from kvnode.cli.durations import duration_option
 from kvnode.cli.formatting import format_members
 from kvnode.cli.output import (
@@ -50,13 +50,7 @@ async def _members(kv: KvnodeClient) -> tuple[tuple[Member, ...], str]:
 @raft.command("list-peers")
 def list_peers(
     cluster: Cluster,
-    stale: Annotated[
-        bool,
-        typer.Option(
-            "--stale",
-            help="Read the node's local state, which works without a leader but may be stale.",
-        ),
-    ] = False,
+    stale: Stale = False,
     output: OutputOption = Output.text,
 ) -> None:
     """List the Raft peers.

@@ -1,0 +1,133 @@
+"""The operations that the ``kvnode acl`` commands share: find, create, update, delete and print."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from enum import StrEnum
+from typing import Annotated, Final
+
+import typer
+
+from kvnode.cli.acl_text import Item, format_list, format_object
+from kvnode.cli.connection import Cluster
+from kvnode.cli.output import emit, emit_json, emit_text, fail
+from kvnode.client import KvnodeClient
+from kvnode.client.acl import AclKind
+from kvnode.errors import KvnodeError
+
+ANONYMOUS_ID: Final = "00000000-0000-0000-0000-000000000002"
+_UUID_LENGTH: Final = 36
+_ALIASES: Final = {
+    ("token", "anonymous"): ANONYMOUS_ID,
+    ("policy", "global-management"): "00000000-0000-0000-0000-000000000001",
+    ("policy", "builtin/global-read-only"): "00000000-0000-0000-0000-000000000002",
+}
+"""The names that Consul accepts in place of an ID."""
+
+
+class Format(StrEnum):
+    """The values of ``--format``. ``pretty`` is Consul's name for ``text``."""
+
+    text = "text"
+    pretty = "pretty"
+    json = "json"
+
+
+FormatOption = Annotated[
+    Format, typer.Option("--output", "--format", "-o", case_sensitive=False, help="Output format.")
+]
+Meta = Annotated[bool, typer.Option("--meta", help="Also print the hash and the indexes.")]
+Id = Annotated[str, typer.Option("--id", metavar="ID", help="ID, or a unique prefix of it.")]
+Name = Annotated[str, typer.Option("--name", metavar="NAME", help="Name.")]
+Description = Annotated[str | None, typer.Option("--description", help="Description.")]
+NoMerge = Annotated[bool, typer.Option("--no-merge", help="Clear the fields that are not given.")]
+
+
+def id_of(kind: AclKind, item: Item) -> str:
+    """Return the value that identifies an object in the API's paths."""
+    return str(item[{"token": "AccessorID", "auth-method": "Name"}.get(kind, "ID")])
+
+
+def given(**fields: object) -> Item:
+    """Return the fields whose options were given."""
+    return {name: value for name, value in fields.items() if value is not None}
+
+
+async def find(kv: KvnodeClient, kind: AclKind, object_id: str = "", name: str = "") -> Item:
+    """Return an object by its ID or a unique prefix of it, or else by its name.
+
+    Raises:
+        KvnodeError: No object matches, or several do.
+    """
+    word = kind.replace("-", " ")
+    if not object_id and not name:
+        options = {"token": "--accessor-id", "auth-method": "--name", "binding-rule": "--id"}
+        fail(f"specify the {word} with {options.get(kind, '--id or --name')}", code=2)
+    full_id = _ALIASES.get((kind, object_id), object_id.lower())
+    if 0 < len(full_id) < _UUID_LENGTH:
+        ids = [id_of(kind, item) for item in await kv.acl_list(kind)]
+        matches = [each for each in ids if each.lower().startswith(full_id)]
+        if len(matches) > 1:
+            raise KvnodeError(f"the ID {object_id} is not unique: {', '.join(matches)}")
+        full_id = matches[0] if matches else ""
+    found = None
+    if full_id or not object_id:
+        found = await kv.acl_get(kind, full_id, name="" if full_id else name)
+    if found is None and kind == "token":  # the ID is not quoted, because it may be a secret
+        raise KvnodeError("no such token; pass its AccessorID, which kvnode acl token list shows")
+    if found is None:
+        raise KvnodeError(f"no such {word}: {object_id or name}")
+    return found
+
+
+def show(kind: AclKind, item: Item, output: Format, *, meta: bool) -> None:
+    """Print one object."""
+    if output is Format.json:
+        emit_json(item)
+    else:
+        emit_text(format_object(kind, item, meta=meta))
+
+
+def show_list(
+    cluster: Cluster, kind: AclKind, output: Format, *, meta: bool, **filters: str
+) -> None:
+    """Print all objects of a kind."""
+    items = cluster.ask(lambda kv: kv.acl_list(kind, **filters))
+    if output is Format.json:
+        emit_json(items)
+    elif items:
+        emit_text(format_list(kind, items, meta=meta))
+
+
+def update(
+    cluster: Cluster,
+    kind: AclKind,
+    object_id: str,
+    name: str,
+    change: Callable[[KvnodeClient, Item], Awaitable[Item] | Item],
+) -> Item:
+    """Replace an object with the fields that ``change`` derives from it, and return the result."""
+
+    async def run(kv: KvnodeClient) -> Item:
+        current = await find(kv, kind, object_id, name)
+        fields = change(kv, current)
+        return await kv.acl_update(
+            kind, id_of(kind, current), fields if isinstance(fields, dict) else await fields
+        )
+
+    return cluster.ask(run)
+
+
+def delete(cluster: Cluster, kind: AclKind, object_id: str, name: str, output: Format) -> None:
+    """Delete an object and report it. Exits with 1 if it does not exist."""
+
+    async def run(kv: KvnodeClient) -> str:
+        found = id_of(kind, await find(kv, kind, object_id, name))
+        await kv.acl_delete(kind, found)
+        return found
+
+    deleted = cluster.ask(run)
+    if output is Format.json:
+        emit_json({"success": True, "id": deleted})
+    else:
+        emit(f'{kind.replace("-", " ").capitalize()} "{deleted}" deleted successfully\n'.encode())

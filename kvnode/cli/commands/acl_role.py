@@ -1,0 +1,108 @@
+"""``kvnode acl role``: manages ACL roles."""
+
+from __future__ import annotations
+
+import typer
+
+from kvnode.cli import acl_grants as grants
+from kvnode.cli import acl_objects as objects
+from kvnode.cli.acl_objects import Description, Format, FormatOption, Id, Meta, Name, NoMerge
+from kvnode.cli.acl_text import Item
+from kvnode.cli.connection import Cluster
+from kvnode.client import KvnodeClient
+
+app = typer.Typer(help="Manage roles, which are named sets of policies.", no_args_is_help=True)
+
+
+@app.command("create")
+def create(
+    cluster: Cluster,
+    name: Name,
+    description: Description = None,
+    policy_names: grants.PolicyNames = None,
+    policy_ids: grants.PolicyIds = None,
+    services: grants.Services = None,
+    nodes: grants.Nodes = None,
+    template: grants.Template = "",
+    variables: grants.Variables = None,
+    template_file: grants.TemplateFile = "",
+    meta: Meta = False,
+    output: FormatOption = Format.text,
+) -> None:
+    """Create a role.
+
+    Examples: kvnode acl role create --name shop --policy-name shop --service-identity web
+    """
+    grants.require_template(variables, template)
+    templates = grants.templates(template, template_file, variables)
+    links = grants.Grants(policy_ids, policy_names, services, nodes, templates)
+
+    async def run(kv: KvnodeClient) -> Item:
+        fields = objects.given(Name=name, Description=description) | await links.fields(kv)
+        return await kv.acl_create("role", fields)
+
+    objects.show("role", cluster.ask(run), output, meta=meta)
+
+
+@app.command("read")
+def read(
+    cluster: Cluster,
+    role_id: Id = "",
+    name: Name = "",
+    meta: Meta = False,
+    output: FormatOption = Format.text,
+) -> None:
+    """Print a role."""
+    found = cluster.ask(lambda kv: objects.find(kv, "role", role_id, name))
+    objects.show("role", found, output, meta=meta)
+
+
+@app.command("update")
+def update(
+    cluster: Cluster,
+    role_id: Id = "",
+    name: Name = "",
+    description: Description = None,
+    policy_names: grants.PolicyNames = None,
+    policy_ids: grants.PolicyIds = None,
+    services: grants.Services = None,
+    nodes: grants.Nodes = None,
+    template: grants.Template = "",
+    append_template: grants.AppendTemplate = "",
+    variables: grants.Variables = None,
+    template_file: grants.TemplateFile = "",
+    append_template_file: grants.AppendTemplateFile = "",
+    no_merge: NoMerge = False,
+    meta: Meta = False,
+    output: FormatOption = Format.text,
+) -> None:
+    """Change a role. Policies and identities are added to its current ones, unless --no-merge is given.
+
+    With --id, --name renames the role.
+    """
+    grants.require_template(variables, template, append_template)
+    replacing = grants.templates(template, template_file, variables)
+    adding = grants.templates(append_template, append_template_file, variables)
+    links = grants.Grants(policy_ids, policy_names, services, nodes, adding)
+    fields = objects.given(
+        Name=name or None, Description=description, TemplatedPolicies=replacing or None
+    )
+
+    async def change(kv: KvnodeClient, old: Item) -> Item:
+        return grants.appended(fields if no_merge else old | fields, await links.fields(kv))
+
+    objects.show("role", objects.update(cluster, "role", role_id, name, change), output, meta=meta)
+
+
+@app.command("delete")
+def delete(
+    cluster: Cluster, role_id: Id = "", name: Name = "", output: FormatOption = Format.text
+) -> None:
+    """Delete a role. Tokens that link it lose its permissions."""
+    objects.delete(cluster, "role", role_id, name, output)
+
+
+@app.command("list")
+def list_(cluster: Cluster, meta: Meta = False, output: FormatOption = Format.text) -> None:
+    """List the roles."""
+    objects.show_list(cluster, "role", output, meta=meta)

@@ -1,0 +1,220 @@
+"""``kvnode acl token``: manages ACL tokens."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from kvnode.cli import acl_grants as grants
+from kvnode.cli import acl_objects as objects
+from kvnode.cli.acl_grants import repeatable
+from kvnode.cli.acl_objects import Description, Format, FormatOption, Meta
+from kvnode.cli.acl_text import Item
+from kvnode.cli.connection import Cluster
+from kvnode.cli.durations import duration_option, go_duration
+from kvnode.cli.output import fail
+from kvnode.client import KvnodeClient
+
+app = typer.Typer(help="Manage tokens, which clients authenticate with.", no_args_is_help=True)
+
+Accessor = Annotated[
+    str,
+    typer.Option(
+        "--accessor-id",
+        "--id",
+        metavar="ID",
+        help="AccessorID, a unique prefix of it, or anonymous.",
+    ),
+]
+_Many = list[str] | None
+
+
+@app.command("create")
+def create(
+    cluster: Cluster,
+    description: Description = None,
+    policy_names: grants.PolicyNames = None,
+    policy_ids: grants.PolicyIds = None,
+    role_names: grants.RoleNames = None,
+    role_ids: grants.RoleIds = None,
+    services: grants.Services = None,
+    nodes: grants.Nodes = None,
+    template: grants.Template = "",
+    variables: grants.Variables = None,
+    template_file: grants.TemplateFile = "",
+    expires_ttl: Annotated[
+        float | None, duration_option("--expires-ttl", help="Lifetime, at least 1m.")
+    ] = None,
+    accessor: Annotated[
+        str, typer.Option(metavar="UUID", help="AccessorID. Default: a random one.")
+    ] = "",
+    secret: Annotated[
+        str, typer.Option(metavar="UUID", help="SecretID. Default: a random one.")
+    ] = "",
+    local: Annotated[bool, typer.Option("--local", help="Mark the token as local.")] = False,
+    meta: Meta = False,
+    output: FormatOption = Format.text,
+) -> None:
+    """Create a token. Its SecretID is printed now and cannot be read later.
+
+    Examples: kvnode acl token create --description "the shop" --policy-name shop ·
+    kvnode acl token create --templated-policy builtin/service --var name:api --expires-ttl 24h
+    """
+    grants.require_template(variables, template)
+    templates = grants.templates(template, template_file, variables)
+    links = grants.Grants(
+        policy_ids, policy_names, services, nodes, templates, role_ids, role_names
+    )
+    fields = objects.given(
+        AccessorID=accessor or None,
+        SecretID=secret or None,
+        Description=description,
+        Local=local,
+        ExpirationTTL=go_duration(expires_ttl),
+    )
+
+    async def run(kv: KvnodeClient) -> Item:
+        granted = await links.fields(kv)
+        if not granted:
+            fail(
+                "a token needs a permission: pass --policy-name, --role-name, --service-identity, "
+                "--node-identity or --templated-policy",
+                code=2,
+            )
+        return await kv.acl_create("token", fields | granted)
+
+    objects.show("token", cluster.ask(run), output, meta=meta)
+
+
+@app.command("read")
+def read(
+    cluster: Cluster,
+    accessor: Accessor = "",
+    own: Annotated[bool, typer.Option("--self", help="Read the token of this command.")] = False,
+    expanded: Annotated[
+        bool, typer.Option("--expanded", help="Also print its roles and policies. Needs acl:read.")
+    ] = False,
+    meta: Meta = False,
+    output: FormatOption = Format.text,
+) -> None:
+    """Print a token. The secret is shown only with --self.
+
+    Examples: kvnode acl token read --self · kvnode acl token read --accessor-id 1a79 --expanded
+    """
+
+    async def run(kv: KvnodeClient) -> Item:
+        token = await (kv.acl_self() if own else objects.find(kv, "token", accessor))
+        if not expanded:
+            return token
+        reply = await kv.request("GET", f"/v1/acl/token/{token['AccessorID']}?expanded=true")
+        return dict(reply.json()) | token
+
+    found = cluster.ask(run)
+    objects.show("token", found, output, meta=meta)
+    if output is not Format.json:
+        for role in found.get("ExpandedRoles") or ():
+            objects.show("role", role, output, meta=meta)
+        for policy in found.get("ExpandedPolicies") or ():
+            objects.show("policy", policy, output, meta=meta)
+
+
+@app.command("update")
+def update(
+    cluster: Cluster,
+    accessor: Accessor = "",
+    description: Description = None,
+    policy_names: grants.PolicyNames = None,
+    policy_ids: grants.PolicyIds = None,
+    role_names: grants.RoleNames = None,
+    role_ids: grants.RoleIds = None,
+    services: grants.Services = None,
+    nodes: grants.Nodes = None,
+    template: grants.Template = "",
+    variables: grants.Variables = None,
+    template_file: grants.TemplateFile = "",
+    more_policy_names: Annotated[
+        _Many, repeatable("--append-policy-name", "NAME", "Policy to add")
+    ] = None,
+    more_policy_ids: Annotated[
+        _Many, repeatable("--append-policy-id", "ID", "Policy to add")
+    ] = None,
+    more_role_names: Annotated[
+        _Many, repeatable("--append-role-name", "NAME", "Role to add")
+    ] = None,
+    more_role_ids: Annotated[_Many, repeatable("--append-role-id", "ID", "Role to add")] = None,
+    more_services: Annotated[
+        _Many, repeatable("--append-service-identity", "NAME[:DC,…]", "Service identity to add")
+    ] = None,
+    more_nodes: Annotated[
+        _Many, repeatable("--append-node-identity", "NAME:DC", "Node identity to add")
+    ] = None,
+    more_template: grants.AppendTemplate = "",
+    more_template_file: grants.AppendTemplateFile = "",
+    # Consul's deprecated spellings of the --append options.
+    merge_policies: Annotated[bool, typer.Option("--merge-policies", hidden=True)] = False,
+    merge_roles: Annotated[bool, typer.Option("--merge-roles", hidden=True)] = False,
+    merge_services: Annotated[
+        bool, typer.Option("--merge-service-identities", hidden=True)
+    ] = False,
+    merge_nodes: Annotated[bool, typer.Option("--merge-node-identities", hidden=True)] = False,
+    meta: Meta = False,
+    output: FormatOption = Format.text,
+) -> None:
+    """Change a token. --policy-name and similar options replace the links of their kind.
+
+    Examples: kvnode acl token update --accessor-id anonymous --append-policy-name dns
+    """
+    grants.require_template(variables, template, more_template)
+    templates = grants.templates(template, template_file, variables)
+    replacing = grants.Grants(
+        policy_ids, policy_names, services, nodes, templates, role_ids, role_names
+    )
+    adding = grants.Grants(
+        more_policy_ids, more_policy_names, more_services, more_nodes,
+        grants.templates(more_template, more_template_file, variables), more_role_ids, more_role_names,
+    )  # fmt: skip
+    is_merged = {
+        "Policies": merge_policies,
+        "Roles": merge_roles,
+        "ServiceIdentities": merge_services,
+        "NodeIdentities": merge_nodes,
+    }
+
+    async def change(kv: KvnodeClient, old: Item) -> Item:
+        links = await replacing.fields(kv)
+        retained = {name: old[name] for name in old if name not in links or is_merged.get(name)}
+        del retained["SecretID"]
+        token = grants.appended(retained | objects.given(Description=description), links)
+        return grants.appended(token, await adding.fields(kv))
+
+    objects.show("token", objects.update(cluster, "token", accessor, "", change), output, meta=meta)
+
+
+@app.command("clone")
+def clone(
+    cluster: Cluster,
+    accessor: Accessor = "",
+    description: Description = None,
+    meta: Meta = False,
+    output: FormatOption = Format.text,
+) -> None:
+    """Create a token with the permissions of another one."""
+
+    async def run(kv: KvnodeClient) -> Item:
+        original = await objects.find(kv, "token", accessor)
+        return await kv.acl_clone_token(original["AccessorID"], description=description or "")
+
+    objects.show("token", cluster.ask(run), output, meta=meta)
+
+
+@app.command("delete")
+def delete(cluster: Cluster, accessor: Accessor = "", output: FormatOption = Format.text) -> None:
+    """Delete a token, which revokes it immediately."""
+    objects.delete(cluster, "token", accessor, "", output)
+
+
+@app.command("list")
+def list_(cluster: Cluster, meta: Meta = False, output: FormatOption = Format.text) -> None:
+    """List the tokens, without their secrets."""
+    objects.show_list(cluster, "token", output, meta=meta)

@@ -1,0 +1,134 @@
+"""``kvnode health``: shows the health of services and their instances."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import time
+from collections import Counter
+from collections.abc import Sequence
+from typing import Annotated, Any, Final
+
+import typer
+
+from kvnode.cli.connection import Cluster, Stale
+from kvnode.cli.output import (
+    Output,
+    OutputOption,
+    emit_json,
+    emit_line,
+    emit_table,
+    emit_text,
+    fail,
+)
+from kvnode.client import KvnodeClient
+from kvnode.client.catalog_results import ServiceInstance
+from kvnode.client.routes import Consistency
+
+_STATUSES: Final = ("critical", "warning", "passing")
+_CONCURRENT_REQUESTS: Final = 8
+_POOL_ABOVE_SERVICES: Final = 50
+"""With more services, reusing connections saves more time than importing aiohttp takes."""
+_OUTPUT_CHARACTERS: Final = 160
+
+
+def health(
+    cluster: Cluster,
+    service: Annotated[str, typer.Argument(help="Service whose instances to show.")] = "",
+    watch: Annotated[
+        bool, typer.Option("--watch", help="Print the instances after each change, until Ctrl-C.")
+    ] = False,
+    stale: Stale = False,
+    output: OutputOption = Output.text,
+) -> None:
+    """Show the health of all services, or the instances of one with the reasons why they fail.
+
+    Failing entries come first. Exits with 1 if an instance is critical or the service does not exist.
+
+    Examples: kvnode health · kvnode health web · kvnode health web --watch
+    """
+    consistency: Consistency = "stale" if stale else "default"
+    if watch and not service:
+        fail("--watch requires a service", code=2)
+    if watch:
+        cluster.ask(lambda kv: _watch(kv, service, consistency, output))
+        return
+    if service:
+        found = cluster.ask(
+            lambda kv: kv.instances(service, passing=False, consistency=consistency)
+        )
+        if not found:
+            fail(f"no such service: {service}, or the token lacks service:read or node:read for it")
+        if output is Output.json:
+            emit_json([_as_json(instance) for instance in found])
+        else:
+            _print_instances(found)
+        raise typer.Exit(int(any(instance.status == "critical" for instance in found)))
+    counts = cluster.ask(lambda kv: _count(kv, consistency))
+    if not counts:  # the cluster itself is a service, so ACLs filtered the list
+        fail("no service is visible to this token, which needs service:read and node:read")
+    names = sorted(counts, key=lambda name: (_STATUSES.index(_worst(counts[name])), name))
+    if output is Output.json:
+        emit_json([{"service": name} | {s: counts[name][s] for s in _STATUSES} for name in names])
+    else:
+        rows = [(name, _worst(counts[name]), _summary(counts[name])) for name in names]
+        emit_table(("service", "status", "instances"), rows)
+    raise typer.Exit(int(any(count["critical"] for count in counts.values())))
+
+
+async def _count(kv: KvnodeClient, consistency: Consistency) -> dict[str, Counter[str]]:
+    """Count the visible instances of each service by status."""
+    names = list(await kv.services(consistency=consistency))
+    if len(names) > _POOL_ABOVE_SERVICES:
+        kv.requester.use_pool()
+    slots = asyncio.Semaphore(_CONCURRENT_REQUESTS)
+
+    async def count(name: str) -> Counter[str]:
+        async with slots:
+            found = await kv.instances(name, passing=False, consistency=consistency)
+        return Counter(instance.status for instance in found)
+
+    counts = dict(zip(names, await asyncio.gather(*map(count, names)), strict=True))
+    if names and not all(counts.values()) and not await kv.nodes(consistency=consistency):
+        return {}
+    return {name: count for name, count in counts.items() if count}
+
+
+async def _watch(kv: KvnodeClient, service: str, consistency: Consistency, output: Output) -> None:
+    await kv.leader()  # reports a wrong address, which the watch would retry forever
+    async for found in kv.watch_instances(service, passing=False, consistency=consistency):
+        if output is Output.json:
+            emit_line([_as_json(instance) for instance in found])
+            continue
+        summary = _summary(Counter(each.status for each in found)) if found else "no instances"
+        emit_text(f"{time.strftime('%H:%M:%S')} {service}: {summary}\n")
+        if found:
+            _print_instances(found)
+
+
+def _worst(count: Counter[str]) -> str:
+    return next(status for status in _STATUSES if count[status])
+
+
+def _summary(count: Counter[str]) -> str:
+    failing = [status for status in _STATUSES[:2] if count[status]]
+    return ", ".join(f"{count[s]} of {count.total()} {s}" for s in failing or ["passing"])
+
+
+def _as_json(instance: ServiceInstance) -> dict[str, Any]:
+    return dataclasses.asdict(instance) | {"status": instance.status}
+
+
+def _print_instances(found: Sequence[ServiceInstance]) -> None:
+    rows = []
+    for each in sorted(found, key=lambda instance: _STATUSES.index(instance.status)):
+        host = f"[{each.address}]" if ":" in each.address else each.address
+        reasons = [
+            f"{check.name}: {' '.join((check.output or check.notes).split()) or 'no result yet'}"
+            for check in each.checks
+            if check.status != "passing"
+        ]
+        reason = "; ".join(text[:_OUTPUT_CHARACTERS] for text in reasons)
+        address = f"{host}:{each.port}" if each.port else host
+        rows.append((each.service_id, each.node, address, each.status, reason))
+    emit_table(("id", "node", "address", "status", "reason"), rows)

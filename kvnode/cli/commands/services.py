@@ -1,0 +1,192 @@
+"""``kvnode services`` and ``kvnode maint``: manage the services of the node that the command contacts."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Annotated, Any, NamedTuple
+
+import typer
+
+from kvnode.cli.connection import Cluster, request_object
+from kvnode.cli.durations import duration_option, go_duration
+from kvnode.cli.inputs import key_values, path
+from kvnode.cli.output import Output, OutputOption, confirm, emit_json, emit_text, fail
+from kvnode.client import KvnodeClient
+from kvnode.client.routes import path_segment
+
+app = typer.Typer(help="Register and deregister services on one node.", no_args_is_help=True)
+
+Files = Annotated[
+    list[str] | None,
+    typer.Argument(help="HCL, JSON or TOML files with service definitions, or directories."),
+]
+ServiceId = Annotated[str, typer.Option("--id", metavar="ID", help="ID of the instance.")]
+
+
+class _Definition(NamedTuple):
+    kind: str
+    """``service`` or ``check``."""
+    body: dict[str, Any]
+
+    def field(self, name: str) -> str:
+        return next((str(v) for k, v in self.body.items() if k.lower() == name and v), "")
+
+
+@app.command("register")
+def register(
+    cluster: Cluster,
+    files: Files = None,
+    name: Annotated[str, typer.Option(metavar="NAME", help="Name of the service.")] = "",
+    service_id: ServiceId = "",
+    address: Annotated[str, typer.Option(help="Address. Default: that of the node.")] = "",
+    port: Annotated[int, typer.Option(min=0, max=65535, help="Port.")] = 0,
+    tag: Annotated[list[str] | None, typer.Option(help="Tag; repeatable.")] = None,
+    meta: Annotated[
+        list[str] | None, typer.Option(metavar="KEY=VALUE", help="Metadata; repeatable.")
+    ] = None,
+    tagged_address: Annotated[
+        list[str] | None,
+        typer.Option(metavar="TAG=HOST[:PORT]", help="Additional address; repeatable."),
+    ] = None,
+    socket: Annotated[str, typer.Option(metavar="PATH", help="Unix socket of the service.")] = "",
+    kind: Annotated[str, typer.Option(hidden=True)] = "",
+    check_http: Annotated[str, typer.Option(metavar="URL", help="Check health with a GET.")] = "",
+    check_tcp: Annotated[
+        str, typer.Option(metavar="HOST:PORT", help="Check health by connecting.")
+    ] = "",
+    check_interval: Annotated[
+        float, duration_option(least=0.001, help="Time between health checks.")
+    ] = 10.0,
+    output: OutputOption = Output.text,
+) -> None:
+    """Register a service from options, or the services and checks in files. The ID defaults to the name.
+
+    Examples: kvnode services register --name web --port 8080 --check-http http://localhost:8080/ ·
+    kvnode services register web.hcl
+    """
+    probes = {"HTTP": check_http, "TCP": check_tcp}
+    options = {
+        "Name": name, "ID": service_id, "Address": address, "Port": port, "Tags": tag, "Kind": kind,
+        "SocketPath": socket, "Meta": key_values("--meta", meta),
+        "TaggedAddresses": {
+            label: _tagged_address(text)
+            for label, text in key_values("--tagged-address", tagged_address).items()
+        },
+        "Checks": [
+            {probe: target, "Interval": go_duration(check_interval)}
+            for probe, target in probes.items() if target
+        ],
+    }  # fmt: skip
+    body = {field: value for field, value in options.items() if value}
+    if (files and body) or not (files or name):
+        fail("pass either --name with its options, or files", code=2)
+    definitions = _read(files) if files else [_Definition("service", body)]
+
+    async def run(kv: KvnodeClient) -> None:
+        for each in definitions:
+            await kv.request("PUT", f"/v1/agent/{each.kind}/register", json=each.body)
+            if output is Output.text:
+                emit_text(f"Registered {each.kind}: {each.field('name')}\n")
+
+    cluster.ask(run)
+    if output is Output.json:
+        emit_json({"success": True, "ids": [d.field("id") or d.field("name") for d in definitions]})
+
+
+@app.command("deregister")
+def deregister(
+    cluster: Cluster,
+    files: Files = None,
+    service_id: ServiceId = "",
+    output: OutputOption = Output.text,
+) -> None:
+    """Deregister a service by its ID, or the services and checks in files.
+
+    Run it against the node that registered them.
+
+    Examples: kvnode services deregister --id web · kvnode services deregister web.hcl
+    """
+    if bool(files) == bool(service_id):
+        fail("pass either --id or files", code=2)
+    definitions = _read(files) if files else [_Definition("service", {"ID": service_id})]
+    # Checks come first, because deregistering a service removes its checks.
+    targets = [(d.kind, d.field("id") or d.field("name")) for d in reversed(definitions)]
+    targets.sort(key=lambda target: target[0] == "service")
+
+    async def run(kv: KvnodeClient) -> None:
+        for kind, target in targets:
+            # The API reports success for an unknown ID, which would hide a command to the wrong node.
+            local = await request_object(kv, f"/v1/agent/{kind}s")
+            if target.lower() not in map(str.lower, local):
+                fail(f"this node has no {kind} {target}; kvnode health SERVICE shows its node")
+            await kv.request("PUT", f"/v1/agent/{kind}/deregister/{path_segment(target, 'ID')}")
+            if output is Output.text:
+                emit_text(f"Deregistered {kind}: {target}\n")
+
+    cluster.ask(run)
+    if output is Output.json:
+        emit_json({"success": True, "ids": [target for _, target in targets]})
+
+
+def maint(
+    cluster: Cluster,
+    enable: Annotated[bool, typer.Option("--enable", help="Enable maintenance mode.")] = False,
+    disable: Annotated[bool, typer.Option("--disable", help="Disable maintenance mode.")] = False,
+    service: Annotated[
+        str | None, typer.Option(metavar="ID", help="Service instance. Default: the whole node.")
+    ] = None,
+    reason: Annotated[str, typer.Option(help="Explanation for other operators.")] = "",
+    output: OutputOption = Output.text,
+) -> None:
+    """Take a node or a service out of service discovery. Without options, list those that are.
+
+    Examples: kvnode maint --enable --service web --reason deploy · kvnode maint --disable --service web
+    """
+    if enable and disable:
+        fail("pass only one of --enable and --disable", code=2)
+    if (reason and not enable) or (service is not None and not (enable or disable)):
+        fail("--reason requires --enable, and --service requires --enable or --disable", code=2)
+    if enable or disable:
+        cluster.ask(lambda kv: kv.set_maintenance(enable, service_id=service, reason=reason))
+        state = f"maintenance is now {'enabled' if enable else 'disabled'}"
+        confirm(output, f'Service {state} for "{service}"' if service else f"Node {state}")
+        return
+    checks = cluster.ask(lambda kv: request_object(kv, "/v1/agent/checks"))
+    found = [
+        {"node": check["Node"], "service_id": check["ServiceID"], "reason": check["Notes"]}
+        for name, check in sorted(checks.items())
+        if name == "_node_maintenance" or name.startswith("_service_maintenance:")
+    ]
+    if output is Output.json:
+        emit_json(found)
+        return
+    for each in found:
+        node, instance = f"Node:\n  Name:   {each['node']}", each["service_id"]
+        heading = f"Service:\n  ID:     {instance}" if instance else node
+        emit_text(f"{heading}\n  Reason: {each['reason']}\n\n")
+
+
+def _tagged_address(text: str) -> dict[str, Any]:
+    host, colon, port = text.rpartition(":")
+    if not colon or (":" in host and not host.endswith("]")) or text.endswith("]"):
+        return {"Address": text.strip("[]")}
+    if not port.isdecimal():
+        fail(f"--tagged-address: {port!r} is not a port", code=2)
+    return {"Address": host.strip("[]"), "Port": int(port)}
+
+
+def _read(files: Sequence[str]) -> list[_Definition]:
+    """Return the definitions in files, with the services first, because checks refer to them."""
+    from kvnode.config.definitions import take_definitions
+    from kvnode.config.files import read_documents
+
+    found = []
+    for file in files:
+        if not path(file).exists():
+            fail(f"{file}: no such file")
+        for where, document in read_documents(path(file), "auto", []):
+            found += take_definitions(document, where)
+    if not found or not all(isinstance(each.body, dict) for each in found):
+        fail('expected definitions such as service { name = "web" } or {"service": {…}}', code=2)
+    found.sort(key=lambda each: each.kind != "service")
+    return [_Definition(each.kind, each.body) for each in found]

@@ -1,0 +1,172 @@
+"""``kvnode status``: shows the nodes and the problems of a cluster, once or as a live view."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import time
+from collections.abc import Callable
+from typing import Annotated, Any, Final
+
+import typer
+
+from kvnode.cli.connection import Cluster
+from kvnode.cli.diagnosis import Diagnosis, Pod, diagnose, is_voter, voter_count
+from kvnode.cli.durations import duration_option
+from kvnode.cli.formatting import table
+from kvnode.cli.output import Output, OutputOption, emit, emit_json, emit_line, emit_text
+
+_COUNTERS: Final = ("reads", "writes", "errors")
+_QUANTILES: Final = {"p50": 0.5, "p99": 0.99}
+_CLEAR_SCREEN: Final = b"\x1b[H\x1b[2J"
+_MISSING: Final = "-"
+
+Traffic = dict[str, dict[str, float | None]]
+"""The request rates, and the latency quantiles in seconds, by node ID."""
+
+
+def status(
+    cluster: Cluster,
+    watch: Annotated[
+        bool, typer.Option("--watch", help="Refresh until Ctrl-C, with request rates and latency.")
+    ] = False,
+    interval: Annotated[float, duration_option(least=0.1, help="Time between refreshes.")] = 2.0,
+    timeout: Annotated[
+        float, duration_option(least=0.1, help="Timeout for the node's response.")
+    ] = 1.4,
+    output: OutputOption = Output.text,
+) -> None:
+    """Show each node's role, lag, disk space and version, and explain any problem.
+
+    This works without a leader. Lag is counted in log entries. With ACLs, the token needs operator:read.
+    Exits with 1 if there is a problem.
+
+    Examples: kvnode status · kvnode status --watch
+    """
+    del timeout  # ``cluster`` has it
+    if watch:
+        asyncio.run(_watch(cluster, interval, output))
+    found = asyncio.run(diagnose(cluster))
+    if output is Output.json:
+        emit_json(as_json(found))
+    else:
+        emit_text(as_text(found))
+    raise typer.Exit(1 if found.problems else 0)
+
+
+async def _watch(cluster: Cluster, interval_s: float, output: Output) -> None:
+    before, before_at = Diagnosis(), 0.0
+    while True:
+        now = time.monotonic()
+        found = await diagnose(cluster)
+        rates = traffic(before, found, now - before_at)
+        if output is Output.json:
+            emit_line(as_json(found) | {"traffic": rates})
+        else:
+            if sys.stdout.isatty():
+                emit(_CLEAR_SCREEN)
+            emit_text(f"{time.strftime('%H:%M:%S')} {as_text(found, rates)}\n")
+        before, before_at = found, now
+        await asyncio.sleep(max(0.0, now + interval_s - time.monotonic()))
+
+
+def traffic(before: Diagnosis, after: Diagnosis, elapsed_s: float) -> Traffic:
+    """Return the traffic between two samples. A node that restarted in between is omitted."""
+    earlier = {node["node_id"]: node for node in before.nodes if node.get("latency")}
+    found: Traffic = {}
+    for node in after.nodes:
+        old = earlier.get(node["node_id"])
+        if old is None or not node.get("latency") or any(node[n] < old[n] for n in _COUNTERS):
+            continue
+        buckets = [
+            (bound, count - old_count)
+            for (bound, count), (_, old_count) in zip(node["latency"], old["latency"], strict=False)
+        ]
+        found[node["node_id"]] = {
+            **{f"{name}/s": (node[name] - old[name]) / elapsed_s for name in _COUNTERS},
+            **{name: _quantile(buckets, fraction) for name, fraction in _QUANTILES.items()},
+        }
+    return found
+
+
+def _quantile(buckets: list[tuple[float, int]], fraction: float) -> float | None:
+    """Interpolate a quantile within its bucket, as Prometheus does. None if there are no samples."""
+    rank, lower = fraction * sum(count for _, count in buckets), 0.0
+    for upper, count in buckets:
+        if count > 0 and rank <= count:
+            return lower + (upper - lower) * rank / count
+        rank, lower = rank - count, upper
+    return None
+
+
+def as_json(found: Diagnosis) -> dict[str, Any]:
+    """Return the document of ``--output json``."""
+    return {
+        "healthy": not found.problems,
+        "leader": found.leader or None,
+        "nodes": found.nodes,
+        "problems": [problem._asdict() for problem in found.problems],
+    }
+
+
+def as_text(found: Diagnosis, rates: Traffic | None = None) -> str:
+    """Return a headline, a table of the nodes, and the problems."""
+    parts = [_headline(found) + "\n"]
+    if found.nodes:
+        columns: dict[str, Callable[[Pod], object]] = {
+            "name": lambda node: node["name"] or "?",
+            "address": lambda node: node["address"],
+            "role": _role,
+            "voter": lambda node: str(is_voter(node)).lower(),
+            "lag": lambda node: node["lag"] if node["reachable"] else _MISSING,
+            "disk_free": _disk,
+            "version": lambda node: node.get("version") or _MISSING,
+        }
+        if rates is not None:
+            del columns["address"], columns["voter"]
+        extra = [] if rates is None else [*(f"{name}/s" for name in _COUNTERS), *_QUANTILES]
+        rows = [
+            [cell(node) for cell in columns.values()]
+            + [_figure(name, (rates or {}).get(node["node_id"], {}).get(name)) for name in extra]
+            for node in found.nodes
+        ]
+        parts.append(table([*columns, *extra], rows).decode())
+    if found.problems:
+        parts.append("".join(f"* {p.summary}\n  {p.action}\n" for p in found.problems))
+    return "\n".join(parts)
+
+
+def _headline(found: Diagnosis) -> str:
+    if any(problem.is_outage for problem in found.problems):
+        return "UNAVAILABLE: " + (
+            "the cluster has no leader." if found.nodes else "no queried node is ready."
+        )
+    if not found.nodes:
+        return "UNKNOWN: the node is ready, but the state of the others is not available."
+    voters = [node for node in found.nodes if is_voter(node)]
+    spare = sum(node["reachable"] for node in voters) - voter_count(found.nodes) // 2 - 1
+    tolerance = f"{spare} voter{'s' * (spare > 1)} can fail" if spare else "no voter can fail"
+    state = "DEGRADED" if found.problems else "Healthy"
+    return f"{state}: {found.leader} is the leader, and {tolerance} without an outage."
+
+
+def _role(node: Pod) -> str:
+    if not node["reachable"]:
+        return "unreachable"
+    if node["role"] in ("leader", "read-replica"):
+        return str(node["role"])
+    return "candidate" if "candidate" in node["role"] else "follower"
+
+
+def _disk(node: Pod) -> str:
+    free, size = node.get("free_bytes"), node.get("volume_bytes")
+    if free is None or not size:
+        return _MISSING
+    amount = f"{free / 2**30:.1f} GiB" if free >= 2**30 else f"{free >> 20} MiB"
+    return f"{amount} ({free / size:.0%})"
+
+
+def _figure(name: str, value: float | None) -> str:
+    if value is None:
+        return _MISSING
+    return f"{value * 1000:.1f}ms" if name in _QUANTILES else f"{value:.{int(0 < value < 10)}f}"

@@ -1,0 +1,129 @@
+"""Formats ``--help``. Option names are never truncated, and each example has its own line."""
+
+from __future__ import annotations
+
+import inspect
+import re
+import shutil
+import textwrap
+from collections.abc import Iterator
+from enum import Enum, EnumType
+from pathlib import Path
+from typing import Any, Final, get_args, get_type_hints
+
+_WIDTH_MAX: Final = 100
+_NAME_COLUMN: Final = 28
+"""The column of the descriptions. A longer name gets a line of its own."""
+
+
+def format_help(command: Any, context: Any) -> str:
+    """Return the help of a command or group."""
+    width = max(50, min(shutil.get_terminal_size().columns - 1, _WIDTH_MAX))
+    paragraphs, examples = split_description(command)
+    parts = [f"Usage: {' '.join([context.command_path, *usage(command)])}"]
+    parts += [textwrap.fill(text, width, break_on_hyphens=False) for text in paragraphs]
+    sections: dict[str, list[tuple[str, str]]] = {"Commands": [], "Arguments": [], "Options": []}
+    for name, inner in sorted(getattr(command, "commands", {}).items()):
+        if not inner.hidden:
+            summary = re.split(r"(?<=\.)\s", " ".join((inner.help or "").split()))[0]
+            sections["Commands"].append((name, summary))
+    hints = get_type_hints(command.callback) if command.callback else {}
+    for param in command.params:
+        if not param.hidden:
+            is_argument = param.param_type_name == "argument"
+            title = "Arguments" if is_argument else param.rich_help_panel or "Options"
+            name = param.name.upper() if is_argument else _signature(param, hints.get(param.name))
+            sections.setdefault(title, []).append((name, _description(param)))
+    sections["Options"].append(("-h, --help", "Show this help."))
+    if examples:
+        parts.append("\n  ".join(["Examples:", *examples]))
+    parts += [
+        "\n".join([f"{title}:", *_rows(rows, width)]) for title, rows in sections.items() if rows
+    ]
+    return "\n\n".join(parts) + "\n"
+
+
+def usage(command: Any) -> list[str]:
+    """Return the words that follow a command's name in its usage line."""
+    if hasattr(command, "commands"):
+        return ["[OPTIONS]", "[COMMAND]"] if command.invoke_without_command else ["COMMAND"]
+    return ["[OPTIONS]", *placeholders(command)]
+
+
+def placeholders(command: Any) -> Iterator[str]:
+    """Yield the arguments of a command, such as ``KEY`` and ``[VALUE]``."""
+    for param in command.params:
+        if param.param_type_name == "argument":
+            word = param.name.upper() + ("..." if param.nargs == -1 else "")
+            yield word if param.required else f"[{word}]"
+
+
+def split_description(command: Any) -> tuple[list[str], list[str]]:
+    """Return a command's paragraphs, and its examples, which the docstring separates with `` · ``."""
+    # The help of a runnable group is its summary, and its callback has the details.
+    is_runnable_group = getattr(command, "invoke_without_command", False)
+    text = inspect.getdoc(command.callback) if is_runnable_group else command.help
+    text = f"{inspect.cleandoc(text or '')}\n\n{command.epilog or ''}"
+    description, *examples = re.split(r"^Examples?: ", text, flags=re.MULTILINE)
+    paragraphs = [" ".join(part.split()) for part in description.strip().split("\n\n")]
+    return paragraphs, [line for part in examples for line in " ".join(part.split()).split(" · ")]
+
+
+def choices(hint: Any) -> list[str]:
+    """Return the values of an option whose type is an enumeration, or else an empty list."""
+    kinds = [kind for kind in (hint, *get_args(hint)) if isinstance(kind, EnumType)]
+    return [str(each.value) for each in kinds[0].__members__.values()] if kinds else []  # type: ignore[var-annotated]
+
+
+def default_of(param: Any) -> str:
+    """Return a parameter's default as a user would type it, or "" if it is empty, zero or false."""
+    match param.default:
+        case _ if param.required or not param.default:
+            return ""
+        case Enum() as member:
+            return str(member.value)
+        case bool():
+            return "true"
+        case int() | float() as number:
+            return f"{number:.10g}" + ("s" if param.metavar == "DURATION" else "")
+        case other:
+            return str(other)
+
+
+def _signature(option: Any, hint: Any) -> str:
+    names = ", ".join(
+        sorted([*option.opts, *option.secondary_opts], key=lambda name: name[1] == "-")
+    )
+    if option.is_flag or option.count:
+        return names
+    kinds, last_word = (hint, *get_args(hint)), option.opts[0].rpartition("-")[2]
+    if option.metavar or choices(hint):
+        value = option.metavar or "|".join(choices(hint))
+    elif int in kinds or float in kinds:
+        value = "N"
+    elif last_word in ("file", "dir", "name", "id", "addr", "address"):
+        value = last_word.upper()
+    else:
+        value = "PATH" if Path in kinds else "TEXT"
+    return f"{names} {value}"
+
+
+def _description(param: Any) -> str:
+    sentences = [param.help or ""]
+    if param.required and param.param_type_name == "option":
+        sentences.append("Required.")
+    if default := default_of(param):
+        sentences.append(f"Default: {default}.")
+    if param.envvar:
+        names = [param.envvar] if isinstance(param.envvar, str) else param.envvar
+        sentences.append(f"Variable: {', '.join(names)}.")
+    return " ".join(sentences)
+
+
+def _rows(rows: list[tuple[str, str]], width: int) -> Iterator[str]:
+    column = min(max(len(name) for name, _ in rows) + 4, _NAME_COLUMN)
+    for name, text in rows:
+        lines = textwrap.wrap(text, width - column, break_on_hyphens=False, break_long_words=False)
+        first = lines.pop(0) if lines and len(name) + 4 <= column else ""
+        yield f"  {name:<{column - 2}}{first}".rstrip()
+        yield from (" " * column + line for line in lines)
