@@ -21,6 +21,7 @@ from kvnode.http.routes.feed import ResumePoint, parse_event_id
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.history import HistoryChange, TrimHistory
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
+from kvnode.store.commands.purge import PurgeHistory
 from kvnode.store.commands.sessions import KvLock, SessionCreate, SessionDestroy
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.records import RELEASE
@@ -220,6 +221,13 @@ async def test_last_event_id_overrides_the_index_parameter(node: Node) -> None:
     last = apply(node, KvSet(b"a", b"1"), KvSet(b"a", b"2"), KvSet(b"a", b"3"))
     reader = await feed(node, f"/v1/watch/?index={last - 2}&initial", str(last - 1))
     assert brief((await reader.until("ready"))[1:]) == [(str(last), "set", "a", "2", "3")]
+
+
+async def test_purged_value_is_not_sent_as_an_empty_value(node: Node) -> None:
+    last = apply(node, KvSet(b"a", b"secret"), KvSet(b"a", b"2"), PurgeHistory(b"a"))
+    reader = await feed(node, "/v1/watch/", str(last - 3))
+    purged, rotated = (await reader.until("ready"))[1:]
+    assert (purged.name, rotated.name, rotated.data["OldPurged"]) == ("purged", "set", True)
 
 
 async def test_compacted_position_is_rejected_with_410(node: Node) -> None:
