@@ -263,7 +263,7 @@ class Agent:
                     settings=HttpSettings.of(
                         config,
                         http_connections_max=min(config.http_connections_max, files.clients),
-                        handshakes_max=files.handshakes,
+                        handshakes_max=files.http_handshakes,
                         spool_dir=data_dir.spool_path,
                         spool_reserve_bytes=reserve + reserve // 8,
                     ),

@@ -23,6 +23,7 @@ _MANY_PEERS_MAX = 2048
 """Enough for a thousand agents, which keep two connections each."""
 _MANY_PEERS_DIVISOR = 64
 _HANDSHAKES_MAX = 256
+_HTTP_HANDSHAKES_MAX = 1024
 _HANDSHAKES_DIVISOR = 32
 _PROBES_MAX = 8192
 _PROBES_DIVISOR = 16
@@ -39,9 +40,9 @@ class FileBounds(NamedTuple):
     peers: int
     """Connections accepted on the peer port."""
     handshakes: int
-    """The number of connections per port that are not counted elsewhere yet, such as pending TLS
-    handshakes.
-    """
+    """Connections on the peer port that are not counted elsewhere yet, such as pending TLS handshakes."""
+    http_handshakes: int
+    """The limit for pending handshakes on the HTTP port, where all clients reconnect after a restart."""
     probes: int
     """Concurrent health check probes."""
 
@@ -52,9 +53,11 @@ def file_bounds(limit: int) -> FileBounds:
     few, many = limit // _PEERS_DIVISOR, limit // _MANY_PEERS_DIVISOR
     peers = max(16, min(_PEERS_MAX, few), min(_MANY_PEERS_MAX, many))
     handshakes = max(8, min(_HANDSHAKES_MAX, limit // _HANDSHAKES_DIVISOR))
+    http_handshakes = max(8, min(_HTTP_HANDSHAKES_MAX, limit // _HANDSHAKES_DIVISOR))
     probes = min(_PROBES_MAX, limit // _PROBES_DIVISOR)
-    rest = limit - own - peers - 2 * handshakes - probes
-    return FileBounds(max(1, rest // 2, rest - REJECTED_CONNECTIONS_MAX), peers, handshakes, probes)
+    rest = limit - own - peers - handshakes - http_handshakes - probes
+    clients = max(1, rest // 2, rest - REJECTED_CONNECTIONS_MAX)
+    return FileBounds(clients, peers, handshakes, http_handshakes, probes)
 
 
 def raise_file_limit() -> int:

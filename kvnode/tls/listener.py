@@ -80,8 +80,9 @@ class TlsListener:
         self._shutdown_timeout_s = shutdown_timeout_s
         self._waiting_max = waiting_max
         self._grace_s = grace_s
+        self._starts = asyncio.Semaphore(_ACCEPTS_PER_ITERATION)
         self._stalled = 0
-        """Recently canceled handshakes minus completed ones, from 0 to ``waiting_max``."""
+        """Recent handshakes that did not complete minus those that did, from 0 to ``waiting_max``."""
         self._loop = asyncio.get_running_loop()
         self._sockets: list[socket.socket] = []
         self._waiting: dict[asyncio.Task[None], float] = {}
@@ -179,7 +180,6 @@ class TlsListener:
                 del self._waiting[oldest]
                 self._canceled.add(oldest)
                 oldest.cancel()
-                self._stalled = min(self._stalled + 1, self._waiting_max)
 
     def _grace_left_s(self) -> float:
         """Return how long the next connection must wait if no handshake ends before then."""
@@ -215,7 +215,7 @@ class TlsListener:
             )
 
     async def _admit(self, accepted: socket.socket, host: str) -> None:
-        is_transferred = False
+        is_transferred = is_complete = False
         try:
             async with asyncio.timeout(self._handshake_timeout_s):
                 first = await self._first_byte(accepted)
@@ -226,9 +226,10 @@ class TlsListener:
                 self._refused(HandshakeRejection(host=host, plain=True, reason="no TLS"))
                 await self._reject_plaintext(accepted)
                 return
+            await self._await_turn()
             is_transferred = True
             await self._start_protocol(accepted, plain=plain)
-            self._stalled = max(0, self._stalled - 1)
+            is_complete = True
         except (ConnectionResetError, BrokenPipeError):
             pass  # the client disconnected, which is not a rejection
         except TimeoutError:
@@ -241,8 +242,15 @@ class TlsListener:
             reason = str(error) or type(error).__name__
             self._refused(HandshakeRejection(host=host, plain=False, reason=reason))
         finally:
+            change = -1 if is_complete else 1
+            self._stalled = max(0, min(self._stalled + change, self._waiting_max))
             if not is_transferred:
                 accepted.close()
+
+    async def _await_turn(self) -> None:
+        """Limit the handshakes that begin per event-loop iteration, because each takes about 1 ms."""
+        await self._starts.acquire()
+        self._loop.call_soon(self._starts.release)
 
     async def _start_protocol(self, accepted: socket.socket, *, plain: bool) -> None:
         connect = self._loop.connect_accepted_socket

@@ -22,7 +22,8 @@ def test_part_of_the_file_limit_is_reserved_for_the_node(limit: int) -> None:
     assert bounds.clients >= 1
     if limit >= 256:
         rejected = min(bounds.clients, REJECTED_CONNECTIONS_MAX)
-        others = bounds.clients + rejected + bounds.peers + 2 * bounds.handshakes + bounds.probes
+        handshakes = bounds.handshakes + bounds.http_handshakes
+        others = bounds.clients + rejected + bounds.peers + handshakes + bounds.probes
         assert others <= limit - min(limit // 2, 1024)
 
 

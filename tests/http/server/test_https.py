@@ -450,6 +450,8 @@ async def test_stalled_handshakes_delay_others_by_one_grace_period(files, monkey
         await stall(8)
         with contextlib.suppress(ConnectionResetError):
             await stalled[3][0].read()
+        while listener._stalled < 2:  # noqa: ASYNC110  # a counter has no event
+            await asyncio.sleep(0)
         listener._grace_s = 600.0  # the test would time out if another grace period began
         await stall(20)
         assert (await ask(secure, "GET", "/health/live"))[0] == 200
