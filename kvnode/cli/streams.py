@@ -109,5 +109,15 @@ def _silence(number: int) -> None:
 
 
 def is_interactive() -> bool:
-    """Whether all standard streams are a terminal, so that a person can respond to a prompt."""
-    return all(each is not None and each.isatty() for each in (sys.stdin, sys.stdout, sys.stderr))
+    """Whether a person typed this command at a shell, and can respond to a prompt.
+
+    A terminal alone does not show that, because a script passes its own to every command. Only an
+    interactive shell starts a command as the leader of the foreground process group. A session leader, as
+    under ``ssh -t`` or ``docker run -t``, was not started by such a shell.
+    """
+    if not all(each is not None and each.isatty() for each in (sys.stdin, sys.stdout, sys.stderr)):
+        return False
+    try:
+        return os.tcgetpgrp(sys.stdin.fileno()) == os.getpid() != os.getsid(0)
+    except OSError:  # not the controlling terminal
+        return False

@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+import os
+import shlex
+import subprocess
+import sys
+
 import pytest
 
 from kvnode.client import SyncKvnodeClient
@@ -31,3 +36,22 @@ def test_unaddressable_keys_can_be_deleted_but_not_imported(run: Run, cluster_of
     assert run("kv", "delete", "p//a").exit_code == run("kv", "delete", "p/\t").exit_code == 0
     assert "deleted 1 key " in run("kv", "delete", "--recurse", "p//").stderr
     assert run("kv", "list").stdout == "p/b\n"
+
+
+@pytest.mark.slow
+def test_command_in_a_script_is_not_interactive_even_on_a_terminal() -> None:
+    code = "from kvnode.cli.streams import is_interactive as f; print('is', f())"
+    probe = shlex.join([sys.executable, "-c", code])
+    # With -m, a shell starts its commands as an interactive one does.
+    typed = f"{probe}; sh -c {shlex.quote(probe + '; true')}; {probe} </dev/null; exec {probe}"
+    controller, terminal = os.openpty()
+    login = "import os, sys; os.login_tty(0); os.execvp('sh', ['sh', '-mc', sys.argv[1]])"
+    try:
+        subprocess.run([sys.executable, "-c", login, typed], stdin=terminal, check=True)
+        printed = b""
+        while printed.count(b"\n") < 4:
+            printed += os.read(controller, 1024)
+    finally:
+        os.close(controller)
+        os.close(terminal)
+    assert printed.split()[1::2] == [b"True", b"False", b"False", b"False"]

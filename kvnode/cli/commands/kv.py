@@ -188,7 +188,7 @@ def delete(
     """Delete a key, or all keys with a prefix. Deleting a missing key succeeds.
 
     --recurse prints the number of keys, counted just before the deletion. It asks for confirmation
-    if stdin, stdout and stderr are all a terminal.
+    when it is typed at a shell without redirection, but not in a script.
 
     Examples: kvnode kv delete app/db · kvnode kv delete --recurse --dry-run app/
     """
