@@ -46,17 +46,20 @@ class KvnodeClient(Keys, Catalog, Acl):
     Args:
         addresses: The addresses of one or more nodes, as ``http://host:port`` or ``host:port``. The
             client uses the first until it fails, then fails over to the next. Defaults to
-            ``KVNODE_HTTP_ADDR``, or else ``http://127.0.0.1:8500``.
+            ``KVNODE_HTTP_ADDR``, or else ``http://127.0.0.1:8500``. Only then do ``tls`` and ``token``
+            default to the environment, whose credentials may not be meant for another address.
         timeout_s: The timeout of one call in seconds, including retries. Must be positive.
         connect_timeout_s: The timeout of one connection attempt.
         patient: Whether to keep retrying until ``timeout_s`` if no address is reachable. If False, each
             address is tried once.
-        tls: The TLS settings for ``https://`` addresses. Defaults to ``KVNODE_CACERT`` and the other
-            variables of the command line, or else the system's CAs.
+        tls: The TLS settings for ``https://`` addresses. Without ``addresses``, defaults to
+            ``KVNODE_CACERT`` and the other variables of the command line. Otherwise the system's CAs are
+            trusted.
         idempotent: Send key writes with an ``Idempotency-Key``, so that they can be retried safely when
             the outcome of an attempt is unknown. Such retries are sent only to kvnode, never to Consul.
-        token: The secret of an ACL token. Defaults to ``KVNODE_HTTP_TOKEN`` or the content of
-            ``KVNODE_HTTP_TOKEN_FILE``, unless ``auth_method`` is given. An empty string sends no token.
+        token: The secret of an ACL token. Without ``addresses`` and ``auth_method``, defaults to
+            ``KVNODE_HTTP_TOKEN`` or the content of ``KVNODE_HTTP_TOKEN_FILE``. An empty string sends no
+            token.
         auth_method: The auth method to log in with if there is no token; closing the client logs out.
             Defaults to ``KVNODE_AUTH_METHOD``.
         auth_token_file: The file with the bearer token for the login. Defaults to
@@ -87,9 +90,10 @@ class KvnodeClient(Keys, Catalog, Acl):
         """
         if addresses is None:
             addresses = environment.default_addresses()
-        if token is None:
-            token = "" if auth_method else environment.default_token()
-        token = trim(token)  # a token read from a file often ends in a newline
+            tls = tls or environment.default_tls()
+            if token is None and not auth_method:
+                token = environment.default_token()
+        token = trim(token or "")  # a token read from a file often ends in a newline
         if not token.isprintable():
             raise BadRequest("the token contains a control character")
         super().__init__(
@@ -98,7 +102,7 @@ class KvnodeClient(Keys, Catalog, Acl):
                 timeout_s=timeout_s,
                 connect_timeout_s=connect_timeout_s,
                 patient=patient,
-                tls=tls or environment.default_tls(),
+                tls=tls,
                 idempotent=idempotent,
                 token=token,
                 login=None if token else _login(auth_method, auth_token_file),

@@ -35,8 +35,7 @@ class _BaseNode:
                 ``bind``, ``peer_port``, ``advertise`` and ``node_name``.
             peers: The addresses of all nodes. This node's may be omitted if ``address`` is given. Without
                 peers or ``join_srv``, the node forms a cluster of one.
-            token: The ACL token of ``client``. Defaults to ``acl_initial_management``, or else to
-                ``KVNODE_HTTP_TOKEN``.
+            token: The ACL token of ``client``. Defaults to ``acl_initial_management``.
             **settings: Any settings of ``kvnode agent``, such as ``join_srv`` and ``bootstrap_expect``.
                 The ``KVNODE_*`` variables also apply. By default the HTTP port is a free one, and DNS is off.
 

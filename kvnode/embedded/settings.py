@@ -68,8 +68,9 @@ def client_options(settings: NodeSettings, port: int, token: str | None = None) 
         server_name=config.tls_server_name or advertised,
     )
     if token is None:
-        token = config.acl_initial_management or None
-    return {"addresses": client_url(config, port), "tls": tls, "token": token}
+        token = config.acl_initial_management
+    # KVNODE_AUTH_METHOD would be meant for the cluster in KVNODE_HTTP_ADDR.
+    return {"addresses": client_url(config, port), "tls": tls, "token": token, "auth_method": ""}
 
 
 def _cluster_defaults(address: str, given: LoadedConfig) -> dict[str, Any]:

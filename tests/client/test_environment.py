@@ -21,14 +21,20 @@ async def test_omitted_arguments_come_from_the_environment(
     (tmp_path / "token").write_text(MANAGEMENT + "\r\n", encoding="utf-8-sig")
     monkeypatch.setenv(f"{prefix}_HTTP_ADDR", f"{refusing}, 127.0.0.1:{ruled.node.server.port}")
     monkeypatch.setenv(f"{prefix}_HTTP_TOKEN_FILE", str(tmp_path / "token"))
-    async with KvnodeClient() as kv, KvnodeClient(token="") as anonymous:
+    async with KvnodeClient() as kv:
         assert await kv.put("a", "1")
-        with pytest.raises(PermissionDenied):
-            await anonymous.put("a", "2")
+    for anonymous in (KvnodeClient(token=""), KvnodeClient(f"127.0.0.1:{ruled.node.server.port}")):
+        async with anonymous:
+            with pytest.raises(PermissionDenied):
+                await anonymous.put("a", "2")
 
 
 @pytest.mark.parametrize("variable", ["KVNODE_CACERT", "KVNODE_HTTP_TOKEN_FILE"])
-def test_unreadable_file_is_named(variable: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_files_in_the_environment_are_read_only_without_an_address(
+    variable: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv(variable, "/missing/file")
+    monkeypatch.setenv("KVNODE_HTTP_ADDR", "https://localhost:1")
     with pytest.raises(BadRequest, match="/missing/file"):
-        KvnodeClient("https://localhost:1")
+        KvnodeClient()
+    KvnodeClient("https://localhost:1")
