@@ -7,7 +7,7 @@ partial name that ends in a letter or digit does not reach into other folders, s
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.client import Consistency
@@ -31,8 +31,10 @@ async def resolve_prefix(kv: KvnodeClient, given: str, mode: Consistency = "defa
     return name if is_partial else folder
 
 
-def relative_items(prefix: str, pairs: Iterable[KVPair]) -> list[Item]:
+def relative_items(prefix: str, pairs: Sequence[KVPair]) -> list[Item]:
     """Return the pairs that a resolved prefix selects, with the prefix removed from their keys."""
+    if prefix[-1:] not in ("", "/") and any(pair.key.startswith(f"{prefix}/") for pair in pairs):
+        prefix += "/"  # the folder was created while the partial name was being watched
     return [
         Item(pair.key.removeprefix(prefix), pair.value, pair.flags)
         for pair in pairs
@@ -42,5 +44,5 @@ def relative_items(prefix: str, pairs: Iterable[KVPair]) -> list[Item]:
 
 def _selects(prefix: str, key: str) -> bool:
     if not prefix[-1:].isalnum():
-        return True
+        return key.startswith(prefix)
     return key != prefix and "/" not in key[len(prefix) :]

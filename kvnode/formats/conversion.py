@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from enum import StrEnum
 from functools import reduce
 from pathlib import PurePath
@@ -223,15 +224,42 @@ def write(items: Sequence[Item], form: FileFormat, name: str = "", *, typed: boo
     if written is not None:
         return written
     lost = [item for item in items if _round_trip([item], form, name) is None]
-    shown = ", ".join(item.key for item in lost[:_SHOWN_MAX]) or "these keys together"
-    more = f" and {len(lost) - _SHOWN_MAX} more" if len(lost) > _SHOWN_MAX else ""
-    advice = "the consul format supports every key and value"
-    if form is FileFormat.env and lost:
-        able = [f for f in (FileFormat.dotenv, FileFormat.shell) if _round_trip(items, f, name)]
-        if able:
-            choices = " or ".join(f"--format {each}" for each in able)
-            advice = f"shells and dotenv libraries need different quoting, so use {choices}"
-    raise ValueError(f"{form} cannot represent {shown}{more}; {advice}")
+    paths = [tuple(name for name, _ in trees.path_of(item)) for item in items]
+    counts = Counter(paths)
+    if not lost and len(counts) < len(items):
+        same = [item for item, path in zip(items, paths, strict=True) if counts[path] > 1]
+        raise ValueError(
+            f"{_names(same)} would have the same name in {form}; delete the outdated key, or import "
+            "the file again with --prune"
+        )
+    raise ValueError(
+        f"{form} cannot represent {_names(lost) or 'these keys together'}; the consul format "
+        "supports every key and value"
+    )
+
+
+def export_warnings(items: Sequence[Item], form: FileFormat) -> Iterator[str]:
+    """Yield what a successful ``write`` omits, and what some parsers of the format would misread."""
+    if flagged := sum(item.flags != trees.Shape.of(item.flags).flags for item in items):
+        yield f"this format omits flags, which {flagged} keys have"
+    if form in (FileFormat.env, FileFormat.dotenv) and any(b"${" in i.value for i in items):
+        yield "python-dotenv expands ${…} even in quotes; load with interpolate=False"
+    if form is FileFormat.env and (
+        misread := [item for item in items if not env.is_portable(item.value.decode())]
+    ):
+        yield f"quoted for a shell: {_names(misread)}; for dotenv libraries, use --format dotenv"
+    if form is FileFormat.ini and (
+        padded := [item for item in items if ini.needs_quotes(item.value.decode())]
+    ):
+        yield (
+            f"values are quoted to keep the whitespace around {_names(padded)}; Python's "
+            "configparser does not remove quotes"
+        )
+
+
+def _names(items: Sequence[Item]) -> str:
+    more = f" and {len(items) - _SHOWN_MAX} more" if len(items) > _SHOWN_MAX else ""
+    return ", ".join(item.key for item in items[:_SHOWN_MAX]) + more
 
 
 def _round_trip(

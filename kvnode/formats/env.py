@@ -109,12 +109,13 @@ class _Values:
 
 
 def dump_portable(items: Sequence[Item]) -> str:
-    """Write a file that shells and the dotenv libraries read alike.
-
-    Raises:
-        ValueError: No quoting of a value means the same to all of them.
-    """
+    """Write a file for shells. The dotenv libraries also read every value that ``is_portable``."""
     return _lines(items, _quote_portable)
+
+
+def is_portable(value: str) -> bool:
+    """Whether some quoting of a value means the same to shells and to the dotenv libraries."""
+    return _fits_single_quotes(value) or ("'" in value and not re.search(r'["$`\\\r]', value))
 
 
 def dump_dotenv(items: Sequence[Item]) -> str:
@@ -153,11 +154,9 @@ def _fits_single_quotes(value: str) -> bool:
 
 
 def _quote_portable(value: str) -> str:
-    if _fits_single_quotes(value):
+    if "'" not in value:
         return f"'{value}'"
-    if not re.search(r'["$`\\\r]', value):
-        return f'"{value}"'
-    raise ValueError("no portable quoting")
+    return '"' + re.sub(r'["$`\\]', r"\\\g<0>", value) + '"'
 
 
 def _quote_dotenv(value: str) -> str:

@@ -1,7 +1,7 @@
 """``.ini`` files, whose sections become key prefixes.
 
 There is no standard. Without a dialect, the reader takes what the author evidently meant, and rejects a
-line that could reasonably mean two things. The writer follows Python's configparser.
+line that could reasonably mean two things. The writer follows Python's configparser where it can.
 """
 
 from __future__ import annotations
@@ -24,6 +24,9 @@ _COMMENT: Final = re.compile(r"(?:^|(?<![ \t])[ \t]++)[;#](?P<rest>.*)", re.MULT
 _OPTION: Final = re.compile(r"(?P<option>[^=:]+)(?P<vi>[=:])\s*(?P<value>.*)")
 _STATEMENT: Final = re.compile(r"[\w.\[\]-]++(?: [\w.-]++)*+\s*+(?:=(?!=)|:\s)|\[[^\[\],]+\]$")
 """Matches a line that looks like an option or a header, unlike ``requests>=2`` and ``http://host``."""
+_BARE_NAME: Final = re.compile(r"(?P<name>[\w.-]++)(?:\s++[;#].*)?")
+_NO_VALUE: Final = "\ud800"
+"""The value that the parser receives for a bare name. Decoded text cannot contain it."""
 _COLOUR: Final = re.compile(r"[0-9A-Fa-f]{3,8}\b")
 
 
@@ -73,6 +76,7 @@ class _Lines:
         """Yield the lines, of which only the continuations of a value are still indented."""
         depth: int | None = None  # the indentation of the current option
         is_block = False  # whether its value is empty so far, or has several lines
+        in_section = False  # without this condition, any list of words would be an .ini file
         for self.number, line in enumerate(self._lines):  # noqa: B020
             content, indent = line.strip(), len(line) - len(line.lstrip())
             if not content or content[0] in ";#":
@@ -80,7 +84,11 @@ class _Lines:
             elif depth is not None and indent > depth and self._continues(content, is_block):
                 is_block = True
                 yield line
+            elif in_section and (bare := _BARE_NAME.fullmatch(content)):
+                depth = None
+                yield f"{bare['name']} = {_NO_VALUE}"
             else:
+                in_section |= content[0] == "[" and self.number > 0
                 option = None if content[0] == "[" else _OPTION.fullmatch(content)
                 depth, is_block = (indent, not option["value"]) if option else (None, False)
                 yield content
@@ -101,7 +109,7 @@ class _Lines:
         """Split a line as ``RawConfigParser.OPTCRE`` does, or raise ``ValueError`` without quoting it."""
         match = _OPTION.fullmatch(line)
         if match is None:
-            raise ValueError(f"line {self.number} is not name = value; add = after a bare name")
+            raise ValueError(f"line {self.number} is not name = value; add =, or comment it out")
         return match
 
 
@@ -131,13 +139,21 @@ def load(text: str, options: ReadOptions) -> list[Item]:
     for section in parser.sections():
         for name, value in parser.items(section):
             try:
-                sections.setdefault(section, {})[name] = unquoted(value, dialect)
+                parsed = None if value == _NO_VALUE else unquoted(value, dialect)
+                sections.setdefault(section, {})[name] = parsed
             except ValueError as error:
                 where = name if section == _TOP else f"{section}/{name}"
                 raise AmbiguousInput(f"{where} {error}") from None
     top = sections.pop(_TOP, {})
     # Flattened separately, because an option and a section may have the same name.
-    return trees.flatten(top) + trees.flatten(sections)
+    return [_with_own_shape(item) for item in trees.flatten(top) + trees.flatten(sections)]
+
+
+def _with_own_shape(item: Item) -> Item:
+    """Keep only the flags that ``dump`` needs: for a bare name, and for a slash in an option's name."""
+    shape = trees.Shape.of(item.flags)
+    joined = shape.joined & ~(shape.joined + 1)  # the lowest run of bits, which is the last name
+    return item._replace(flags=trees.Shape(joined, is_bare=shape.is_placeholder).flags)
 
 
 def is_marked(text: str) -> bool:
@@ -145,22 +161,37 @@ def is_marked(text: str) -> bool:
     return text.lstrip().startswith(_PYTHON_MARKER)
 
 
+def needs_quotes(value: str) -> bool:
+    """Whether a value begins or ends with whitespace, which configparser cannot read in any spelling."""
+    return "\n" not in value and value != value.strip()
+
+
 def dump(items: Sequence[Item]) -> str:
     """Write an ``.ini`` file. A key's last name is the option, and the rest is the section."""
-    sections: dict[str, list[str]] = {"": []}
-    for item in items:
-        *section, name = (name for name, _ in trees.path_of(item))
-        value = item.value.decode().replace("\n", "\n\t")
-        sections.setdefault("/".join(section), []).append(f"{name} = {value}")
-    parts = [
-        "\n".join([*([f"[{section}]"] if section else []), *lines])
-        for section, lines in sections.items()
-        if lines
-    ]
-    text = "\n\n".join(parts) + "\n"
+    if any(needs_quotes(item.value.decode()) for item in items):
+        return _sections(items, quotes=True)
+    text = _sections(items, quotes=False)
     literal = load(text, ReadOptions(ini_dialect=IniDialect.python))
     try:
         is_unambiguous = load(text, ReadOptions()) == literal
     except ValueError:
         is_unambiguous = False
     return text if is_unambiguous else _PYTHON_MARKER + text
+
+
+def _sections(items: Sequence[Item], *, quotes: bool) -> str:
+    sections: dict[str, list[str]] = {"": []}
+    for item in items:
+        *section, name = (name for name, _ in trees.path_of(item))
+        value = item.value.decode()
+        if quotes and (needs_quotes(value) or _COMMENT.search(value) or _QUOTED.fullmatch(value)):
+            value = f"'{value}'" if '"' in value else f'"{value}"'
+        is_bare = section and not value and trees.Shape.of(item.flags).is_bare
+        line = name if is_bare else f"{name} = {value}".replace("\n", "\n\t")
+        sections.setdefault("/".join(section), []).append(line)
+    parts = [
+        "\n".join([*([f"[{section}]"] if section else []), *lines])
+        for section, lines in sections.items()
+        if lines
+    ]
+    return "\n\n".join(parts) + "\n"

@@ -31,6 +31,12 @@ _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]{0,14})(\.[0-9]+)?")
 """Limited to the integers that a double represents exactly."""
 
 
+class CapitalizedBoolean(str):
+    """A spelling such as ``True``, which is a boolean in every version of YAML but not in JSON or TOML."""
+
+    __slots__ = ()
+
+
 class Shape(NamedTuple):
     """How a key was written in its file. Bit 0 of a mask is the key's last segment; 16 are recorded."""
 
@@ -40,18 +46,20 @@ class Shape(NamedTuple):
     """The segments that look like list indexes, but are names in a mapping."""
     is_placeholder: bool = False
     """Whether the value stands for null, an empty list or an empty mapping."""
+    is_bare: bool = False
+    """Whether the name stood alone in an ``.ini`` file, as ``skip-networking`` does."""
 
     @classmethod
     def of(cls, flags: int) -> Self:
         """Decode a key's flags. An application's own flags give the default shape."""
         if flags >> 36 != _SHAPE_TAG:
             return cls()
-        return cls(flags & _MASK, flags >> 16 & _MASK, bool(flags >> 32 & 1))
+        return cls(flags & _MASK, flags >> 16 & _MASK, bool(flags >> 32 & 1), bool(flags >> 33 & 1))
 
     @property
     def flags(self) -> int:
         """The flags that record this shape: 0 for the default."""
-        bits = self.joined | self.named << 16 | self.is_placeholder << 32
+        bits = self.joined | self.named << 16 | self.is_placeholder << 32 | self.is_bare << 33
         return bits and _SHAPE_TAG << 36 | bits
 
     def below(self, name: str, *, is_named: bool) -> Shape:
@@ -198,4 +206,6 @@ def _value(item: Item, *, typed: bool) -> Any:
         value = json.loads(text)
         if json.dumps(value) == text:
             return value
+    if typed and text in ("True", "False", "TRUE", "FALSE"):
+        return CapitalizedBoolean(text)
     return text

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Any, Final
 
-from kvnode.formats.trees import Tree
+from kvnode.formats.trees import CapitalizedBoolean, Tree
 from kvnode.limits import YAML_ALIAS_TEXT, YAML_ALIAS_VALUES
 
 _KEYWORDS: Final = frozenset({"y", "n", "yes", "no", "on", "off", "true", "false", "null"})
@@ -115,7 +115,11 @@ def dump(tree: Tree) -> str:
     def string(dumper: Any, value: str) -> Any:
         return dumper.represent_scalar("tag:yaml.org,2002:str", value, style=_style(value))
 
+    def boolean(dumper: Any, value: str) -> Any:
+        return dumper.represent_scalar("tag:yaml.org,2002:bool", str(value))
+
     Dumper.add_representer(str, string)
+    Dumper.add_representer(CapitalizedBoolean, boolean)
     return str(yaml.dump(tree, Dumper=Dumper, allow_unicode=True, sort_keys=False, width=2**31))
 
 

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
+from kvnode.cli.prefixes import relative_items
 from tests.cli.conftest import Run
 
 KEYS = ("shop/=", "shop/A=1", "shop/sub/=", "shop-prod/B=2", "app/DB_HOST=3", "web-prod/A=4")
@@ -47,3 +49,12 @@ def test_consul_export_keeps_the_literal_prefix_and_warns(run: Run) -> None:
     exported = run("kv", "export", "shop")
     assert "shop-prod/B" in exported.stdout
     assert "keys outside shop/ are included: 1" in exported.stderr
+
+
+def test_folder_replaces_a_watched_partial_name_once_it_exists() -> None:
+    def selected(*keys: str) -> list[str]:
+        pairs = [SimpleNamespace(key=key, value=b"1", flags=0) for key in keys]
+        return [item.key for item in relative_items("shop", pairs)]
+
+    assert selected("shopper") == ["per"]
+    assert selected("shop/db/host", "shopper") == ["db/host"]

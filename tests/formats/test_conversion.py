@@ -103,8 +103,8 @@ SLASHES = {"a/b/c", "a/b/d", "a/b", "[s]/k:"}
 UNSUPPORTED = {
     FileFormat.consul: set(), FileFormat.yaml: set(),
     FileFormat.json: {"bytes"}, FileFormat.toml: {"bytes"}, FileFormat.properties: {"bytes"},
-    FileFormat.ini: {"bytes", "spaces", "lines", "windows", "=", "[s]/k:", "#n"},
-    FileFormat.env: {"bytes", "quotes", "windows", "with space", "=", "#n"} | SLASHES,
+    FileFormat.ini: {"bytes", "lines", "windows", "=", "[s]/k:", "#n"},
+    FileFormat.env: {"bytes", "windows", "with space", "=", "#n"} | SLASHES,
     FileFormat.dotenv: {"bytes", "quotes", "with space", "=", "#n"} | SLASHES,
     FileFormat.shell: {"bytes", "windows", "a.b-c", "with space", "=", "#n"} | SLASHES,
     FileFormat.configmap: {"with space", "=", "#n"} | SLASHES,
@@ -120,6 +120,8 @@ def test_key_round_trips_or_is_rejected_by_name(form: FileFormat) -> None:
             write([odd.pop(key)], form, "app")
     for item in odd.values():
         assert values(read(write([item], form, "app"), form=form)) == values([item])
+    if form is FileFormat.ini:
+        del odd["spaces"]  # its quotes rule out the Python dialect, which "injected" needs
     assert values(read(write([*odd.values()], form, "app"), form=form)) == {k: ODD[k] for k in odd}
 
 
@@ -150,7 +152,7 @@ def test_key_round_trips_or_is_rejected_by_name(form: FileFormat) -> None:
         ("a.json", '{"a": "\\ud800"}', "a: the value is not valid Unicode"),
         ("a.json", '// a\n{"a": secret}', "line 2, column 7"),
         ("a.ini", "[a]\nb = 1\nb = 2\n", "line 3: b appears twice"),
-        ("a.ini", "[a]\nsecret\n", "line 2 is not name = value"),
+        ("a.ini", "[a]\nsecret words\n", "line 2 is not name = value"),
         ("a.toml", "a = \n", "line 1"),
         ("a.toml", f"a = {'[' * 5000}", "nested too deeply"),
         ("a.json", '{"a":' * 5000, "nested too deeply"),

@@ -9,6 +9,7 @@ import pytest
 from dotenv import dotenv_values
 
 from kvnode.formats import FileFormat, Item, read, write
+from kvnode.formats.conversion import export_warnings
 from kvnode.formats.options import ReadOptions, Variables
 
 PORTABLE = ["it's", "$x `id`", 'say "a"', "a\nb", " a # b ", "C:\\new", "ü", ""]
@@ -58,7 +59,7 @@ def test_export_is_read_by_python_dotenv(form: FileFormat) -> None:
 
 @pytest.mark.parametrize("form", [FileFormat.env, FileFormat.shell])
 def test_export_is_read_by_a_shell(form: FileFormat) -> None:
-    values = PORTABLE if form is FileFormat.env else PORTABLE + DIFFERENT
+    values = PORTABLE + DIFFERENT
     script = (
         export(values, form) + "printf '%s\\0'" + "".join(f' "$V{n}"' for n in range(len(values)))
     )
@@ -67,6 +68,8 @@ def test_export_is_read_by_a_shell(form: FileFormat) -> None:
 
 
 @pytest.mark.parametrize("value", DIFFERENT)
-def test_value_without_portable_quoting_names_the_other_formats(value: str) -> None:
-    with pytest.raises(ValueError, match=r"V0; .*--format dotenv or --format shell"):
-        export([value], FileFormat.env)
+def test_value_without_portable_quoting_is_named_in_a_warning(value: str) -> None:
+    items = [Item("V", value.encode()), *(Item("OK", each.encode()) for each in PORTABLE)]
+    assert [*export_warnings(items, FileFormat.env)] == [
+        "quoted for a shell: V; for dotenv libraries, use --format dotenv"
+    ]

@@ -7,6 +7,7 @@ import configparser
 import pytest
 
 from kvnode.formats import FileFormat, Item, read, write
+from kvnode.formats.conversion import export_warnings
 from kvnode.formats.options import IniDialect, ReadOptions
 
 
@@ -54,3 +55,22 @@ def test_export_is_read_by_configparser(value: str) -> None:
     parser.read_string(text)
     assert dict(parser["s"]) == {"k": value}
     assert load(text) == {"s/k": value}
+
+
+def test_bare_name_comes_back_without_an_equals_sign() -> None:
+    items = read(b"[mysqld]\nskip-networking # see: manual\n  quick\nsocket =\n", "my.cnf")
+    assert [item.value for item in items] == [b"", b"", b""]
+    assert write(items, FileFormat.ini) == b"[mysqld]\nskip-networking\nquick\nsocket = \n"
+
+
+def test_only_a_slash_in_an_option_name_needs_flags() -> None:
+    text = b"[a/b]\n0 = x\n\n[types]\ntext/html = y\n"
+    items = read(text, "a.ini")
+    assert [bool(item.flags) for item in items] == [False, True]
+    assert write(items, FileFormat.ini) == text
+
+
+def test_surrounding_whitespace_is_quoted_with_a_warning() -> None:
+    items = [Item("prompt", b"> "), Item("c", b"a ; b"), Item("d", b"x")]
+    assert write(items, FileFormat.ini) == b'prompt = "> "\nc = "a ; b"\nd = x\n'
+    assert "around prompt;" in next(export_warnings(items, FileFormat.ini))

@@ -76,3 +76,15 @@ def test_later_document_overrides_values_and_replaces_lists() -> None:
     assert merged == [Item("a/b", b"1"), Item("a/l/0", b"z")]
     with pytest.raises(ValueError, match="no document '3'"):
         read(text, "a.yaml", options=ReadOptions(documents="3"))
+
+
+def test_words_that_only_yaml_1_1_reads_as_booleans_stay_strings() -> None:
+    items = read(b"on: {push: no}\ndebug: True\n", "a.yaml")
+    assert write(items, FileFormat.yaml, typed=True) == b"debug: True\n'on':\n  push: 'no'\n"
+    assert tomllib.loads(write(items, FileFormat.toml, typed=True).decode())["debug"] == "True"
+
+
+def test_key_left_by_an_earlier_release_is_named_when_it_collides() -> None:
+    items = [Item("paths//health", b"old"), *read(b"paths: {/health: new}", "a.yaml")]
+    with pytest.raises(ValueError, match=r"paths//health, paths/%2Fhealth would .* --prune"):
+        write(items, FileFormat.yaml)

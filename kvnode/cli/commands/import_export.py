@@ -18,11 +18,10 @@ from kvnode.cli.prefixes import relative_items, resolve_prefix
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.client import Consistency
 from kvnode.formats import FileFormat, Item, read, write
-from kvnode.formats.conversion import TREE_FORMATS
+from kvnode.formats.conversion import TREE_FORMATS, export_warnings
 from kvnode.formats.folders import read_folder
 from kvnode.formats.names import is_addressable
 from kvnode.formats.options import IniDialect, ReadOptions, Variables
-from kvnode.formats.trees import Shape
 
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Print the changes without applying them.")]
 Prune = Annotated[
@@ -71,10 +70,8 @@ def export(
         emit(write(items, form, name=prefix.strip("/").rpartition("/")[2], typed=typed))
     except ValueError as error:
         fail(str(error))
-    if flagged := sum(item.flags != Shape.of(item.flags).flags for item in items):
-        print_message(f"this format omits flags, which {flagged} keys have")
-    if form in (FileFormat.env, FileFormat.dotenv) and any(b"${" in i.value for i in items):
-        print_message("python-dotenv expands ${…} even in quotes; load with interpolate=False")
+    for warning in export_warnings(items, form):
+        print_message(warning)
 
 
 async def _read_relative(kv: KvnodeClient, given: str, mode: Consistency) -> list[Item]:
