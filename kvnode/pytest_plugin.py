@@ -14,6 +14,10 @@ if TYPE_CHECKING:
     from kvnode.client import SyncKvnodeClient
     from kvnode.testing import Cluster
 
+# pytest rewrites the assertions of a plugin's whole package, which makes importing the client three times
+# slower. It has no public way to opt out. The loader of this module is its import hook.
+getattr(__spec__.loader, "_must_rewrite", set()).discard("kvnode")
+
 
 @pytest.fixture(scope="session")
 def _kvnode_shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:

@@ -70,3 +70,26 @@ def test_fixtures(tmp_path: Path) -> None:
     )  # fmt: skip
     assert "4 passed" in done.stdout, done.stdout + done.stderr
     assert done.returncode == 0
+
+
+UNRELATED_TEST = """
+import sys
+
+def test_cost():
+    assert {name for name in sys.modules if "kvnode" in name} == {"kvnode", "kvnode.pytest_plugin"}
+    import kvnode.limits
+    assert "pytest" not in type(kvnode.limits.__loader__).__module__
+"""
+
+
+@pytest.mark.slow
+def test_unused_plugin_neither_imports_nor_rewrites_the_package(tmp_path: Path) -> None:
+    (tmp_path / "test_unrelated.py").write_text(UNRELATED_TEST)
+    # pytest does this for a distribution with an entry point, unless it is installed as editable.
+    (tmp_path / "wheel_like.py").write_text(
+        "import pytest; pytest.register_assert_rewrite('kvnode')"
+    )
+    subprocess.run(
+        [sys.executable, "-m", "pytest", "-q", "-p", "wheel_like", "-p", "kvnode.pytest_plugin"],
+        cwd=tmp_path, env=os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}, check=True,
+    )  # fmt: skip
