@@ -546,7 +546,7 @@ class FastPathConnection(asyncio.Protocol):
         if self._refusal is not None and not is_probe(head.path):
             return self._reject(_error_response(self._refusal, head))
         if not self._is_plain(head):
-            if pending or not self._may_start(head, _DELEGATED_S):
+            if pending or not self._may_start(head, at, _DELEGATED_S):
                 return self._wait()
             return body_at - at if self._delegate(head) else self._wait()
         if pending and (head.method != "GET" or self._write_in_progress):
@@ -555,7 +555,7 @@ class FastPathConnection(asyncio.Protocol):
         if stop > size:
             self._need = stop - at
             return self._admit_part(data, at)
-        if not self._may_start(head, _RESPONSE_S):
+        if not self._may_start(head, at, _RESPONSE_S):
             return self._wait()
         self._begin(head, _piece(data, body_at, stop) if stop > body_at else b"")
         return stop - at
@@ -578,12 +578,22 @@ class FastPathConnection(asyncio.Protocol):
         fits = not headers.length or headers.length <= server.screening.body_bytes_max(found.route)
         return fits and not found.may_stream
 
-    def _may_start(self, head: RequestHead, later_s: float) -> bool:
-        """Return whether this iteration has time to start a request. If not, queue the connection."""
-        starts = self.fast_server.starts
-        if self._has_turn or starts.may_start(later_s) or head.path.startswith(b"/health"):
+    def _may_start(self, head: RequestHead, at: int, later_s: float) -> bool:
+        """Return whether this iteration has time to start the request at offset ``at``.
+
+        If not, the connection is queued, or rejected if too many bytes are buffered already (RC-67). A
+        health probe is exempt unless it is pipelined.
+        """
+        starts, admission = self.fast_server.starts, self.fast_server.admission_control
+        has_time = self._has_turn or starts.may_start(later_s)
+        if has_time or (not at and head.path.startswith(b"/health")):
             self._has_turn = False
             return True
+        if admission.body_bytes >= admission.bytes_max and not is_probe(head.path):
+            overload = admission.refusal()
+            assert overload is not None, "the limit has been reached"
+            self._reject(_error_response(overload, head))
+            return False
         self._is_queued = True
         self.deadline = _NEVER
         starts.add(later_s, self._take_turn, self.abort)

@@ -291,3 +291,24 @@ async def test_waiting_request_is_served_after_its_client_half_closes(
         assert connection.eof_received()
         assert (await read_wire_response(reader)).status == 200
         assert await reader.read() == b""
+
+
+@pytest.mark.parametrize("path", [b"/v1/status/leader", b"/health/ready"])
+async def test_long_pipeline_is_served_across_iterations(node: Node, path: bytes) -> None:
+    count = 2 * STEPS_MAX
+    reader, _, connection = await _connect(node)
+    connection.data_received(b"GET %b HTTP/1.1\r\nHost: h\r\n\r\n" % path * count)
+    assert node.server.recorder.fast <= STEPS_MAX
+    async with asyncio.timeout(30):
+        for _ in range(count):
+            assert (await read_wire_response(reader)).status == 200
+
+
+async def test_request_is_rejected_instead_of_queued_if_the_buffers_are_full(node: Node) -> None:
+    reader, _, connection = await _connect(node)
+    admission = node.server.admission_control
+    admission.body_bytes += admission.bytes_max
+    node.server._fast_server.starts.add(0.0, ignore, ignore)  # so that the request would queue
+    connection.data_received(b"PUT /kv/a HTTP/1.1\r\nHost: h\r\nContent-Length: 1\r\n\r\nv")
+    assert admission.body_bytes == admission.bytes_max
+    assert (await read_wire_response(reader)).status == 429
