@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from copy import copy
 from functools import lru_cache
 from operator import itemgetter
 from typing import Final
@@ -113,11 +114,11 @@ class Authorizer:
         found = names.find(name) if names is not None else None
         return found is not None and found >= access
 
-    def allows_below(self, prefix: bytes, access: Access) -> bool:
-        """Whether ``access`` is allowed for every possible key under ``prefix``."""
-        names = self._names.get("key")
+    def allows_below(self, prefix: bytes, access: Access, resource: str = "key") -> bool:
+        """Whether ``access`` is allowed for every possible name that starts with ``prefix``."""
+        names = self._names.get(resource)
         if names is None:
-            return self._default("key", access, prefix)
+            return self._default(resource, access, prefix)
         found = names.find_prefix(prefix)
         if found is not None and found < access:
             return False
@@ -125,14 +126,22 @@ class Authorizer:
             for name, granted in rules.items():
                 if granted < access and name.startswith(prefix):
                     return False
-        return found is not None or self._default("key", access, prefix)
+        return found is not None or self._default(resource, access, prefix)
 
-    def allows_any(self, resource: str, access: Access) -> bool:
-        """Whether ``access`` is allowed for at least one name of a resource."""
+    def allows_any(self, resource: str, access: Access, prefix: bytes = b"") -> bool:
+        """Whether ``access`` is allowed for at least one name that starts with ``prefix``."""
         names = self._names.get(resource) or _ResourceRules()
-        granted = (*names.exact.values(), *names.prefixes.values())
-        by_default = self._default_allow and b"" not in names.prefixes
-        return by_default or any(each >= access for each in granted)
+        inherited = names.find_prefix(prefix)
+        if self._default_allow if inherited is None else inherited >= access:
+            return True
+        rules = (*names.exact.items(), *names.prefixes.items())
+        return any(granted >= access and name.startswith(prefix) for name, granted in rules)
+
+    def unaudited(self) -> Authorizer:
+        """Return the same rules without the audit of default accesses, to check without accessing."""
+        quiet = copy(self)
+        quiet._note = None
+        return quiet
 
     def reads_any_below(self, prefix: bytes) -> bool:
         """Whether the rules allow reading some key under a prefix, regardless of which keys exist."""

@@ -368,6 +368,12 @@ def _authorizer_of(source: ReadableStore | View) -> Authorizer | None:
     return source.authorizer if isinstance(source, _FilteredView) else None
 
 
+def unaudited_authorizer(store: ReadableStore) -> Authorizer | None:
+    """Return the rules of the token behind a store (see ``Authorizer.unaudited``), or None without ACLs."""
+    authorizer = _authorizer_of(store)
+    return None if authorizer is None else authorizer.unaudited()
+
+
 def has_permission(source: ReadableStore | View, need: Permission) -> bool:
     """Whether the token behind a store or view has a permission. Always true without ACLs."""
     authorizer = _authorizer_of(source)

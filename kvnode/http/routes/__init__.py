@@ -16,6 +16,7 @@
 ``health``, ``pods``    health probes, and the status of all pods
 ``times``               approximate commit times of indexes
 ``ui``, ``root_key``    the web UI, and ``/`` as a single key
+``ui_api``              summaries and permission checks for the web UI
 ``unsupported``         parts of Consul's API that kvnode does not implement
 ======================  ====================================================================
 

@@ -9,7 +9,7 @@ from kvnode.http import openapi
 from kvnode.http.context import HttpContext
 from kvnode.http.listing.response_cache import ResponseCache
 from kvnode.http.router import Route
-from kvnode.http.routes import unsupported
+from kvnode.http.routes import ui_api, unsupported
 from kvnode.http.routes.acl import AclRoutes
 from kvnode.http.routes.agent import AgentRoutes
 from kvnode.http.routes.agent_token import AgentTokenRoute
@@ -59,6 +59,7 @@ def build_routes(
         *AclRoutes(replica, access, settings).routes(),
         *unsupported.routes(acl_enabled=access is not None),
         *UiRoutes(ui=settings.ui, root=not settings.root_key).routes(),
+        *(ui_api.routes() if settings.ui else ()),
         *(RootKeyRoutes(context).routes() if settings.root_key else ()),
     )
     return openapi.with_description(routes)

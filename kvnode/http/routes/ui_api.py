@@ -1,0 +1,200 @@
+"""``/ui/api/…``: the summaries that the web UI needs and the public API does not provide.
+
+These routes are internal to the UI, which the same node serves, so they can change in any release.
+"""
+
+from __future__ import annotations
+
+import json
+from base64 import b64encode
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator
+from functools import partial
+from operator import attrgetter
+from typing import Any, Final
+
+from kvnode.acl.authorizer import Authorizer
+from kvnode.acl.filtered_store import unaudited_authorizer, unfiltered_catalog
+from kvnode.acl.rules import NAMED, UNNAMED, Access
+from kvnode.http.listing.json_stream import Document, Items
+from kvnode.http.messages import Response, json_response
+from kvnode.http.operations import Listing, Read, Request
+from kvnode.http.parameters import STALE
+from kvnode.http.route_permissions import data_permissions_only
+from kvnode.http.router import Route
+from kvnode.net.api_error import ApiError
+from kvnode.store.encoding.catalog import CRITICAL, PASSING, WARNING, fold
+from kvnode.store.encoding.records import KV, decode_key
+from kvnode.store.readable import ReadableStore
+from kvnode.store.view import View
+
+NAMES_MAX: Final = 200
+"""Keys or permissions per request."""
+PREVIEW_BYTES: Final = 120
+
+_STATUSES: Final = (PASSING, WARNING, CRITICAL)
+_ACCESS: Final = {"read": Access.READ, "write": Access.WRITE}
+_SCOPES: Final[dict[str, Callable[[Authorizer, str, Access, bytes], bool]]] = {
+    "one": Authorizer.allows,
+    "all": lambda rules, resource, access, prefix: rules.allows_below(prefix, access, resource),
+    "any": Authorizer.allows_any,
+}
+"""Whether a permission is about one name, every name with a prefix, or at least one of them."""
+
+_Summary = Iterator[dict[str, Any] | None]
+"""JSON objects, with None wherever the caller may yield to the event loop."""
+
+
+def routes() -> tuple[Route, ...]:
+    """Return the routes under ``/ui/api/``."""
+    return tuple(
+        Route(method, f"/ui/api/{each.__name__}", each, (STALE,), needs=data_permissions_only)
+        for method, each in (
+            ("GET", services), ("GET", nodes), ("POST", previews), ("POST", permissions),
+        )
+    )  # fmt: skip
+
+
+def services(request: Request) -> Read:
+    """Count each service's instances by health (internal to the web UI)."""
+    return _catalog_read(request, _services)
+
+
+def nodes(request: Request) -> Read:
+    """List the nodes with their health and that of their instances (internal to the web UI)."""
+    return _catalog_read(request, _nodes)
+
+
+def previews(request: Request) -> Read:
+    """Read the size, index and first bytes of several keys (internal to the web UI)."""
+    keys = _strings(request)
+    document = Document(
+        ("previews", keys), lambda view: (view.meta.kv_index, Items(_previews(view, keys)))
+    )
+    return Read(request.options.validated(), lambda *_: Listing(document))
+
+
+def permissions(request: Request) -> Read:
+    """Check which of several permissions the request's token has (internal to the web UI)."""
+    checks = [_parse_permission(text) for text in _strings(request)]
+
+    def respond(store: ReadableStore, *_: object) -> Response:
+        rules = unaudited_authorizer(store)
+        allowed = [rules is None or check(rules) for check in checks]
+        return json_response({"ACLs": rules is not None, "Allowed": allowed})
+
+    return Read(request.options.validated(), respond)
+
+
+def _strings(request: Request) -> tuple[bytes, ...]:
+    """Parse a body that is a JSON array of strings."""
+    try:
+        found = json.loads(request.body)
+        if isinstance(found, list) and len(found) <= NAMES_MAX:
+            return tuple(map(str.encode, found))
+    except (ValueError, TypeError, RecursionError):
+        pass
+    raise ApiError(400, f"the body must be a JSON array of at most {NAMES_MAX} strings")
+
+
+def _parse_permission(text: bytes) -> Callable[[Authorizer], bool]:
+    """Parse ``resource:access:scope:name``, such as ``key:write:all:app/``."""
+    match text.decode().split(":", 3):
+        case [resource, access, scope, name] if (
+            resource in NAMED + UNNAMED and access in _ACCESS and scope in _SCOPES
+        ):
+            return lambda rules: _SCOPES[scope](rules, resource, _ACCESS[access], name.encode())
+    raise ApiError(400, "a permission must have the format resource:read|write:one|all|any:name")
+
+
+def _previews(view: View, keys: tuple[bytes, ...]) -> _Summary:
+    """Yield the previews of the keys that exist and are visible."""
+    for key in keys:
+        record = view.get(KV + key)
+        if record is None:
+            continue
+        pair = decode_key(KV + key, record)
+        yield {
+            "Key": key.decode(),
+            "Size": len(pair.value),
+            "ModifyIndex": pair.modify_index,
+            "Locked": bool(pair.session),
+            "Preview": b64encode(pair.value[:PREVIEW_BYTES]).decode(),
+        }
+
+
+def _catalog_read(request: Request, summarize: Callable[[View, _Health], _Summary]) -> Read:
+    document = Document(
+        summarize, partial(_read_catalog, summarize), data_version=attrgetter("catalog_version")
+    )
+    return Read(request.options.validated(), lambda *_: Listing(document))
+
+
+class _Health:
+    """The worst check status of every node and service instance."""
+
+    def __init__(self) -> None:
+        self._worst: dict[bytes, int] = {}
+
+    def load(self, view: View) -> Iterator[None]:
+        """Read all checks, including hidden ones, without which a failing instance would look healthy."""
+        for check in unfiltered_catalog(view).each_check():
+            if check is not None and check.status != PASSING:
+                owner = fold(check.node, check.service_id)
+                rank = _STATUSES.index(WARNING if check.status == WARNING else CRITICAL)
+                self._worst[owner] = max(rank, self._worst.get(owner, 0))
+            yield None
+
+    def of(self, node: str, service_id: str = "") -> str:
+        """Return the status of a node, or of an instance, which also depends on its node's checks."""
+        return _STATUSES[max(self._worst.get(fold(node, each), 0) for each in ("", service_id))]
+
+
+def _read_catalog(summarize: Callable[[View, _Health], _Summary], view: View) -> tuple[int, Items]:
+    def each() -> _Summary:
+        health = _Health()
+        yield from health.load(view)
+        yield from summarize(view, health)
+
+    return view.catalog().newest_index(), Items(each())
+
+
+def _by_status(counts: Counter[str]) -> dict[str, int]:
+    return {status: counts[status] for status in _STATUSES}
+
+
+def _services(view: View, health: _Health) -> _Summary:
+    """Summarize the visible services. As in ``/v1/health``, instances on hidden nodes are omitted."""
+    catalog = view.catalog()
+    visible_nodes = set()
+    for node in catalog.each_node():
+        if node is not None:
+            visible_nodes.add(fold(node.name))
+        yield None
+    tags: defaultdict[str, dict[str, None]] = defaultdict(dict)
+    counts: defaultdict[str, Counter[str]] = defaultdict(Counter)
+    for service in catalog.each_service():
+        if service is not None:
+            tags[service.name].update(dict.fromkeys(service.tags))
+            if fold(service.node) in visible_nodes:
+                counts[service.name][health.of(service.node, service.service_id)] += 1
+        yield None
+    for name, its_tags in tags.items():
+        yield {"Name": name, "Tags": list(its_tags), "Instances": _by_status(counts[name])}
+
+
+def _nodes(view: View, health: _Health) -> _Summary:
+    catalog = view.catalog()
+    counts: defaultdict[bytes, Counter[str]] = defaultdict(Counter)
+    for service in catalog.each_service():
+        if service is not None:
+            counts[fold(service.node)][health.of(service.node, service.service_id)] += 1
+        yield None
+    for node in catalog.each_node():
+        yield None if node is None else {
+            "Name": node.name,
+            "Address": node.address,
+            "Meta": dict(node.meta),
+            "Status": health.of(node.name),
+            "Instances": _by_status(counts[fold(node.name)]),
+        }  # fmt: skip
