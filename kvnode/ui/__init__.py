@@ -1,35 +1,19 @@
-"""Static files of the web UI, which shows keys, locks, services and cluster members.
+"""Static files of the web UI: an overview, keys, services, nodes, locks, the cluster and ACLs.
 
-``kvnode.http.routes.ui`` serves these files under ``/ui/``. They are plain ES modules, with no framework and
-no build step. The UI shows only the cluster that serves it, and it cannot set a TTL.
+``kvnode.http.routes.ui`` serves these files under ``/ui/``, and ``ui_api`` the summaries that only the UI
+needs. The files are plain ES modules, with no framework and no build step. Each begins with its purpose.
 
-Modules
--------
-=====================  =============================================================
-``app.js``             entry point: routing, keyboard shortcuts and polling
-``members.js``         cluster members and health
-``keys.js``            the key list
-``search.js``          filtering, and searching in subfolders
-``folder.js``          exporting, copying, moving and deleting a folder
-``editor.js``          the open key: loading, saving and conflict handling
-``value.js``           the value and flags being edited
-``code-editor.js``     the text editor, with JSON and YAML validation
-``history.js``         earlier revisions of a key
-``deleted.js``         recently deleted keys
-``undo.js``            undoing deletes
-``timestamps.js``      approximate modification times
-``sessions.js``        sessions and locks
-``catalog.js``         services, nodes and health checks
-``token.js``           the ACL token and its policies
-``watch.js``           the blocking query loop
-``api.js``             HTTP requests to the node
-``encoding.js``        conversion between bytes and text; JSON formatting
-``dom.js``             DOM helpers and toast notifications
-``codemirror.min.js``  the parts of CodeMirror that ``code-editor.js`` uses
-``js-yaml.min.js``     the YAML parser, loaded on demand
-=====================  =============================================================
+===========  ==========================================================================================
+Frame        ``app.js`` (entry point and routing), ``page.js``, ``dom.js``, ``timestamps.js``
+Requests     ``api.js``, ``watch.js``, ``permissions.js``, ``sign-in.js``
+Overview     ``overview.js``, ``health.js``, ``members.js``, ``metrics.js``, ``chart.js``
+Tables       ``catalog.js``, ``sessions.js``, ``cluster.js``, ``acls.js``, ``acl-editor.js``
+Key list     ``keys.js``, ``previews.js``, ``search.js``, ``deleted.js``, ``folder.js``, ``undo.js``
+Key editor   ``editor.js``, ``value.js``, ``code-editor.js``, ``encoding.js``, ``history.js``, ``diff.js``
+Libraries    ``*.min.*``: CodeMirror, js-yaml, jsdiff and uPlot
+===========  ==========================================================================================
 
-``make editor`` generates the last two files and their licences from the npm packages listed in
+``make editor`` generates the libraries and their licences from the npm packages listed in
 ``packages/editor``. Run ``npm update`` there to upgrade them.
 ``python -m tests.ui.picture docs/page.png`` regenerates the screenshot in the README.
 
@@ -38,6 +22,7 @@ Invariants
 - The UI loads nothing from other hosts. Its Content Security Policy has no ``unsafe-*`` source, so inline
   scripts and styles are not allowed.
 - Stored data is inserted as text, never as markup.
+- A view states when ACLs may hide data, and offers only the actions that the token may take.
 - Saving or deleting a key uses compare-and-set with the displayed index, so it never silently overwrites a
   concurrent change. Saving preserves the flags, the TTL, and a held lock with its LockIndex.
 - Unsaved edits are discarded only after a confirmation. Navigation changes the URL fragment, and ``route``

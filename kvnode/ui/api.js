@@ -1,11 +1,15 @@
 // HTTP requests to the node that served the UI. URLs are relative, so the UI also works behind a reverse proxy
 // with a path prefix.
 
-import { offerToken, secret } from "./token.js";
 import { asContent, asBytes, decodeBase64 } from "./encoding.js";
 import { $ } from "./dom.js";
 
 const SLOW_MS = 400; // delay before the waiting indicator appears
+const TOKEN = "kvnode-token";
+
+// The ACL token's secret is kept in session storage, which is private to the browser tab.
+export const secret = () => sessionStorage.getItem(TOKEN) ?? "";
+export const setSecret = (value) => (value ? sessionStorage.setItem(TOKEN, value) : sessionStorage.removeItem(TOKEN));
 
 const encode = (key) => key.split("/").map(encodeURIComponent).join("/");
 
@@ -76,40 +80,40 @@ export function startStale(changed, back) {
   });
 }
 
-export const withStale = (path) => (stale && path.startsWith("../v1/") && !/[?&]stale\b/.test(path)
+export const withStale = (path) => (stale && /^(\.\.\/v1|api)\//.test(path) && !/[?&]stale\b/.test(path)
   ? path + (path.includes("?") ? "&" : "?") + "stale" : path);
 
 // Sends a request and returns the response. A `signal` marks a background request, which shows no waiting
 // indicator. Throws for any error status except 404; the error has a `status` if the node responded.
-export async function apiRequest(method, path, { body, signal } = {}) {
+export async function apiRequest(method, path, { body, signal, token = secret(), isRead = method === "GET" } = {}) {
   let response;
   try {
-    const headers = secret() ? { "X-Consul-Token": secret() } : {};
+    const headers = token ? { "X-Consul-Token": token } : {};
     // Proves that a write is same-origin, also behind a plain HTTP proxy that rewrites the Host header.
     if (method !== "GET") headers["X-Kvnode-UI"] = "1";
-    const sent = fetch(method === "GET" ? withStale(path) : path, { method, body, signal, headers, cache: "no-store" });
+    const sent = fetch(isRead ? withStale(path) : path, { method, body, signal, headers, cache: "no-store" });
     response = await (signal ? sent : shownWaiting(sent));
   } catch (error) {
     if (signal?.aborted) throw error;
-    const unknown = method === "GET" ? "" : " The change may or may not have been applied.";
+    const unknown = isRead ? "" : " The change may or may not have been applied.";
     throw new Error("The node is unreachable." + unknown);
   }
   const node = response.headers.get("X-Kvnode-Node");
   if (node) $("node").textContent = `served by ${node}`;
-  if (response.status === 403 || response.headers.get("X-Consul-Default-ACL-Policy") === "deny") offerToken();
   if (!response.ok && response.status !== 404) {
     const reason = (await response.text()).trim() || response.headers.get("X-Kvnode-Reason");
-    if (method === "GET" && reason === "No cluster leader") drawStale(true);
+    if (isRead && reason === "No cluster leader") drawStale(true);
     throw Object.assign(new Error(reason || `The node returned HTTP ${response.status}.`), { status: response.status });
   }
-  if (method === "GET" && !stale && response.headers.get("X-Consul-KnownLeader") === "true") drawStale(false);
+  if (isRead && !stale && !path.includes("?stale") && response.headers.get("X-Consul-KnownLeader") === "true") drawStale(false);
   return response;
 }
 
-export async function getJson(path) {
-  const response = await apiRequest("GET", path);
+// Reads a JSON document. A `query` is sent as the body of a POST request, which changes nothing.
+export async function getJson(path, query, token) {
+  const response = await apiRequest(query ? "POST" : "GET", path, { body: JSON.stringify(query), token, isRead: true });
   if (response.ok) return response.json();
-  throw new Error("The node does not support this request. It may be running an older version.");
+  throw new Error("Not found. It may have been deleted, or the node may be running an older version.");
 }
 
 // --- keys -------------------------------------------------------------------------------------------

@@ -1,26 +1,32 @@
 // Entry point of the web UI: routing, keyboard shortcuts and polling. The URL fragment selects the view, and
 // all navigation goes through `route`.
 
-import { startAccess } from "./token.js";
+import { startAclEditor } from "./acl-editor.js";
+import { aclsView } from "./acls.js";
+import { hashOf, startStale } from "./api.js";
+import { nodesView, servicesView } from "./catalog.js";
+import { clusterView } from "./cluster.js";
+import { startDiff } from "./diff.js";
+import { $, onChanged, toast } from "./dom.js";
 import { closeKey, mayLeave, newKey, openKey, openedKey, refreshKey, startEditor } from "./editor.js";
 import { startFolder } from "./folder.js";
 import { watchKeys, isFound, listedPrefix, loadKeys, markKey, keyHashOf, revealKey, startKeys } from "./keys.js";
-import { loadMembers } from "./members.js";
-import { apiRequest, hashOf, startStale } from "./api.js";
-import { loadCatalog, startCatalog } from "./catalog.js";
-import { $, toast } from "./dom.js";
+import { loadOverview } from "./overview.js";
+import { clearPage, drawPage, startPage } from "./page.js";
 import { startSearch } from "./search.js";
-import { loadSessions } from "./sessions.js";
+import { locksView } from "./sessions.js";
+import { isSigningIn, loadAccess, startSignIn } from "./sign-in.js";
 import { drawTimes } from "./timestamps.js";
 import { startUndo } from "./undo.js";
 
-const POLL_INTERVAL_MS = 5000;
-const DENIED_SKIPS = 12; // polls to skip after a 403, because the node logs every denied request
+const POLL_MS = 5000;
+const OVERVIEW_POLL_MS = 2000;
+const PAGES = { services: servicesView, nodes: nodesView, locks: locksView, cluster: clusterView, acls: aclsView }; // see `page.js`
 
 let place = null; // the URL fragment of the current view
+let view = ""; // "overview", "keys" or a key of PAGES
+let readPage = null; // returns the current page; null in the overview and the keys view
 let level = ""; // the prefix of the listed folder
-let skips = new WeakMap(); // the number of polls still to skip, per load function
-let load = null; // loads the locks or services view; null in the keys view
 
 function decoded(text) {
   try {
@@ -37,17 +43,18 @@ function parseKey(hash) {
   return { path, making: kind === "?new", isKey: kind === "?key" || !(path === "" || path.endsWith("/")) };
 }
 
-function showView(name) {
-  for (const section of document.querySelectorAll("main [data-view]")) section.hidden = section.dataset.view !== name;
-  for (const link of document.querySelectorAll(".views a")) {
-    if (link.dataset.view === name) link.setAttribute("aria-current", "page");
-    else link.removeAttribute("aria-current");
-  }
+// Shows the section of the current view, and returns the view's name in the navigation.
+function showView() {
+  for (const name of ["overview", "keys"]) $(`${name}-view`).hidden = name !== view;
+  $("page").hidden = !PAGES[view];
+  for (const link of document.querySelectorAll(".views a")) link.ariaCurrent = link.dataset.view === view ? "page" : null;
+  return document.querySelector(".views [aria-current]").textContent.trim();
 }
 
 async function showKeys(hash) {
   const { path, making, isKey } = parseKey(hash);
   if (!isFound(path)) level = path.slice(0, path.lastIndexOf("/") + 1); // opening a search result keeps the results listed
+  $("up").href = hashOf(level);
   const listed = loadKeys(level);
   if (making) newKey(level);
   else if (isKey) await openKey(path);
@@ -57,25 +64,41 @@ async function showKeys(hash) {
   revealKey();
 }
 
+async function loadPage() {
+  const mine = readPage;
+  try {
+    const page = await mine?.();
+    if (page && mine === readPage) drawPage(page);
+  } catch (error) {
+    if (mine === readPage) $("page-problem").textContent = ($("page-body").firstChild ? "This page is out of date. " : "") + error.message;
+  }
+}
+
+const focusMain = () => document.querySelector("main > :not([hidden]) h1").focus({ preventScroll: true });
+
 async function route() {
-  if (location.hash === place) return;
+  if (location.hash === place || isSigningIn()) return;
   if (!mayLeave()) {
     history.replaceState(null, "", place);
     return;
   }
   place = location.hash;
-  const [, kind, name] = /^#(locks|services|nodes)(?:\/(.*))?$/.exec(place) ?? [];
-  showView(kind === "nodes" ? "services" : kind ?? "keys");
-  load = null;
-  if (kind === "locks") load = loadSessions;
-  else if (kind) load = () => loadCatalog(kind, decoded(name ?? ""));
-  if (!load) {
+  const [, kind, encoded = ""] = /^#(overview|services|nodes|locks|cluster|acls)(?:\/(.*))?$/.exec(place || "#overview") ?? [];
+  const name = decoded(encoded);
+  view = kind ?? "keys";
+  readPage = PAGES[view] ? () => PAGES[kind](name) : null;
+  const label = showView();
+  document.title = [kind ? name : parseKey(place).path, label, "kvnode"].filter(Boolean).join(" · ");
+  if (view === "keys") {
     await showKeys(place);
     return;
   }
   closeKey();
   watchKeys();
-  await load();
+  if (readPage) clearPage(label);
+  scrollTo(0, 0);
+  if (!document.activeElement.closest(".side")) focusMain(); // the link that had the focus is gone
+  await loadPage();
 }
 
 // Updates the URL and the key list after a save or a delete, without reloading the editor.
@@ -87,8 +110,8 @@ function placed(key) {
   loadKeys(level);
 }
 
-const create = () => { location.hash = hashOf(level) + "?new"; };
-const refresh = () => Promise.all([loadMembers(), ...(load ? [load()] : [loadKeys(), refreshKey()])])
+const create = () => { if ($("create").checkVisibility()) location.hash = hashOf(level) + "?new"; };
+const refresh = () => Promise.all([loadOverview(), ...(view === "keys" ? [loadKeys(), refreshKey()] : [loadPage()])])
   .catch((error) => toast(error.message, true));
 
 function showFolder(prefix) {
@@ -96,39 +119,35 @@ function showFolder(prefix) {
   refresh();
 }
 
-// Moves the focus through a list with the arrow keys, starting from the filter field.
+// Moves the focus through the key list or a table with the arrow keys, starting from its filter field.
 function moveInList(event, step) {
-  const links = [...(event.target.id === "filter" ? $("keys") : event.target.closest(".keys"))?.querySelectorAll("a") ?? []];
-  const next = links[links.indexOf(event.target) + step];
+  const links = [...view === "keys" ? $("keys").querySelectorAll("a") : $("page-body").querySelectorAll("td.name a")];
+  const at = links.indexOf(event.target);
+  const next = (at >= 0 || event.target.type === "search") && links[at + step];
   if (!next) return;
   event.preventDefault();
   next.focus();
 }
 
 function onKey(event) {
+  if (isSigningIn() || document.querySelector("dialog[open]")) return;
   if ((event.ctrlKey || event.metaKey) && event.key === "s" && !$("form").hidden) {
     event.preventDefault();
     if (!$("save").disabled) $("form").requestSubmit($("save"));
     return;
   }
   if (event.key === "ArrowDown" || event.key === "ArrowUp") moveInList(event, event.key === "ArrowDown" ? 1 : -1);
-  if (event.target.closest("input, code-editor, dialog") || event.ctrlKey || event.metaKey || event.altKey) return;
-  const action = { n: create, r: refresh, e: () => $("value").focus(), "/": () => $("filter").focus() }[event.key];
+  if (event.target.closest("input, code-editor") || event.ctrlKey || event.metaKey || event.altKey) return;
+  const action = { n: create, r: refresh, e: () => $("value").focus(), "/": () => $(view === "keys" ? "filter" : "page-filter").focus() }[event.key];
   if (action) {
     event.preventDefault();
     action();
   }
 }
 
-async function poll(read) {
-  const rest = skips.get(read) ?? 0;
-  if (rest) skips.set(read, rest - 1);
-  else if ((await read())?.status === 403) skips.set(read, DENIED_SKIPS);
-}
-
 function reloadView() {
-  skips = new WeakMap();
-  loadMembers();
+  if (isSigningIn()) return;
+  loadOverview();
   if (mayLeave()) {
     place = null;
     route();
@@ -139,34 +158,47 @@ function reloadView() {
 // changes.
 function showMissing() {
   if (openedKey() !== null) loadKeys();
+  else if (view !== "keys") loadPage();
   else {
     place = null;
     route();
   }
 }
 
+// Calls `load` repeatedly while the page is visible. Calls never overlap, even if the node is slow.
+function poll(load, intervalMs = () => POLL_MS) {
+  setTimeout(async () => {
+    try {
+      if (!document.hidden && !isSigningIn()) await load();
+    } finally {
+      poll(load, intervalMs);
+    }
+  }, intervalMs());
+}
+
 $("refresh").addEventListener("click", refresh);
 $("create").addEventListener("click", create);
+$("skip").addEventListener("click", focusMain);
+for (const close of document.querySelectorAll("[data-close]")) close.addEventListener("click", () => close.closest("dialog").close());
 window.addEventListener("hashchange", route);
 window.addEventListener("keydown", onKey);
 
 $("first-command").textContent = `curl -X PUT -d hello ${new URL("../kv/greeting", location)}`;
-startAccess(apiRequest, reloadView);
+onChanged(refresh);
+startSignIn(reloadView, mayLeave);
 startStale(reloadView, showMissing);
+startPage();
+startAclEditor();
 startKeys();
-startCatalog();
 startSearch();
 startUndo();
+startDiff();
 startFolder(listedPrefix, showFolder);
 startEditor(placed);
-loadMembers();
-route();
 
-let polling = false; // prevents overlapping polls when the node is slow
-setInterval(async () => {
-  if (document.hidden || polling) return;
-  polling = true;
-  await Promise.allSettled([loadMembers, load].filter(Boolean).map(poll));
-  await drawTimes();
-  polling = false;
-}, POLL_INTERVAL_MS);
+await loadAccess();
+reloadView();
+poll(loadAccess);
+poll(loadPage);
+poll(drawTimes);
+poll(loadOverview, () => (view === "overview" ? OVERVIEW_POLL_MS : POLL_MS));

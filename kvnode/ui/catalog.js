@@ -1,112 +1,164 @@
-// The services view: services and nodes with their health, and the instances and checks of the selected one.
+// The views of services and nodes, which list failing ones first.
 
 import { getJson } from "./api.js";
-import { $, make, redraw } from "./dom.js";
+import { counted, make } from "./dom.js";
+import { badge, code, filtered, link, message, pairs, panel, quiet, table, tags } from "./page.js";
+import { may } from "./permissions.js";
 import { timeOf } from "./timestamps.js";
 
-const WORST = ["critical", "warning", "passing"];
-const WORDS = { passing: "healthy", warning: "warning", critical: "critical" };
+const STATUSES = ["critical", "warning", "passing"];
 
-const worstOf = (checks) => WORST.find((status) => checks.some(({ Status }) => Status === status)) ?? "";
+export const serviceHash = (name) => `#services/${encodeURIComponent(name)}`;
+export const nodeHash = (name) => `#nodes/${encodeURIComponent(name)}`;
 
-function healthOf(checks) {
-  const worst = worstOf(checks);
-  const number = checks.filter(({ Status }) => Status === worst).length;
-  return worst === "passing" || !worst ? WORDS[worst] ?? "no checks" : `${number} ${WORDS[worst]}`;
+// `counts` has the number of instances for each status.
+export const total = (counts) => counts.critical + counts.warning + counts.passing;
+export const isDown = (counts) => counts.critical > 0 && counts.critical === total(counts);
+const worstIn = (counts) => STATUSES.find((status) => counts[status]) ?? "";
+const severity = (counts) => (counts.critical ? 1 + counts.critical / total(counts) : counts.warning ? 1 : 0);
+
+export const failingFirst = (services) => services.toSorted((a, b) => severity(b.Instances) - severity(a.Instances) || a.Name.localeCompare(b.Name));
+
+export function healthText(counts) {
+  const worst = worstIn(counts);
+  return worst ? `${counts[worst].toLocaleString()} of ${total(counts).toLocaleString()} ${worst}` : "instances hidden";
 }
 
-const badge = (checks) => make("span", { className: `tag ${worstOf(checks)}`, textContent: healthOf(checks) });
+const healthBadge = (counts) => badge(worstIn(counts), healthText(counts));
 
-const namePath = (kind, name) => `#${kind}/${encodeURIComponent(name)}`;
-
-function nameRow(kind, name, checks, chosen) {
-  const link = make("a", { href: namePath(kind, name) },
-    make("span", { textContent: name }), make("span", { className: "spacer" }), badge(checks));
-  if (chosen) link.setAttribute("aria-current", "true");
-  return make("li", {}, link);
+function healthBar(counts) {
+  const parts = STATUSES.toReversed().filter((status) => counts[status]).map((status) => {
+    const part = make("i", { className: status, title: `${counts[status]} ${status}` });
+    part.style.flexGrow = counts[status];
+    return part;
+  });
+  return make("span", { className: "meter" }, ...parts);
 }
 
-const checkRow = (check) => make("li", {},
-  make("span", { className: `tag ${check.Status}`, textContent: WORDS[check.Status] ?? check.Status }),
-  make("span", { textContent: check.Name || check.CheckID }),
-  timeOf(check.ModifyIndex, "changed"),
-  ...(check.Output.trim() ? [make("pre", { className: "quiet", textContent: check.Output.trim() })] : []));
+// A check can be registered with any status. An unknown one counts as critical.
+const levelOf = ({ Status }) => (STATUSES.includes(Status) ? Status : "critical");
+const statusOf = (checks) => STATUSES.find((status) => checks.some((check) => levelOf(check) === status)) ?? "passing";
+const byStatus = (status) => (a, b) => STATUSES.indexOf(status(a)) - STATUSES.indexOf(status(b));
 
-const instance = (title, place, tags, checks) => make("article", { className: "row" },
-  make("header", { className: "bar" },
-    make("strong", { textContent: title }), make("code", { textContent: place }),
-    ...tags.map((tag) => make("span", { className: "tag", textContent: tag })),
-    make("span", { className: "spacer" }), badge(checks)),
-  make("ul", { className: "checks" }, ...checks.map(checkRow)));
-
-async function instancesOf(service) {
-  const found = await getJson(`../v1/health/service/${encodeURIComponent(service)}`);
-  return found.map(({ Node, Service, Checks }) => instance(
-    Service.ID, `${Service.Address || Node.Address}:${Service.Port} on ${Node.Node}`, Service.Tags ?? [], Checks));
+export function catalogNote() {
+  const lacking = [may.readAllServices ? "" : "service:read", may.readAllNodes ? "" : "node:read"].filter(Boolean);
+  return lacking.length ? `Some services, nodes or instances may be hidden: your token does not have ${lacking.join(" and ")} on every name.` : "";
 }
 
-async function servicesOn(node) {
+const absent = (text) => (catalogNote() ? "Nothing is visible to your token." : text);
+
+// --- lists ------------------------------------------------------------------------------------------
+
+export const SERVICE_COLUMNS = [
+  ["Service", ({ Name }) => link(serviceHash(Name), Name), "name"],
+  ["Health", ({ Instances }) => healthBadge(Instances)],
+  ["Instances", ({ Instances }) => healthBar(Instances)],
+  ["Tags", ({ Tags }) => tags(Tags)],
+];
+
+async function serviceList() {
+  const services = failingFirst(await getJson("api/services"));
+  const textOf = ({ Name, Tags, Instances }) => [Name, ...Tags, healthText(Instances)];
+  return {
+    title: "Services",
+    badge: quiet(services.length.toLocaleString()),
+    filter: "Filter by name, tag or health",
+    note: catalogNote(),
+    body: () => [table(SERVICE_COLUMNS, filtered(services, textOf), absent("No services are registered."))],
+  };
+}
+
+async function nodeList() {
+  const nodes = failingFirst(await getJson("api/nodes")).sort(byStatus(({ Status }) => Status));
+  const columns = [
+    ["Node", ({ Name }) => link(nodeHash(Name), Name), "name"],
+    ["Health", ({ Status }) => badge(Status, Status)],
+    ["Address", ({ Address }) => code(Address)],
+    ["Services", ({ Instances }) => (total(Instances) ? healthBadge(Instances) : quiet(may.readAllServices ? "none" : "none visible"))],
+    ["Metadata", ({ Meta }) => tags(pairs(Meta))],
+  ];
+  const textOf = ({ Name, Address, Status, Meta, Instances }) => [Name, Address, Status, worstIn(Instances), ...pairs(Meta)];
+  return {
+    title: "Nodes",
+    badge: quiet(nodes.length.toLocaleString()),
+    filter: "Filter by name, address, metadata or health",
+    note: catalogNote(),
+    body: () => [table(columns, filtered(nodes, textOf), absent("No nodes are registered."))],
+  };
+}
+
+// --- one service or node ------------------------------------------------------------------------------
+
+function checkRow(check) {
+  const output = [check.Notes, check.Output].map((text) => text.trim()).filter(Boolean).join("\n");
+  return make("li", {},
+    make("span", { className: `dot ${levelOf(check)}`, role: "img", ariaLabel: check.Status, title: check.Status }),
+    make("span", {}, check.Name || check.CheckID, " ", timeOf(check.ModifyIndex, "changed")),
+    output ? make("pre", { className: levelOf(check) }, output) : "");
+}
+
+const checkList = (checks) => (checks.length
+  ? make("ul", { className: "checks" }, ...checks.toSorted(byStatus(levelOf)).map(checkRow)) : quiet("no checks"));
+
+function endpointOf({ Node, Service }) {
+  const host = Service.Address || Node.Address;
+  return !Service.Port ? host : host.includes(":") ? `[${host}]:${Service.Port}` : `${host}:${Service.Port}`;
+}
+
+// `related` is the column that links to an instance's node or service, and `checksOf` selects the checks to list.
+function instanceTable(instances, related, checksOf, empty) {
+  const statusOfInstance = ({ Checks }) => statusOf(Checks);
+  const labelsOf = ({ Service }) => [...Service.Tags ?? [], ...pairs(Service.Meta)];
+  const textOf = (each) => [each.Service.ID, each.Service.Service, each.Node.Node, endpointOf(each), statusOfInstance(each), ...labelsOf(each)];
+  return table([
+    ["Instance", ({ Service }) => Service.ID, "name"],
+    ["Health", (each) => badge(statusOfInstance(each), statusOfInstance(each))],
+    related,
+    ["Address", (each) => code(endpointOf(each))],
+    ["Tags and metadata", (each) => tags(labelsOf(each))],
+    ["Checks", (each) => checkList(checksOf(each)), "wide"],
+  ], filtered(instances, textOf).sort(byStatus(statusOfInstance)), empty);
+}
+
+async function servicePage(name) {
+  const instances = await getJson(`../v1/health/service/${encodeURIComponent(name)}`);
+  const counts = Object.fromEntries(STATUSES.map((status) => [status, instances.filter(({ Checks }) => statusOf(Checks) === status).length]));
+  const node = ["Node", ({ Node }) => link(nodeHash(Node.Node), Node.Node)];
+  return {
+    title: name,
+    parent: ["#services", "Services"],
+    badge: instances.length ? healthBadge(counts) : "",
+    filter: "Filter instances",
+    note: catalogNote(),
+    body: () => [instanceTable(instances, node, ({ Checks }) => Checks, absent(`${name} is not registered.`))],
+  };
+}
+
+async function nodePage(name) {
   const [found, checks] = await Promise.all([
-    getJson(`../v1/catalog/node-services/${encodeURIComponent(node)}`),
-    getJson(`../v1/health/node/${encodeURIComponent(node)}`),
+    getJson(`../v1/catalog/node-services/${encodeURIComponent(name)}`),
+    getJson(`../v1/health/node/${encodeURIComponent(name)}`),
   ]);
-  if (!found?.Node) return [];
-  const own = instance(node, found.Node.Address, [], checks.filter(({ ServiceID }) => !ServiceID));
-  return [own, ...found.Services.map((service) => instance(service.ID, `port ${service.Port}`, service.Tags ?? [],
-    checks.filter(({ ServiceID }) => ServiceID === service.ID)))];
+  const frame = { title: name, parent: ["#nodes", "Nodes"], note: catalogNote() };
+  if (!found?.Node) return { ...frame, body: () => [panel(message(absent(`${name} is not registered.`)))] };
+  const { Node } = found;
+  const checksOf = Map.groupBy(checks, ({ ServiceID }) => ServiceID);
+  const own = checksOf.get("") ?? [];
+  const instances = (found.Services ?? []).map((Service) => ({ Node, Service, Checks: [...own, ...checksOf.get(Service.ID) ?? []] }));
+  const service = ["Service", ({ Service }) => link(serviceHash(Service.Service), Service.Service)];
+  return {
+    ...frame,
+    badge: badge(statusOf(own), statusOf(own)),
+    filter: "Filter instances",
+    body: () => [
+      table([
+        ["Address", () => code(Node.Address)], ["Metadata", () => tags(pairs(Node.Meta))], ["Node checks", () => checkList(own), "wide"],
+      ], [Node]),
+      make("h2", {}, counted(instances.length, "service instance")),
+      instanceTable(instances, service, ({ Service }) => checksOf.get(Service.ID) ?? [], absent("No services are registered on this node.")),
+    ],
+  };
 }
 
-// Returns the checks by service name, including the failing checks of the nodes that each service runs on.
-async function checksOfServices(checks) {
-  const found = Map.groupBy(checks.filter(({ ServiceName }) => ServiceName), ({ ServiceName }) => ServiceName);
-  const failing = Map.groupBy(checks.filter(({ ServiceName, Status }) => !ServiceName && Status !== "passing"), ({ Node }) => Node);
-  await Promise.all([...failing].map(async ([node, its]) => {
-    const services = (await getJson(`../v1/catalog/node-services/${encodeURIComponent(node)}`))?.Services ?? [];
-    for (const { Service } of services) found.set(Service, [...found.get(Service) ?? [], ...its]);
-  }));
-  return found;
-}
-
-let wanted = ""; // the URL fragment of the selection; late responses for an earlier one are ignored
-let listed = { services: new Map(), nodes: new Map() }; // checks by service or node name
-
-function drawNames() {
-  const text = $("names-filter").value.toLowerCase();
-  for (const [kind, all] of Object.entries(listed)) {
-    const names = [...all.keys()].filter((name) => `${name} ${healthOf(all.get(name))}`.toLowerCase().includes(text)).sort();
-    redraw($(kind), ...names.map((name) => nameRow(kind, name, all.get(name), namePath(kind, name) === wanted)));
-    $(`${kind}-title`).textContent = `${kind === "nodes" ? "Nodes" : "Services"} (${
-      names.length < all.size ? `${names.length} of ` : ""}${all.size})`;
-  }
-}
-
-// `kind` is "services" or "nodes". `name` is the selected service or node, or empty. Returns the error, or
-// null.
-export async function loadCatalog(kind, name) {
-  const mine = wanted = namePath(kind, name);
-  try {
-    const [services, nodes, checks, details] = await Promise.all([
-      getJson("../v1/catalog/services"),
-      getJson("../v1/catalog/nodes"),
-      getJson("../v1/health/state/any"),
-      !name ? [] : kind === "services" ? instancesOf(name) : servicesOn(name),
-    ]);
-    const [ofService, ofNode] = [await checksOfServices(checks), Map.groupBy(checks, ({ Node }) => Node)];
-    if (wanted !== mine) return null;
-    listed = {
-      services: new Map(Object.keys(services).map((service) => [service, ofService.get(service) ?? []])),
-      nodes: new Map(nodes.map(({ Node }) => [Node, ofNode.get(Node) ?? []])),
-    };
-    drawNames();
-    redraw($("instances"), ...details);
-    $("instances-title").textContent = name || "Instances";
-    $("instances-note").textContent = details.length ? "" : name ? `${name} is not registered.`
-      : "Select a service or a node to see its instances and their checks.";
-  } catch (error) {
-    if (wanted === mine) $("instances-note").textContent = error.message;
-    return error;
-  }
-  return null;
-}
-
-export const startCatalog = () => $("names-filter").addEventListener("input", drawNames);
+export const servicesView = (name) => (name ? servicePage(name) : serviceList());
+export const nodesView = (name) => (name ? nodePage(name) : nodeList());

@@ -75,6 +75,7 @@ class CodeEditor extends HTMLElement {
   #language = "";
   #mode = new Compartment();
   #isReadOnly = false;
+  #isHexDump = false;
   #access = new Compartment();
   #text = { of: null, is: "" };
   #view;
@@ -86,7 +87,7 @@ class CodeEditor extends HTMLElement {
   }
 
   #accessMode() {
-    return this.#isReadOnly ? EditorState.readOnly.of(true) : [lineNumbers(), EditorView.lineWrapping];
+    return [EditorState.readOnly.of(this.#isReadOnly), this.#isHexDump ? [] : [lineNumbers(), EditorView.lineWrapping]];
   }
 
   #stateOf(doc) {
@@ -129,9 +130,9 @@ class CodeEditor extends HTMLElement {
     this.#view.setState(this.#stateOf(text));
   }
 
-  set readOnly(isReadOnly) {
-    if (isReadOnly === this.#isReadOnly) return;
-    this.#isReadOnly = isReadOnly;
+  setMode({ isReadOnly, isHexDump }) {
+    if (isReadOnly === this.#isReadOnly && isHexDump === this.#isHexDump) return;
+    [this.#isReadOnly, this.#isHexDump] = [isReadOnly, isHexDump];
     this.#view.dispatch({ effects: this.#access.reconfigure(this.#accessMode()) });
   }
 

@@ -9,24 +9,44 @@ export const make = (tag, properties = {}, ...children) => {
 };
 
 // `label` is the accessible name, which lets screen reader users distinguish buttons with the same text.
-export const button = (text, act, className = "", label = text) => {
-  const element = make("button", { type: "button", textContent: text, className, ariaLabel: label });
-  element.addEventListener("click", act);
-  return element;
-};
+export const button = (text, act, className = "", label = text) => make(
+  "button", { type: "button", textContent: text, className, ariaLabel: label, onclick: act });
 
 const placeIn = (element) => element.href ?? element.getAttribute("aria-label");
 
-// Replaces an element's children if their markup has changed, and preserves the keyboard focus.
+const isAlike = (a, b) => a.nodeName === b.nodeName && a.nodeValue === b.nodeValue
+  && a.attributes?.length === b.attributes?.length
+  && [...a.attributes ?? []].every(({ name, value }) => b.getAttribute(name) === value);
+
+// Makes the children of `element` equal to those of `fresh`, and keeps the nodes that have not changed.
+function patch(element, fresh) {
+  const [before, after] = [[...element.childNodes], [...fresh.childNodes]];
+  for (const extra of before.slice(after.length)) extra.remove();
+  after.forEach((node, at) => {
+    if (!before[at]) element.append(node);
+    else if (!isAlike(before[at], node)) before[at].replaceWith(node);
+    else if (node.nodeType === Node.ELEMENT_NODE) {
+      before[at].onclick = node.onclick; // an equal button may now stand for another object
+      patch(before[at], node);
+    }
+  });
+}
+
+// Updates an element's children without disturbing the keyboard focus, a selection or a click in progress.
 export function redraw(element, ...children) {
-  const fresh = make("div", {}, ...children);
-  if (fresh.innerHTML === element.innerHTML) return;
   const focused = element.contains(document.activeElement) && placeIn(document.activeElement);
-  element.replaceChildren(...fresh.childNodes);
-  if (focused) [...element.querySelectorAll("a, button")].find((other) => placeIn(other) === focused)?.focus();
+  patch(element, make("div", {}, ...children));
+  if (focused && !element.contains(document.activeElement)) {
+    [...element.querySelectorAll("a, button")].find((other) => placeIn(other) === focused)?.focus();
+  }
 }
 
 export const counted = (number, thing) => `${number.toLocaleString()} ${thing}${number === 1 ? "" : "s"}`;
+
+export function sizeOf(bytes) {
+  if (bytes < 1024) return `${bytes} B`;
+  return bytes < 1024 ** 2 ? `${(bytes / 1024).toFixed(1)} KiB` : `${(bytes / 1024 ** 2).toFixed(1)} MiB`;
+}
 
 let timer;
 
@@ -37,6 +57,33 @@ export function toast(text, bad = false) {
   element.hidden = false;
   clearTimeout(timer);
   timer = setTimeout(() => { element.hidden = true; }, bad ? 8000 : 2500);
+}
+
+// `changed` reports that the user has changed data, so that the listener can reload the view.
+export const changed = () => window.dispatchEvent(new Event("kvnode-changed"));
+export const onChanged = (listener) => window.addEventListener("kvnode-changed", listener);
+
+// Runs `request` after a confirmation, and reports its outcome.
+export async function perform(question, request, done) {
+  if (!confirm(question)) return;
+  try {
+    await request();
+    toast(done);
+  } catch (error) {
+    toast(error.message, true);
+  }
+  changed();
+}
+
+// Copies the value of a field to the clipboard, and returns a message for the user.
+export async function copyText(field) {
+  try {
+    await navigator.clipboard.writeText(field.value);
+  } catch { // the Clipboard API requires HTTPS, so fall back to execCommand
+    field.select();
+    if (!document.execCommand("copy")) return "This browser allows copying only over HTTPS. The text is selected; press Ctrl+C to copy it.";
+  }
+  return "Copied.";
 }
 
 export function saveFile(blob, name) {

@@ -1,13 +1,13 @@
 // The right-hand pane, which shows, edits, saves and deletes one key. Unsaved edits are never discarded without
 // the user's consent: a concurrent change is displayed next to them.
 
-import { secret } from "./token.js";
+import { allowed, may } from "./permissions.js";
 import { Watcher } from "./watch.js";
 import { keyHashOf } from "./keys.js";
-import { apiRequest, deleteKey, keyPath, readKey, withStale, writeKey } from "./api.js";
-import { loadHistory, readHistory } from "./history.js";
-import { $, counted, make, saveFile, toast } from "./dom.js";
-import { asBytes } from "./encoding.js";
+import { apiRequest, deleteKey, keyPath, readKey, secret, withStale, writeKey } from "./api.js";
+import { loadHistory, purgeHistory, readHistory } from "./history.js";
+import { $, counted, make, perform, saveFile, toast } from "./dom.js";
+import { asBytes, asDuration } from "./encoding.js";
 import { timeOf } from "./timestamps.js";
 import { forgetUndo, offerUndo } from "./undo.js";
 import { drawValue, isSameValue, NO_TEXT, putValue, replaceValue, startValue, typedValue } from "./value.js";
@@ -19,6 +19,7 @@ let base = BLANK; // the entry that the edit is based on, or that the user chose
 let theirs; // the concurrently changed entry; null if it was deleted, undefined if it is unchanged
 let shown = null; // the key whose text the editor holds
 let saving = false;
+let isWritable = true; // whether the token may change the open key
 let suggested = ""; // the prefilled name of a new key
 let onKeyChanged = () => {}; // called with the open key after a save or a delete
 
@@ -26,7 +27,7 @@ const watcher = new Watcher();
 
 export const openedKey = () => key;
 const isDirty = () => key !== null && !$("form").inert
-  && (base.isReplaced || !isSameValue(typedValue(), base) || (key === "" && $("key").value !== suggested));
+  && (base.isReplaced || !isSameValue(typedValue(), base) || (key === "" && ($("key").value !== suggested || $("ttl").value !== "")));
 
 export const mayLeave = () => !isDirty()
   || confirm(`Discard unsaved changes to ${key === "" ? "the new key" : key}?`);
@@ -52,7 +53,7 @@ function drawButtons() {
   const dirty = isDirty();
   $("dirty").hidden = !dirty;
   $("reset").disabled = !dirty;
-  $("save").disabled = saving || (key !== "" && base.index !== 0 && !dirty);
+  $("save").disabled = saving || !isWritable || (key !== "" && base.index !== 0 && !dirty);
 }
 
 function drawNotice(text = "") {
@@ -76,7 +77,10 @@ function draw() {
   $("form").hidden = key === null;
   if (key === null) return;
   $("form-title").textContent = creating ? "New key" : key;
-  $("key-field").hidden = !creating;
+  $("key-field").hidden = $("ttl-field").hidden = !creating;
+  $("form").classList.toggle("read-only", !isWritable);
+  $("flags").readOnly = !isWritable;
+  $("purge").hidden = !may.writeCluster;
   $("key").disabled = !creating; // a hidden required field would block form submission
   $("download").hidden = $("delete").hidden = base.index === 0;
   if (base.index) $("download").href = withStale(`${keyPath(key)}?raw`);
@@ -141,7 +145,8 @@ export function closeKey() {
 // one.
 async function showDeleted(name) {
   const { revisions } = await readHistory(name, 2); // the newest revision is the delete
-  const { content } = revisions.find((revision) => revision.content) ?? {};
+  const { content, isPurged } = revisions.find((revision) => revision.content || revision.isPurged) ?? {};
+  if (isPurged) throw new Error(`${name} was deleted, and its values were erased from the history.`);
   if (!content || key !== name) return key !== name;
   show(name, { ...BLANK, ...content });
   const how = revisions[0].by === "expire" ? "This key expired" : "This key was deleted";
@@ -156,8 +161,9 @@ export async function openKey(name) {
   key = name;
   let entry;
   try {
-    ({ entry } = await readKey(name));
+    const [found, [mayWrite]] = await Promise.all([readKey(name), allowed(`key:write:one:${name}`)]);
     if (key !== name) return; // another key has been opened since
+    [entry, isWritable] = [found.entry, mayWrite];
     if (!entry) {
       if (await showDeleted(name)) return;
       throw new Error(`Key not found: ${name}`);
@@ -169,12 +175,13 @@ export async function openKey(name) {
   }
   show(name, entry);
   watch();
-  const top = $("form").getBoundingClientRect().top;
-  if (top > innerHeight / 2) $("form").scrollIntoView(); // on a small screen, the editor is below the list
+  if (!$("keys").checkVisibility()) scrollTo(0, 0); // on a small screen, the editor has replaced the list
 }
 
 export function newKey(prefix) {
   watcher.stop();
+  isWritable = true;
+  $("ttl").value = "";
   show("", { ...BLANK });
   $("key").value = suggested = prefix;
   drawValue();
@@ -186,7 +193,7 @@ export function newKey(prefix) {
 // Writes `sent` if the key still has the index of the entry `began`. Returns the new entry, or null on a
 // conflict.
 async function write(name, began, sent) {
-  let now = BLANK;
+  let now = { ...BLANK, ttl: asDuration($("ttl").value) };
   if (key !== "") {
     now = (await readKey(name)).entry ?? { ...BLANK, ttl: began.ttl }; // reread the TTL: renewals do not change the index
     if (now.index !== began.index) return null;
@@ -254,6 +261,20 @@ async function remove() {
   }
 }
 
+function purge() {
+  const name = key;
+  perform(`Erase all earlier values of ${name} from the history? This cannot be undone. Snapshots that were already saved keep them.`, async () => {
+    await purgeHistory(name);
+    forgetUndo(name);
+    if (key !== name) return;
+    if (base.index || isDirty()) drawHistory();
+    else { // the editor shows an erased value
+      closeKey();
+      onKeyChanged(null);
+    }
+  }, `Erased the earlier values of ${name}.`);
+}
+
 // --- buttons --------------------------------------------------------------------------------------
 
 function takeTheirs() {
@@ -288,10 +309,11 @@ async function download(event) {
 
 export function startEditor(whenPlaced) {
   onKeyChanged = whenPlaced;
-  startValue({ openedKey, isDirty, drawButtons });
+  startValue({ openedKey, isDirty, isWritable: () => isWritable, drawButtons });
   $("form").addEventListener("submit", (event) => { event.preventDefault(); save(); });
   $("form").addEventListener("input", drawValue);
   $("delete").addEventListener("click", remove);
+  $("purge").addEventListener("click", purge);
   $("download").addEventListener("click", download);
   $("take").addEventListener("click", takeTheirs);
   $("keep").addEventListener("click", keepMine);

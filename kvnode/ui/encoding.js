@@ -45,6 +45,9 @@ function hexDump(bytes) {
   return lines.join("\n");
 }
 
+// Converts a typed duration, such as "1h 30m" or "7D", to Go's format. The node rejects anything else.
+export const asDuration = (text) => text.toLowerCase().replace(/\s+/g, "").replace(/^(\d+)d(?=\d|$)/, (_, days) => `${days * 24}h`);
+
 // Pretty-prints JSON. Only whitespace changes: strings and numbers keep their exact spelling. Throws the
 // browser's SyntaxError if the text is not valid JSON.
 export function formatJson(text) {

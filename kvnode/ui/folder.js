@@ -152,5 +152,4 @@ export function startFolder(listed, done) {
     $(`folder-${action}`).addEventListener("click", () => open(action, listed()));
   }
   $("folder-form").addEventListener("submit", submit);
-  $("folder-close").addEventListener("click", () => $("folder-box").close());
 }

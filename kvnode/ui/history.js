@@ -1,20 +1,22 @@
-// The history of a key: its latest revisions, each of which can be loaded into the editor.
+// The history of a key: who changed it and when. Revisions can be compared, loaded into the editor, or erased.
 
 import { apiRequest, exactFlags, keyPath } from "./api.js";
-import { $, button, counted, make } from "./dom.js";
+import { showDiff } from "./diff.js";
+import { $, button, counted, make, redraw } from "./dom.js";
 import { asContent, decodeBase64 } from "./encoding.js";
-import { timeOf } from "./timestamps.js";
+import { may } from "./permissions.js";
+import { ownToken } from "./sign-in.js";
+import { dateOf, timeOf } from "./timestamps.js";
 
-// Returns a key's revisions, newest first. `content` is null for a delete.
+// Returns a key's revisions, newest first. `content` is null for a delete and for an erased value.
 export async function readHistory(key, limit) {
   const response = await apiRequest("GET", `${keyPath(key)}?history&limit=${limit}`);
   const json = response.status === 404 ? "[]" : await response.text();
-  const flags = exactFlags(json);
-  const revisions = JSON.parse(json).map(({ Index: index, By: by, Entry: entry }) => ({
-    index,
-    by: by ?? "before",
-    content: entry && { ...asContent(decodeBase64(entry.Value)), flags: flags.shift() },
-  }));
+  const allFlags = exactFlags(json);
+  const revisions = JSON.parse(json).map(({ Index: index, By: by, Entry: entry, Time: time, Author: author, Purged: isPurged }) => {
+    const flags = entry && allFlags.shift();
+    return { index, by: by ?? "before", time, author, isPurged, content: entry && !isPurged ? { ...asContent(decodeBase64(entry.Value)), flags } : null };
+  });
   return {
     revisions,
     more: response.headers.has("X-Kvnode-More"),
@@ -22,30 +24,53 @@ export async function readHistory(key, limit) {
   };
 }
 
-function revisionRow({ index, by, content }, use) {
-  const take = button("Load", () => use(content), "", `Load the value at index ${index}`);
+export const purgeHistory = (key) => apiRequest("DELETE", keyPath(key).replace("../v1/kv/", "../history/"));
+
+const descriptions = new Map(); // promises of token descriptions, by accessor ID
+
+// Returns the description of a token if it can be read, and otherwise the start of its accessor ID.
+async function describeAuthor(accessor) {
+  if (may.readAcls && !descriptions.has(accessor)) {
+    descriptions.set(accessor, apiRequest("GET", `../v1/acl/token/${encodeURIComponent(accessor)}`)
+      .then((response) => response.json()).then(({ Description }) => Description).catch(() => ""));
+  }
+  const description = accessor === ownToken()?.AccessorID ? ownToken().Description : may.readAcls && await descriptions.get(accessor);
+  return description || `token ${accessor.slice(0, 8)}`;
+}
+
+const actionOf = ({ by, authorName }) => (authorName ? `${by} by ${authorName}` : by);
+const labelOf = (revision) => [revision.index, revision.time && new Date(revision.time).toLocaleString(), actionOf(revision)].filter(Boolean).join(" · ");
+
+function revisionRow(key, revisions, at, use) {
+  const { index, time, author, isPurged, content } = revisions[at];
+  const compare = button("Diff", () => showDiff(key, revisions, at, labelOf), "", `Diff of the change at index ${index}`);
+  compare.disabled = at === revisions.length - 1;
+  const take = button("Load", () => use(content), "writes", `Load the value at index ${index}`);
   take.disabled = !content;
   take.title = "Load this value into the editor without saving it";
-  let shown = "deleted";
+  let shown = isPurged ? "(erased)" : "(deleted)";
   if (content) shown = content.bytes ? `${counted(content.bytes.length, "byte")}, binary` : content.text.slice(0, 200);
-  return make("li", {}, make("b", { textContent: index }), timeOf(index), make("span", { textContent: by }),
-    make("code", { textContent: shown }), take);
+  return make("li", {}, make("b", {}, index), time ? dateOf(time) : timeOf(index),
+    make("span", { title: author ?? "" }, actionOf(revisions[at])), make("code", {}, shown), compare, take);
 }
+
+let latest = null; // identifies the latest request; responses to earlier ones are ignored
 
 // Shows a key's history. `use` is called with the content of the revision that the user selects.
 export async function loadHistory(key, use) {
-  if ($("past").dataset.key !== key) { // the list still shows another key
+  if (latest?.key !== key) { // the list still shows another key
     $("revisions").replaceChildren();
     $("past-note").textContent = "";
   }
-  $("past").dataset.key = key;
+  const mine = latest = { key };
   try {
     const { revisions, more, oldest } = await readHistory(key, 50);
-    if ($("past").dataset.key !== key) return; // another key has been opened since
-    $("revisions").replaceChildren(...revisions.map((revision) => revisionRow(revision, use)));
+    await Promise.all(revisions.filter(({ author }) => author).map(async (revision) => { revision.authorName = await describeAuthor(revision.author); }));
+    if (latest !== mine) return;
+    redraw($("revisions"), ...revisions.map((_, at) => revisionRow(key, revisions, at, use)));
     $("past-note").textContent = more ? "Older revisions are not shown."
       : Number(oldest) ? `The retained history starts at index ${oldest}.` : "";
   } catch (error) {
-    if ($("past").dataset.key === key) $("past-note").textContent = error.message;
+    if (latest === mine) $("past-note").textContent = error.message;
   }
 }

@@ -1,6 +1,7 @@
 // The left-hand list, which shows the keys and subfolders of one folder, or search results.
 
-import { isLimited } from "./token.js";
+import { allowed } from "./permissions.js";
+import { loadPreviews, previewOf, refreshPreviews, startPreviews } from "./previews.js";
 import { Watcher } from "./watch.js";
 import { apiRequest, hashOf, keyPath } from "./api.js";
 import { $, make, redraw, toast } from "./dom.js";
@@ -17,6 +18,7 @@ let isTruncated = false; // whether `names` was truncated at NAMES_MAX
 let found = null; // search results (`names` and a `note`) that replace the list; see `search.js`
 let shown = PAGE_KEYS;
 let current = null; // the open key
+let access = {}; // the token's permissions for the folder; see `loadKeys`
 
 // Returns the URL fragment of a key. `?key` distinguishes a key that ends with a slash from the folder.
 export const keyHashOf = (key) => hashOf(key) + (key.endsWith("/") ? "?key" : "");
@@ -40,16 +42,18 @@ function drawCrumbs() {
     crumbs.push("/", make("a", { href: hashOf(path), textContent: part }));
   }
   $("crumbs").replaceChildren(...crumbs);
-  for (const element of document.querySelectorAll("#folder .inside")) element.hidden = prefix === "";
+  $("create").hidden = !access.writesAny;
+  $("folder-copy").hidden = prefix === "" || !access.readsAll || !access.writesSomewhere;
+  $("folder-move").hidden = $("folder-delete").hidden = prefix === "" || !access.writesAll;
 }
 
 function note(count) {
   if (found) return found.note;
   if (isTruncated) return `Showing the first ${names.length.toLocaleString()} names. To search all keys, select “in subfolders”.`;
-  if (count) return "";
+  if (count) return access.readsAll ? "" : "Your token may not read every key here, so some may be hidden.";
   if (names.length) return "No matching keys.";
   if (!index) return "The keys have not been loaded yet.";
-  return isLimited() ? "No keys are visible. ACLs may hide keys from your token." : "No keys here yet.";
+  return !access.readsAll ? "No keys are visible. ACLs may hide keys from your token." : "No keys here yet.";
 }
 
 function draw() {
@@ -59,8 +63,11 @@ function draw() {
     const link = make("a", {
       href: linkOf(name),
       className: isFolder(name) ? "folder" : "",
-      textContent: name.slice(prefix.length) || "(the prefix itself)",
-    });
+    }, make("span", { className: "name" }, name.slice(prefix.length) || "(the prefix itself)"));
+    if (!isFolder(name)) {
+      link.dataset.key = name;
+      link.append(...previewOf(name));
+    }
     if (name === current) link.setAttribute("aria-current", "true");
     return make("li", {}, link);
   }));
@@ -68,8 +75,9 @@ function draw() {
   $("more").textContent = `Show more (${(matches.length - visible.length).toLocaleString()} hidden)`;
   $("folder").hidden = !index;
   $("keys-note").textContent = note(matches.length);
-  $("first").hidden = !index || prefix !== "" || names.length > 0 || isLimited();
+  $("first").hidden = !index || prefix !== "" || names.length > 0 || !access.readsAll;
   $("choose").hidden = !$("first").hidden;
+  loadPreviews();
 }
 
 export function markKey(key) {
@@ -112,10 +120,15 @@ export async function loadKeys(level = prefix) {
   if (level !== prefix) {
     [prefix, index, names, isTruncated, found, shown] = [level, 0, [], false, null, PAGE_KEYS];
     $("search").reset();
+    refreshPreviews(true);
   }
   try {
-    const response = await readNames(level);
+    const [response, [readsAll, writesAll, writesAny, writesSomewhere]] = await Promise.all([
+      readNames(level), allowed(`key:read:all:${level}`, `key:write:all:${level}`, `key:write:any:${level}`, "key:write:any:"),
+    ]);
     if (level !== prefix) return; // another folder has been opened since
+    access = { readsAll, writesAll, writesAny, writesSomewhere };
+    refreshPreviews();
     ({ index, listed: names, more: isTruncated } = response);
   } catch (error) {
     toast(error.message, true);
@@ -132,7 +145,9 @@ export function watchKeys() {
     watcher.stop();
     return;
   }
-  watcher.start((options) => readNames(level, options), index, ({ listed, more }) => {
+  watcher.start((options) => readNames(level, options), index, ({ index: latest, listed, more }) => {
+    if (latest !== index) refreshPreviews();
+    index = latest;
     if (more !== isTruncated || JSON.stringify(listed) !== JSON.stringify(names)) {
       [names, isTruncated] = [listed, more];
       if (!found) draw();
@@ -142,6 +157,7 @@ export function watchKeys() {
 }
 
 export function startKeys() {
+  startPreviews(draw);
   $("more").addEventListener("click", () => { shown += PAGE_KEYS; draw(); });
   document.addEventListener("visibilitychange", watchKeys);
 }

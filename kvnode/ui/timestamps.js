@@ -1,5 +1,4 @@
-// Approximate modification times. The Raft log has no timestamps, but the node records when it applied some
-// indexes.
+// Relative times, such as "5 minutes ago". The node reports when an index was committed.
 
 import { apiRequest } from "./api.js";
 import { make } from "./dom.js";
@@ -18,7 +17,7 @@ function ago(time) {
 }
 
 function write(element) {
-  const time = known.get(Number(element.dataset.index));
+  const time = element.dateTime ? new Date(element.dateTime) : known.get(Number(element.dataset.index));
   element.textContent = time ? `${element.dataset.what} ${ago(time)}`.trim() : "";
   element.title = time ? time.toLocaleString() : "";
 }
@@ -28,6 +27,7 @@ let timer;
 // Updates all relative times on the page, and fetches the times of new indexes.
 export async function drawTimes() {
   const elements = [...document.querySelectorAll("time[data-index]")];
+  document.querySelectorAll("time[datetime]").forEach(write);
   const unknown = [...new Set(elements.map(({ dataset }) => Number(dataset.index)))].filter((index) => !known.has(index));
   if (unknown.length) {
     const asked = unknown.slice(0, INDEXES_MAX);
@@ -42,7 +42,15 @@ export async function drawTimes() {
   elements.forEach(write);
 }
 
-// Returns an element that shows the approximate time of an index once it is known, prefixed with `what`.
+// Returns an element that shows an RFC 3339 time.
+export function dateOf(dateTime) {
+  const element = make("time", { className: "quiet", dateTime });
+  element.dataset.what = "";
+  write(element);
+  return element;
+}
+
+// Returns an element that shows the time of an index once it is known, prefixed with `what`.
 export function timeOf(index, what = "") {
   const element = make("time", { className: "quiet" });
   Object.assign(element.dataset, { index, what });

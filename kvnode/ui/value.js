@@ -1,7 +1,7 @@
 // The value and flags being edited, and the actions on them: copy, format and upload.
 
 import { drawCode, languageOf } from "./code-editor.js";
-import { $, toast } from "./dom.js";
+import { $, copyText, toast } from "./dom.js";
 import { asContent, formatJson, sameBytes } from "./encoding.js";
 
 export const NO_TEXT = { text: "", lineEnd: "\n", bytes: null };
@@ -23,7 +23,7 @@ function labelOf(text) {
 export function drawValue() {
   const text = $("value").value;
   const language = bytes ? "" : languageOf(editor.openedKey() || $("key").value, text);
-  $("value").readOnly = bytes !== null;
+  $("value").setMode({ isHexDump: bytes !== null, isReadOnly: bytes !== null || !editor.isWritable() });
   $("value-label").textContent = labelOf(text);
   $("copy").hidden = editor.openedKey() === "" || bytes !== null;
   $("as-text").hidden = !bytes;
@@ -48,19 +48,6 @@ export function replaceValue(content) {
   $("value").focus();
 }
 
-async function copy() {
-  try {
-    await navigator.clipboard.writeText($("value").value);
-  } catch { // the Clipboard API requires HTTPS, so fall back to execCommand
-    $("value").select();
-    if (!document.execCommand("copy")) {
-      toast("This browser allows copying only over HTTPS. The text is selected; press Ctrl+C to copy it.", true);
-      return;
-    }
-  }
-  toast("Copied.");
-}
-
 function format() {
   try {
     $("value").value = formatJson($("value").value);
@@ -83,12 +70,12 @@ async function upload() {
   }
 }
 
-// `around` provides the functions `openedKey`, `isDirty` and `drawButtons` of `editor.js`.
+// `around` provides the functions `openedKey`, `isDirty`, `isWritable` and `drawButtons` of `editor.js`.
 export function startValue(around) {
   editor = around;
   $("upload").addEventListener("click", () => $("file").click());
   $("file").addEventListener("change", upload);
   $("as-text").addEventListener("click", () => replaceValue(NO_TEXT));
   $("format").addEventListener("click", format);
-  $("copy").addEventListener("click", copy);
+  $("copy").addEventListener("click", async () => toast(await copyText($("value"))));
 }

@@ -5,18 +5,6 @@ import { copyFile, readFile, writeFile } from "node:fs/promises";
 
 const UI = "../../kvnode/ui";
 
-const { metafile } = await build({
-  entryPoints: ["codemirror.js"],
-  outfile: `${UI}/codemirror.min.js`,
-  bundle: true,
-  minify: true,
-  format: "esm",
-  target: "es2022",
-  charset: "utf8",
-  legalComments: "none", // the licences are written to a separate file
-  metafile: true,
-});
-
 // Writes the packages' names and versions, grouped by licence text.
 async function writeLicences(path, packages) {
   const byLicence = new Map();
@@ -29,8 +17,22 @@ async function writeLicences(path, packages) {
   await writeFile(path, parts.join(`\n${"-".repeat(80)}\n\n`));
 }
 
-const names = Object.keys(metafile.inputs).map((path) => /^node_modules\/((?:@[^/]+\/)?[^/]+)/.exec(path)?.[1]);
-await writeLicences(`${UI}/codemirror.LICENSE`, new Set(names.filter(Boolean).sort()));
+for (const library of ["codemirror", "jsdiff", "uplot"]) {
+  const { metafile } = await build({
+    entryPoints: [`${library}.js`],
+    outfile: `${UI}/${library}.min.js`,
+    bundle: true,
+    minify: true,
+    format: "esm",
+    target: "es2022",
+    charset: "utf8",
+    legalComments: "none", // the licences are written to a separate file
+    metafile: true,
+  });
+  const names = Object.keys(metafile.inputs).map((path) => /^node_modules\/((?:@[^/]+\/)?[^/]+)/.exec(path)?.[1]);
+  await writeLicences(`${UI}/${library}.LICENSE`, new Set(names.filter(Boolean).sort()));
+}
+await copyFile("node_modules/uplot/dist/uPlot.min.css", `${UI}/uplot.min.css`);
 
 await copyFile("node_modules/js-yaml/dist/js-yaml.min.js", `${UI}/js-yaml.min.js`);
 await writeLicences(`${UI}/js-yaml.LICENSE`, ["js-yaml"]);

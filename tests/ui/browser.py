@@ -155,6 +155,24 @@ class Tab:
     async def enter(self) -> None:
         await self.press("Enter", 13, "\r")
 
+    async def tab_to(self, selector: str) -> None:
+        """Press Tab until an element has the focus."""
+        await self.until(f"document.querySelector({json.dumps(selector)})?.checkVisibility()")
+        for _ in range(80):
+            if await self.run(f"document.activeElement.matches({json.dumps(selector)})"):
+                return
+            await self.press("Tab", 9)
+        raise AssertionError(f"Tab does not reach {selector}")
+
+    async def wait_for_text(self, text: str) -> None:
+        await self.until(f"document.body.innerText.includes({json.dumps(text)})")
+
+    async def texts(self, selector: str) -> list[str]:
+        """Return the text of every visible element that matches a selector."""
+        found = f"[...document.querySelectorAll({json.dumps(selector)})]"
+        shown = f"{found}.filter((each) => each.checkVisibility())"
+        return list(await self.run(f"{shown}.map((each) => each.textContent)"))
+
     async def set_viewport(self, width: int, height: int = 900, scheme: str = "light") -> None:
         """Set the viewport size and the colour scheme."""
         await self.call(
@@ -165,8 +183,8 @@ class Tab:
         await self.call("Emulation.setEmulatedMedia", features=features)
 
     async def picture(self) -> bytes:
-        """Return a PNG screenshot of the whole page."""
-        response = await self.call("Page.captureScreenshot", captureBeyondViewport=True)
+        """Return a PNG screenshot of the viewport."""
+        response = await self.call("Page.captureScreenshot")
         return base64.b64decode(response["data"])
 
     async def close(self) -> None:

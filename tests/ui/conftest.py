@@ -48,7 +48,7 @@ class Site:
         await self.tab.until(shown if is_key else "document.querySelector('#keys a')")
 
     async def wait_for_text(self, text: str) -> None:
-        await self.tab.until(f"document.body.innerText.includes({text!r})")
+        await self.tab.wait_for_text(text)
 
     async def save(self) -> None:
         # hide the previous save's toast

@@ -291,6 +291,22 @@ async def test_modification_time_is_shown(site: Site) -> None:
     await site.tab.until("document.querySelector('#revisions time')?.innerText === 'just now'")
 
 
+async def test_new_key_can_have_a_ttl(site: Site) -> None:
+    await site.put("x", "one")
+    await site.open()
+    await site.tab.click("#create")
+    await site.tab.type("#key", f"{site.prefix}y")
+    await site.tab.type("#ttl", "soon")
+    await site.tab.click("#save")
+    await site.tab.until("/ttl.*soon/i.test(document.getElementById('toast').innerText)")
+    assert await site.entry("y") is None
+    await site.tab.type("#ttl", " 1D 30m")
+    await site.save()
+    entry = await site.entry("y")
+    assert entry is not None
+    assert entry["TTL"] == "24h30m0s"
+
+
 async def test_new_key_does_not_overwrite_an_existing_key(site: Site) -> None:
     await site.put("x", "one")
     await site.open()

@@ -50,6 +50,25 @@ async def test_ten_thousand_keys_can_be_listed_filtered_and_searched(site: Site)
     )  # the results stay listed
 
 
+async def test_list_shows_previews_without_downloading_values(site: Site) -> None:
+    await site.put("binary", b"\xff\x00")
+    await site.put("large", "a" + "ü" * 200_000)
+    await site.put("small", "<b>one</b>\n two")
+    await site.open()
+    await site.wait_for_text("390.6 KiB")
+    assert await site.tab.texts(".preview") == ["(binary)", f"a{'ü' * 59}…", "<b>one</b> two"]
+    await site.tab.until("document.querySelector('#keys time').innerText === 'just now'")
+    fetched = (
+        "performance.getEntriesByType('resource').filter((each) => each.initiatorType === 'fetch')"
+    )
+    assert await site.tab.run(f"{fetched}.every((each) => each.decodedBodySize < 200_000)")
+    await site.put("small", "changed")
+    await site.wait_for_text("changed")
+    await site.tab.click("#values")
+    assert await site.tab.texts(".preview") in ([], [""] * 3)
+    await site.tab.click("#values")
+
+
 async def test_folder_delete_can_be_undone(site: Site) -> None:
     await site.put("a/x", b"\xff\x00", "ttl=1h&flags=18446744073709551615")
     await site.put("a/y/z", "two")
@@ -161,7 +180,7 @@ async def test_deleted_keys_are_listed_and_can_be_restored(site: Site) -> None:
     await site.open()
     await site.tab.click("#deleted")
     await site.wait_for_text("Recently deleted keys.")
-    listed = "[...document.querySelectorAll('#keys a')].map((link) => link.textContent)"
+    listed = "[...document.querySelectorAll('#keys .name')].map((link) => link.textContent)"
     assert await site.tab.run(listed) == ["b", "a/x"]
     await site.tab.click("#keys a[href$='a/x']")
     await site.wait_for_text("This key was deleted")

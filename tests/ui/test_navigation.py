@@ -49,7 +49,7 @@ async def test_list_updates_without_losing_focus(site: Site) -> None:
     await site.tab.run("document.querySelector('#keys a').focus()")
     await site.put("a", "one")
     await site.tab.until("document.querySelectorAll('#keys a').length === 2")
-    assert await site.tab.run("document.activeElement.textContent") == "b"
+    assert await site.tab.run("document.activeElement.firstChild.textContent") == "b"
 
 
 async def test_key_opened_by_url_is_scrolled_into_view(site: Site) -> None:
@@ -144,7 +144,7 @@ async def test_copying_works_without_https(site: Site, host: str) -> None:
 async def test_empty_store_shows_how_to_create_a_key(site: Site) -> None:
     async with site.nodes.session.delete(f"{site.url}/v1/kv/?recurse") as response:
         assert response.status == 200
-    await site.tab.open(f"{site.url}/ui/")
+    await site.tab.open(f"{site.url}/ui/#/")
     await site.wait_for_text(f"curl -X PUT -d hello {site.url}/kv/greeting")
     await site.put("x", "one")
     await site.wait_for_text("Select a key to see its value.")
@@ -184,7 +184,7 @@ async def test_ui_works_behind_a_proxy_with_a_path_prefix(site: Site) -> None:
     try:
         await site.put("x", "one")
         await site.open("x", f"http://127.0.0.1:{port}/team/kv")
-        await site.wait_for_text("healthy")
+        await site.wait_for_text("3 B")  # from the UI's own routes
         await site.tab.type("#value", "two")
         await site.save()
         assert await site.value("x") == "two"
@@ -193,7 +193,7 @@ async def test_ui_works_behind_a_proxy_with_a_path_prefix(site: Site) -> None:
         await runner.cleanup()
 
 
-async def test_unreachable_member_is_named_and_quorum_loss_offers_stale_reads(
+async def test_leadership_transfer_member_failure_and_quorum_loss(
     browser: Browser, tmp_path: Path
 ) -> None:
     async with cluster(tmp_path, 3) as made, browser.tab() as tab:
@@ -201,17 +201,26 @@ async def test_unreachable_member_is_named_and_quorum_loss_offers_stale_reads(
         url = made.nodes[0].url
         async with made.session.put(f"{url}/v1/kv/x", data=b"known") as response:
             assert response.status == 200
+        await tab.open(f"{url}/ui/#cluster")
+        await tab.wait_for_text("tolerates 1 failure")
+        leader = await made.leader()
+        target = next(node for node in made.nodes[:2] if node is not leader)
+        tab.accepts_dialogs = True
+        await tab.click(f"[aria-label='Make leader: {target.name}']")
+        await tab.wait_for_text(f"Transferred leadership to {target.name}.")
+        assert await made.leader() is target
+
         made.nodes[2].kill()
-        await tab.open(f"{url}/ui/")
-        await tab.until("document.querySelector('.card.unreachable strong')")
-        shown = await tab.run("document.querySelector('.card.unreachable strong').textContent")
-        assert shown == "kvnode-2"
+        await tab.click("a[href='#overview']")
+        await tab.wait_for_text("Member kvnode-2 is unreachable")
+        assert await tab.texts("#health") == ["2 of 3 members reachable"]
 
         made.nodes[1].kill()
         await tab.open("about:blank")
         await tab.open(f"{url}/ui/#/x")
         await tab.until("document.getElementById('waiting').checkVisibility()")
         await tab.until("document.body.innerText.includes('has no leader')")
+        await tab.until("document.getElementById('health').textContent === 'no leader'")
         made.nodes[1].start()
         await made.leader()
         await tab.until("document.getElementById('value').value === 'known'")

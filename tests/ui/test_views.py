@@ -1,11 +1,15 @@
-"""Browser tests of the locks view and the services view."""
+"""Browser tests of the overview and of the views that consist of tables."""
 
 from __future__ import annotations
+
+import asyncio
+from typing import Any
+from urllib.parse import quote
 
 import pytest
 
 from tests.ui.conftest import Site
-from tests.ui.picture import picture
+from tests.ui.picture import picture, send_requests
 
 pytestmark = [pytest.mark.chaos, pytest.mark.asyncio(loop_scope="session")]
 
@@ -30,29 +34,126 @@ async def test_lock_can_be_released_and_session_destroyed(site: Site) -> None:
         assert await response.json() == []
 
 
-async def test_services_and_nodes_show_their_health(site: Site) -> None:
-    for name, status in (("shop-1", "passing"), ("shop-2", "critical")):
-        service = {
-            "Name": "shop", "ID": name, "Port": 8080, "Tags": ["<b>"],
-            "Check": {"TTL": "10m", "Status": status},
-        }  # fmt: skip
-        address = f"{site.url}/v1/agent/service/register"
-        async with site.nodes.session.put(address, json=service) as response:
-            assert response.status == 200
-    await site.tab.open(f"{site.url}/ui/")
-    await site.tab.click("a[href='#services']")
-    await site.tab.until("document.querySelector('#nodes a')")
-    await site.tab.type("#names-filter", "critical")
-    await site.wait_for_text("Services (1 of 2)")
-    await site.tab.click("#services a[href='#services/shop']")
-    await site.tab.until("document.querySelectorAll('#instances article').length === 2")
-    shown = await site.tab.run("document.getElementById('instances').innerText")
-    assert "127.0.0.1:8080" in shown
-    assert "1 critical" in shown
-    assert "<b>" in shown
-    await site.tab.click("#nodes a")
-    await site.wait_for_text("Agent alive and reachable")
+async def call(site: Site, path: str, body: dict[str, Any]) -> Any:
+    async with site.nodes.session.put(f"{site.url}/v1/{path}", json=body) as response:
+        assert response.status == 200, await response.text()
+        return await response.json()
+
+
+async def register(site: Site, node: str, service: str, *statuses: str, text: str = "x") -> None:
+    """Register one instance per status, with ``text`` in every free-form field."""
+    for number, status in enumerate(statuses):
+        name = f"{service}-{number}"
+        await call(site, "catalog/register", {
+            "Node": node, "Address": "::1", "NodeMeta": {"rack": text},
+            "Service": {"ID": name, "Service": service, "Port": 80, "Tags": [text], "Meta": {"v": text}},
+            "Check": {"CheckID": name, "Name": text, "ServiceID": name, "Status": status, "Output": text},
+        })  # fmt: skip
+
+
+async def test_failing_services_come_first_and_decide_the_indicator(site: Site) -> None:
+    tab = site.tab
+    await register(site, "host", "a-up", "passing")
+    await register(site, "host", "m-partly", "passing", "critical", "passing", "passing")
+    await register(site, "host", "z-down", "critical", "critical")
+    await tab.open(f"{site.url}/ui/")
+    await tab.wait_for_text("Service z-down is down: 2 of 2 critical")
+    assert await tab.texts("#health") == ["1 service down"]
+
+    await tab.tab_to("a[href='#services']")
+    await tab.enter()
+    await tab.until("document.querySelector('#page td')")
+    assert (await tab.texts("td.name"))[:2] == ["z-down", "m-partly"]
+    await tab.press("/", 191, "/")
+    await tab.call("Input.insertText", text="CRITICAL m-")
+    assert await tab.texts("td .badge") == ["1 of 4 critical"]
+    await tab.press("ArrowDown", 40)
+    await tab.enter()
+    await tab.wait_for_text("[::1]:80")
+    assert await tab.texts("td.name") == ["m-partly-1", "m-partly-0", "m-partly-2", "m-partly-3"]
+    assert (await tab.texts("td .tag"))[:2] == ["x", "v=x"]
+    await tab.tab_to("#page a[href='#nodes/host']")
+    await tab.enter()
+    await tab.wait_for_text("7 service instances")
+
+    await call(site, "catalog/deregister", {"Node": "host"})
+    await tab.press("r", 82, "r")
+    await tab.wait_for_text("host is not registered.")
+    await tab.until("document.getElementById('health').textContent === 'healthy'")
+
+
+@pytest.mark.parametrize(("width", "scheme"), [(1440, "dark"), (390, "light"), (320, "dark")])
+async def test_every_view_fits_and_shows_markup_as_text(
+    site: Site, width: int, scheme: str
+) -> None:
+    tab, text = site.tab, '<img/src=x>"&amp;ü#?%' + "w" * 60
+    await register(site, text, text, "warning", text=text)
+    session = (await call(site, "session/create", {"Name": text}))["ID"]
+    await site.put(quote(text), text, f"acquire={session}")
+    await tab.set_viewport(width, 800, scheme)
+    await tab.open(f"{site.url}/ui/#cluster")
+    await tab.wait_for_text("Replicas")
+    name = quote(text, safe="")
+    for place in (
+        "overview", "services", f"services/{name}", "nodes", f"nodes/{name}", "locks", f"/{site.prefix}<img/",
+    ):  # fmt: skip
+        await tab.run(
+            f"new Promise((done) => {{ onhashchange = () => done(); location.hash = '#{place}'; }})"
+        )
+        await tab.wait_for_text(text)
+        assert await tab.run("document.querySelector('main img')") is None, place
+        assert await tab.run(f"document.documentElement.scrollWidth <= {width}"), place
+    await call(site, f"session/destroy/{session}", {})
+    await call(site, "catalog/deregister", {"Node": text})
+
+
+async def test_tapping_a_service_or_key_on_a_phone_shows_it(site: Site) -> None:
+    tab = site.tab
+    await site.put("x", "one")
+    await tab.set_viewport(390, 500)
+    is_on_screen = "document.querySelector('{}')?.getBoundingClientRect().top < innerHeight"
+    await tab.open(f"{site.url}/ui/#services")
+    await tab.click("#page a[href='#services/consul']")
+    await tab.until(is_on_screen.format(".checks"))
+    await site.open()
+    await tab.click("#keys a")
+    await tab.until("!document.getElementById('keys').checkVisibility()")
+    assert await tab.run(is_on_screen.format("#value"))
+    await tab.click("#up")
+    await tab.until("document.getElementById('keys').checkVisibility()")
+
+
+async def test_graphs_show_the_traffic(site: Site) -> None:
+    client = asyncio.create_task(send_requests(site.nodes, 0))
+    try:
+        await site.tab.open(f"{site.url}/ui/")
+        for series in ("reads", "writes", "write p99", "log entries"):
+            await site.tab.until(f"/{series} [0-9.]*[1-9]/.test(document.body.innerText)")
+    finally:
+        client.cancel()
+        await asyncio.wait([client])
+    assert await site.tab.run("document.querySelectorAll('.chart canvas').length") == 4
+    assert await site.tab.run("""import('./metrics.js').then(({ quantile }) => {
+      const buckets = (a, b, c) => new Map([[1, a], [10, b], [Infinity, c]]);
+      const [before, after] = [buckets(5, 5, 5), buckets(5, 14, 15)];
+      return [quantile(0.5, before, after), quantile(0.99, before, after), quantile(0.5, after, after)];
+    })""") == [6, 10, None]
+
+
+async def test_snapshot_can_be_downloaded(site: Site) -> None:
+    await site.tab.open(f"{site.url}/ui/#cluster")
+    await site.tab.call("Page.setDownloadBehavior", behavior="deny")
+    await site.tab.run("""(() => {
+      const make = URL.createObjectURL;
+      URL.createObjectURL = (blob) => { window.saved = blob; return make(blob); };
+    })()""")
+    await site.tab.click("[aria-label='Download snapshot']")
+    await site.wait_for_text("Downloaded kvnode-")
+    unpacked = "new Response(saved.stream().pipeThrough(new DecompressionStream('gzip'))).text()"
+    assert await site.tab.run(f"{unpacked}.then((text) => text.includes('SHA256SUMS'))")
 
 
 async def test_readme_screenshot_can_be_taken(site: Site) -> None:
-    assert (await picture(site.tab, site.nodes)).startswith(b"\x89PNG")
+    assert (await picture(site.tab, site.nodes, traffic_s=0)).startswith(b"\x89PNG")
+    for number in range(1, 7):
+        await call(site, "catalog/deregister", {"Node": f"app-{number}"})

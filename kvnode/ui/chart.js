@@ -1,0 +1,104 @@
+// A live time series graph, drawn by uPlot. Its legend shows the latest values, or those under the pointer.
+
+import { make, redraw } from "./dom.js";
+import { uPlot } from "./uplot.min.js";
+
+const HEIGHT = 150;
+const SPAN_MIN_S = 60;
+const SPAN_MAX_S = 15 * 60;
+const GAP_S = 20; // a longer pause between samples, as in a hidden tab, interrupts the lines
+const COLOURS = 5; // the number of --series-N variables in the style sheet
+
+const variable = (name) => getComputedStyle(document.documentElement).getPropertyValue(name).trim();
+const clock = (seconds) => new Date(seconds * 1000).toLocaleTimeString("en-GB");
+
+export class Chart {
+  #samples = []; // [Unix time, values by series name]
+  #names = [];
+  #plot = null;
+  #format;
+  #floor;
+  #colours;
+  #scope = make("span", { className: "quiet" });
+  #legend = make("span", { className: "legend" });
+  #canvas = make("div", { className: "canvas", ariaHidden: "true" });
+  #message = make("p", { className: "message" });
+
+  // `format` turns a value into text. The vertical axis reaches at least `floor`. `colours` maps series names
+  // to CSS variables.
+  constructor(parent, title, format, floor, colours = {}) {
+    [this.#format, this.#floor, this.#colours] = [format, floor, colours];
+    parent.append(make("figure", { className: "panel chart" },
+      make("figcaption", {}, make("h2", {}, title), this.#scope), this.#canvas, this.#message, this.#legend));
+    new ResizeObserver(() => requestAnimationFrame(() => this.#draw())).observe(this.#canvas);
+    matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => this.#plot?.redraw());
+  }
+
+  // Appends a sample. `scope` states what was measured, and `problem` why nothing was.
+  add(values, { scope = "", problem = "" }) {
+    const now = Date.now() / 1000;
+    this.#samples = this.#samples.filter(([time]) => time > now - SPAN_MAX_S && time < now);
+    const last = this.#samples.at(-1)?.[0] ?? now;
+    if (now - last > GAP_S) this.#samples.push([(last + now) / 2, new Map()]);
+    this.#samples.push([now, new Map(Object.entries(values ?? {}))]);
+    this.#scope.textContent = scope;
+    this.#message.textContent = problem;
+    this.#draw();
+  }
+
+  #colourOf(at) {
+    return this.#colours[this.#names[at]] ?? `--series-${at % COLOURS}`;
+  }
+
+  #drawLegend() {
+    const [, values] = this.#samples[this.#plot?.cursor.idx] ?? this.#samples.at(-1);
+    redraw(this.#legend, ...this.#names.map((name, at) => {
+      const [swatch, value] = [make("i"), values.get(name) ?? null];
+      swatch.style.background = `var(${this.#colourOf(at)})`;
+      return make("span", {}, swatch, `${name} `, make("b", {}, value === null ? "–" : this.#format(value)));
+    }));
+  }
+
+  #options(width) {
+    const axis = { stroke: () => variable("--quiet"), font: `11px ${variable("--sans")}`, ticks: { show: false } };
+    const grid = { stroke: () => variable("--line"), width: 1 };
+    return {
+      width,
+      height: HEIGHT,
+      padding: [8, 24, 0, 0],
+      legend: { show: false },
+      cursor: { y: false, drag: { x: false, y: false } },
+      hooks: { setCursor: [() => this.#drawLegend()] },
+      scales: {
+        x: { range: ({ data: [times] }) => [Math.min(times[0], times.at(-1) - SPAN_MIN_S), times.at(-1)] },
+        y: { range: (_plot, _min, max) => [0, Math.max(this.#floor, (max ?? 0) * 1.15)] },
+      },
+      axes: [
+        { ...axis, size: 24, space: 90, grid: { show: false }, values: (_plot, times) => times.map(clock) },
+        { ...axis, size: 58, space: 28, grid, values: (_plot, values) => values.map(this.#format) },
+      ],
+      series: [{}, ...this.#names.map((_name, at) => ({
+        width: 1.75,
+        stroke: () => variable(this.#colourOf(at)),
+        fill: () => `${variable(this.#colourOf(at))}14`,
+        // A sample without neighbours has no line, so it is drawn as a point.
+        points: { show: false, size: 4, filter: ({ data }, series) => [...data[series].keys()].filter(
+          (index) => data[series][index] !== null && (data[series][index - 1] ?? data[series][index + 1] ?? null) === null) },
+      }))],
+    };
+  }
+
+  #draw() {
+    const width = this.#canvas.clientWidth;
+    if (!width || !this.#samples.length) return; // not visible
+    const names = [...new Set(this.#samples.flatMap(([, values]) => [...values.keys()]))];
+    const data = [this.#samples.map(([time]) => time), ...names.map((name) => this.#samples.map(([, values]) => values.get(name) ?? null))];
+    if (this.#plot?.width === width && String(names) === String(this.#names)) this.#plot.setData(data);
+    else {
+      this.#plot?.destroy();
+      this.#names = names;
+      this.#plot = names.length ? new uPlot(this.#options(width), data, this.#canvas) : null;
+    }
+    this.#drawLegend();
+  }
+}

@@ -1,0 +1,87 @@
+// The dialog that compares two revisions of a key side by side.
+
+import { $, make } from "./dom.js";
+import { asBytes, sameBytes } from "./encoding.js";
+import { diffArrays, diffWordsWithSpace } from "./jsdiff.min.js";
+
+const TIMEOUT_MS = 1000;
+const CONTEXT_LINES = 8;
+const ROWS_MAX = 3000;
+const WORD_DIFF_LENGTH_MAX = 2000;
+
+let revisions = [];
+
+const linesOf = (content) => (content ? content.text.replaceAll("\r", "␍").split("\n") : []);
+
+// Returns the contents of both cells of a changed line, with the changed words marked.
+function marked(before, after) {
+  const parts = before !== undefined && after !== undefined && before.length + after.length <= WORD_DIFF_LENGTH_MAX
+    && diffWordsWithSpace(before, after, { maxEditLength: 40 });
+  if (!parts) return [before, after].map((line) => (line === undefined ? null : [line]));
+  const side = (own, other, tag) => parts.filter((part) => !part[other]).map((part) => (part[own] ? make(tag, {}, part.value) : part.value));
+  return [side("removed", "added", "del"), side("added", "removed", "ins")];
+}
+
+function* rowsOf(before, after) {
+  const parts = diffArrays(before, after, { timeout: TIMEOUT_MS }) ?? [{ removed: true, value: before }, { added: true, value: after }];
+  const numbers = [0, 0];
+  const row = (cells, classes = ["", ""]) => make("tr", {}, ...cells.flatMap((content, side) => [
+    make("td", { className: `line ${content ? classes[side] : "void"}` }, content ? numbers[side] += 1 : ""),
+    make("td", { className: content ? classes[side] : "void" }, ...content ?? []),
+  ]));
+  for (let at = 0; at < parts.length; at += 1) {
+    const { added, removed, value } = parts[at];
+    if (added || removed) {
+      const [left, right] = added ? [[], value] : [value, parts[at + 1]?.added ? parts[at += 1].value : []];
+      for (let line = 0; line < Math.max(left.length, right.length); line += 1) yield row(marked(left[line], right[line]), ["removed", "added"]);
+      continue;
+    }
+    const folded = value.length - 2 * CONTEXT_LINES;
+    for (const line of folded > 1 ? value.slice(0, CONTEXT_LINES) : value) yield row([[line], [line]]);
+    if (folded <= 1) continue;
+    yield make("tr", {}, make("td", { colSpan: 4, className: "fold" }, `${folded.toLocaleString()} unchanged lines`));
+    for (const side of [0, 1]) numbers[side] += folded;
+    for (const line of value.slice(-CONTEXT_LINES)) yield row([[line], [line]]);
+  }
+}
+
+// Describes the differences that the lines do not show.
+function notesOn(before, after) {
+  if (!before || !after) return [before || after ? "The key did not exist at one of these revisions." : "The key did not exist."];
+  const endOf = ({ lineEnd }) => (lineEnd === "\n" ? "LF" : "CRLF");
+  return [
+    sameBytes(asBytes(before), asBytes(after)) ? "The values are identical." : before.bytes || after.bytes ? "Binary values are compared up to 4 KiB." : "",
+    before.flags === after.flags ? "" : `The flags changed from ${before.flags} to ${after.flags}.`,
+    before.lineEnd === after.lineEnd ? "" : `The line endings changed from ${endOf(before)} to ${endOf(after)}.`,
+  ];
+}
+
+function draw() {
+  const [before, after] = ["diff-from", "diff-to"].map((id) => revisions[$(id).value]);
+  const isErased = before.isPurged || after.isPurged;
+  const notes = isErased ? ["One of these values was erased from the history."] : notesOn(before.content, after.content);
+  const rows = [];
+  for (const row of isErased ? [] : rowsOf(linesOf(before.content), linesOf(after.content))) {
+    if (rows.length === ROWS_MAX) {
+      notes.push(`Only the first ${ROWS_MAX.toLocaleString()} lines are shown.`);
+      break;
+    }
+    rows.push(row);
+  }
+  $("diff").replaceChildren(...rows);
+  $("diff-note").textContent = notes.join(" ").trim();
+}
+
+// Compares the revision at position `at` of a key's history with the one before it. `labelOf` describes a revision.
+export function showDiff(key, history, at, labelOf) {
+  revisions = history;
+  $("diff-title").textContent = key;
+  for (const [id, selected] of [["diff-from", at + 1], ["diff-to", at]]) {
+    $(id).replaceChildren(...history.map((revision, value) => make("option", { value }, labelOf(revision))));
+    $(id).value = selected;
+  }
+  draw();
+  $("diff-box").showModal();
+}
+
+export const startDiff = () => $("diff-box").addEventListener("change", draw);

@@ -1,0 +1,55 @@
+// The health of the cluster, its services and its nodes, and the indicator that every view shows.
+
+import { getJson } from "./api.js";
+import { catalogNote, failingFirst, healthText, isDown, nodeHash, serviceHash } from "./catalog.js";
+import { $, counted } from "./dom.js";
+import { failureOf, readCluster } from "./members.js";
+import { may } from "./permissions.js";
+
+// A problem has a `level`, a `summary` for the indicator, a `text` and a link.
+function clusterProblems({ members, reachable, leader, differs }) {
+  const problem = (level, summary, text) => ({ level, summary, text, href: "#cluster" });
+  return [
+    !leader && problem("critical", "no leader", "The cluster has no leader. Writes fail, and the health shown here may be stale."),
+    differs && problem("critical", "data mismatch", "Members have different data at the same index. Check their logs before you take any other action."),
+    ...members.filter((member) => !member.reachable).map((member) => problem(
+      "warning", `${reachable.length} of ${members.length} members reachable`, `Member ${member.name} is unreachable: ${failureOf(member)}`)),
+  ].filter(Boolean);
+}
+
+function catalogProblems(services, nodes) {
+  const failing = services.filter(({ Instances }) => Instances.critical || Instances.warning);
+  const down = failing.filter(({ Instances }) => isDown(Instances));
+  const failingNodes = nodes.filter(({ Status }) => Status !== "passing");
+  return [
+    ...failing.map(({ Name, Instances }) => ({
+      level: isDown(Instances) ? "critical" : "warning",
+      summary: down.length ? `${counted(down.length, "service")} down` : `${counted(failing.length, "service")} degraded`,
+      text: `Service ${Name} is ${isDown(Instances) ? "down" : "degraded"}: ${healthText(Instances)}`,
+      href: serviceHash(Name),
+    })),
+    ...failingNodes.map(({ Name, Status }) => ({
+      level: "warning", summary: `${counted(failingNodes.length, "node")} failing`, text: `Node ${Name} has a ${Status} check`, href: nodeHash(Name),
+    })),
+  ];
+}
+
+// Updates the indicator, and returns the `cluster`, `services` and `nodes` (each null if unavailable), their
+// `problems`, and whether the token sees everything. The reads are stale, so that they work without a leader.
+export async function loadHealth() {
+  const failures = new Set();
+  const read = (request) => request.catch((error) => { failures.add(error.message); return null; });
+  const [cluster, services, nodes] = await Promise.all([
+    may.readCluster ? read(readCluster()) : null, read(getJson("api/services?stale").then(failingFirst)), read(getJson("api/nodes?stale")),
+  ]);
+  const problems = [
+    ...cluster ? clusterProblems(cluster) : [],
+    ...[...failures].map((text) => ({ level: "critical", summary: "health unknown", text: `Health is unknown. ${text}`, href: "#cluster" })),
+    ...catalogProblems(services ?? [], nodes ?? []),
+  ].sort((a, b) => (b.level === "critical") - (a.level === "critical"));
+  const isComplete = may.readCluster && !catalogNote();
+  const { level, summary } = problems[0] ?? (isComplete ? { level: "passing", summary: "healthy" } : { level: "", summary: "no visible problems" });
+  $("health").className = `badge ${level}`;
+  if ($("health").textContent !== summary) $("health").textContent = summary; // screen readers announce every write
+  return { cluster, services, nodes, problems, isComplete };
+}

@@ -1,0 +1,73 @@
+// The frame and the building blocks of the views that consist of tables.
+//
+// Such a view is an async function that returns a page: a `title`, a `body` function that returns elements, and
+// optionally a `parent` link, a `badge`, `actions`, a `note` and the label of a `filter` field.
+
+import { $, make, redraw } from "./dom.js";
+
+const ROWS_MAX = 500;
+
+let page = null;
+
+export const link = (href, text, className = "") => make("a", { href, className }, text);
+export const code = (text) => make("code", {}, text);
+export const quiet = (text) => make("span", { className: "quiet" }, text);
+export const badge = (level, text) => make("span", { className: `badge ${level}` }, text);
+export const tags = (names) => make("span", { className: "tags" }, ...names.map((name) => make("span", { className: "tag" }, name)));
+export const pairs = (object) => Object.entries(object ?? {}).filter(([, value]) => value).map(([name, value]) => `${name}=${value}`);
+export const panel = (...children) => make("div", { className: "panel" }, ...children);
+export const message = (text) => make("p", { className: "message" }, text);
+export const hiddenBy = (subject, permission) => `${subject} hidden, because your token lacks ${permission}.`;
+
+// A key figure. With `href`, it links to the details.
+export const tile = (label, value, detail, { level = "", href } = {}) => make(
+  href ? "a" : "div", { className: "panel tile", ...href && { href } },
+  make("span", { className: "label" }, label), make("b", {}, value), make("span", { className: `detail ${level}` }, detail));
+
+// Returns the rows in which every word of the filter occurs. `textOf` returns a row's searchable strings.
+export function filtered(rows, textOf) {
+  const words = $("page-filter").value.toLowerCase().split(/\s+/);
+  return rows.filter((row) => {
+    const text = textOf(row).join(" ").toLowerCase();
+    return words.every((word) => text.includes(word));
+  });
+}
+
+// `columns` are [heading, function that returns a row's cell, optional class name]. `empty` replaces a table
+// without rows. On a phone, the style sheet turns each row into a card.
+export function table(columns, rows, empty) {
+  if (!rows.length) return panel(message($("page-filter").value.trim() ? "Nothing matches the filter." : empty));
+  const cell = (row, [heading, content, className = ""]) => {
+    const element = make("td", { className }, ...[content(row)].flat());
+    element.dataset.label = heading;
+    if (!element.textContent && !element.querySelector("time, .meter i")) element.classList.add("blank");
+    return element;
+  };
+  const more = rows.length - ROWS_MAX;
+  return panel(
+    make("table", {},
+      make("thead", {}, make("tr", {}, ...columns.map(([heading, , className = ""]) => make("th", { scope: "col", className }, heading)))),
+      make("tbody", {}, ...rows.slice(0, ROWS_MAX).map((row) => make("tr", {}, ...columns.map((column) => cell(row, column)))))),
+    more > 0 ? message(`${more.toLocaleString()} more rows are not shown. Use the filter to find them.`) : "");
+}
+
+export function drawPage(next = page) {
+  page = next;
+  $("page-title").textContent = page.title;
+  redraw($("page-parent"), ...page.parent ? [link(...page.parent), " /"] : []);
+  redraw($("page-badge"), page.badge ?? "");
+  redraw($("page-actions"), ...page.actions ?? []);
+  $("page-filter").hidden = !page.filter;
+  $("page-filter").placeholder = $("page-filter").ariaLabel = page.filter ?? "";
+  $("page-note").textContent = page.note ?? "";
+  $("page-problem").textContent = "";
+  redraw($("page-body"), ...page.body());
+}
+
+// Empties the frame while the next page loads.
+export function clearPage(title) {
+  $("page-filter").value = "";
+  drawPage({ title, body: () => [] });
+}
+
+export const startPage = () => $("page-filter").addEventListener("input", () => redraw($("page-body"), ...page.body()));

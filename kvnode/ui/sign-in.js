@@ -1,0 +1,99 @@
+// The sign-in screen, and the dialog that describes the current token.
+
+import { getJson, secret, setSecret } from "./api.js";
+import { $, make } from "./dom.js";
+import { hasAcls, loadPermissions, may } from "./permissions.js";
+
+let token = null; // the current token, once the node has described it
+let isSkipped = false; // whether the user chose to continue without a token
+let whenChanged; // see `startSignIn`
+
+export const ownToken = () => token;
+export const isSigningIn = () => !$("sign-in").hidden;
+
+const isUnknownToken = (error) => error.status === 403 && error.message.includes("ACL not found");
+
+function showScreen(shown, problem = "") {
+  $("sign-in").hidden = !shown;
+  $("console").hidden = shown;
+  $("token").value = "";
+  $("token-problem").textContent = problem;
+  if (shown) $("token").focus();
+}
+
+// Rereads the token's permissions. Opens the sign-in screen if the token is no longer valid, or if there is
+// none and anonymous requests may read nothing.
+export async function loadAccess() {
+  try {
+    await loadPermissions();
+    if (hasAcls() && secret()) token ??= await getJson("../v1/acl/token/self?stale");
+  } catch (error) {
+    if (!isUnknownToken(error) || !secret()) return; // other requests report the failure
+    setSecret("");
+    token = null;
+    showScreen(true, "Your token has expired or was deleted. Sign in again.");
+  }
+  $("access").hidden = !hasAcls();
+  $("access").textContent = secret() ? token?.Description || "Signed in" : "Sign in";
+  if (!secret() && !isSkipped && !isSigningIn() && !Object.values(may).includes(true)) showScreen(true);
+}
+
+async function use(value) {
+  setSecret(value);
+  token = null;
+  $("toast").hidden = true;
+  showScreen(false);
+  await loadAccess();
+  whenChanged();
+}
+
+async function signIn(event) {
+  event.preventDefault();
+  const value = $("token").value.trim();
+  $("token-problem").textContent = "";
+  try {
+    if (!/^[ -~]+$/.test(value)) throw new Error("A secret ID contains only ASCII characters. Check what you pasted.");
+    await getJson("../v1/acl/token/self?stale", undefined, value);
+  } catch (error) {
+    $("token-problem").textContent = isUnknownToken(error)
+      ? "This token does not exist or has expired. Enter its secret ID, not its accessor ID." : error.message;
+    return;
+  }
+  await use(value);
+}
+
+// Renders a policy, with its rules if the token may read them.
+async function policyRow({ ID, Name }) {
+  const rules = !may.readAcls ? "The rules are hidden, because this token lacks acl:read."
+    : await getJson(`../v1/acl/policy/${ID}`).then(({ Rules }) => Rules, ({ message }) => message);
+  return make("details", {}, make("summary", {}, Name), make("pre", {}, rules || "(no rules)"));
+}
+
+async function describe() {
+  const { AccessorID, Description, ExpirationTime, Policies = [], Roles = [] } = token ?? {};
+  $("token-title").textContent = Description || "ACL token";
+  $("rights").replaceChildren(...!token ? [] : [
+    make("p", { className: "quiet" }, "Accessor ID ", make("code", {}, AccessorID)),
+    make("p", {}, ExpirationTime ? `Expires ${new Date(ExpirationTime).toLocaleString()}` : ""),
+    make("p", {}, Policies.length ? "Policies:" : "No policies are attached directly to this token."),
+    ...await Promise.all(Policies.map(policyRow)),
+    make("p", {}, Roles.length ? `Roles: ${Roles.map(({ Name }) => Name).join(", ")}` : ""),
+  ]);
+  $("token-box").showModal();
+}
+
+// `changed` is called after the token has changed. `mayLeave` confirms that unsaved edits may be discarded.
+export function startSignIn(changed, mayLeave) {
+  whenChanged = changed;
+  $("access").addEventListener("click", () => (secret() ? describe() : showScreen(true)));
+  $("token-form").addEventListener("submit", signIn);
+  $("anonymous").addEventListener("click", () => {
+    isSkipped = true;
+    use("");
+  });
+  $("sign-out").addEventListener("click", () => {
+    if (!mayLeave()) return;
+    setSecret("");
+    location.reload(); // drops everything that was read with the token
+  });
+}

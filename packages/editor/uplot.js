@@ -1,0 +1,2 @@
+// The chart library of kvnode/ui/chart.js.
+export { default as uPlot } from "uplot";

@@ -1,0 +1,209 @@
+"""Browser tests of signing in, of managing ACLs, and of the UI as a limited token sees it."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import Any
+
+import pytest
+import pytest_asyncio
+
+from tests.chaos.processes import Cluster, cluster
+from tests.ui.browser import Browser, Tab
+from tests.ui.conftest import Site
+
+pytestmark = [pytest.mark.chaos, pytest.mark.asyncio(loop_scope="session")]
+
+MANAGEMENT = "11111111-1111-4111-8111-111111111111"
+
+
+@pytest_asyncio.fixture(loop_scope="session", scope="module")
+async def nodes(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Cluster]:
+    flags = ["--acl-enabled", "--acl-default-policy=deny", f"--acl-initial-management={MANAGEMENT}"]
+    async with cluster(tmp_path_factory.mktemp("acls"), 1, flags=flags) as made:
+        made.session.headers["X-Consul-Token"] = MANAGEMENT
+        await made.ready()
+        yield made
+
+
+async def call(site: Site, method: str, path: str, body: Any = None) -> Any:
+    async with site.nodes.session.request(method, f"{site.url}/v1/{path}", json=body) as response:
+        assert response.status == 200, await response.text()
+        return await response.json()
+
+
+async def token_for(site: Site, rules: str) -> Any:
+    policy = await call(site, "PUT", "acl/policy", {"Name": site.prefix[:-1], "Rules": rules})
+    return await call(site, "PUT", "acl/token", {"Policies": [{"ID": policy["ID"]}]})
+
+
+async def sign_in(site: Site, secret: str, place: str) -> None:
+    await site.tab.open(f"{site.url}/ui/{place}")
+    await site.tab.type("#token", secret)
+    await site.tab.enter()
+    await site.tab.until("document.getElementById('sign-in').hidden")
+
+
+async def use(tab: Tab, selector: str, text: str = "") -> None:
+    """Reach a control with Tab, then type into it or press Enter."""
+    await tab.tab_to(selector)
+    await (tab.call("Input.insertText", text=text) if text else tab.enter())
+
+
+async def test_sign_in_opens_the_link_and_applies_only_to_its_tab(
+    site: Site, browser: Browser
+) -> None:
+    tab, link = site.tab, f"{site.url}/ui/#/{site.prefix}a"
+    await site.put("a", "hush")
+    await tab.open(link)
+    for typed, problem in (("wrong", "does not exist or has expired"), ("“x”", "only ASCII")):
+        await tab.type("#token", typed)
+        await tab.enter()
+        await tab.wait_for_text(problem)
+    await tab.type("#token", f" {MANAGEMENT} ")
+    await tab.enter()
+    await tab.until("document.getElementById('value').value === 'hush'")
+
+    async with browser.tab() as other:
+        await other.open(link)
+        await other.click("#anonymous")
+        await other.wait_for_text("Permission denied")
+        await other.wait_for_text("No keys are visible")
+
+    await tab.click("#access")
+    await tab.click("#rights summary")
+    await tab.until("document.querySelector('#rights pre').innerText.includes('write')")
+    await tab.run("window.isOld = true")
+    await tab.click("#sign-out")
+    await tab.until("!window.isOld && document.getElementById('token')?.checkVisibility()")
+    assert not await tab.run("sessionStorage.length || document.body.innerHTML.includes('hush')")
+
+
+async def test_policy_role_and_token_are_created_with_the_keyboard(site: Site) -> None:
+    tab, text = site.tab, "<b>deploy</b>"
+    await sign_in(site, MANAGEMENT, "#acls/policies")
+    await use(tab, "[aria-label='New policy']")
+    await use(tab, "[name=Name]", "deploy")
+    await use(tab, "[name=Rules]", f'key_prefix "{site.prefix}" {{ policy = "write"')
+    await use(tab, "#acl-save")
+    await tab.until("document.getElementById('acl-problem').textContent")
+    await tab.tab_to("[name=Rules]")
+    await tab.press("End", 35, modifiers=2)
+    await tab.call("Input.insertText", text=" }")
+    await use(tab, "#acl-save")
+    await tab.wait_for_text("Saved the policy.")
+    linked = await call(site, "GET", "acl/policy/name/deploy")
+
+    await use(tab, "a[href='#acls/roles']")
+    await use(tab, "[aria-label='New role']")
+    await use(tab, "[name=Name]", "deployer")
+    await tab.tab_to(f"[value='{linked['ID']}']")
+    await tab.press(" ", 32, " ")
+    await use(tab, "#acl-save")
+    await tab.wait_for_text("Saved the role.")
+
+    await use(tab, "a[href='#acls/tokens']")
+    await use(tab, "[aria-label='New token']")
+    await use(tab, "[name=Description]", text)
+    await tab.tab_to("#acl-roles input")
+    await tab.press(" ", 32, " ")
+    await use(tab, "[name=ExpirationTTL]", "8 H")
+    await tab.enter()
+    await tab.wait_for_text("It is never shown again.")
+    headers = {"X-Consul-Token": await tab.run("document.getElementById('secret').value")}
+    await tab.press("Escape", 27)
+    await tab.wait_for_text("role: deployer")
+
+    address = f"{site.url}/v1/kv/{site.prefix}a"
+    async with site.nodes.session.put(address, data="one", headers=headers) as response:
+        assert response.status == 200
+    await site.open("a")
+    await use(tab, "#past summary")
+    await tab.wait_for_text(f"put by {text}")
+
+    await use(tab, "a[href='#acls']")
+    tab.accepts_dialogs = True
+    await use(tab, f"[aria-label='Delete {text}']")
+    await tab.wait_for_text(f"Deleted {text}.")
+    async with site.nodes.session.get(address, headers=headers) as response:
+        assert response.status == 403
+
+
+async def test_editing_preserves_other_fields_and_detects_concurrent_changes(site: Site) -> None:
+    tab = site.tab
+    before = await call(site, "PUT", "acl/token", {
+        "Description": "old", "ExpirationTTL": "1h",
+        "ServiceIdentities": [{"ServiceName": "web", "Datacenters": ["dc1"]}],
+        "NodeIdentities": [{"NodeName": "n", "Datacenter": "dc1"}],
+    })  # fmt: skip
+    path = f"acl/token/{before['AccessorID']}"
+    await sign_in(site, MANAGEMENT, "#acls")
+    await tab.click("[aria-label='Edit old']")
+    await tab.type("[name=Description]", "new")
+    await tab.enter()
+    await tab.wait_for_text("Saved the token.")
+    after = await call(site, "GET", path)
+    changed = {name for name in before if before[name] != after.get(name)}
+    assert changed == {"Description", "SecretID", "Hash", "ModifyIndex"}
+
+    await tab.click("[aria-label='Edit new']")
+    await tab.type("[name=Description]", "mine")
+    await call(site, "PUT", path, {"Description": "theirs"})
+    await tab.enter()
+    await tab.wait_for_text("Not saved: another client changed this token.")
+    assert (await call(site, "GET", path))["Description"] == "theirs"
+
+
+async def test_limited_token_is_offered_only_its_actions_and_told_what_is_hidden(
+    site: Site,
+) -> None:
+    tab, prefix = site.tab, site.prefix
+    for key in ("read/a", "write/a", "hidden"):
+        await site.put(key, "one")
+    token = await token_for(site, f"""
+        key_prefix "{prefix}read/" {{ policy = "read" }}
+        key_prefix "{prefix}write/" {{ policy = "write" }}""")  # fmt: skip
+    await sign_in(site, token["SecretID"], f"#/{prefix}read/a")
+    await tab.wait_for_text("Read-only: your token may not change this key.")
+    await tab.click("#past summary")
+    await tab.wait_for_text("put by token 00000000")
+    assert await tab.texts("main button") == ["Deleted", "Export", "Copy…", "Copy", "Diff"]
+    assert await tab.run("document.getElementById('value').readOnly")
+
+    await site.open("write/a")
+    await tab.wait_for_text("Move…")
+    offered = set(await tab.texts("main button"))
+    assert {"New key", "Delete…", "Delete", "Save"} <= offered
+    assert "Erase earlier values…" not in offered
+
+    for place, notice in {
+        f"/{prefix}": "Your token may not read every key here",
+        "overview": "This graph is hidden, because your token lacks agent:read.",
+        "services": "your token does not have service:read and node:read",
+        "locks": "Some sessions may be hidden",
+        "cluster": "The members are hidden, because your token lacks operator:read.",
+        "acls": "hidden, because your token lacks acl:read.",
+    }.items():
+        await tab.run(f"location.hash = '#{place}'")
+        await tab.wait_for_text(notice)
+        assert await tab.texts("#page button") == []
+    assert await tab.texts("#health") == ["no visible problems"]
+
+    await call(site, "DELETE", f"acl/token/{token['AccessorID']}")
+    await tab.wait_for_text("Your token has expired or was deleted.")
+
+
+async def test_read_only_operator_cannot_change_acls_or_download_snapshots(site: Site) -> None:
+    tab = site.tab
+    token = await token_for(site, 'acl = "read" operator = "read"')
+    await tab.set_viewport(390)
+    await sign_in(site, token["SecretID"], "#cluster")
+    await tab.wait_for_text("Replicas")
+    assert await tab.texts("main button") == []
+    await tab.click("a[href='#acls']")
+    await tab.wait_for_text("your token")
+    assert set(await tab.texts("main button")) == {"View"}
+    assert await tab.run("document.documentElement.scrollWidth <= 390")
+    await tab.click("main td button")
+    await tab.wait_for_text("View token")
+    assert await tab.texts("#acl-box button") == ["Cancel"]
