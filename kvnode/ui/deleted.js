@@ -36,7 +36,7 @@ export async function readDeleted(prefix) {
   }
   const deleted = new Set();
   for await (const { kind, Key: key } of eventsUpToNow(prefix, `?index=${since}`)) {
-    if (kind === "set" || kind === "delete") deleted.delete(key);
+    if (["set", "purged", "delete"].includes(kind)) deleted.delete(key);
     if (kind === "delete") deleted.add(key);
   }
   return [...deleted].reverse();
