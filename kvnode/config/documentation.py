@@ -33,7 +33,8 @@ JSON or HCL file named by `--config-file`. The order of precedence is flags, var
 - The variables of Consul's container image are supported: `CONSUL_LOCAL_CONFIG`, `CONSUL_BIND_INTERFACE` and
   `CONSUL_CLIENT_INTERFACE`. An address can contain IPv4 templates such as `{{ GetPrivateIP }}`,
   `{{ GetInterfaceIP "eth0" }}` or `{{ GetAllInterfaces | include "network" "10.0.0.0/8" | attr "address" }}`.
-- If a value is invalid, the agent exits with 2 and an error that begins with the setting's name.
+- If a value is invalid, the agent exits with 2 and an error that begins with the setting's name. A
+  misspelled key in a TOML file is an error too. `kvnode validate FILE` checks a file without starting a node.
 - Files can also define services and checks: see [the catalog](api/catalog.md#from-configuration-files).
 - SIGHUP reloads `log_level`, services, checks, certificates and the peer secret file. Changes to certificates
   and the peer secret file are also detected within seconds. Every other change requires a restart.

@@ -520,7 +520,7 @@ class Config:
     )
     acl_enable_token_persistence: bool = _security(
         False,
-        "Store the secrets from `consul acl set-agent-token` in the data directory, where they take "
+        "Store the secrets from `kvnode acl set-agent-token` in the data directory, where they take "
         "precedence over the settings. If off, they last until the next restart or reload.",
         consul_json=("acl.enable_token_persistence",),
     )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import json
 import os
+import shlex
 import signal
 import subprocess
 import sys
@@ -161,3 +162,37 @@ def run(cluster_of_one: str) -> Run:
         return CliRunner().invoke(app, words, input=stdin, env=env)
 
     return run
+
+
+MANAGEMENT = "5ec2e700-0000-4000-8000-00000000c11a"
+PEER_SECRET = "peer-secret-of-the-test-node"
+NODE_META = "metadata-of-the-test-node"
+
+
+@pytest.fixture(scope="session")
+def node_with_acls(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """Address of one running node whose ACLs deny by default. It logs every request."""
+    node = Node(
+        "--dev", "--http-port=0", "--peer-port=0", "--node-name=solo", "--acl-enabled",
+        "--acl-default-policy=deny", f"--acl-initial-management={MANAGEMENT}", "--acl-audit=writes",
+        f"--peer-secret={PEER_SECRET}", f"--node-meta=note:{NODE_META}", "--access-log=all",
+        cwd=tmp_path_factory.mktemp("acls"),
+    )  # fmt: skip
+    try:
+        yield node.ready()
+    finally:
+        node.process.kill()
+        node.process.wait()
+
+
+@pytest.fixture
+def admin(node_with_acls: str) -> Callable[..., Result]:
+    """Run a command line against the node with ACLs, check its exit code, and return its result."""
+
+    def admin(line: str, code: int = 0, *, token: str = MANAGEMENT, stdin: str = "") -> Result:
+        env = {"CONSUL_HTTP_ADDR": node_with_acls, "CONSUL_HTTP_TOKEN": token}
+        done = CliRunner().invoke(app, shlex.split(line), input=stdin, env=env)
+        assert done.exit_code == code, (line, done.output, done.exception)
+        return done
+
+    return admin

@@ -123,7 +123,8 @@ async def _collect(cluster: Cluster, duration_s: float) -> tuple[dict[str, str],
                 )
             files[name] = _without_metadata(reply.text) if name == "agent.json" else reply.text
         except KvnodeError as error:
-            errors[name] = str(error)
+            is_result = str(error).startswith("not ready")  # the probe's report, with status 503
+            (files if is_result else errors)[name] = str(error)
 
     async def record_log() -> None:
         log = bytearray()

@@ -48,7 +48,6 @@ def register(
         list[str] | None,
         typer.Option(metavar="TAG=HOST[:PORT]", help="Additional address; repeatable."),
     ] = None,
-    socket: Annotated[str, typer.Option(metavar="PATH", help="Unix socket of the service.")] = "",
     kind: Annotated[str, typer.Option(hidden=True)] = "",
     check_http: Annotated[str, typer.Option(metavar="URL", help="Check health with a GET.")] = "",
     check_tcp: Annotated[
@@ -67,7 +66,7 @@ def register(
     probes = {"HTTP": check_http, "TCP": check_tcp}
     options = {
         "Name": name, "ID": service_id, "Address": address, "Port": port, "Tags": tag, "Kind": kind,
-        "SocketPath": socket, "Meta": key_values("--meta", meta),
+        "Meta": key_values("--meta", meta),
         "TaggedAddresses": {
             label: _tagged_address(text)
             for label, text in key_values("--tagged-address", tagged_address).items()

@@ -29,6 +29,7 @@ from kvnode.cli.children.dev_cluster import (
 )
 from kvnode.cli.commands import dev
 from kvnode.config import load
+from tests.cli.examples import run_example
 from tests.dns.test_nodes import look_up
 from tests.ports import free_ports
 
@@ -261,3 +262,20 @@ def test_port_in_use_is_reported_with_a_remedy(cluster: tuple[str, ...], tmp_pat
         done = kvnode("dev", "--detach", "--nodes=1", *cluster)
     assert done.returncode == 1
     assert f"port {port}: Address already in use; choose others with --http-port" in done.stderr
+
+
+@pytest.mark.slow
+def test_secure_cluster_prints_its_variables_and_stays_secure(
+    cluster: tuple[str, ...], tmp_path: Path
+) -> None:
+    started = kvnode("dev", "--secure", "--detach", "--nodes=1", *cluster)
+    variables = dict(
+        line.removeprefix("export ").split("=") for line in started.stdout.splitlines()
+    )
+    token_file = Path(variables["KVNODE_HTTP_TOKEN_FILE"])
+    assert token_file.stat().st_mode & 0o777 == 0o600
+    assert token_file.read_text().strip() not in started.stdout + started.stderr
+    assert run_example("kvnode kv put a 1", variables, tmp_path).code == 0
+    assert kvnode("dev", "stop", cluster[0]).returncode == 0
+    assert kvnode("dev", "--detach", *cluster).stdout == started.stdout
+    assert run_example("kvnode kv get --token anonymous a", variables, tmp_path).code == 2

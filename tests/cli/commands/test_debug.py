@@ -1,0 +1,77 @@
+"""``kvnode debug``."""
+
+from __future__ import annotations
+
+import base64
+import tarfile
+import threading
+import uuid
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from kvnode.cli.commands.debug import redact
+from kvnode.client import SyncKvnodeClient
+from kvnode.errors import KvnodeError
+from tests.cli.conftest import MANAGEMENT, NODE_META, PEER_SECRET, Run
+
+
+@pytest.mark.slow
+def test_bundle_contains_no_secret(admin: Run, node_with_acls: str, tmp_path: Path) -> None:
+    """While the log is recorded, clients send secrets in every place that the API accepts them."""
+    token, unknown, value, password, bearer = (str(uuid.uuid4()) for _ in range(5))
+    check = {
+        "HTTP": f"{node_with_acls.replace('://', f'://u:{password}@')}/kv/missing?key={password}",
+        "Header": {"X-Key": [password]},
+        "Interval": "1s",
+    }
+    stop = threading.Event()
+
+    def send_secrets() -> None:
+        with SyncKvnodeClient(node_with_acls, token=MANAGEMENT) as kv:
+            kv.acl_create("token", {"SecretID": token})
+            kv.register_service("leaky", meta={"key": password}, checks=[check])
+            while not stop.wait(0.05):
+                kv.put("password", value)
+                for secret in (token, unknown):
+                    for path in (f"/v1/kv/password?token={secret}", f"/v1/acl/token/{secret}"):
+                        with suppress(KvnodeError):
+                            kv.request("GET", path)
+                with suppress(KvnodeError):
+                    kv.login("missing", bearer)
+            kv.deregister_service("leaky")
+
+    sender = threading.Thread(target=send_secrets)
+    sender.start()
+    try:
+        for attempt in range(10):  # on a busy machine, a short recording can be empty
+            archive = tmp_path / f"{attempt}.tar.gz"
+            admin(f"debug --timeout 30 --duration {1.2 + attempt} {archive}")
+            with tarfile.open(archive) as tar:
+                files = {Path(m.name).name: tar.extractfile(m).read() for m in tar}  # type: ignore[union-attr]
+            if files["log.jsonl"].count(b"/v1/acl/login") > 2:
+                break
+    finally:
+        stop.set()
+        sender.join()
+    assert b"access_refused" in files["log.jsonl"]
+    assert "errors.txt" not in files
+    assert {"status.txt", "agent.json", "metrics-end.txt"} <= files.keys()
+    assert archive.stat().st_mode & 0o777 == 0o600
+    secrets = (MANAGEMENT, PEER_SECRET, NODE_META, token, unknown, value, password, bearer)
+    leaks = [
+        (name, secrets.index(secret))
+        for name, content in files.items()
+        for secret in secrets
+        if secret.encode() in content or base64.b64encode(secret.encode()) in content
+    ]
+    assert leaks == []
+    assert "already exists" in admin(f"debug {archive}", 1).stderr
+
+
+def test_credentials_in_text_are_redacted() -> None:
+    text = '{"a": "GET https://u:p@h/x?k=v&l=w failed", "b": "eyJa.b.c", "c": "mine"}'
+    assert redact(text, ["mine", ""]) == (
+        '{"a": "GET https://[redacted]@h/x?[redacted] failed", "b": "[redacted]", "c": "[redacted]"}'
+    )

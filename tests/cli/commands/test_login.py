@@ -1,0 +1,34 @@
+"""``kvnode login`` and ``logout``, with an auth method and a binding rule from the command line."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+from tests.acl.test_login import CONFIG, signed
+from tests.cli.conftest import Run
+
+
+@pytest.mark.slow
+def test_login_writes_a_private_token_that_logout_revokes(admin: Run, tmp_path: Path) -> None:
+    admin("acl auth-method create -name ci -type jwt -config -", stdin=json.dumps(CONFIG))
+    assert "5m0s" in admin("acl auth-method update -name ci -max-token-ttl 5m").stdout
+    rule = admin("acl binding-rule create -method ci -bind-name old").stdout.split()[1]
+    admin(f"acl binding-rule update -id {rule[:8]} -bind-name web")
+    assert "   BindName:     web\n" in admin("acl binding-rule list -method ci").stdout
+    bearer, sink = tmp_path / "jwt", tmp_path / "token"
+    login = f"login -method ci -bearer-token-file {bearer} -token-sink-file {sink}"
+    bearer.write_text("not.a.jwt")
+    admin(login, 2)
+    assert list(tmp_path.iterdir()) == [bearer]
+    bearer.write_text(signed() + "\r\n", encoding="utf-16")
+    assert admin(login, token="an expired token").output == ""
+    assert sink.stat().st_mode & 0o777 == 0o600
+    assert "web (Datacenters" in admin(f"acl token read -self -token-file {sink}", token="").stdout
+    admin("logout", token=sink.read_text())
+    admin("acl token read -self", 2, token=sink.read_text())
+    assert (
+        admin("acl auth-method delete -name ci").stdout == 'Auth method "ci" deleted successfully\n'
+    )

@@ -1,0 +1,56 @@
+"""``kvnode services``, ``maint``, ``catalog`` and ``health``."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+from tests.cli.conftest import Run
+
+pytestmark = pytest.mark.slow
+
+
+def test_service_is_listed_and_fails_during_maintenance(admin: Run) -> None:
+    registered = admin("services register -name web -port 80 -tag b -tag a -meta v=1")
+    assert registered.stdout == "Registered service: web\n"
+    admin("services register -name web -id web-2 -port 81 -tagged-address wan=[::1]:82")
+    assert "web         a,b\n" in admin("catalog services -tags").stdout
+    assert "web\n" in admin("catalog services -node solo").stdout
+    nodes = admin("catalog nodes -service web").stdout.splitlines()
+    assert [line.split()[0] for line in nodes] == ["Node", "solo", "solo"]
+    assert admin("catalog nodes -node-meta rack=none").stdout == ""
+    admin("health web")
+    admin("maint -enable -service web-2 -reason deploy")
+    assert admin("maint").stdout == "Service:\n  ID:     web-2\n  Reason: deploy\n\n"
+    summary = admin("health", 1).stdout.splitlines()[1]
+    assert summary.split(maxsplit=2) == ["web", "critical", "1 of 2 critical"]
+    first = admin("health web", 1).stdout.splitlines()[1]
+    assert (first.split()[0], first.endswith(": deploy")) == ("web-2", True)
+    admin("maint -disable -service web-2")
+    assert {each["status"] for each in json.loads(admin("health web -o json").stdout)} == {
+        "passing"
+    }
+    for instance in ("web", "web-2"):
+        assert admin(f"services deregister -id {instance}").stdout.endswith(f": {instance}\n")
+    assert "no such service" in admin("health web", 1).stderr
+    assert "this node has no service" in admin("services deregister -id web", 1).stderr
+
+
+def test_files_register_and_deregister_services_with_their_checks(
+    admin: Run, tmp_path: Path
+) -> None:
+    file = tmp_path / "db.hcl"
+    file.write_text(
+        'check { name = "backup"\n service_id = "db"\n ttl = "1h" }\nservice { name = "db" }\n'
+    )
+    assert admin(f"services register {file}").stdout.split("\n")[1] == "Registered check: backup"
+    assert "backup: no result yet" in admin("health db", 1).stdout
+    admin(f"services register -name other {file}", 2)
+    admin(f"services deregister {file}")
+    assert "db" not in admin("catalog services").stdout
+
+
+def test_hidden_services_are_not_reported_as_healthy(admin: Run) -> None:
+    assert "service:read" in admin("health", 1, token="").stderr

@@ -1,0 +1,63 @@
+"""The problems that ``kvnode status`` finds, and its figures."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from kvnode.cli.commands.status import as_text, traffic
+from kvnode.cli.diagnosis import analyze
+from kvnode.replica.pods import UNREACHABLE
+
+DOWN = {"reachable": False, "error": "refused", "role": "", "version": "", "digest": ""}
+
+
+def pods(*changes: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return three healthy voters, of which n0 leads, with one set of changes each."""
+    healthy = UNREACHABLE._replace(
+        reachable=True, membership="voter", voters=3, version="1", digest="a", free_bytes=2**30,
+        volume_bytes=2**31,
+    )._asdict()  # fmt: skip
+    return [
+        healthy
+        | {"name": f"n{i}", "node_id": str(i), "role": "follower" if i else "leader"}
+        | change
+        for i, change in enumerate((*changes, {}, {}, {})[:3])
+    ]
+
+
+@pytest.mark.parametrize(
+    ("found", "headline", "explanation"),
+    [
+        (pods(), "Healthy: n0 is the leader, and 1 voter can fail", "1.0 GiB (50%)"),
+        (pods({}, DOWN), "DEGRADED: n0 is the leader, and no voter can", "remove-peer --name n1"),
+        (pods({}, DOWN, DOWN), "UNAVAILABLE", "Start or reconnect 1 of n1, n2."),
+        (pods({}, DOWN, {"membership": ""}), "UNAVAILABLE", "1 of 3 voters reachable, 2 needed"),
+        (pods({"role": "pre_candidate"}), "UNAVAILABLE", "although a majority"),
+        (pods({"membership": "", "voters": 0})[:1], "UNAVAILABLE", "does not belong to a cluster"),
+        (pods({}, {"lag": 5000}), "DEGRADED", "n1 is 5000 entries behind"),
+        (pods({"free_bytes": 2**20}), "DEGRADED", "less than 10%"),
+        (pods({"problem": "the volume is nearly full"}), "DEGRADED", "grow its volume"),
+        (pods({"digest": "b"}), "DEGRADED", "data differs"),
+        (pods({"version": "2"}), "DEGRADED", "different versions: 1, 2"),
+    ],
+)
+def test_problem_is_explained(found: list[dict[str, Any]], headline: str, explanation: str) -> None:
+    text = as_text(analyze(found))
+    assert text.startswith(headline)
+    assert explanation in text
+
+
+def test_nodes_of_an_earlier_release_are_shown_without_their_reports() -> None:
+    new = {"membership", "voters", "problem", "free_bytes", "volume_bytes", "latency"}
+    old = [{name: pod[name] for name in pod.keys() - new} for pod in pods()]
+    assert as_text(analyze(old)).startswith("Healthy: n0 is the leader, and 1 voter can fail")
+
+
+def test_traffic_is_the_difference_between_samples_unless_the_node_restarted() -> None:
+    before = analyze(pods({"reads": 50, "latency": [[0.001, 50], [0.003, 0]]}))
+    after = analyze(pods({"reads": 130, "writes": 20, "latency": [[0.001, 100], [0.003, 50]]}))
+    expected = {"reads/s": 40, "writes/s": 10, "errors/s": 0, "p50": 0.001, "p99": 0.00296}
+    assert traffic(before, after, 2.0) == {"0": pytest.approx(expected)}
+    assert traffic(after, before, 2.0) == {}

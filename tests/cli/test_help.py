@@ -1,0 +1,40 @@
+"""The output of ``--help``."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+import pytest
+import typer.testing
+from typer.testing import CliRunner
+
+from kvnode.cli.app import app
+from kvnode.cli.help import format_help
+
+
+def test_every_help_has_whole_option_names_and_no_type_notation(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setenv("COLUMNS", "60")
+    pending: list[Any] = [typer.testing._get_command(app)]
+    while pending:
+        command = pending.pop()
+        pending += getattr(command, "commands", {}).values()
+        text = format_help(command, typer.Context(command, info_name="kvnode"))
+        assert not re.search(r"<(bool|int|str)|x>=| · ", text), text
+        options = [p for p in command.params if p.param_type_name == "option" and not p.hidden]
+        assert all(name in text for option in options for name in option.opts), text
+
+
+def test_examples_are_on_lines_of_their_own() -> None:
+    lines = CliRunner().invoke(app, ["status", "-h"]).stdout.splitlines()
+    assert lines[lines.index("Examples:") + 1 :][:2] == [
+        "  kvnode status",
+        "  kvnode status --watch",
+    ]
+
+
+def test_group_without_a_command_prints_its_help_and_fails() -> None:
+    done = CliRunner().invoke(app, ["acl"])
+    assert (done.exit_code, "Commands:" in done.stdout) == (2, True)

@@ -1,0 +1,98 @@
+"""The commands of "Running on hosts" produce a secure cluster, whose lost quorum ``status`` explains.
+
+Each host is a directory and a loopback address. The steps that need root or systemd are replaced: the
+test runs the unit's ``ExecStart`` itself.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+import shutil
+import time
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from tests.cli.conftest import START_S, Node
+from tests.cli.examples import run_example
+from tests.ports import free_ports
+
+ROOT = Path(__file__).parents[2]
+HOSTS = {f"n{i}.example": f"127.0.0.{i + 1}" for i in (1, 2, 3)}
+NEEDS_ROOT = ("python3 -m venv", "useradd", "chgrp", "systemctl")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(240)
+def test_page_secures_three_hosts(tmp_path: Path) -> None:
+    http, peer = free_ports(2)
+
+    def local(text: str) -> str:
+        for name, address in HOSTS.items():
+            text = text.replace(name, address)
+        return re.sub(r"/(?=etc/|var/lib/)", "", text).replace(":8500", f":{http}")
+
+    def shell(script: str, folder: Path) -> str:
+        done = run_example(script, {}, folder)
+        assert done.code == 0, done
+        return done.stdout
+
+    page = local((ROOT / "docs/operations/hosts.md").read_text())
+    configure, install, create_tokens = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)
+    shell(configure, tmp_path)
+    for name in HOSTS:
+        shutil.copytree(tmp_path / "config", tmp_path / name / "config")
+        shutil.copytree(ROOT / "systemd", tmp_path / name / "systemd")
+        (tmp_path / name / "etc/systemd/system").mkdir(parents=True)
+        steps = [line for line in install.splitlines() if not line.startswith(NEEDS_ROOT)]
+        shell("\n".join(steps), tmp_path / name)
+
+    with ExitStack() as stack:
+
+        def start(name: str) -> Node:
+            unit = (tmp_path / name / "etc/systemd/system/kvnode.service").read_text()
+            (command,) = re.findall(
+                r"^ExecStart=/opt/kvnode/bin/kvnode agent (.*)", unit, re.MULTILINE
+            )
+            node = Node(
+                *shlex.split(local(command)), f"--node-name={name[:2]}", f"--bind={HOSTS[name]}",
+                f"--client={HOSTS[name]}", f"--http-port={http}", f"--peer-port={peer}", "--dns-port=-1",
+                cwd=tmp_path / name,
+            )  # fmt: skip
+            stack.callback(node.process.wait)
+            stack.callback(lambda: node.process.poll() is None and node.process.kill())
+            return node
+
+        nodes = [start(name) for name in HOSTS]
+        for node in nodes:
+            node.event("leader_known")
+        secret = re.findall(r"SecretID: +(\S+)", shell(create_tokens, tmp_path))[-1]
+        exports = re.findall(r'^export (\w+)="?(?:\$PWD/)?([^"\n]*)', create_tokens, re.MULTILINE)
+        admin = dict(exports)
+
+        def await_status(expected: str) -> None:
+            deadline = time.monotonic() + START_S
+            while expected not in (text := run_example("kvnode status", admin, tmp_path).stdout):
+                assert time.monotonic() < deadline, text
+                time.sleep(0.2)
+            assert text.count("%)") == 3 - text.count("is unreachable"), text  # the disk space
+
+        await_status("1 voter can fail")
+        for token, key, code in (
+            (secret, "shop/a", 0),
+            (secret, "a", 2),
+            ("anonymous", "shop/a", 2),
+        ):
+            done = run_example(
+                f"kvnode kv put {key} 1", admin | {"KVNODE_HTTP_TOKEN": token}, tmp_path
+            )
+            assert done.code == code, done
+        for node in nodes[:2]:
+            node.process.kill()
+            node.process.wait()
+        await_status("Start or reconnect 1 of n1, n2.")
+        start("n1.example")
+        await_status("is the leader, and no voter can fail")
+        assert run_example("kvnode kv get shop/a", admin, tmp_path).stdout == "1"
