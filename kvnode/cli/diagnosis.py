@@ -78,26 +78,30 @@ async def _view(cluster: Cluster) -> Diagnosis:
             pods = KvnodeError("the response is not from kvnode")
     if not isinstance(pods, KvnodeError):
         raise pods
-    if "not ready" in str(ready):
-        failure = "; ".join(str(ready).partition("not ready")[2].split("FAIL")[1:2] or [str(ready)])
-        problems = [
-            Problem(
-                f"{address} is not ready: {' '.join(failure.split())}.",
-                "Check that a majority of the voters is running and can reach each other.",
-                is_outage=True,
-            )
-        ]
-    elif isinstance(ready, BaseException):
+    report = str(ready) if isinstance(ready, BaseException) else ready.text
+    return Diagnosis(problems=list(problems_from_probe(address, report, pods)))
+
+
+def problems_from_probe(address: str, report: str, error: KvnodeError) -> Iterator[Problem]:
+    """Explain the ``report`` of a node's readiness probe, after ``/pods`` failed with ``error``."""
+    if not report.startswith(("ready", "not ready")):
         action = "Start the node, or pass the address of another one with --http-addr."
-        return Diagnosis(problems=[Problem(f"{str(pods).rstrip('.')}.", action, is_outage=True)])
+        yield Problem(f"{str(error).rstrip('.')}.", action, is_outage=True)
+        return
+    # A node stays ready for a while after it has lost its leader.
+    failures = [
+        line.partition(": ")[2]
+        for line in report.splitlines()
+        if line.startswith("FAIL") or "no leader known" in line
+    ]
+    if failures:
+        action = "Check that a majority of the voters is running and can reach each other."
+        yield Problem(f"{address}: {'; '.join(failures)}.", action, is_outage=True)
+    if failures or isinstance(error, PermissionDenied):
+        action = "With ACLs, set KVNODE_HTTP_TOKEN to a token with operator:read."
     else:
-        problems = []
-    action = (
-        "Set KVNODE_HTTP_TOKEN to a token with operator:read."
-        if isinstance(pods, PermissionDenied)
-        else "Try again with a longer --timeout, or query another node."
-    )
-    return Diagnosis(problems=[*problems, Problem(f"The nodes cannot be listed: {pods}.", action)])
+        action = "Try again with a longer --timeout, or query another node."
+    yield Problem(f"The nodes cannot be listed: {error}.", action)
 
 
 def analyze(pods: Sequence[Pod]) -> Diagnosis:

@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from kvnode.cli.commands.status import as_text, traffic
-from kvnode.cli.diagnosis import analyze
+from kvnode.cli.diagnosis import analyze, problems_from_probe
+from kvnode.errors import PermissionDenied
 from kvnode.replica.pods import UNREACHABLE
 
 DOWN = {"reachable": False, "error": "refused", "role": "", "version": "", "digest": ""}
@@ -53,6 +54,20 @@ def test_nodes_of_an_earlier_release_are_shown_without_their_reports() -> None:
     new = {"membership", "voters", "problem", "free_bytes", "volume_bytes", "latency"}
     old = [{name: pod[name] for name in pod.keys() - new} for pod in pods()]
     assert as_text(analyze(old)).startswith("Healthy: n0 is the leader, and 1 voter can fail")
+
+
+@pytest.mark.parametrize(
+    ("report", "outages"),
+    [
+        ("ready\nok   leader: n0 is the leader\n", [False]),
+        ("ready\nok   leader: no leader known for 3.0 s\n", [True, False]),
+        ("not ready: applied\nFAIL applied: far behind\n", [True, False]),
+        ("cannot connect", [True]),
+    ],
+)
+def test_probe_shows_an_outage_without_a_token(report: str, outages: list[bool]) -> None:
+    problems = problems_from_probe("n1", report, PermissionDenied("Permission denied"))
+    assert [problem.is_outage for problem in problems] == outages
 
 
 def test_traffic_is_the_difference_between_samples_unless_the_node_restarted() -> None:

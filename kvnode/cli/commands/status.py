@@ -139,7 +139,7 @@ def as_text(found: Diagnosis, rates: Traffic | None = None) -> str:
 def _headline(found: Diagnosis) -> str:
     if any(problem.is_outage for problem in found.problems):
         return "UNAVAILABLE: " + (
-            "the cluster has no leader." if found.nodes else "no queried node is ready."
+            "the cluster has no leader." if found.nodes else "no queried node can serve requests."
         )
     if not found.nodes:
         return "UNKNOWN: the node is ready, but the state of the others is not available."
