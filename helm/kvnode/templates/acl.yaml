@@ -68,8 +68,13 @@ containers:
   - name: acl
     image: {{ include "kvnode.image" . | quote }}
     imagePullPolicy: {{ .Values.image.pullPolicy }}
+    {{- if regexMatch "^v?0[.][12][.]" (toString .Values.image.tag) }}
+    # This image cannot prune.
+    args: [acl, apply, /etc/kvnode/access/access.json]
+    {{- else }}
     # The owner omits the release's name, so that a release takes over the objects that it restores from another.
     args: [acl, apply, --owner=helm, --prune, /etc/kvnode/access/access.json]
+    {{- end }}
     env:
       {{- include "kvnode.clientEnv" . | nindent 6 }}
       {{- include "kvnode.tokenEnv" (dict "root" . "key" "management") | nindent 6 }}

@@ -26,7 +26,7 @@ metadata:
   {{- include "kvnode.jobMetadata" (dict "root" . "name" $name "component" "secrets" "annotations" (merge (dict "helm.sh/hook-weight" "-10") (include "kvnode.hookAnnotations" "pre-install,pre-upgrade" | fromYaml))) | nindent 2 }}
 spec:
   backoffLimit: 5
-  activeDeadlineSeconds: 120
+  activeDeadlineSeconds: 300
   template:
     metadata:
       {{- include "kvnode.jobPodMetadata" (dict "root" . "component" "secrets") | nindent 6 }}
@@ -49,7 +49,7 @@ spec:
   jobTemplate:
     spec:
       backoffLimit: 3
-      activeDeadlineSeconds: 120
+      activeDeadlineSeconds: 300
       template:
         metadata:
           {{- include "kvnode.jobPodMetadata" (dict "root" . "component" "secrets") | nindent 10 }}

@@ -540,7 +540,7 @@ metadata:
   name: kvnode-secrets
   namespace: default
 spec:
-  activeDeadlineSeconds: 120
+  activeDeadlineSeconds: 300
   backoffLimit: 5
   template:
     metadata:
@@ -776,7 +776,7 @@ metadata:
   name: kvnode-test
   namespace: default
 spec:
-  activeDeadlineSeconds: 120
+  activeDeadlineSeconds: 300
   automountServiceAccountToken: false
   containers:
   - command:

@@ -187,7 +187,7 @@ spec:
   failedJobsHistoryLimit: 2
   jobTemplate:
     spec:
-      activeDeadlineSeconds: 120
+      activeDeadlineSeconds: 300
       backoffLimit: 3
       template:
         metadata:
@@ -603,7 +603,7 @@ metadata:
   name: kvnode-secrets
   namespace: default
 spec:
-  activeDeadlineSeconds: 120
+  activeDeadlineSeconds: 300
   backoffLimit: 5
   template:
     metadata:
@@ -866,7 +866,7 @@ metadata:
   name: kvnode-test
   namespace: default
 spec:
-  activeDeadlineSeconds: 120
+  activeDeadlineSeconds: 300
   automountServiceAccountToken: false
   containers:
   - command:

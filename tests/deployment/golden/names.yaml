@@ -140,7 +140,7 @@ metadata:
   name: store-test
   namespace: default
 spec:
-  activeDeadlineSeconds: 120
+  activeDeadlineSeconds: 300
   automountServiceAccountToken: false
   containers:
   - command:

@@ -83,130 +83,216 @@ data:
     0,\n    \"w\": 4,\n    \"h\": 4\n   },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\": \"reqps\"\n    },\n
     \   \"overrides\": []\n   },\n   \"options\": {\n    \"reduceOptions\": {\n     \"calcs\": [\n      \"lastNotNull\"\n
     \    ]\n    },\n    \"colorMode\": \"value\"\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\":
-    \"sum(rate(kvnode_http_requests_total{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval]))\",\n     \"legendFormat\":
-    \"\"\n    }\n   ]\n  },\n  {\n   \"id\": 6,\n   \"title\": \"Errors\",\n   \"description\": \"\",\n   \"type\": \"stat\",\n
-    \  \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\": \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\":
-    20,\n    \"y\": 0,\n    \"w\": 4,\n    \"h\": 4\n   },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\": \"reqps\"\n
-    \   },\n    \"overrides\": []\n   },\n   \"options\": {\n    \"reduceOptions\": {\n     \"calcs\": [\n      \"lastNotNull\"\n
+    \"sum(rate(kvnode_http_client_requests_total{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval]))\",\n
+    \    \"legendFormat\": \"\"\n    }\n   ]\n  },\n  {\n   \"id\": 6,\n   \"title\": \"Errors\",\n   \"description\": \"\",\n
+    \  \"type\": \"stat\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\": \"${datasource}\"\n   },\n   \"gridPos\":
+    {\n    \"x\": 20,\n    \"y\": 0,\n    \"w\": 4,\n    \"h\": 4\n   },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\":
+    \"reqps\"\n    },\n    \"overrides\": []\n   },\n   \"options\": {\n    \"reduceOptions\": {\n     \"calcs\": [\n      \"lastNotNull\"\n
     \    ]\n    },\n    \"colorMode\": \"value\"\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\":
-    \"sum(rate(kvnode_http_requests_total{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\",status=~\\\"5..\\\"}[$__rate_interval]))\",\n
-    \    \"legendFormat\": \"\"\n    }\n   ]\n  },\n  {\n   \"id\": 7,\n   \"title\": \"Requests by node\",\n   \"description\":
-    \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\": \"${datasource}\"\n
-    \  },\n   \"gridPos\": {\n    \"x\": 0,\n    \"y\": 4,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\": {\n    \"defaults\":
-    {\n     \"unit\": \"reqps\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\": {\n    \"legend\":
-    {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\": \"multi\"\n
-    \   }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"sum by (pod, instance) (rate(kvnode_http_requests_total{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval]))\",\n
+    \"sum(rate(kvnode_http_client_errors_total{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval]))\",\n     \"legendFormat\":
+    \"\"\n    }\n   ]\n  },\n  {\n   \"id\": 25,\n   \"title\": \"Requests by kind\",\n   \"description\": \"Without probes
+    and operator routes.\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\":
+    \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 0,\n    \"y\": 4,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\":
+    {\n    \"defaults\": {\n     \"unit\": \"reqps\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\":
+    {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\":
+    \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"sum by (kind) (rate(kvnode_http_client_requests_total{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval]))\",\n
+    \    \"legendFormat\": \"{{kind}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 9,\n   \"title\": \"Latency\",\n   \"description\":
+    \"Without blocking queries, streams, probes and operator routes.\",\n   \"type\": \"timeseries\",\n   \"datasource\":
+    {\n    \"type\": \"prometheus\",\n    \"uid\": \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 8,\n    \"y\":
+    4,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\": \"s\",\n     \"min\":
+    0\n    },\n    \"overrides\": []\n   },\n   \"options\": {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\":
+    \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\": \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\":
+    \"A\",\n     \"expr\": \"histogram_quantile(0.5, sum by (kind, le) (rate(kvnode_http_client_duration_seconds_bucket{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval])))\",\n
+    \    \"legendFormat\": \"{{kind}} p50\"\n    },\n    {\n     \"refId\": \"B\",\n     \"expr\": \"histogram_quantile(0.99,
+    sum by (kind, le) (rate(kvnode_http_client_duration_seconds_bucket{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval])))\",\n
+    \    \"legendFormat\": \"{{kind}} p99\"\n    }\n   ]\n  },\n  {\n   \"id\": 7,\n   \"title\": \"Requests by node\",\n
+    \  \"description\": \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\":
+    \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 16,\n    \"y\": 4,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\":
+    {\n    \"defaults\": {\n     \"unit\": \"reqps\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\":
+    {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\":
+    \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"sum by (pod, instance) (rate(kvnode_http_requests_total{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval]))\",\n
     \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 8,\n   \"title\": \"Requests by route\",\n
     \  \"description\": \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\":
-    \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 8,\n    \"y\": 4,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\":
+    \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 0,\n    \"y\": 11,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\":
     {\n    \"defaults\": {\n     \"unit\": \"reqps\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\":
     {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\":
     \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"sum by (route, method) (rate(kvnode_http_requests_total{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval]))\",\n
-    \    \"legendFormat\": \"{{method}} {{route}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 9,\n   \"title\": \"Latency\",\n   \"description\":
-    \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\": \"${datasource}\"\n
-    \  },\n   \"gridPos\": {\n    \"x\": 16,\n    \"y\": 4,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\": {\n    \"defaults\":
-    {\n     \"unit\": \"s\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\": {\n    \"legend\": {\n
-    \    \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\": \"multi\"\n
-    \   }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"histogram_quantile(0.5, sum by (le) (rate(kvnode_http_request_duration_seconds_bucket{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval])))\",\n
-    \    \"legendFormat\": \"p50\"\n    },\n    {\n     \"refId\": \"B\",\n     \"expr\": \"histogram_quantile(0.99, sum by
-    (le) (rate(kvnode_http_request_duration_seconds_bucket{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval])))\",\n
-    \    \"legendFormat\": \"p99\"\n    }\n   ]\n  },\n  {\n   \"id\": 10,\n   \"title\": \"Leader\",\n   \"description\":
-    \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\": \"${datasource}\"\n
-    \  },\n   \"gridPos\": {\n    \"x\": 0,\n    \"y\": 11,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\": {\n    \"defaults\":
-    {\n     \"unit\": \"short\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\": {\n    \"legend\":
-    {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\": \"multi\"\n
-    \   }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"kvnode_raft_is_leader{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}\",\n
-    \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 11,\n   \"title\": \"Term\",\n   \"description\":
-    \"The Raft term increases with every election.\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n
+    \    \"legendFormat\": \"{{method}} {{route}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 26,\n   \"title\": \"Blocking queries
+    and streams\",\n   \"description\": \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n
     \   \"uid\": \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 8,\n    \"y\": 11,\n    \"w\": 8,\n    \"h\": 7\n
     \  },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\": \"short\",\n     \"min\": 0\n    },\n    \"overrides\":
     []\n   },\n   \"options\": {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n
     \   \"tooltip\": {\n     \"mode\": \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\":
-    \"kvnode_raft_term{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}\",\n     \"legendFormat\": \"{{pod}} {{instance}}\"\n
-    \   }\n   ]\n  },\n  {\n   \"id\": 12,\n   \"title\": \"Time without a leader\",\n   \"description\": \"\",\n   \"type\":
-    \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\": \"${datasource}\"\n   },\n   \"gridPos\":
-    {\n    \"x\": 16,\n    \"y\": 11,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\":
-    \"s\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\": {\n    \"legend\": {\n     \"displayMode\":
-    \"list\",\n     \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\": \"multi\"\n    }\n   },\n   \"targets\":
-    [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"kvnode_raft_leader_lost_seconds{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}\",\n
+    \"sum(kvnode_http_blocking_queries{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"})\",\n     \"legendFormat\": \"blocking
+    queries\"\n    },\n    {\n     \"refId\": \"B\",\n     \"expr\": \"sum(kvnode_http_streams{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"})\",\n
+    \    \"legendFormat\": \"streams\"\n    }\n   ]\n  },\n  {\n   \"id\": 22,\n   \"title\": \"Connections\",\n   \"description\":
+    \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\": \"${datasource}\"\n
+    \  },\n   \"gridPos\": {\n    \"x\": 16,\n    \"y\": 11,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\": {\n
+    \   \"defaults\": {\n     \"unit\": \"short\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\":
+    {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\":
+    \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"kvnode_http_connections{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}\",\n
+    \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 23,\n   \"title\": \"Rejected requests\",\n
+    \  \"description\": \"The node reached its limit on connections or concurrent requests.\",\n   \"type\": \"timeseries\",\n
+    \  \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\": \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\":
+    0,\n    \"y\": 18,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\": \"short\",\n
+    \    \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\": {\n    \"legend\": {\n     \"displayMode\": \"list\",\n
+    \    \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\": \"multi\"\n    }\n   },\n   \"targets\": [\n
+    \   {\n     \"refId\": \"A\",\n     \"expr\": \"rate(kvnode_http_rejected_total{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval])\",\n
+    \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 27,\n   \"title\": \"Failed writes\",\n
+    \  \"description\": \"Timeouts, and lost or missing leaders.\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n
+    \   \"type\": \"prometheus\",\n    \"uid\": \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 8,\n    \"y\": 18,\n
+    \   \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\": \"reqps\",\n     \"min\":
+    0\n    },\n    \"overrides\": []\n   },\n   \"options\": {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\":
+    \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\": \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\":
+    \"A\",\n     \"expr\": \"rate(kvnode_raft_writes_failed_total{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval])\",\n
+    \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 28,\n   \"title\": \"Pending requests\",\n
+    \  \"description\": \"Waiting for a leader, a commit or the store.\",\n   \"type\": \"timeseries\",\n   \"datasource\":
+    {\n    \"type\": \"prometheus\",\n    \"uid\": \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 16,\n    \"y\":
+    18,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\": \"short\",\n     \"min\":
+    0\n    },\n    \"overrides\": []\n   },\n   \"options\": {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\":
+    \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\": \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\":
+    \"A\",\n     \"expr\": \"kvnode_raft_requests_pending{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}\",\n     \"legendFormat\":
+    \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 10,\n   \"title\": \"Leader\",\n   \"description\": \"\",\n
+    \  \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\": \"${datasource}\"\n   },\n
+    \  \"gridPos\": {\n    \"x\": 0,\n    \"y\": 25,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\": {\n    \"defaults\":
+    {\n     \"unit\": \"short\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\": {\n    \"legend\":
+    {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\": \"multi\"\n
+    \   }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"kvnode_raft_is_leader{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}\",\n
+    \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 29,\n   \"title\": \"Leader changes
+    per hour\",\n   \"description\": \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n
+    \   \"uid\": \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 8,\n    \"y\": 25,\n    \"w\": 8,\n    \"h\": 7\n
+    \  },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\": \"short\",\n     \"min\": 0\n    },\n    \"overrides\":
+    []\n   },\n   \"options\": {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n
+    \   \"tooltip\": {\n     \"mode\": \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\":
+    \"increase(kvnode_raft_leader_changes_total{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[1h])\",\n     \"legendFormat\":
+    \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 12,\n   \"title\": \"Time without a leader\",\n   \"description\":
+    \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\": \"${datasource}\"\n
+    \  },\n   \"gridPos\": {\n    \"x\": 16,\n    \"y\": 25,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\": {\n
+    \   \"defaults\": {\n     \"unit\": \"s\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\": {\n
+    \   \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\":
+    \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"kvnode_raft_leader_lost_seconds{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}\",\n
     \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 13,\n   \"title\": \"Commits\",\n
     \  \"description\": \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\":
-    \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 0,\n    \"y\": 18,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\":
+    \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 0,\n    \"y\": 32,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\":
     {\n    \"defaults\": {\n     \"unit\": \"ops\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\":
     {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\":
     \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"rate(kvnode_raft_commit_index{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval])\",\n
+    \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 30,\n   \"title\": \"Commit latency
+    (p99)\",\n   \"description\": \"Reported by the leader.\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\":
+    \"prometheus\",\n    \"uid\": \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 8,\n    \"y\": 32,\n    \"w\": 8,\n
+    \   \"h\": 7\n   },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\": \"s\",\n     \"min\": 0\n    },\n    \"overrides\":
+    []\n   },\n   \"options\": {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n
+    \   \"tooltip\": {\n     \"mode\": \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\":
+    \"histogram_quantile(0.99, sum by (pod, instance, le) (rate(kvnode_raft_commit_duration_seconds_bucket{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval])))\",\n
+    \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 31,\n   \"title\": \"Log fsync latency
+    (p99)\",\n   \"description\": \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n
+    \   \"uid\": \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 16,\n    \"y\": 32,\n    \"w\": 8,\n    \"h\": 7\n
+    \  },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\": \"s\",\n     \"min\": 0\n    },\n    \"overrides\":
+    []\n   },\n   \"options\": {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n
+    \   \"tooltip\": {\n     \"mode\": \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\":
+    \"histogram_quantile(0.99, sum by (pod, instance, le) (rate(kvnode_log_sync_duration_seconds_bucket{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval])))\",\n
     \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 14,\n   \"title\": \"Follower lag
     (entries)\",\n   \"description\": \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n
-    \   \"uid\": \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 8,\n    \"y\": 18,\n    \"w\": 8,\n    \"h\": 7\n
+    \   \"uid\": \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 0,\n    \"y\": 39,\n    \"w\": 8,\n    \"h\": 7\n
     \  },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\": \"short\",\n     \"min\": 0\n    },\n    \"overrides\":
     []\n   },\n   \"options\": {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n
     \   \"tooltip\": {\n     \"mode\": \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\":
     \"kvnode_raft_follower_lag{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}\",\n     \"legendFormat\": \"{{member}}\"\n
     \   }\n   ]\n  },\n  {\n   \"id\": 15,\n   \"title\": \"Entries committed but not applied\",\n   \"description\": \"\",\n
     \  \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\": \"${datasource}\"\n   },\n
-    \  \"gridPos\": {\n    \"x\": 16,\n    \"y\": 18,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\": {\n    \"defaults\":
+    \  \"gridPos\": {\n    \"x\": 8,\n    \"y\": 39,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\": {\n    \"defaults\":
     {\n     \"unit\": \"short\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\": {\n    \"legend\":
     {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\": \"multi\"\n
     \   }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"kvnode_raft_commit_index{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}
     - kvnode_raft_applied_index{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}\",\n     \"legendFormat\": \"{{pod}} {{instance}}\"\n
     \   }\n   ]\n  },\n  {\n   \"id\": 16,\n   \"title\": \"Entries per log sync\",\n   \"description\": \"Group commit raises
     this above 1 when writes are concurrent.\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n
-    \   \"uid\": \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 0,\n    \"y\": 25,\n    \"w\": 8,\n    \"h\": 7\n
+    \   \"uid\": \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 16,\n    \"y\": 39,\n    \"w\": 8,\n    \"h\": 7\n
     \  },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\": \"short\",\n     \"min\": 0\n    },\n    \"overrides\":
     []\n   },\n   \"options\": {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n
     \   \"tooltip\": {\n     \"mode\": \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\":
     \"rate(kvnode_raft_commit_index{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval]) / rate(kvnode_log_syncs_total{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval])\",\n
+    \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 32,\n   \"title\": \"Data size\",\n
+    \  \"description\": \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\":
+    \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 0,\n    \"y\": 46,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\":
+    {\n    \"defaults\": {\n     \"unit\": \"bytes\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\":
+    {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\":
+    \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"kvnode_store_size_bytes{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}\",\n
     \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 17,\n   \"title\": \"Free disk space\",\n
     \  \"description\": \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\":
-    \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 8,\n    \"y\": 25,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\":
+    \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 8,\n    \"y\": 46,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\":
     {\n    \"defaults\": {\n     \"unit\": \"bytes\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\":
     {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\":
     \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"kvnode_volume_free_bytes{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}\",\n
-    \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 18,\n   \"title\": \"Peer round-trip
-    time\",\n   \"description\": \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n
-    \   \"uid\": \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 16,\n    \"y\": 25,\n    \"w\": 8,\n    \"h\": 7\n
-    \  },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\": \"s\",\n     \"min\": 0\n    },\n    \"overrides\":
+    \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 33,\n   \"title\": \"Sessions and
+    services\",\n   \"description\": \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n
+    \   \"uid\": \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 16,\n    \"y\": 46,\n    \"w\": 8,\n    \"h\": 7\n
+    \  },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\": \"short\",\n     \"min\": 0\n    },\n    \"overrides\":
+    []\n   },\n   \"options\": {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n
+    \   \"tooltip\": {\n     \"mode\": \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\":
+    \"max(kvnode_store_sessions{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"})\",\n     \"legendFormat\": \"sessions\"\n
+    \   },\n    {\n     \"refId\": \"B\",\n     \"expr\": \"max(kvnode_catalog_services{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"})\",\n
+    \    \"legendFormat\": \"services\"\n    },\n    {\n     \"refId\": \"C\",\n     \"expr\": \"max(kvnode_catalog_service_instances{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"})\",\n
+    \    \"legendFormat\": \"instances\"\n    }\n   ]\n  },\n  {\n   \"id\": 34,\n   \"title\": \"Health checks\",\n   \"description\":
+    \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\": \"${datasource}\"\n
+    \  },\n   \"gridPos\": {\n    \"x\": 0,\n    \"y\": 53,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\": {\n    \"defaults\":
+    {\n     \"unit\": \"short\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\": {\n    \"legend\":
+    {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\": \"multi\"\n
+    \   }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"max by (status) (kvnode_catalog_checks{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"})\",\n
+    \    \"legendFormat\": \"{{status}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 35,\n   \"title\": \"Health check lateness (p99)\",\n
+    \  \"description\": \"Delay from the scheduled time of a probe to its start.\",\n   \"type\": \"timeseries\",\n   \"datasource\":
+    {\n    \"type\": \"prometheus\",\n    \"uid\": \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 8,\n    \"y\":
+    53,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\": \"s\",\n     \"min\":
+    0\n    },\n    \"overrides\": []\n   },\n   \"options\": {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\":
+    \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\": \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\":
+    \"A\",\n     \"expr\": \"histogram_quantile(0.99, sum by (pod, instance, le) (rate(kvnode_check_lateness_seconds_bucket{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval])))\",\n
+    \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 36,\n   \"title\": \"Health check
+    backlog\",\n   \"description\": \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n
+    \   \"uid\": \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 16,\n    \"y\": 53,\n    \"w\": 8,\n    \"h\": 7\n
+    \  },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\": \"short\",\n     \"min\": 0\n    },\n    \"overrides\":
+    []\n   },\n   \"options\": {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n
+    \   \"tooltip\": {\n     \"mode\": \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\":
+    \"kvnode_check_probes_waiting{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}\",\n     \"legendFormat\": \"{{pod}} {{instance}}
+    probes waiting\"\n    },\n    {\n     \"refId\": \"B\",\n     \"expr\": \"kvnode_check_results_unsaved{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}\",\n
+    \    \"legendFormat\": \"{{pod}} {{instance}} results unsaved\"\n    }\n   ]\n  },\n  {\n   \"id\": 18,\n   \"title\":
+    \"Peer round-trip time\",\n   \"description\": \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\":
+    \"prometheus\",\n    \"uid\": \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 0,\n    \"y\": 60,\n    \"w\": 8,\n
+    \   \"h\": 7\n   },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\": \"s\",\n     \"min\": 0\n    },\n    \"overrides\":
     []\n   },\n   \"options\": {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n
     \   \"tooltip\": {\n     \"mode\": \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\":
     \"kvnode_peer_rtt_seconds{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}\",\n     \"legendFormat\": \"{{pod}} {{instance}}:
     {{peer}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 19,\n   \"title\": \"Bytes sent to peers\",\n   \"description\": \"\",\n
     \  \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\": \"${datasource}\"\n   },\n
-    \  \"gridPos\": {\n    \"x\": 0,\n    \"y\": 32,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\": {\n    \"defaults\":
+    \  \"gridPos\": {\n    \"x\": 8,\n    \"y\": 60,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\": {\n    \"defaults\":
     {\n     \"unit\": \"Bps\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\": {\n    \"legend\":
     {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\": \"multi\"\n
     \   }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"sum by (pod, instance) (rate(kvnode_peer_bytes_out_total{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval]))\",\n
+    \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 24,\n   \"title\": \"Snapshots sent\",\n
+    \  \"description\": \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\":
+    \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 16,\n    \"y\": 60,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\":
+    {\n    \"defaults\": {\n     \"unit\": \"short\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\":
+    {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\":
+    \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"increase(kvnode_peers_snapshots_sent_total{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval])\",\n
     \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 20,\n   \"title\": \"Memory\",\n   \"description\":
     \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\": \"${datasource}\"\n
-    \  },\n   \"gridPos\": {\n    \"x\": 8,\n    \"y\": 32,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\": {\n    \"defaults\":
+    \  },\n   \"gridPos\": {\n    \"x\": 0,\n    \"y\": 67,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\": {\n    \"defaults\":
     {\n     \"unit\": \"bytes\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\": {\n    \"legend\":
     {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\": \"multi\"\n
     \   }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"process_resident_memory_bytes{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}\",\n
     \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 21,\n   \"title\": \"CPU\",\n   \"description\":
     \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\": \"${datasource}\"\n
-    \  },\n   \"gridPos\": {\n    \"x\": 16,\n    \"y\": 32,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\": {\n
-    \   \"defaults\": {\n     \"unit\": \"short\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\":
-    {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\":
-    \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"rate(process_cpu_seconds_total{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval])\",\n
-    \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 22,\n   \"title\": \"Connections\",\n
-    \  \"description\": \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\":
-    \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 0,\n    \"y\": 39,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\":
-    {\n    \"defaults\": {\n     \"unit\": \"short\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\":
-    {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\":
-    \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"kvnode_http_connections{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}\",\n
-    \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 23,\n   \"title\": \"Rejected requests\",\n
-    \  \"description\": \"The node reached its limit on connections or concurrent requests.\",\n   \"type\": \"timeseries\",\n
-    \  \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\": \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\":
-    8,\n    \"y\": 39,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\": \"short\",\n
-    \    \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\": {\n    \"legend\": {\n     \"displayMode\": \"list\",\n
-    \    \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\": \"multi\"\n    }\n   },\n   \"targets\": [\n
-    \   {\n     \"refId\": \"A\",\n     \"expr\": \"rate(kvnode_http_rejected_total{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval])\",\n
-    \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 24,\n   \"title\": \"Snapshots sent\",\n
-    \  \"description\": \"\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n    \"uid\":
-    \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 16,\n    \"y\": 39,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\":
-    {\n    \"defaults\": {\n     \"unit\": \"short\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\":
-    {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\":
-    \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"increase(kvnode_peers_snapshots_sent_total{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval])\",\n
-    \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  }\n ]\n}\n"
+    \  },\n   \"gridPos\": {\n    \"x\": 8,\n    \"y\": 67,\n    \"w\": 8,\n    \"h\": 7\n   },\n   \"fieldConfig\": {\n    \"defaults\":
+    {\n     \"unit\": \"short\",\n     \"min\": 0\n    },\n    \"overrides\": []\n   },\n   \"options\": {\n    \"legend\":
+    {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n    \"tooltip\": {\n     \"mode\": \"multi\"\n
+    \   }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\": \"rate(process_cpu_seconds_total{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}[$__rate_interval])\",\n
+    \    \"legendFormat\": \"{{pod}} {{instance}}\"\n    }\n   ]\n  },\n  {\n   \"id\": 11,\n   \"title\": \"Term\",\n   \"description\":
+    \"The Raft term increases with every election.\",\n   \"type\": \"timeseries\",\n   \"datasource\": {\n    \"type\": \"prometheus\",\n
+    \   \"uid\": \"${datasource}\"\n   },\n   \"gridPos\": {\n    \"x\": 16,\n    \"y\": 67,\n    \"w\": 8,\n    \"h\": 7\n
+    \  },\n   \"fieldConfig\": {\n    \"defaults\": {\n     \"unit\": \"short\",\n     \"min\": 0\n    },\n    \"overrides\":
+    []\n   },\n   \"options\": {\n    \"legend\": {\n     \"displayMode\": \"list\",\n     \"placement\": \"bottom\"\n    },\n
+    \   \"tooltip\": {\n     \"mode\": \"multi\"\n    }\n   },\n   \"targets\": [\n    {\n     \"refId\": \"A\",\n     \"expr\":
+    \"kvnode_raft_term{namespace=\\\"$namespace\\\",pod=~\\\"$pod\\\"}\",\n     \"legendFormat\": \"{{pod}} {{instance}}\"\n
+    \   }\n   ]\n  }\n ]\n}\n"
 kind: ConfigMap
 metadata:
   labels:
@@ -351,7 +437,7 @@ spec:
   failedJobsHistoryLimit: 2
   jobTemplate:
     spec:
-      activeDeadlineSeconds: 120
+      activeDeadlineSeconds: 300
       backoffLimit: 3
       template:
         metadata:
@@ -616,7 +702,7 @@ metadata:
   name: kvnode-secrets
   namespace: default
 spec:
-  activeDeadlineSeconds: 120
+  activeDeadlineSeconds: 300
   backoffLimit: 5
   template:
     metadata:
@@ -866,7 +952,7 @@ metadata:
   name: kvnode-test
   namespace: default
 spec:
-  activeDeadlineSeconds: 120
+  activeDeadlineSeconds: 300
   automountServiceAccountToken: false
   containers:
   - command:
@@ -1000,9 +1086,9 @@ spec:
         severity: warning
     - alert: KvnodeNoFailureTolerated
       annotations:
-        description: The leader reaches just enough members for a quorum. Do not drain or restart healthy pods.
+        description: The leader reaches just enough voters for a quorum. Do not drain or restart healthy pods.
         summary: kvnode in {{ $labels.namespace }} will lose quorum if one more pod fails
-      expr: (kvnode_raft_peers_connected{namespace="default",pod=~"kvnode-[0-9]+"} + 1 <= floor(kvnode_raft_voters{namespace="default",pod=~"kvnode-[0-9]+"}
+      expr: (kvnode_raft_voters_connected{namespace="default",pod=~"kvnode-[0-9]+"} <= floor(kvnode_raft_voters{namespace="default",pod=~"kvnode-[0-9]+"}
         / 2) + 1) and kvnode_raft_is_leader{namespace="default",pod=~"kvnode-[0-9]+"} == 1 and kvnode_raft_voters{namespace="default",pod=~"kvnode-[0-9]+"}
         > 2
       for: 5m
@@ -1034,7 +1120,8 @@ spec:
       annotations:
         description: Check for CPU throttling, a slow disk or packet loss.
         summary: kvnode in {{ $labels.namespace }} has frequent leader elections
-      expr: max by (namespace) (changes(kvnode_raft_term{namespace="default",pod=~"kvnode-[0-9]+"}[15m])) > 4
+      expr: max by (namespace) (increase(kvnode_raft_leader_changes_total{namespace="default",pod=~"kvnode-[0-9]+"}[15m]))
+        >= 5
       for: 5m
       labels:
         severity: warning
@@ -1061,8 +1148,8 @@ spec:
       annotations:
         description: The node rejects writes before its volume is completely full. Delete keys or expand the volume.
         summary: the volume of {{ $labels.pod }} is nearly full
-      expr: kvnode_volume_free_bytes{namespace="default",pod=~"kvnode-[0-9]+"} < 134217728 or kvnode_log_spare_missing{namespace="default",pod=~"kvnode-[0-9]+"}
-        == 1
+      expr: kvnode_volume_free_bytes{namespace="default",pod=~"kvnode-[0-9]+"} < 134217728 or kvnode_volume_low{namespace="default",pod=~"kvnode-[0-9]+"}
+        == 1 or kvnode_log_spare_missing{namespace="default",pod=~"kvnode-[0-9]+"} == 1
       for: 5m
       labels:
         severity: critical
@@ -1097,19 +1184,57 @@ spec:
         severity: warning
     - alert: KvnodeSlow
       annotations:
-        description: The 99th percentile of request latency is {{ $value | humanizeDuration }}.
-        summary: '{{ $labels.pod }} has high request latency'
-      expr: histogram_quantile(0.99, sum by (namespace, pod, le) (rate(kvnode_http_request_duration_seconds_bucket{namespace="default",pod=~"kvnode-[0-9]+"}[5m])))
+        description: The 99th percentile is {{ $value | humanizeDuration }}, without blocking queries and streams.
+        summary: '{{ $labels.pod }} has high {{ $labels.kind }} latency'
+      expr: histogram_quantile(0.99, sum by (namespace, pod, kind, le) (rate(kvnode_http_client_duration_seconds_bucket{namespace="default",pod=~"kvnode-[0-9]+"}[5m])))
         > 1
       for: 10m
+      labels:
+        severity: warning
+    - alert: KvnodeSlowDisk
+      annotations:
+        description: The 99th percentile is {{ $value | humanizeDuration }}. Check the volume's IOPS limit and its other users.
+        summary: '{{ $labels.pod }} has high fsync latency'
+      expr: histogram_quantile(0.99, sum by (namespace, pod, le) (rate(kvnode_log_sync_duration_seconds_bucket{namespace="default",pod=~"kvnode-[0-9]+"}[5m])))
+        > 0.5
+      for: 10m
+      labels:
+        severity: warning
+    - alert: KvnodeSlowCommits
+      annotations:
+        description: The 99th percentile is {{ $value | humanizeDuration }}. Check the voters' disks and the network between
+          them.
+        summary: the leader {{ $labels.pod }} has high commit latency
+      expr: histogram_quantile(0.99, sum by (namespace, pod, le) (rate(kvnode_raft_commit_duration_seconds_bucket{namespace="default",pod=~"kvnode-[0-9]+"}[5m])))
+        > 0.5
+      for: 10m
+      labels:
+        severity: warning
+    - alert: KvnodeChecksLate
+      annotations:
+        description: The 99th percentile of the delay is {{ $value | humanizeDuration }}, so failures are detected late. Lengthen
+          the checks' intervals, shorten their timeouts, or register them on more nodes.
+        summary: '{{ $labels.pod }} starts its health checks late'
+      expr: histogram_quantile(0.99, sum by (namespace, pod, le) (rate(kvnode_check_lateness_seconds_bucket{namespace="default",pod=~"kvnode-[0-9]+"}[5m])))
+        > 10
+      for: 10m
+      labels:
+        severity: warning
+    - alert: KvnodeWritesFailing
+      annotations:
+        description: Writes time out, lose their leader or find none. Some of them may have taken effect.
+        summary: writes keep failing on {{ $labels.pod }}
+      expr: rate(kvnode_raft_writes_failed_total{namespace="default",pod=~"kvnode-[0-9]+"}[5m]) > 0
+      for: 15m
       labels:
         severity: warning
     - alert: KvnodeErrors
       annotations:
         description: The usual causes are a missing leader and overload.
         summary: '{{ $labels.pod }} fails {{ $value | humanizePercentage }} of its requests with a 5xx status'
-      expr: sum by (namespace, pod) (rate(kvnode_http_requests_total{namespace="default",pod=~"kvnode-[0-9]+",status=~"5.."}[5m]))
-        / sum by (namespace, pod) (rate(kvnode_http_requests_total{namespace="default",pod=~"kvnode-[0-9]+"}[5m])) > 0.05
+      expr: sum by (namespace, pod) (rate(kvnode_http_client_errors_total{namespace="default",pod=~"kvnode-[0-9]+"}[5m]))
+        / sum by (namespace, pod) (rate(kvnode_http_client_requests_total{namespace="default",pod=~"kvnode-[0-9]+"}[5m]))
+        > 0.05
       for: 10m
       labels:
         severity: warning

@@ -38,7 +38,7 @@ spec:
   failedJobsHistoryLimit: 2
   jobTemplate:
     spec:
-      activeDeadlineSeconds: 120
+      activeDeadlineSeconds: 300
       backoffLimit: 3
       template:
         metadata:
@@ -172,7 +172,7 @@ metadata:
   name: kvnode-secrets
   namespace: default
 spec:
-  activeDeadlineSeconds: 120
+  activeDeadlineSeconds: 300
   backoffLimit: 5
   template:
     metadata:
@@ -417,7 +417,7 @@ metadata:
   name: kvnode-test
   namespace: default
 spec:
-  activeDeadlineSeconds: 120
+  activeDeadlineSeconds: 300
   automountServiceAccountToken: false
   containers:
   - command:

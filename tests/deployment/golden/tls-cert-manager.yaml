@@ -390,7 +390,7 @@ metadata:
   name: kvnode-test
   namespace: default
 spec:
-  activeDeadlineSeconds: 120
+  activeDeadlineSeconds: 300
   automountServiceAccountToken: false
   containers:
   - command:

@@ -33,6 +33,6 @@ def kv(cluster: None, tmp_path: Path) -> Iterator[Namespace]:
     yield namespace
     # pytest shows this if the test failed.
     print(namespace.sh("kubectl get pods -o wide; kubectl events --types Warning | tail -n 20"))
-    logs = "kubectl logs -l '!none' --prefix --tail 15 --ignore-errors"
+    logs = "kubectl logs -l '!none' --prefix --tail 5 --ignore-errors"
     print(namespace.sh(logs, check=False))
     namespace.sh(f"kubectl delete namespace {namespace.name} --wait=false")

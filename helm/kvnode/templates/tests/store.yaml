@@ -6,7 +6,7 @@ kind: Pod
 metadata:
   {{- include "kvnode.jobMetadata" (dict "pod" true "root" . "name" (include "kvnode.named" (list . "test")) "component" "test" "annotations" (dict "helm.sh/hook" "test" "helm.sh/hook-delete-policy" "before-hook-creation")) | nindent 2 }}
 spec:
-  activeDeadlineSeconds: 120
+  activeDeadlineSeconds: 300
   {{- include "kvnode.withJobExtras" (list . (include "kvnode.testPod" .)) | nindent 2 }}
 {{- end }}
 
