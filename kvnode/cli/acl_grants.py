@@ -121,7 +121,7 @@ def templates(name: str, file: str, variables: Values) -> list[Item]:
             fail(f"{file}: expected only TemplatedPolicy blocks", code=2)
         found += [
             {"TemplateName": template, "TemplateVariables": values}
-            for block in _blocks(*document.values(), file)
+            for block in _blocks(next(iter(document.values())), file)
             for template, bodies in block.items()
             for values in _blocks(bodies, file) or [{}]
         ]
@@ -134,7 +134,7 @@ def require_template(variables: Values, *names: str) -> None:
         fail("--var requires --templated-policy", code=2)
 
 
-def _blocks(value: object, file: str) -> list[Item]:
+def _blocks(value: Any, file: str) -> list[Item]:
     blocks = value if isinstance(value, list) else [value]
     if not all(isinstance(block, dict) for block in blocks):
         fail(f'{file}: expected TemplatedPolicy "NAME" {{ Name = "…" }}', code=2)

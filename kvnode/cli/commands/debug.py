@@ -20,13 +20,13 @@ from typing import Annotated, Final
 
 import typer
 
+from kvnode import __version__
 from kvnode.cli.commands.status import as_json, as_text
 from kvnode.cli.connection import Cluster
 from kvnode.cli.diagnosis import diagnose
 from kvnode.cli.durations import duration_option
 from kvnode.cli.inputs import path
 from kvnode.cli.log_stream import follow_log
-from kvnode.cli.main import version_text
 from kvnode.cli.output import Output, OutputOption, fail, finish, print_message
 from kvnode.errors import KvnodeError
 
@@ -107,7 +107,7 @@ async def _collect(cluster: Cluster, duration_s: float) -> tuple[dict[str, str],
     """Return the content of each file, and the error of each file that is missing."""
     found = await diagnose(cluster)
     files = {
-        "version.txt": version_text("kvnode", ()),
+        "version.txt": f"written by kvnode {__version__}\n",
         "status.txt": as_text(found),
         "status.json": json.dumps(as_json(found), indent=2),
     }
@@ -157,8 +157,8 @@ async def _first_responding(cluster: Cluster) -> Cluster:
         with suppress(KvnodeError):
             async with node.client(patient=False) as kv:
                 await kv.requester.request("GET", "/health/live", safe=True, retry=False)
-            break
-    return node
+            return node
+    return replace(cluster, addresses=cluster.addresses[:1])
 
 
 def _without_metadata(agent: str) -> str:
