@@ -36,6 +36,7 @@ _CACHED_MAX: Final = 256
 _ASCII: Final = bytes([byte if byte < 128 else ord("x") for byte in range(256)])
 """A translation table that hides non-ASCII bytes from llhttp, which rejects them in a target."""
 _REQUEST_ID: Final = re.compile(r"[ -~]{1,128}")
+_SCHEME_AND_AUTHORITY: Final = re.compile(rb"https?://[^/?#]*", re.IGNORECASE)
 _TLS_HANDSHAKE: Final = b"\x16\x03"
 
 # An ``istr`` is looked up without converting its case first.
@@ -177,9 +178,10 @@ class HeadParser:
         words = line.split()
         target = words[1]
         if not target.startswith(b"/"):
-            if not target.lower().startswith(b"http://"):
+            origin = _SCHEME_AND_AUTHORITY.match(target)
+            if origin is None:
                 return bad_request("invalid request target")
-            target = b"/" + target[7:].partition(b"/")[2]
+            target = b"/" + target[origin.end() :].removeprefix(b"/")
         return _RequestLine(words[0].decode(), target, is_http10, self.router)
 
     def _is_valid(self, line: bytes) -> bool:
@@ -215,6 +217,8 @@ class HeadParser:
         headers = ParsedHeaders(CIMultiDictProxy(fields), close=close)
         if headers.is_chunked and _joined(fields, _TRANSFER_ENCODING) != "chunked":
             return bad_request("the only supported Transfer-Encoding is chunked")
+        if headers.is_chunked and is_http10:  # RFC 9112 §6.1
+            return bad_request("a chunked body requires HTTP/1.1")
         has_ended = not (headers.length or headers.is_chunked or _UPGRADE in fields)
         if has_ended and not close and _PROXY_CONNECTION not in fields:
             self._block_parser = parser

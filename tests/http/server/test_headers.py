@@ -68,6 +68,31 @@ def test_ambiguous_headers_are_rejected(lines: bytes) -> None:
     assert response.status == 400
 
 
+def test_chunked_body_is_rejected_in_http_10() -> None:
+    """A proxy that speaks HTTP/1.0 would take the chunks for the next request (RFC 9112 §6.1)."""
+    lines = b"Connection: keep-alive\r\nTransfer-Encoding: chunked\r\n"
+    response = parse(lines, b"PUT /v1/kv/a HTTP/1.0")
+    assert isinstance(response, Response)
+    assert b"HTTP/1.1" in response.body
+
+
+@pytest.mark.parametrize(
+    ("target", "path", "query"),
+    [
+        (b"HTTP://h:1/v1/kv/a?raw", b"/v1/kv/a", b"raw"),
+        (b"https://h/v1/kv/a", b"/v1/kv/a", b""),
+        (b"http://h", b"/", b""),
+        (b"http://h?x=/v1/kv/a", b"/", b"x=/v1/kv/a"),
+    ],
+)
+def test_absolute_target_has_the_path_that_a_proxy_sees(
+    target: bytes, path: bytes, query: bytes
+) -> None:
+    head = parse(b"Host: a\r\n", b"GET %b HTTP/1.1" % target)
+    assert isinstance(head, RequestHead)
+    assert (head.path, head.query) == (path, query)
+
+
 def test_parser_recovers_from_an_invalid_line() -> None:
     parser = HeadParser(Router(()))
     for line in (
