@@ -90,7 +90,7 @@ class _Target:
         self.prefix_bytes: Final = len(route.path.encode())
         self.may_stream: Final = route.upload or iscoroutinefunction(route.handler)
         self.declared: Final = frozenset([parameter.name for parameter in route.parameters])
-        self.checks_query: Final = route.path.startswith(("/v1/", "/kv/"))
+        self.checks_query: Final = route.path.startswith(("/v1/", "/kv/", "/history/"))
         """False for the web UI and the probes, which may receive parameters meant for other systems."""
 
 

@@ -6,11 +6,12 @@ the key.
 
 from __future__ import annotations
 
+from kvnode.gocompat.go_text import FALSE
 from kvnode.http import errors
 from kvnode.http.context import HttpSettings
 from kvnode.http.messages import JSON_TYPE, Response
 from kvnode.http.operations import Request, Write
-from kvnode.http.parameters import FLAG, Parameter
+from kvnode.http.parameters import DC, FLAG, Parameter
 from kvnode.http.route_permissions import data_permissions_only
 from kvnode.http.router import Route
 from kvnode.net.api_error import ApiError
@@ -27,11 +28,13 @@ class PurgeRoute:
     def routes(self) -> tuple[Route, ...]:
         """Return the purge route."""
         recurse = Parameter("recurse", "Apply to all keys under the prefix.", FLAG)
-        return (Route("DELETE", "/history/", self.purge, (recurse,), needs=data_permissions_only),)
+        route = Route("DELETE", "/history/", self.purge, (recurse, DC), namespaced=True)
+        return (route._replace(needs=data_permissions_only),)
 
     def purge(self, request: Request) -> Write:
         """Erase the earlier values of a key from the history."""
-        key, tree = request.rest, "recurse" in request.options.values
+        key, recurse = request.rest, request.options.first("recurse")
+        tree = recurse is not None and recurse not in FALSE
         if not key and not tree:
             raise ApiError(400, "Missing key name; add ?recurse to purge all keys")
         if len(key) > self._settings.key_bytes_max:

@@ -14,7 +14,12 @@ UI_HEADER: Final = "X-Kvnode-UI"
 
 _SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 _KEYS: Final = b"/v1/kv/"
-_ALIASES: Final = ((b"/kv/", _KEYS), (b"/v1/watch/", _KEYS), (b"/metrics", b"/v1/agent/metrics"))
+_ALIASES: Final = (
+    (b"/kv/", _KEYS),
+    (b"/v1/watch/", _KEYS),
+    (b"/history/", _KEYS),
+    (b"/metrics", b"/v1/agent/metrics"),
+)
 """kvnode's own paths, each with the Consul path that serves the same data. Blocking that one blocks both."""
 _ORIGIN_SHOWN_MAX: Final = 200
 

@@ -20,3 +20,18 @@ async def test_purged_value_is_marked_in_the_history_and_gone_from_reads(start: 
     response = await node.wire("GET", f"/v1/kv/a/1?as_of={last - 1}")
     assert response.status == 410
     assert b"purged" in response.body
+
+
+async def test_purge_never_erases_more_than_the_request_selects(start: Start) -> None:
+    node = await start(http_block_endpoints=("/v1/kv/blocked",))
+    apply(node, *[KvSet(key, value) for key in (b"a/1", b"blocked") for value in (b"1", b"2")])
+    for target, status in {
+        "a/1?cas=1": 400,
+        "a/?recurse&filter=x": 400,
+        "a/1?ns=team": 400,
+        "a/1?dc=other": 400,
+        "blocked": 403,
+    }.items():
+        assert (await node.wire("DELETE", "/history/" + target)).status == status, target
+    assert (await node.wire("DELETE", "/history/a/?recurse=false")).json == {"Purged": 0}
+    assert (await node.wire("DELETE", "/history/?recurse&dc=dc1")).json == {"Purged": 2}

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import random
+
 import pytest
 
 from kvnode.errors import ValuePurged
@@ -9,10 +11,15 @@ from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.commands.history import TrimHistory
 from kvnode.store.commands.kv import KvDelete, KvSet
 from kvnode.store.commands.purge import PurgeHistory
+from kvnode.store.snapshot import load
 from kvnode.store.store import Store
 from tests.store.checks import check
 from tests.store.commands.test_history import all_changes
+from tests.store.memory import MemoryEngine
+from tests.store.random_entries import entries, stamps
+from tests.store.test_precompute import apply_precomputed
 from tests.store.test_revisions import apply
+from tests.store.test_steps import rows
 
 
 def test_no_row_contains_a_purged_value(store: Store) -> None:
@@ -45,3 +52,18 @@ def test_purge_of_a_prefix_includes_the_state_at_the_start_of_the_window(store: 
         (True, b""),
         (False, b"1"),
     ]
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_purges_write_the_same_bytes_in_any_batches(store: Store, seed: int) -> None:
+    """A purge may share a batch with the trims, tree deletes and writes whose rows it scans."""
+    rng = random.Random(seed)
+    log = entries(seed, 200, level=2)
+    for at in rng.sample(range(5, len(log)), 15):
+        log[at] = (log[at][0], PurgeHistory(rng.choice((b"", b"a")), tree=True))
+    expected = Store(MemoryEngine())
+    results = [expected.apply_batch([entry], stamps(log))[0] for entry in log]
+    assert any(r.value for r, (_, c) in zip(results, log, strict=True) if type(c) is PurgeHistory)
+    assert apply_precomputed(store, log, rng, stamps(log)) == results
+    assert (rows(store), check(store)) == (rows(expected), [])
+    load(MemoryEngine(), store.dump())
