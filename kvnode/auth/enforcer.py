@@ -53,6 +53,8 @@ class _Resolved(NamedTuple):
     store: AclFilteredStore
     scope: bytes
     """The namespace of its idempotency keys."""
+    author: bytes
+    """The name of the token in the history."""
 
 
 class AccessControl:
@@ -135,7 +137,7 @@ class AccessControl:
         )
         # The ACL index is part of the cache key, so an ACL change invalidates cached responses.
         filtered = AclFilteredStore(store, authorizer, f"{token.row_id}@{self._as_of}")
-        return _Resolved(token, authorizer, filtered, idempotency_scope(token))
+        return _Resolved(token, authorizer, filtered, idempotency_scope(token), _author(token))
 
     def is_current(self, secret: str) -> bool:
         """Whether the local ACLs may authorize a stale read with this secret.
@@ -220,10 +222,10 @@ class AccessControl:
             self.audit.granted(caller, found.token.row_id, granted)
         if idempotent is not None:
             inner = idempotent._replace(command=inner, scope=found.scope if is_scoped else b"")
-        author = found.token.row_id.encode() if store.level() >= AUTHOR_LEVEL else b""
+        author = found.author if store.level() >= AUTHOR_LEVEL else b""
         # Without ACL rows nothing can have changed, and a cluster at level 0 does not know ``Permitted``.
-        if self._as_of:
-            inner = Permitted(self._as_of, inner, author[:AUTHOR_BYTES_MAX])
+        if self._as_of or author:
+            inner = Permitted(self._as_of, inner, author)
         return inner, found.authorizer
 
     def result_if_absent(self, secret: str, command: Command) -> Result | None:
@@ -248,6 +250,12 @@ class AccessControl:
     def refused(self, caller: Caller, denied: PermissionDenied) -> None:
         """Write a final denial to the audit log."""
         self.audit.denied(caller, self.accessor(caller.secret), denied.lacks)
+
+
+def _author(token: Token) -> bytes:
+    """Return the accessor ID, unless it is also the secret, because every reader of a key sees its author."""
+    is_secret = hashed(token.row_id) == token.secret
+    return b"" if is_secret else token.row_id.encode()[:AUTHOR_BYTES_MAX]
 
 
 def _with_hidden_ranges(authorizer: Authorizer, command: Txn) -> Txn:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from kvnode.acl.models import MANAGEMENT_ID
 from kvnode.store.commands.acl import Permitted
 from kvnode.store.commands.cluster import RaiseLevel
 from tests.http.routes.test_kv_history import apply
@@ -34,3 +35,21 @@ async def test_purge_requires_write_on_the_keys_and_on_operator(ruled):
     ):
         secret = (await ruled.token(rules))["SecretID"]
         assert (await ruled.ask("DELETE", f"/history/{target}", secret=secret)).status == status
+
+
+async def test_author_is_recorded_without_acl_rows_and_is_never_a_secret(ruled, monkeypatch):
+    apply(ruled.node, RaiseLevel(2))
+    real, authors = ruled.node.replica.write, []
+
+    def write(command, done):
+        authors.append(getattr(command, "author", None))
+        real(command, done)
+
+    monkeypatch.setattr(ruled.node.replica, "write", write)
+    await ruled.ask("PUT", "/v1/kv/a")
+    assert authors == [MANAGEMENT_ID.encode()]
+
+    both = "5f423562-aca1-53c3-e121-cb0eb2ea1cd3"
+    await ruled.make("token", AccessorID=both, SecretID=both, Policies=[{"ID": MANAGEMENT_ID}])
+    assert (await ruled.ask("PUT", "/v1/kv/a", secret=both)).status == 200
+    assert authors[-1] == b""
