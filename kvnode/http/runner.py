@@ -195,9 +195,8 @@ class Runner:
         return operation
 
     def _audit_denial(self, route: Route, request: Request, denied: PermissionDenied) -> None:
-        if (
-            self._access is not None and route.needs is not no_permission
-        ):  # a login logs its own failure
+        # A login logs its own failure.
+        if self._access is not None and route.needs is not no_permission:
             self._access.refused(request.caller, denied)
 
     def _audit_task(
@@ -271,9 +270,8 @@ class Runner:
             is_old = not access.is_management(request.secret)
         if is_old:
             await wait_for(access.freshness.confirm)
-        elif (
-            route.needs is OPERATOR_WRITE
-        ):  # the leader performs it without checking the token again
+        elif route.needs is OPERATOR_WRITE:
+            # The leader performs the operation without checking the token again.
             await wait_for(partial(self._replica.read, Consistency.CONSISTENT))
         try:
             access.check(

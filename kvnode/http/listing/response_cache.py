@@ -15,7 +15,7 @@ from kvnode.store.readable import DataVersion
 BYTES_MAX = 4 * 1024 * 1024
 """The size limit of one cache. A response that does not fit is built again for each request."""
 _OVERHEAD_BYTES = 256
-"""The bytes counted per entry in addition to its body and its question."""
+"""The bytes counted per entry in addition to its body and its cache key."""
 
 
 class ResponseCache:
@@ -26,22 +26,21 @@ class ResponseCache:
         self._index = -1
         self._responses: dict[Hashable, Any] = {}
 
-    def find(self, data_version: DataVersion, question: Hashable) -> Any:
-        """Return the cached response to ``question`` for this version and viewer, or None."""
+    def find(self, data_version: DataVersion, key: Hashable) -> Any:
+        """Return the cached response for ``key`` at this version and viewer, or None."""
         if data_version.index != self._index:
             return None
-        return self._responses.get((data_version.viewer, question))
+        return self._responses.get((data_version.viewer, key))
 
-    def keep(self, data_version: DataVersion, question: Hashable, response: Any, size: int) -> None:
+    def keep(self, data_version: DataVersion, key: Hashable, response: Any, size: int) -> None:
         """Cache a response, unless a newer version has been seen or the cache is full."""
         index, viewer, _ = data_version
         if index > self._index:
             self._responses.clear()
             self._bytes = 0
             self._index = index
-        size += _OVERHEAD_BYTES + len(
-            repr(question)
-        )  # a name or a filter may be longer than the body
+        # A name or a filter may be longer than the body.
+        size += _OVERHEAD_BYTES + len(repr(key))
         if index == self._index and self._bytes + size <= BYTES_MAX:
-            self._responses[viewer, question] = response
+            self._responses[viewer, key] = response
             self._bytes += size

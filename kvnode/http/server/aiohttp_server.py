@@ -151,9 +151,8 @@ class AiohttpHandler:
         untimed, size = STREAM, None
         if isinstance(response, Response):
             untimed, size = BLOCKING if is_blocking(head) else "", len(response.body)
-        method = (
-            head.method if head.method in _METHODS else "OTHER"
-        )  # limits the label's cardinality
+        # Unknown methods share a label, which limits the metric's cardinality.
+        method = head.method if head.method in _METHODS else "OTHER"
         self._recorder.observe(label, method, response.status, seconds, untimed)
         return self._access_log.record(
             head, label, address_of(delegated), seconds, response.status, response.head, size

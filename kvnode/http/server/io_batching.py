@@ -106,9 +106,8 @@ class StartQueue:
         try:
             while waiting and self._budget.has_time(waiting[0][0]):
                 try:
-                    _run_step(
-                        waiting[0][1]
-                    )  # still queued, so that ``add`` schedules no second run
+                    # The step stays queued, so that ``add`` does not schedule a second run.
+                    _run_step(waiting[0][1])
                 finally:
                     waiting.popleft()
         finally:
