@@ -96,7 +96,6 @@ SCENARIOS = {
         5, "NoLeader NodeWithoutLeader",
     ),
     "an election": Scenario({"kvnode_raft_is_leader": "1 1 0 1"}, 2),
-    "no pod can be scraped": Scenario(dict.fromkeys(HEALTHY, "_"), 5, "NoLeader"),
     "one of three is down": Scenario(
         size(members=3, voters=3, peers=1, voters_connected=2), 20, "MemberUnreachable NoFailureTolerated"
     ),
@@ -187,33 +186,55 @@ def test_every_alert_fires_in_a_scenario(alerts: list[dict[str, Any]]) -> None:
     assert tested == {rule["alert"] for rule in alerts}
 
 
-def with_target_labels(series: str) -> str:
+def with_target_labels(series: str, namespace: str) -> str:
     name, _, labels = series.removesuffix("}").partition("{")
     pod = "" if "pod=" in labels else 'pod="kvnode-0",'
-    return f'{name}{{namespace="default",{pod}{labels}}}'
+    return f'{name}{{namespace="{namespace}",{pod}{labels}}}'
 
 
-@pytest.mark.slow
-def test_exactly_the_expected_alerts_fire(alerts: list[dict[str, Any]], tmp_path: Path) -> None:
-    cases = [
-        {
-            "name": name,
-            "interval": "1m",
-            "input_series": [
-                {"series": with_target_labels(series), "values": values.replace("x90", f"x{minute}")}
-                for series, values in (HEALTHY | changes).items()
-            ],
-            "promql_expr_test": [{
-                "expr": 'group by (alertname) (ALERTS{alertstate="firing"})',
+def evaluate(directory: Path, rules: list[dict[str, Any]], scenarios: dict[str, Scenario]) -> None:
+    """Check that exactly the expected alerts fire. The name of a scenario is its namespace."""
+    case = {
+        "interval": "1m",
+        "input_series": [
+            {"series": with_target_labels(series, name), "values": values.replace("x90", f"x{minute}")}
+            for name, (changes, minute, _) in scenarios.items()
+            for series, values in (HEALTHY | changes).items()
+        ],
+        "promql_expr_test": [
+            {
+                "expr": f'group by (alertname) (ALERTS{{alertstate="firing",namespace="{name}"}})',
                 "eval_time": f"{minute}m",
                 "exp_samples": [
                     {"labels": f'{{alertname="Kvnode{alert}"}}', "value": 1} for alert in firing.split()
                 ],
-            }],
-        }
-        for name, (changes, minute, firing) in SCENARIOS.items()
-    ]  # fmt: skip
-    path = tmp_path / "scenarios.json"
-    path.write_text(json.dumps({"rule_files": [write_rules(tmp_path, alerts)], "tests": cases}))
+            }
+            for name, (_, minute, firing) in scenarios.items()
+        ],
+    }  # fmt: skip
+    path = directory / "scenarios.json"
+    path.write_text(json.dumps({"rule_files": [write_rules(directory, rules)], "tests": [case]}))
     done = run("promtool", "test", "rules", str(path))
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.slow
+def test_exactly_the_expected_alerts_fire(alerts: list[dict[str, Any]], tmp_path: Path) -> None:
+    """The rules are widened to all namespaces, because a database for each scenario is slow to create."""
+    widened = [
+        rule | {"expr": rule["expr"].replace('namespace="default"', 'namespace!=""')}
+        for rule in alerts
+    ]
+    evaluate(tmp_path, widened, SCENARIOS)
+
+
+@pytest.mark.slow
+def test_release_without_scraped_pods_has_no_leader(
+    alerts: list[dict[str, Any]], tmp_path: Path
+) -> None:
+    """A release in another namespace neither hides this alert nor raises its own."""
+    scenarios = {
+        "default": Scenario(dict.fromkeys(HEALTHY, "_"), 5, "NoLeader"),
+        "other": Scenario({STUCK: "12x90"}, 5),
+    }
+    evaluate(tmp_path, alerts, scenarios)
