@@ -45,9 +45,16 @@ STUCK = 'kvnode_raft_follower_stuck_seconds{member="kvnode-1"}'
 BACKUP = "kvnode_backup_last_success_timestamp_seconds"
 JOB = 'kube_cronjob_status_%s{cronjob="kvnode-backup",pod=""}'
 RELOADS = 'kvnode_tls_reload_failures_total{what="certificate"}'
-HEALTHY: Series = {
+BASE: Series = {
     "kvnode_raft_is_leader": "1x90",
     'kvnode_raft_is_leader{pod="kvnode-1"}': "0x90",
+    JOB % "last_schedule_time": "60x90",
+    JOB % "last_successful_time": "90x90",
+    JOB % "active": "0x90",
+    'kvnode_http_client_requests_total{kind="read"}': "0+100x90",
+}
+"""The series that every scenario starts from."""
+HEALTHY: Series = {
     "kvnode_raft_leader_lost_seconds": "0x90",
     "kvnode_raft_leader_changes_total": "7x90",
     "kvnode_raft_writes_failed_total": "7x90",
@@ -58,15 +65,11 @@ HEALTHY: Series = {
     "kvnode_volume_low": "0x90",
     "kvnode_log_spare_missing": "0x90",
     BACKUP: "0+60x90",
-    JOB % "last_schedule_time": "60x90",
-    JOB % "last_successful_time": "90x90",
-    JOB % "active": "0x90",
     **latency(CLIENT, 0, 'kind="read",'),
     **latency(CLIENT, 0, 'kind="write",'),
     **latency(SYNC, 0),
     **latency(COMMIT, 0),
     **latency(LATENESS, 0),
-    'kvnode_http_client_requests_total{kind="read"}': "0+100x90",
     "kvnode_http_client_errors_total": "0+1x90",
     'kvnode_http_requests_total{route="/health/leader",status="503"}': "0+600x90",
     "kvnode_http_rejected_total": "7x90",
@@ -83,14 +86,14 @@ HEALTHY: Series = {
 
 class Scenario(NamedTuple):
     changes: Series
-    """The differences from ``HEALTHY``."""
+    """The series that add to ``BASE`` or replace its values."""
     minute: int
     firing: str = ""
     """The names of all alerts that fire at that minute, without ``Kvnode``."""
 
 
 SCENARIOS = {
-    "a healthy cluster": Scenario(hosts("abc"), 80),
+    "a healthy cluster": Scenario(HEALTHY | hosts("abc"), 70),
     "no leader": Scenario(
         {"kvnode_raft_is_leader": "0x90", "kvnode_raft_leader_lost_seconds": "60x90"},
         5, "NoLeader NodeWithoutLeader",
@@ -199,7 +202,7 @@ def evaluate(directory: Path, rules: list[dict[str, Any]], scenarios: dict[str, 
         "input_series": [
             {"series": with_target_labels(series, name), "values": values.replace("x90", f"x{minute}")}
             for name, (changes, minute, _) in scenarios.items()
-            for series, values in (HEALTHY | changes).items()
+            for series, values in (BASE | changes).items()
         ],
         "promql_expr_test": [
             {
@@ -234,7 +237,7 @@ def test_release_without_scraped_pods_has_no_leader(
 ) -> None:
     """A release in another namespace neither hides this alert nor raises its own."""
     scenarios = {
-        "default": Scenario(dict.fromkeys(HEALTHY, "_"), 5, "NoLeader"),
+        "default": Scenario(dict.fromkeys(BASE, "_"), 5, "NoLeader"),
         "other": Scenario({STUCK: "12x90"}, 5),
     }
     evaluate(tmp_path, alerts, scenarios)
