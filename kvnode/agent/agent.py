@@ -370,11 +370,11 @@ class Agent:
             transport.hello = transport.hello._replace(http_address=address)
         with _listen_errors("--peer-port", config.bind, config.peer_port):
             await transport.start()
-        replica.start()
         # All objects created so far live as long as the process, so the garbage collector can skip
-        # them.
+        # them. The replica starts afterwards, because it would report the collection as a stall.
         gc.collect()
         gc.freeze()
+        replica.start()
         _LOG.info(
             "node_started",
             version=__version__,
