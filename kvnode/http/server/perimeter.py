@@ -14,11 +14,15 @@ UI_HEADER: Final = "X-Kvnode-UI"
 
 _SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 _KEYS: Final = b"/v1/kv/"
+_PREVIEWS: Final = b"/ui/api/previews"
 _ALIASES: Final = (
     (b"/kv/", _KEYS),
     (b"/v1/watch/", _KEYS),
     (b"/history/", _KEYS),
     (b"/metrics", b"/v1/agent/metrics"),
+    (_PREVIEWS, _KEYS),
+    (b"/ui/api/nodes", b"/v1/catalog/nodes"),
+    (b"/ui/api/services", b"/v1/catalog/services"),
 )
 """kvnode's own paths, each with the Consul path that serves the same data. Blocking that one blocks both."""
 _ORIGIN_SHOWN_MAX: Final = 200
@@ -29,6 +33,8 @@ class Perimeter:
 
     def __init__(self, config: Config) -> None:
         self._blocked = tuple(prefix.encode() for prefix in config.http_block_endpoints)
+        if any(prefix.startswith(_KEYS) for prefix in self._blocked):
+            self._blocked += (_PREVIEWS,)  # its keys are in the body, so any of them may be blocked
         self._writers = [ipaddress.ip_network(cidr) for cidr in config.http_allow_write_from]
         self._origins = frozenset(config.http_allowed_origins)
 

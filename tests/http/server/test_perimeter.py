@@ -80,6 +80,14 @@ async def test_blocked_endpoint_is_rejected_in_every_spelling(
         assert response.text.strip() == "Endpoint is blocked by agent configuration"
 
 
+async def test_web_ui_does_not_serve_blocked_data(start: Start, fast_path: bool) -> None:
+    blocked = ("/v1/kv/secret", "/v1/catalog/")
+    wire = (await start(fast_path=fast_path, http_block_endpoints=blocked)).wire
+    assert (await wire("POST", "/ui/api/previews", '["secret"]')).status == 403
+    assert (await wire("GET", "/ui/api/services")).status == 403
+    assert (await wire("POST", "/ui/api/permissions", "[]")).status == 200
+
+
 async def test_only_listed_networks_may_write(start: Start, fast_path: bool) -> None:
     wire = (await start(fast_path=fast_path, http_allow_write_from=("10.0.0.0/8",))).wire
     for target in ("/v1/kv/a", "/v1/session/create"):
