@@ -21,7 +21,7 @@ from tests.ports import free_ports
 
 ROOT = Path(__file__).parents[2]
 HOSTS = {f"n{i}.example": f"127.0.0.{i + 1}" for i in (1, 2, 3)}
-NEEDS_ROOT = ("python3 -m venv", "useradd", "chgrp", "systemctl")
+NEEDS_ROOT = ("python3 -m venv", "ln -s", "useradd", "chgrp", "systemctl")
 
 
 @pytest.mark.slow
