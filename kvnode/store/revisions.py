@@ -94,6 +94,8 @@ class RevisionReader:
             found = decode_revision(indexed[0], indexed[1])
         while found.record and (written_at := _modify_index(found.record)) > index:
             found = self.read(key, written_at)
+            if found.record and _modify_index(found.record) >= written_at:
+                raise CorruptLog(f"the change of {key!r} at index {written_at} has a newer record")
             self.links += 1
         return found
 
