@@ -4,7 +4,7 @@ import { editAcl } from "./acl-editor.js";
 import { apiRequest, getJson } from "./api.js";
 import { button, make, perform } from "./dom.js";
 import { badge, code, filtered, hiddenBy, link, message, panel, quiet, table, tags } from "./page.js";
-import { hasAcls, may } from "./permissions.js";
+import { hasAcls, loadPermissions, may } from "./permissions.js";
 import { ownToken } from "./sign-in.js";
 import { dateOf, timeOf } from "./timestamps.js";
 
@@ -63,6 +63,7 @@ function tabs(current) {
 
 export async function aclsView(name) {
   const title = "Access control";
+  if (hasAcls() === null) await loadPermissions();
   if (!hasAcls() || !may.readAcls) {
     const text = hasAcls() ? hiddenBy("Tokens, policies and roles are", "acl:read")
       : "ACLs are disabled, so every client may read and change everything. The setting acl_enabled turns them on.";

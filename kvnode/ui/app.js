@@ -106,6 +106,7 @@ function placed(key) {
   history.replaceState(null, "", key === null ? hashOf(level) : keyHashOf(key));
   place = location.hash;
   if (key !== null && !isFound(key)) level = key.slice(0, key.lastIndexOf("/") + 1);
+  $("up").href = hashOf(level);
   markKey(key);
   loadKeys(level);
 }

@@ -1,13 +1,13 @@
 // The health of the cluster, its services and its nodes, and the indicator that every view shows.
 
-import { getJson } from "./api.js";
+import { getJson, leaderSeen } from "./api.js";
 import { catalogNote, failingFirst, healthText, isDown, nodeHash, serviceHash } from "./catalog.js";
 import { $, counted } from "./dom.js";
 import { failureOf, readCluster } from "./members.js";
 import { may } from "./permissions.js";
 
 // A problem has a `level`, a `summary` for the indicator, a `text` and a link.
-function clusterProblems({ members, reachable, leader, differs }) {
+function clusterProblems({ members = [], reachable, leader, differs }) {
   const problem = (level, summary, text) => ({ level, summary, text, href: "#cluster" });
   return [
     !leader && problem("critical", "no leader", "The cluster has no leader. Writes fail, and the health shown here may be stale."),
@@ -42,8 +42,10 @@ export async function loadHealth() {
   const [cluster, services, nodes] = await Promise.all([
     may.readCluster ? read(readCluster()) : null, read(getJson("api/services?stale").then(failingFirst)), read(getJson("api/nodes?stale")),
   ]);
+  const leader = cluster ? cluster.leader : await read(getJson("../v1/status/leader")); // needs no permission
+  if (leader) leaderSeen();
   const problems = [
-    ...cluster ? clusterProblems(cluster) : [],
+    ...leader === null ? [] : clusterProblems({ ...cluster, leader }),
     ...[...failures].map((text) => ({ level: "critical", summary: "health unknown", text: `Health is unknown. ${text}`, href: "#cluster" })),
     ...catalogProblems(services ?? [], nodes ?? []),
   ].sort((a, b) => (b.level === "critical") - (a.level === "critical"));

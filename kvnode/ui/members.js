@@ -1,6 +1,6 @@
 // Reads the cluster's members and derives the cluster's state from them.
 
-import { getJson, leaderSeen } from "./api.js";
+import { getJson } from "./api.js";
 
 const ROLES = { pre_candidate: "candidate" };
 
@@ -19,7 +19,6 @@ export async function readCluster() {
     member.name ||= member.address;
   }
   const leader = members.find(({ role }) => role === "leader");
-  if (leader) leaderSeen();
   const reachable = members.filter((member) => member.reachable);
   const quorum = Math.floor(servers.filter(({ Voter }) => Voter).length / 2) + 1;
   return {

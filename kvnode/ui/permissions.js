@@ -22,7 +22,7 @@ const GENERAL = {
 export const may = Object.fromEntries(Object.keys(GENERAL).map((name) => [name, true]));
 
 let enabled = null; // whether ACLs are enabled; null if unknown
-export const hasAcls = () => enabled === true;
+export const hasAcls = () => enabled;
 
 const check = (permissions) => getJson("api/permissions?stale", permissions);
 

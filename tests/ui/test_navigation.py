@@ -211,7 +211,7 @@ async def test_leadership_transfer_member_failure_and_quorum_loss(
         assert await made.leader() is target
 
         made.nodes[2].kill()
-        await tab.click("a[href='#overview']")
+        await tab.click(".views a[href='#overview']")
         await tab.wait_for_text("Member kvnode-2 is unreachable")
         assert await tab.texts("#health") == ["2 of 3 members reachable"]
 
