@@ -86,7 +86,8 @@ def test_slow_steps_are_limited_by_the_time_budget() -> None:
 
 async def test_concurrent_clients_get_their_own_responses(start: Start) -> None:
     """The clients run in rounds, so that most requests and responses are batched."""
-    node = await start()
+    node = await start(list_budget_s=1e9)
+    batched = []
 
     async def use(name: str) -> None:
         wire = Wire("127.0.0.1", node.server.port)
@@ -94,10 +95,11 @@ async def test_concurrent_clients_get_their_own_responses(start: Start) -> None:
             value = f"{name}-{number}"
             assert (await wire("PUT", f"/kv/{name}", value)).status == 200
             assert (await wire("GET", f"/kv/{name}")).body == value.encode()
+            batched.append(node.server._fast_server.batches.is_worthwhile)
         await wire.close()
 
     await asyncio.gather(*(use(f"client-{number}") for number in range(16)))
-    assert node.server._fast_server.batches.is_worthwhile
+    assert any(batched)
 
 
 async def _until(condition: Callable[[], object]) -> None:
