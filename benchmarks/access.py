@@ -20,7 +20,7 @@ if __name__ == "__main__":  # make the package importable when run as a script
     sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.loader import load
-from benchmarks.rounds import say
+from benchmarks.rounds import progress
 from benchmarks.systems import ROOT, Kvnode, running
 
 _MANAGEMENT = "11111111-1111-4111-8111-111111111111"
@@ -95,7 +95,7 @@ def main(argv: Sequence[str]) -> int:
                     cost = cost_us(cluster, method, secret)
                     if number:  # the first round is a warm-up
                         found.setdefault((name, method), []).append(cost)
-            say(f"round {number} of {options.rounds}")
+            progress(f"round {number} of {options.rounds}")
     print("| rules | put, CPU µs | get, CPU µs |\n|---|---:|---:|")
     for name in cases:
         put, get = (median(found[name, method]) for method in ("PUT", "GET"))

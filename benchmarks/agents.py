@@ -29,7 +29,7 @@ if __name__ == "__main__":  # make the package importable when run as a script
     sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.processes import HarnessError
-from benchmarks.rounds import say
+from benchmarks.rounds import progress
 from benchmarks.systems import ROOT, Kvnode, running
 from benchmarks.waiting import raise_file_limit
 from kvnode import __version__
@@ -211,7 +211,7 @@ def measure(cluster: Kvnode, options: argparse.Namespace) -> list[dict[str, Any]
         row["busy"] = 100 * (cluster.cpu_s()[leader] - before) / took_s
         row["rate"] = writes / took_s
         found.append(row)
-        say(str(row))
+        progress(str(row))
         if cluster.leader() != leader:
             raise HarnessError("the leader changed during the measurement")
     agents.kill()
@@ -248,7 +248,7 @@ def main(argv: Sequence[str]) -> int:
         with running(Kvnode, options.data_dir) as cluster:
             print(show(measure(cluster, options)))
     except (HarnessError, OSError) as error:
-        say(f"FAILED {error}")
+        progress(f"FAILED {error}")
         return 1
     return 0
 

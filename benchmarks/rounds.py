@@ -20,7 +20,7 @@ _IDLE_POLL_S = 0.03
 _IDLE_POLLS_MAX = 30
 
 
-def say(text: str) -> None:
+def progress(text: str) -> None:
     """Print a progress message to stderr, prefixed with the elapsed seconds."""
     print(f"{time.monotonic() - _STARTED:6.1f} {text}", file=sys.stderr, flush=True)
 
@@ -36,10 +36,10 @@ def measure_cell(
             try:
                 sample = _measure(cluster, cell, number, serial, seconds)
             except (HarnessError, OSError) as error:
-                say(f"VOID {name}: {error}")
+                progress(f"VOID {name}: {error}")
                 yield f"{name}: {error}"
             else:
-                say(f"{name}: {sample.per_s:,.0f}/s, {sample.cpu_us:,.0f} µs")
+                progress(f"{name}: {sample.per_s:,.0f}/s, {sample.cpu_us:,.0f} µs")
                 yield sample
 
 

@@ -24,7 +24,7 @@ if __name__ == "__main__":  # make the package importable when run as a script
 from benchmarks import facts, report
 from benchmarks.loads import KEYS, LOADS
 from benchmarks.processes import HarnessError
-from benchmarks.rounds import measure_cell, say, wait_until_idle
+from benchmarks.rounds import measure_cell, progress, wait_until_idle
 from benchmarks.stats import Cell, Sample
 from benchmarks.systems import ROOT, SYSTEMS, Cluster, running
 
@@ -88,7 +88,7 @@ def benchmark(options: argparse.Namespace, systems: Sequence[str]) -> Iterator[S
             for name in systems:
                 if not any(_takes_part(name, cell) for cell in cells):
                     continue
-                say(f"starting {name}")
+                progress(f"starting {name}")
                 create = partial(SYSTEMS[name], secure=secure, by_lease=options.by_lease)
                 try:
                     cluster = stack.enter_context(running(create, options.data_dir))
@@ -97,7 +97,7 @@ def benchmark(options: argparse.Namespace, systems: Sequence[str]) -> Iterator[S
                     wait_until_idle(cluster)
                     clusters.append(cluster)
                 except (HarnessError, OSError) as error:
-                    say(f"FAILED {name}: {error}")
+                    progress(f"FAILED {name}: {error}")
                     yield f"{name} did not start: {error}"
             for cell in cells:
                 if present := [each for each in clusters if _takes_part(each.name, cell)]:
@@ -110,9 +110,9 @@ def main(argv: Sequence[str]) -> int:
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that all cleanup runs
     versions = {name: version for name in options.systems if (version := SYSTEMS[name].version())}
     for name in sorted(set(options.systems) - set(versions)):
-        say(f"{name} is not installed and is skipped; see benchmarks/download.sh")
+        progress(f"{name} is not installed and is skipped; see benchmarks/download.sh")
     if not versions or shutil.which("wrk") is None:
-        say("wrk is not installed" if versions else "none of the systems is installed")
+        progress("wrk is not installed" if versions else "none of the systems is installed")
         return 1
     options.data_dir.mkdir(parents=True, exist_ok=True)
     results: dict[str, Any] = {
@@ -124,7 +124,9 @@ def main(argv: Sequence[str]) -> int:
         "failures": [],
     }
     if results["facts"]["file_system"] in ("tmpfs", "ramfs"):
-        say("WARNING: the data directory is in memory, where syncs cost nothing; see --data-dir")
+        progress(
+            "WARNING: the data directory is in memory, where syncs cost nothing; see --data-dir"
+        )
     try:
         for outcome in benchmark(options, list(versions)):
             if isinstance(outcome, str):
@@ -134,7 +136,7 @@ def main(argv: Sequence[str]) -> int:
     finally:
         options.json.parent.mkdir(parents=True, exist_ok=True)
         options.json.write_text(json.dumps(results, indent=1))
-        say(f"raw results: {options.json}")
+        progress(f"raw results: {options.json}")
     print(report.markdown(results))
     return 1 if results["failures"] else 0
 
@@ -143,5 +145,5 @@ if __name__ == "__main__":
     try:
         sys.exit(main(sys.argv[1:]))
     except KeyboardInterrupt:
-        say("interrupted; all child processes have been stopped")
+        progress("interrupted; all child processes have been stopped")
         sys.exit(130)

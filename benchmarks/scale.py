@@ -39,7 +39,7 @@ if __name__ == "__main__":  # make the package importable when run as a script
 
 from benchmarks.loader import load
 from benchmarks.processes import HarnessError
-from benchmarks.rounds import say
+from benchmarks.rounds import progress
 from benchmarks.systems import NODES, ROOT, call, running
 from benchmarks.waiting import Client, ManyKvnode, measure_wakes, raise_file_limit
 
@@ -161,7 +161,7 @@ def observed(cluster: ManyKvnode, name: str, steps: list[Step]) -> Iterator[None
     others.start()
     ours.recv()
     term = term_of(cluster)
-    long_turns = count_long_turns(urls)
+    long_turns = count_stalls(urls)
     take_peak_mib(cluster)
     began = time.monotonic()
     try:
@@ -178,16 +178,16 @@ def observed(cluster: ManyKvnode, name: str, steps: list[Step]) -> Iterator[None
     step.slowest_ms = {kind: round(seconds * 1e3) for kind, seconds in slowest.items()}
     step.peak_mib = take_peak_mib(cluster)
     step.elections = term_of(cluster) - term
-    step.long_turns = count_long_turns(urls) - long_turns
+    step.long_turns = count_stalls(urls) - long_turns
     steps.append(step)
-    say(f"  {step}")
+    progress(f"  {step}")
 
 
 def take_peak_mib(cluster: ManyKvnode) -> int:
     return round(max(each.take_peak_kib() for each in cluster.processes) / 1024)
 
 
-def count_long_turns(urls: Sequence[str]) -> int:
+def count_stalls(urls: Sequence[str]) -> int:
     """Return the number of event-loop iterations so far with over 10 ms of work. Version 0.1.0 reports
     none.
     """
@@ -297,7 +297,7 @@ def wait_until_idle(cluster: ManyKvnode) -> None:
         time.sleep(1.0)
         if sum(cluster.cpu_s()) - before < _IDLE_CORES:
             return
-    say("  the nodes are still busy, which will inflate the next results")
+    progress("  the nodes are still busy, which will inflate the next results")
 
 
 def curl(*arguments: str) -> None:
@@ -330,7 +330,7 @@ async def write_steadily(port: int, per_second: int, path: str, value_bytes: int
     client, rng, began = await Client(port).open(), Random(0), time.monotonic()
     number = 0
     while time.monotonic() < began + _STEADY_S:
-        await client.ask("PUT", f"{path}{number % 100}", rng.randbytes(value_bytes))
+        await client.request("PUT", f"{path}{number % 100}", rng.randbytes(value_bytes))
         number += 1
         await asyncio.sleep(began + number / per_second - time.monotonic())
     client.close()
@@ -342,7 +342,7 @@ async def follow_together(port: int) -> None:
     async def follow(client: Client) -> None:
         index = "1"
         while True:
-            headers, _ = await client.ask("GET", f"/v1/kv/followed/?recurse&index={index}")
+            headers, _ = await client.request("GET", f"/v1/kv/followed/?recurse&index={index}")
             index = headers["x-consul-index"]
 
     clients = [await Client(port).open() for _ in range(_FOLLOWERS)]
@@ -481,7 +481,7 @@ def measure(cluster: ManyKvnode, keys: int, options: argparse.Namespace) -> dict
         body = json.dumps([{"KV": op} for op in ops]).encode()
         call("PUT", f"{url}/v1/txn", body, timeout_s=_TIMEOUT_S)
     for line in long_turns(cluster):
-        say(f"  {line}")
+        progress(f"  {line}")
     return costs | {"restart_s": restart_s, "steps": [asdict(step) for step in steps]}
 
 
@@ -536,12 +536,12 @@ def main(argv: Sequence[str]) -> int:
     raise_file_limit()
     found: list[dict[str, Any]] = []
     for keys in options.keys:
-        say(f"{keys:,} keys")
+        progress(f"{keys:,} keys")
         try:
             with running(LargeKvnode, options.data_dir) as cluster:
                 found.append(measure(cluster, keys, options))
         except (HarnessError, OSError) as error:
-            say(f"FAILED {error}")
+            progress(f"FAILED {error}")
             return 1
     options.json.parent.mkdir(parents=True, exist_ok=True)
     options.json.write_text(json.dumps(found, indent=2))

@@ -31,7 +31,7 @@ if __name__ == "__main__":  # make the package importable when run as a script
 
 from benchmarks.loader import load
 from benchmarks.processes import HarnessError
-from benchmarks.rounds import say
+from benchmarks.rounds import progress
 from benchmarks.systems import NODES, ROOT, Kvnode, call, running
 from benchmarks.waiting import Client
 
@@ -65,7 +65,9 @@ class User:
         """The latest X-Consul-Index that the client has received."""
         self._client: Client | None = None
 
-    async def ask(self, method: str, target: str, body: bytes = b"", headers: str = "") -> bytes:
+    async def request(
+        self, method: str, target: str, body: bytes = b"", headers: str = ""
+    ) -> bytes:
         """Send a request and return the response body. After a failure, the next request reconnects."""
         client = self._client or await Client(self.port).open()
         self._client = None
@@ -87,27 +89,27 @@ class User:
 
 
 async def put(user: User) -> None:
-    await user.ask("PUT", f"/v1/kv/{user.key()}", user.value())
+    await user.request("PUT", f"/v1/kv/{user.key()}", user.value())
 
 
 async def put_once(user: User) -> None:
     name = f"Idempotency-Key: {user.random.getrandbits(64)}\r\n"
-    await user.ask("PUT", f"/v1/kv/{user.key()}", user.value(), name)
+    await user.request("PUT", f"/v1/kv/{user.key()}", user.value(), name)
 
 
 async def put_for_a_while(user: User) -> None:
     key = f"/v1/kv/soak/expiring/{user.random.randrange(100)}"
-    await user.ask("PUT", f"{key}?ttl=5s", user.value())
+    await user.request("PUT", f"{key}?ttl=5s", user.value())
 
 
 async def count(user: User) -> None:
-    await user.ask("PUT", f"/v1/kv/counted/{user.random.randrange(100)}?add=1")
+    await user.request("PUT", f"/v1/kv/counted/{user.random.randrange(100)}?add=1")
 
 
 async def delete(user: User) -> None:
     key = f"/v1/kv/soak/brief/{user.random.randrange(100)}"
-    await user.ask("PUT", key, user.value())
-    await user.ask("DELETE", key)
+    await user.request("PUT", key, user.value())
+    await user.request("DELETE", key)
 
 
 async def transact(user: User) -> None:
@@ -115,25 +117,25 @@ async def transact(user: User) -> None:
         {"KV": {"Verb": "set", "Key": user.key(), "Value": b64encode(user.value()).decode()}}
         for _ in range(4)
     ]
-    await user.ask("PUT", "/v1/txn", json.dumps(sets).encode())
+    await user.request("PUT", "/v1/txn", json.dumps(sets).encode())
 
 
 async def read(user: User) -> None:
-    await user.ask("GET", f"/v1/kv/{user.key()}")
+    await user.request("GET", f"/v1/kv/{user.key()}")
 
 
 async def list_some(user: User) -> None:
-    await user.ask("GET", "/v1/kv/soak/?keys&separator=/")
-    await user.ask("GET", f"/v1/kv/soak/?recurse&limit={user.random.randrange(1, 200)}")
+    await user.request("GET", "/v1/kv/soak/?keys&separator=/")
+    await user.request("GET", f"/v1/kv/soak/?recurse&limit={user.random.randrange(1, 200)}")
 
 
 async def read_history(user: User) -> None:
-    await user.ask("PUT", "/v1/kv/soak/remembered", user.value())
-    await user.ask("GET", "/v1/kv/soak/remembered?history")
+    await user.request("PUT", "/v1/kv/soak/remembered", user.value())
+    await user.request("GET", "/v1/kv/soak/remembered?history")
 
 
 async def watch(user: User) -> None:
-    await user.ask("GET", f"/v1/kv/soak/?keys&limit=1&index={user.index}&wait=1s")
+    await user.request("GET", f"/v1/kv/soak/?keys&limit=1&index={user.index}&wait=1s")
 
 
 async def follow(user: User) -> None:
@@ -152,33 +154,33 @@ async def follow(user: User) -> None:
 
 async def lock(user: User) -> None:
     """Acquire a lock. Half of the sessions are left to expire."""
-    response = await user.ask("PUT", "/v1/session/create", b'{"TTL":"10s","LockDelay":"1s"}')
+    response = await user.request("PUT", "/v1/session/create", b'{"TTL":"10s","LockDelay":"1s"}')
     session = json.loads(response)["ID"]
     key = f"/v1/kv/locks/{user.random.randrange(100)}"
-    await user.ask("PUT", f"{key}?acquire={session}", user.value())
-    await user.ask("PUT", f"/v1/session/renew/{session}")
+    await user.request("PUT", f"{key}?acquire={session}", user.value())
+    await user.request("PUT", f"/v1/session/renew/{session}")
     if user.random.random() < 0.5:
-        await user.ask("PUT", f"{key}?release={session}")
-        await user.ask("PUT", f"/v1/session/destroy/{session}")
+        await user.request("PUT", f"{key}?release={session}")
+        await user.request("PUT", f"/v1/session/destroy/{session}")
 
 
 async def register(user: User) -> None:
     """Register a service instance, query its health, and deregister it."""
     name = f"web-{user.random.randrange(100)}"
     service = {"Name": "web", "ID": name, "Port": 80, "Check": {"TTL": "30s"}}
-    await user.ask("PUT", "/v1/agent/service/register", json.dumps(service).encode())
-    await user.ask("GET", "/v1/health/service/web")
-    await user.ask("PUT", f"/v1/agent/service/deregister/{name}")
+    await user.request("PUT", "/v1/agent/service/register", json.dumps(service).encode())
+    await user.request("GET", "/v1/health/service/web")
+    await user.request("PUT", f"/v1/agent/service/deregister/{name}")
 
 
 async def fire(user: User) -> None:
-    await user.ask("PUT", "/v1/event/fire/deploy", user.value()[:200])
-    await user.ask("GET", "/v1/event/list?name=deploy")
+    await user.request("PUT", "/v1/event/fire/deploy", user.value()[:200])
+    await user.request("GET", "/v1/event/list?name=deploy")
 
 
 async def look_around(user: User) -> None:
     for path in ("/health/ready", "/metrics", "/pods", "/v1/agent/members"):
-        await user.ask("GET", path)
+        await user.request("GET", path)
 
 
 WEIGHTS: dict[Callable[[User], Awaitable[None]], int] = {
@@ -222,7 +224,7 @@ class Load:
         """
         while True:
             try:
-                await user.ask("GET", f"/v1/kv/soak/remembered?index={user.index}")
+                await user.request("GET", f"/v1/kv/soak/remembered?index={user.index}")
             except (HarnessError, OSError) as error:
                 self.failed[f"watcher: {error}"[:150]] += 1
                 await asyncio.sleep(1.0)
@@ -299,7 +301,7 @@ async def soak(cluster: Kvnode, options: argparse.Namespace) -> None:
             working.cancel()
         await asyncio.sleep(began + 60 * (minute + 1) - time.monotonic())
     for problem, times in clients.failed.most_common(20):
-        say(f"  {times} times {problem}")
+        progress(f"  {times} times {problem}")
 
 
 def main(argv: Sequence[str]) -> int:
@@ -322,7 +324,7 @@ def main(argv: Sequence[str]) -> int:
             fill(cluster.http_ports[0])
             asyncio.run(soak(cluster, options))
     except (HarnessError, OSError) as error:
-        say(f"FAILED {error}")
+        progress(f"FAILED {error}")
         return 1
     return 0
 

@@ -27,7 +27,7 @@ if __name__ == "__main__":  # make the package importable when run as a script
     sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.processes import HarnessError
-from benchmarks.rounds import say
+from benchmarks.rounds import progress
 from benchmarks.systems import ROOT, Cluster, Consul, Kvnode, running
 
 CONNECTIONS_MAX = 100_000
@@ -81,7 +81,7 @@ class Client:
         head = f"{method} {target} HTTP/1.1\r\nHost: localhost\r\n{headers}"
         self._writer.write(f"{head}Content-Length: {len(body)}\r\n\r\n".encode() + body)
 
-    async def answer(self) -> tuple[dict[str, str], bytes]:
+    async def read_response(self) -> tuple[dict[str, str], bytes]:
         """Read one response and return its headers and body.
 
         Raises:
@@ -103,11 +103,11 @@ class Client:
             raise HarnessError(f"{status}: {body[:200]!r}")
         return headers, body
 
-    async def ask(
+    async def request(
         self, method: str, target: str, body: bytes = b""
     ) -> tuple[dict[str, str], bytes]:
         self.send(method, target, body)
-        return await self.answer()
+        return await self.read_response()
 
     def close(self) -> None:
         if self._writer is not None:
@@ -117,8 +117,8 @@ class Client:
 async def watchers(port: int, key: str, count: int) -> list[Client]:
     """Start ``count`` blocking queries on a key, or fewer if the node stops accepting connections."""
     writer = await Client(port).open()
-    await writer.ask("PUT", f"/v1/kv/{key}", b"first")
-    headers, _ = await writer.ask("GET", f"/v1/kv/{key}")
+    await writer.request("PUT", f"/v1/kv/{key}", b"first")
+    headers, _ = await writer.request("GET", f"/v1/kv/{key}")
     writer.close()
     target = f"/v1/kv/{key}?index={headers['x-consul-index']}&wait=10m"
     parked: list[Client] = []
@@ -139,13 +139,13 @@ async def wake(port: int, parked: list[Client], key: str, value: bytes) -> list[
     writer = await Client(port).open()
 
     async def woken(each: Client) -> float:
-        await each.answer()
+        await each.read_response()
         return time.perf_counter() - began
 
     tasks = [asyncio.ensure_future(woken(each)) for each in parked]
     await asyncio.sleep(0)
     began = time.perf_counter()
-    await writer.ask("PUT", f"/v1/kv/{key}", value)
+    await writer.request("PUT", f"/v1/kv/{key}", value)
     writer.close()
     return await asyncio.gather(*tasks)
 
@@ -167,7 +167,7 @@ async def settle(port: int) -> None:
     """Wait until the node has read the earlier requests, by completing one more on a new connection."""
     await asyncio.sleep(0.3)
     last = await Client(port).open()
-    await last.ask("GET", "/v1/status/leader")
+    await last.request("GET", "/v1/status/leader")
     last.close()
 
 
@@ -199,30 +199,30 @@ async def measure_hand_over(port: int, times: int) -> list[float]:
     for _ in range(2):
         client = await Client(port).open()
         body = json.dumps({"LockDelay": "0s", "TTL": "600s", "Checks": []}).encode()
-        _, made = await client.ask("PUT", "/v1/session/create", body)
+        _, made = await client.request("PUT", "/v1/session/create", body)
         clients.append(client)
         sessions.append(json.loads(made)["ID"])
     found: list[float] = []
-    _, taken = await clients[0].ask("PUT", f"/v1/kv/{key}?acquire={sessions[0]}", b"0")
+    _, taken = await clients[0].request("PUT", f"/v1/kv/{key}?acquire={sessions[0]}", b"0")
     assert taken == b"true"
     for number in range(times):
         holder, other = number % 2, (number + 1) % 2
-        headers, _ = await clients[other].ask("GET", f"/v1/kv/{key}?consistent")
+        headers, _ = await clients[other].request("GET", f"/v1/kv/{key}?consistent")
         index = headers["x-consul-index"]
         clients[other].send("GET", f"/v1/kv/{key}?consistent&index={index}&wait=60s")
         await asyncio.sleep(0.01)  # let the blocking query reach the node
         began = time.perf_counter()
         clients[holder].send("PUT", f"/v1/kv/{key}?release={sessions[holder]}", b"free")
-        await clients[other].answer()
-        _, taken = await clients[other].ask(
+        await clients[other].read_response()
+        _, taken = await clients[other].request(
             "PUT", f"/v1/kv/{key}?acquire={sessions[other]}", b"%d" % number
         )
         found.append(time.perf_counter() - began)
         if taken != b"true":
             raise HarnessError("could not acquire the released lock")
-        await clients[holder].answer()
+        await clients[holder].read_response()
     for client, session in zip(clients, sessions, strict=True):
-        await client.ask("PUT", f"/v1/session/destroy/{session}")
+        await client.request("PUT", f"/v1/session/destroy/{session}")
         client.close()
     return found
 
@@ -244,7 +244,7 @@ async def measure_transactions(port: int, seconds: float) -> float:
                 {"KV": {"Verb": "set", "Key": f"bench/txn/{number}/b", "Value": value}},
                 {"KV": {"Verb": "get", "Key": f"bench/txn/{number}/a"}},
             ]
-            await mine.ask("PUT", "/v1/txn", json.dumps(verbs).encode())
+            await mine.request("PUT", "/v1/txn", json.dumps(verbs).encode())
             done += 1
         mine.close()
 
@@ -284,7 +284,7 @@ async def measure(options: argparse.Namespace, clusters: list[Cluster]) -> dict[
             mine["wake"] += await measure_wakes(port, options.watchers, number)
             mine["hand_over"] += await measure_hand_over(port, 50)
             mine["txn"].append(await measure_transactions(port, TXN_S))
-            say(f"  round {number + 1} {cluster.name}")
+            progress(f"  round {number + 1} {cluster.name}")
     for cluster in clusters:
         mine = figures[cluster.name]
         found[cluster.name] = {
@@ -305,7 +305,7 @@ async def measure(options: argparse.Namespace, clusters: list[Cluster]) -> dict[
             found[cluster.name]["parked"] = await measure_parked(
                 cluster, port, leader, options.parked
             )
-            say(f"  parked {cluster.name}")
+            progress(f"  parked {cluster.name}")
     return found
 
 
@@ -348,13 +348,13 @@ def main(argv: Sequence[str]) -> int:
         with ExitStack() as stack:
             for name in options.systems.split(","):
                 if SYSTEMS[name].version() is None:
-                    say(f"{name} is not installed, skipping it")
+                    progress(f"{name} is not installed, skipping it")
                 else:
                     cluster = running(SYSTEMS[name], options.data_dir)
                     clusters.append(stack.enter_context(cluster))
             found = asyncio.run(measure(options, clusters))
     except HarnessError as error:
-        say(f"FAILED {error}")
+        progress(f"FAILED {error}")
         return 1
     print(show(found))
     options.json.parent.mkdir(parents=True, exist_ok=True)

@@ -36,14 +36,14 @@ class Discovery:
         settings: DiscoverySettings,
         *,
         resolve: Resolve | None = None,
-        ask: Callable[[DiscoverySettings], Awaitable[DnsResult]] = look_up,
+        query_dns: Callable[[DiscoverySettings], Awaitable[DnsResult]] = look_up,
     ) -> None:
         """Parse the settings. No query is sent yet.
 
         Args:
             settings: The addresses to try (``retry_join``) and the DNS name to query (``join_srv``).
             resolve: Returns the IP addresses of a name. With None, names are not resolved.
-            ask: Runs one DNS round. Tests replace it.
+            query_dns: Runs one DNS round. Tests replace it.
 
         Raises:
             BadRequest: A value of ``--retry-join`` is not an address.
@@ -54,7 +54,7 @@ class Discovery:
             settings.retry_join, settings.peer_port, settings.serf_port, resolve
         )
         self._settings = settings
-        self._ask = ask
+        self._query_dns = query_dns
         self._last_good: list[Address] = []
         self._fresh_until = float("-inf")
         self._round: asyncio.Task[None] | None = None
@@ -127,7 +127,7 @@ class Discovery:
 
     async def _run_round(self) -> None:
         try:
-            result = await self._ask(self._settings)
+            result = await self._query_dns(self._settings)
         finally:
             self._round = None
         has_changed = result.reason != self.reason

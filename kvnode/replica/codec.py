@@ -200,8 +200,8 @@ def decoding_result(value: Any) -> Steps[Result]:
     raise RemoteProtocolError("the result of a forwarded write is malformed")
 
 
-def _is_encoded_rejection(answer: Any) -> bool:
-    return isinstance(answer, (list, tuple)) and tuple(map(type, answer)) == (int, int, bytes)
+def _is_encoded_rejection(response: Any) -> bool:
+    return isinstance(response, (list, tuple)) and tuple(map(type, response)) == (int, int, bytes)
 
 
 def _decoding_outcome(data: bytes) -> Steps[TxnOutcome]:

@@ -226,7 +226,7 @@ class TlsListener:
                 self._refused(HandshakeRejection(host=host, plain=True, reason="no TLS"))
                 await self._reject_plaintext(accepted)
                 return
-            await self._await_turn()
+            await self._wait_for_slot()
             is_transferred = True
             await self._start_protocol(accepted, plain=plain)
             is_complete = True
@@ -247,7 +247,7 @@ class TlsListener:
             if not is_transferred:
                 accepted.close()
 
-    async def _await_turn(self) -> None:
+    async def _wait_for_slot(self) -> None:
         """Limit the handshakes that begin per event-loop iteration, because each takes about 1 ms."""
         await self._starts.acquire()
         self._loop.call_soon(self._starts.release)

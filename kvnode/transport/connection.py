@@ -91,7 +91,7 @@ class ConnectionOwner(Protocol):
         ...
 
     def requested(
-        self, connection: PeerConnection, method: str, payload: Any, answer: Responder
+        self, connection: PeerConnection, method: str, payload: Any, responder: Responder
     ) -> None:
         """Handle a request from the peer."""
         ...

@@ -91,19 +91,19 @@ def request(rng: random.Random) -> tuple[str, str, bytes]:
             )
 
 
-def comparable(path: str, answer) -> object:
+def comparable(path: str, response) -> object:
     """Return the parts of a response that must agree: the status and the visible items."""
-    text = answer.body.decode("utf-8", "replace")
-    if answer.status == 403:
+    text = response.body.decode("utf-8", "replace")
+    if response.status == 403:
         return 403, text.partition(":")[0]
     if path.startswith("/v1/acl/") or "create" in path or "fire" in path:
-        return answer.status
+        return response.status
     names = re.findall(r'"(?:Key|Name|ServiceID|Service|OpIndex|Value)": ?("[^"]*"|\d+|null)', text)
     if "?keys" in path or path.endswith("/services"):
         names = (
             sorted(re.findall(r'"[^"]*"', text)) if "?keys" in path else sorted(json.loads(text))
         )
-    return answer.status, [
+    return response.status, [
         name for name in names if name not in {'"consul"', "consul", '"kvnode-1"'}
     ]
 

@@ -66,8 +66,8 @@ async def test_feed_shows_only_visible_keys_and_ends_when_its_token_is_deleted(r
     for key in ("b/x", "a/x"):
         await ruled.ask("PUT", f"/v1/kv/{key}", b"1")
     async with asyncio.timeout(5):
-        reported = await reader.readuntil(b'"Key":"a/x"')
-        assert b"b/x" not in reported
+        stream = await reader.readuntil(b'"Key":"a/x"')
+        assert b"b/x" not in stream
         await ruled.ask("DELETE", f"/v1/acl/token/{token['AccessorID']}")
         await ruled.ask("PUT", "/v1/kv/a/x", b"2")
         rest = await reader.readuntil(b"event: cut")

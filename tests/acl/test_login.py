@@ -45,12 +45,12 @@ async def serve():
     runners = []
 
     async def start(responses) -> tuple[str, list]:
-        requested = []
+        requests = []
 
         async def handle(request: web.Request) -> web.Response:
-            requested.append((request.headers.get("Authorization"), await request.text()))
+            requests.append((request.headers.get("Authorization"), await request.text()))
             found = responses[request.path]
-            return web.json_response(found(requested[-1][1]) if callable(found) else found)
+            return web.json_response(found(requests[-1][1]) if callable(found) else found)
 
         app = web.Application()
         app.router.add_route("*", "/{path:.*}", handle)
@@ -59,7 +59,7 @@ async def serve():
         site = web.TCPSite(runner, "127.0.0.1", 0)
         await site.start()
         runners.append(runner)
-        return f"http://127.0.0.1:{runner.addresses[0][1]}", requested
+        return f"http://127.0.0.1:{runner.addresses[0][1]}", requests
 
     yield start
     for runner in runners:
@@ -139,18 +139,18 @@ async def test_keys_are_fetched_from_a_jwks_url(ruled, serve, monkeypatch):
     """The key set can be large, and failed logins must not fetch it again."""
     monkeypatch.setattr("kvnode.auth.key_sets.PAUSE_S", 300.0)
     others = [JWK | {"kid": f"other-{number}"} for number in range(2000)]
-    url, requested = await serve({"/keys": {"keys": [*others, JWK]}})
+    url, requests = await serve({"/keys": {"keys": [*others, JWK]}})
     await prepare(ruled, WITHOUT_KEYS | {"JWKSURL": f"{url}/keys"})
     stranger = ec.generate_private_key(ec.SECP256R1())
     for _ in range(3):
         assert (await login(ruled, signed())).status == 200
         assert "no known key" in (await login(ruled, signed(stranger))).text
-    assert len(requested) == 1
+    assert len(requests) == 1
 
 
 async def test_new_keys_are_found_after_a_pause(ruled, serve, monkeypatch):
     responses = {"/keys": {"keys": [JWK | {"kid": "old"}]}}
-    url, requested = await serve(responses)
+    url, requests = await serve(responses)
     await prepare(ruled, WITHOUT_KEYS | {"JWKSURL": f"{url}/keys"})
     assert "no known key" in (await login(ruled, signed())).text
     responses["/keys"] = {"error": "maintenance"}
@@ -159,18 +159,18 @@ async def test_new_keys_are_found_after_a_pause(ruled, serve, monkeypatch):
         assert "not a JWKS" in (await login(ruled, signed())).text
     responses["/keys"] = {"keys": [JWK]}
     assert (await login(ruled, signed())).status == 200
-    assert len(requested) == 4
+    assert len(requests) == 4
 
 
 async def test_concurrent_lookups_share_one_jwks_request(ruled, serve):
-    url, requested = await serve({"/keys": {"keys": [JWK]}})
+    url, requests = await serve({"/keys": {"keys": [JWK]}})
     source = KeySource(f"{url}/keys", "", False)
     key_sets = KeySets()
     impatient = asyncio.create_task(key_sets.find(source))
     await asyncio.sleep(0)
     impatient.cancel()
     found = await asyncio.gather(*[key_sets.find(source) for _ in range(10)])
-    assert len(requested) == 1
+    assert len(requests) == 1
     assert {id(each) for each in found} == {id(found[0])}
 
 
@@ -225,11 +225,11 @@ async def test_a_pod_logs_in_by_its_service_account(ruled, serve):
             return {"status": {"authenticated": False, "error": "it has expired"}}
         return {"status": {"authenticated": True, "user": user}}
 
-    url, requested = await serve({"/apis/authentication.k8s.io/v1/tokenreviews": review})
+    url, requests = await serve({"/apis/authentication.k8s.io/v1/tokenreviews": review})
     config = {"Host": url, "CACert": make_ca().cert.decode(), "ServiceAccountJWT": "mine"}
     await prepare(ruled, config, "serviceaccount.namespace==shop", "team-red", Type="kubernetes")
     assert (await login(ruled, "shop")).status == 200
-    assert requested[0][0] == "Bearer mine"
+    assert requests[0][0] == "Bearer mine"
     with capture_logs() as logged:
         for bearer in ("bank", "none"):
             assert (await login(ruled, bearer)).status == 403

@@ -39,14 +39,14 @@ class StaleReader:
         self._runner = Runner(
             machine.replica, cast("Any", None), cast("Any", None), settings, control
         )
-        self.answers: list[tuple[float, bool]] = []
+        self.results: list[tuple[float, bool]] = []
         """The time of each request, and whether it was allowed."""
 
-    def ask(self) -> None:
-        asked_at = self._clock.time()
+    def read(self) -> None:
+        requested_at = self._clock.time()
 
         def respond(response: Response) -> None:
-            self.answers.append((asked_at, response.status == 200))
+            self.results.append((requested_at, response.status == 200))
 
         read = Read(parse_options(b"stale"), lambda *_: Response(200, b"", b""))
         self._runner.start(read, respond, None, Caller(SECRET))
@@ -91,22 +91,22 @@ def play(seed: int) -> tuple[int, int]:
         machine.level = LEVEL
     leader = cluster.found().led_by(0)
     cluster.ask(leader, RaiseLevel(LEVEL))
-    doors = {machine.name: StaleReader(machine) for machine in cluster.machines}
+    readers = {machine.name: StaleReader(machine) for machine in cluster.machines}
     history = TokenHistory(cluster)
     late = rejected = 0
     for _ in range(STEPS):
         gone_since = history.gone_since
         for machine in cluster.machines:
             if not machine.replica.stopped:
-                doors[machine.name].ask()
+                readers[machine.name].read()
         cluster.run(rng.uniform(0.01, 0.3))
-        for door in doors.values():
-            for asked_at, was_allowed in door.answers:
-                if gone_since is not None and asked_at > gone_since:
-                    assert not was_allowed or asked_at - gone_since <= AGE_S, f"seed {seed}"
+        for reader in readers.values():
+            for requested_at, was_allowed in reader.results:
+                if gone_since is not None and requested_at > gone_since:
+                    assert not was_allowed or requested_at - gone_since <= AGE_S, f"seed {seed}"
                     late += was_allowed
                     rejected += not was_allowed
-            door.answers.clear()
+            reader.results.clear()
         history.look()
         machine = rng.choice(cluster.machines)
         match rng.randrange(40):
@@ -119,7 +119,7 @@ def play(seed: int) -> tuple[int, int]:
                 machine.kill()
             case 3 | 4 | 5 | 6 if machine.replica.stopped:
                 machine.start()
-                doors[machine.name] = StaleReader(machine)
+                readers[machine.name] = StaleReader(machine)
             case 7 | 8 if (leading := cluster.leader()) is not None:
                 cluster.network.heal()
                 if machine is not leading:
@@ -145,13 +145,13 @@ def test_every_node_serves_its_first_stale_read_throughout_the_promised_outage()
     leader = cluster.found().led_by(0)
     cluster.ask(leader, RaiseLevel(LEVEL))
     cluster.ask(leader, AclWrite(0, tuple(token_rows(TOKEN))))
-    doors = [StaleReader(machine) for machine in cluster.machines]
+    readers = [StaleReader(machine) for machine in cluster.machines]
     cluster.run(3.9)
     for machine in cluster.machines:
         cluster.isolate(machine)
     for wait_s in (freshness.OUTAGE_S - 0.1, freshness.REFRESH_S + 0.2):
         cluster.run(wait_s)
-        for door in doors:
-            door.ask()
+        for reader in readers:
+            reader.read()
     cluster.run(10)
-    assert [[served for _, served in door.answers] for door in doors] == [[True, False]] * 3
+    assert [[served for _, served in reader.results] for reader in readers] == [[True, False]] * 3

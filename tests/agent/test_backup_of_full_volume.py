@@ -17,8 +17,8 @@ from typer.testing import CliRunner, Result
 from kvnode.cli.app import app
 from tests.agent.test_full_volumes import fill, free_bytes, relieve, text_of, volume
 from tests.backup.archive.archives import archive, key, state
+from tests.chaos.guarantees import digests_equal
 from tests.chaos.processes import Cluster, Node, cluster
-from tests.chaos.verdict import digests_equal
 
 pytestmark = pytest.mark.slow
 VOLUME_MIB = 32

@@ -52,7 +52,7 @@ class Volume:
     def reclaim(self, free: int) -> None:
         self.reclaimed.append(free)
 
-    def ask(self) -> int:
+    def free_bytes(self) -> int:
         if isinstance(self.free, KvnodeError):
             raise self.free
         return self.free
@@ -62,7 +62,7 @@ class Volume:
 def world() -> tuple[Loop, Volume, list[str], DiskSpaceMonitor]:
     loop, volume, messages = Loop(), Volume(1000), list[str]()
     watch = DiskSpaceMonitor(
-        free_bytes=volume.ask, reserve=100, refuse=messages.append, pause=volume.paused.append,
+        free_bytes=volume.free_bytes, reserve=100, refuse=messages.append, pause=volume.paused.append,
         scheduler=loop, worker=loop,
         rows=lambda: volume.rows, reclaim=volume.reclaim,
     )  # fmt: skip
@@ -179,7 +179,7 @@ def test_space_is_reclaimed_after_deletes_while_writes_are_rejected(
 def test_shortage_during_a_restore_ends_as_soon_as_the_reserve_is_free(is_restoring: bool) -> None:
     loop, volume, restoring = Loop(), Volume(99), [is_restoring]
     monitor = DiskSpaceMonitor(
-        free_bytes=volume.ask, reserve=100, refuse=lambda _reason: None, pause=volume.paused.append,
+        free_bytes=volume.free_bytes, reserve=100, refuse=lambda _reason: None, pause=volume.paused.append,
         scheduler=loop, worker=loop,
         rows=lambda: volume.rows, reclaim=volume.reclaim, is_restoring=lambda: restoring[0],
     )  # fmt: skip

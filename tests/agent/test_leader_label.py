@@ -25,7 +25,7 @@ async def until(condition: Callable[[], bool]) -> None:
             await asyncio.sleep(0.01)
 
 
-async def shows(server: api_server.ApiServer, value: str) -> None:
+async def until_label_is(server: api_server.ApiServer, value: str) -> None:
     await until(lambda: server.labels("kvnode-0").get(LABEL) == value)
 
 
@@ -43,13 +43,13 @@ async def test_label_follows_leadership_and_is_cleared_at_shutdown(
         )
         label = LeaderLabel(ApiServer(settings), lambda: leads)
         async with background(label.run(), "leader label"):
-            await shows(server, "false")
-            requested = len(server.requests)
+            await until_label_is(server, "false")
+            request_count = len(server.requests)
             await asyncio.sleep(0.1)
-            assert len(server.requests) == requested, "nothing changed, so nobody is asked"
+            assert len(server.requests) == request_count, "no request is sent while nothing changes"
             server.fault = 503
             leads = True
-            await until(lambda: len(server.requests) >= requested + 3)
+            await until(lambda: len(server.requests) >= request_count + 3)
             server.fault = 0
-            await shows(server, "true")
+            await until_label_is(server, "true")
         assert server.labels("kvnode-0")[LABEL] == "false"

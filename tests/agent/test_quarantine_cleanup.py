@@ -15,7 +15,7 @@ from kvnode.agent.quarantine_cleanup import QuarantineCleaner
 NOW = 1_000_000.0
 
 
-def made(path: Path, name: str, age_s: float) -> Path:
+def make_quarantine(path: Path, name: str, age_s: float) -> Path:
     """Create a quarantine directory as a node does, with two subdirectories and an identity."""
     directory = path / name
     for part in ("raft", "state"):
@@ -28,7 +28,8 @@ def made(path: Path, name: str, age_s: float) -> Path:
 
 def test_newest_copy_is_kept_for_the_retention_time(tmp_path: Path) -> None:
     first, second, newest = (
-        made(tmp_path, f"set-aside-{n}", age_s) for n, age_s in (("c", 300), ("a", 200), ("b", 100))
+        make_quarantine(tmp_path, f"set-aside-{n}", age_s)
+        for n, age_s in (("c", 300), ("a", 200), ("b", 100))
     )
     data = QuarantineCleaner(str(tmp_path), 101, lambda: True)
     assert data.remove(NOW) == [str(first), str(second)]
@@ -41,7 +42,7 @@ def test_newest_copy_is_kept_for_the_retention_time(tmp_path: Path) -> None:
 
 
 def test_corrupt_and_current_data_are_never_deleted(tmp_path: Path) -> None:
-    kept = [made(tmp_path, name, 1e6) for name in ("set-aside-damaged", "raft", "state")]
+    kept = [make_quarantine(tmp_path, name, 1e6) for name in ("set-aside-damaged", "raft", "state")]
     assert QuarantineCleaner(str(tmp_path), 0, lambda: True).remove(NOW) == []
     assert all((directory / "identity.json").exists() for directory in kept)
 
@@ -50,17 +51,17 @@ async def test_nothing_is_deleted_before_the_node_has_caught_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(quarantine_cleanup, "INTERVAL_S", 0.001)
-    old = made(tmp_path, "set-aside-a", 1e6)
-    requested = 0
+    old = make_quarantine(tmp_path, "set-aside-a", 1e6)
+    request_count = 0
 
     def is_complete() -> bool:
-        nonlocal requested
-        requested += 1
-        assert requested > 20 or (old / "identity.json").exists()
-        return requested > 20
+        nonlocal request_count
+        request_count += 1
+        assert request_count > 20 or (old / "identity.json").exists()
+        return request_count > 20
 
     async with background(QuarantineCleaner(str(tmp_path), 0, is_complete).run(), "old data"):
         async with asyncio.timeout(10):
             for _ in iter((old / "identity.json").exists, False):
                 await asyncio.sleep(0.001)
-    assert requested > 20
+    assert request_count > 20

@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from tests.conformance.wire import WireResponse
 
-Ask = Callable[..., Awaitable[WireResponse]]
+SendRequest = Callable[..., Awaitable[WireResponse]]
 """Sends ``method, path, body`` with a management token, or with the keyword argument ``secret``."""
 
 ODD_STRINGS = (
@@ -52,9 +52,9 @@ class RandomWrites:
         accepted: The number of accepted requests by method and OpenAPI path.
     """
 
-    def __init__(self, ask: Ask, seed: int, member: str, *, probes: bool = True) -> None:
+    def __init__(self, ask: SendRequest, seed: int, member: str, *, probes: bool = True) -> None:
         """``member`` is the node's name. ``probes=False`` avoids checks that a real node would execute."""
-        self._ask = ask
+        self._send_request = ask
         self._rng = Random(seed)
         self._member = member
         self._probes = probes
@@ -75,7 +75,9 @@ class RandomWrites:
         options = {"secret": self._known("login")} if path.endswith("logout") else {}
         if not isinstance(body, bytes):
             body = json.dumps(body).encode()
-        response = await self._ask(method, path.partition("{")[0] + suffix, body, **options)
+        response = await self._send_request(
+            method, path.partition("{")[0] + suffix, body, **options
+        )
         if response.status >= 300 or response.body == b"false":
             return
         self.accepted[route] += 1
@@ -375,7 +377,7 @@ def _url(text: str) -> str:
     return quote(text[:2000], errors="surrogatepass")
 
 
-async def dump(ask: Ask) -> dict[str, Any]:
+async def dump(ask: SendRequest) -> dict[str, Any]:
     """Return every record that the API shows, by kind and ID.
 
     The records that a member registers for itself are left out, because they belong to the new cluster.

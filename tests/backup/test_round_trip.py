@@ -17,7 +17,7 @@ from kvnode.store.encoding.catalog import MEMBER_CHECK
 from kvnode.store.encoding.records import ACL, DELAYS, decode_delay
 from kvnode.store.store import Store
 from tests.acl.conftest import MANAGEMENT, AclClient
-from tests.backup.random_writes import Ask, RandomWrites, dump, jwt_config
+from tests.backup.random_writes import RandomWrites, SendRequest, dump, jwt_config
 from tests.chaos.processes import Cluster, cluster
 from tests.conformance.conftest import consul, consul_settings
 from tests.conformance.wire import Wire, WireResponse
@@ -74,13 +74,13 @@ def assert_same(restored: dict[str, Any], original: dict[str, Any]) -> None:
         assert restored.get(name) == original.get(name), name[:200]
 
 
-async def save(ask: Ask) -> bytes:
+async def save(ask: SendRequest) -> bytes:
     saved = await ask("GET", SNAPSHOT)
     assert saved.status == 200, saved.body
     return saved.body
 
 
-async def restore(ask: Ask, archive: bytes) -> None:
+async def restore(ask: SendRequest, archive: bytes) -> None:
     restored = await ask("PUT", SNAPSHOT + "?report", archive)
     assert restored.status == 200, restored.body
     assert restored.json["Skipped"] == []
@@ -137,7 +137,7 @@ async def test_consul_restores_an_archive_of_random_writes(start: Start, consul:
         await consul.close()
 
 
-def asking(made: Cluster) -> Ask:
+def request_sender(made: Cluster) -> SendRequest:
     async def send(
         method: str, path: str, body: bytes = b"", secret: str = MANAGEMENT
     ) -> WireResponse:
@@ -170,17 +170,17 @@ async def test_records_that_only_0_2_0_accepted_can_be_saved_and_restored(tmp_pa
         cluster(tmp_path / "new", 1, flags=flags) as new,
     ):
         await old.ready()
-        ask_old, ask_new = asking(old), asking(new)
-        await RandomWrites(ask_old, 0, "kvnode-0", probes=False).run(200)
+        send_to_old, send_to_new = request_sender(old), request_sender(new)
+        await RandomWrites(send_to_old, 0, "kvnode-0", probes=False).run(200)
         for method, path, body in large:
-            response = await ask_old(method, path, json.dumps(body).encode())
+            response = await send_to_old(method, path, json.dumps(body).encode())
             assert response.status == 200, response.body
-        assert (await ask_old("GET", SNAPSHOT)).status == 500, "0.2.0 cannot save these records"
+        assert (await send_to_old("GET", SNAPSHOT)).status == 500, "0.2.0 cannot save these records"
         (node,) = old.nodes
         node.stop()
         node.environment = {}
         node.start()
         await old.ready()
         await new.ready()
-        await restore(ask_new, await save(ask_old))
-        assert_same(await dump(ask_new), await dump(ask_old))
+        await restore(send_to_new, await save(send_to_old))
+        assert_same(await dump(send_to_new), await dump(send_to_old))

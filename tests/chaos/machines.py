@@ -150,8 +150,8 @@ class Machine:
             stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, start_new_session=True,
         )  # fmt: skip
         assert self._holder.stdout is not None
-        with self._holder.stdout as messages:
-            if messages.readline() != b"ready\n":
+        with self._holder.stdout as output:
+            if output.readline() != b"ready\n":
                 raise OSError(f"cannot create machine {number}")
         self.run("ip", "link", "set", "lo", "up")
         self.run("ip", "tuntap", "add", "mode", "tun", "name", DEVICE)

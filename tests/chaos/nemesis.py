@@ -18,10 +18,10 @@ from signal import SIGCONT, SIGSTOP
 
 import aiohttp
 
+from tests.chaos.guarantees import healthy
 from tests.chaos.lab import LabCluster, LabNode
 from tests.chaos.machines import lacks_faketime, lacks_strace
 from tests.chaos.netswitch import Link
-from tests.chaos.verdict import healthy
 from tests.chaos.workload import Workload
 
 RECOVERY_S_MAX = 20.0

@@ -148,19 +148,19 @@ class Switch:
         if link is None:
             self._deliver(target, packet)
             return
-        chance = self.rng.random
+        rng = self.rng.random
         if link.cut:
             self.counts.cut += 1
             return
-        if link.loss and chance() < link.loss:
+        if link.loss and rng() < link.loss:
             self.counts.lost += 1
             return
         copies = 1
-        if link.duplicate and chance() < link.duplicate:
+        if link.duplicate and rng() < link.duplicate:
             self.counts.duplicated += 1
             copies = 2
         for _ in range(copies):
-            delay_ms = link.delay_ms + link.jitter_ms * chance()
+            delay_ms = link.delay_ms + link.jitter_ms * rng()
             if delay_ms <= 0:
                 self._deliver(target, packet)
             elif len(self._delayed) < DELAYED_MAX:

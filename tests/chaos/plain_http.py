@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 
 @dataclass(frozen=True)
-class Answer:
+class Response:
     """An HTTP response. Header names are in lower case."""
 
     status: int
@@ -31,7 +31,7 @@ class NeverSent(Exception):
     """No byte of the request was sent, so it had no effect."""
 
 
-class NoAnswer(Exception):
+class NoResponse(Exception):
     """All or part of the request was sent, but no complete response arrived."""
 
 
@@ -46,12 +46,12 @@ class Connection:
 
     async def request(
         self, method: str, target: str, body: bytes = b"", *, timeout_s: float
-    ) -> Answer:
+    ) -> Response:
         """Send a request once and wait for the response.
 
         Raises:
             NeverSent: The connection could not be established in time.
-            NoAnswer: The connection broke or timed out after sending began.
+            NoResponse: The connection broke or timed out after sending began.
         """
         sent = False
         try:
@@ -69,7 +69,7 @@ class Connection:
                 response = await _read_response(reader)
         except (OSError, TimeoutError, EOFError, ValueError) as error:
             self.close()
-            raise (NoAnswer if sent else NeverSent)(repr(error)) from error
+            raise (NoResponse if sent else NeverSent)(repr(error)) from error
         except asyncio.CancelledError:
             self.close()
             raise
@@ -93,7 +93,7 @@ class Connection:
             self._streams = None
 
 
-async def _read_response(reader: asyncio.StreamReader) -> Answer:
+async def _read_response(reader: asyncio.StreamReader) -> Response:
     head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1")
     status_line, *lines = head[:-4].split("\r\n")
     headers = {}
@@ -104,4 +104,4 @@ async def _read_response(reader: asyncio.StreamReader) -> Answer:
     body = b""
     if status != 204:
         body = await reader.readexactly(int(headers["content-length"]))
-    return Answer(status, headers, body)
+    return Response(status, headers, body)

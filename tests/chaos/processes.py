@@ -393,22 +393,22 @@ class Writers:
         return max(later - at for at, later in pairwise(times))
 
 
-async def in_one_of_three(play: Callable[[], Awaitable[list[str]]]) -> None:
+async def in_one_of_three(scenario: Callable[[], Awaitable[list[str]]]) -> None:
     """Run a scenario up to three times, until it returns no problems.
 
     The retries keep a stall of the test host from failing a timing-sensitive test.
     """
     for _ in range(3):
-        trouble = await play()
-        if not trouble:
+        problems = await scenario()
+        if not problems:
             return
-    raise AssertionError(trouble)
+    raise AssertionError(problems)
 
 
 def check_kept(writers: Writers, found: dict[str, bytes]) -> None:
     """Check that every acknowledged write is present and that no other value appeared unwritten."""
     missing = [key for key in writers.acknowledged if key not in found]
     assert not missing, f"{len(missing)} acknowledged writes are lost: {missing[:5]}"
-    requested = writers.acknowledged | writers.unknown
+    attempted = writers.acknowledged | writers.unknown
     for key, value in found.items():
-        assert requested.get(key, "").encode() == value, (key, value)
+        assert attempted.get(key, "").encode() == value, (key, value)

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.chaos.guarantees import digests_equal
 from tests.chaos.processes import Cluster, Node, Writers, check_kept, cluster
-from tests.chaos.verdict import digests_equal
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(240)]
 
@@ -25,7 +25,9 @@ def use_token(made: Cluster, secret: str) -> None:
     made.session.headers["X-Consul-Token"] = secret  # type: ignore[index]  # the pool's own
 
 
-async def make(made: Cluster, node: Node, what: str, **members: object) -> dict[str, object]:
+async def create_acl_object(
+    made: Cluster, node: Node, what: str, **members: object
+) -> dict[str, object]:
     url = f"{node.url}/v1/acl/{what}"
     headers = {"X-Consul-Token": MANAGEMENT}
     async with made.session.put(url, json=members, headers=headers) as response:
@@ -56,9 +58,13 @@ async def test_acls_are_enabled_without_denying_a_write(tmp_path: Path) -> None:
             await restart_all(made, writers, "warn")
             warned = made.events("access_would_be_refused")
             assert any("key:write on rules/" in event["lacks"] for event in warned)
-            policy = await make(made, made.nodes[0], "policy", Name="writers", Rules=RULES)
+            policy = await create_acl_object(
+                made, made.nodes[0], "policy", Name="writers", Rules=RULES
+            )
             for _ in range(2):  # the second iteration rotates the token
-                token = await make(made, made.nodes[1], "token", Policies=[{"ID": policy["ID"]}])
+                token = await create_acl_object(
+                    made, made.nodes[1], "token", Policies=[{"ID": policy["ID"]}]
+                )
                 use_token(made, str(token["SecretID"]))
                 await writers.first_after(time.monotonic(), 10.0)
             before = len(made.events("access_would_be_refused"))
@@ -66,7 +72,7 @@ async def test_acls_are_enabled_without_denying_a_write(tmp_path: Path) -> None:
             assert len(made.events("access_would_be_refused")) == before, "new ACL warnings"
         rejected = [event for event in made.events("access_refused") if "rules/" in event["lacks"]]
         assert not rejected, "an authorized write was denied"
-        await digests_equal(made, nobody_else=True)
+        await digests_equal(made, no_stale_addresses=True)
         check_kept(writers, await made.dump(await made.leader(), "rules/"))
         use_token(made, "")
         async with made.session.put(f"{made.nodes[2].url}/v1/kv/rules/x", data=b"1") as response:

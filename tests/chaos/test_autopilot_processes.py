@@ -29,26 +29,26 @@ async def test_dead_server_is_removed_and_rejoins_as_a_new_member(tmp_path: Path
     async with cluster(tmp_path, 4, flags=flags) as made:
         await made.ready()
         lost, *rest = made.nodes[::-1]
-        requested = rest[0]
+        observer = rest[0]
 
         async def is_healthy() -> bool:
             # A server is unhealthy after 200 ms without contact, so a busy host needs retries.
-            return (await get(made, requested, "/v1/operator/autopilot/health"))[0] == 200
+            return (await get(made, observer, "/v1/operator/autopilot/health"))[0] == 200
 
         await made.until(is_healthy, "all servers are healthy")
-        await made.write(requested, "kept", "1")
-        ids = {member["Node"]: member["ID"] for member in await made.members(requested)}
+        await made.write(observer, "kept", "1")
+        ids = {member["Node"]: member["ID"] for member in await made.members(observer)}
 
         lost.kill()
 
         async def is_unhealthy() -> bool:
-            status, health = await get(made, requested, "/v1/operator/autopilot/health")
+            status, health = await get(made, observer, "/v1/operator/autopilot/health")
             return status == 429 and [s["Name"] for s in health["Servers"] if not s["Healthy"]] == [
                 lost.name
             ]
 
         async def is_gone() -> bool:
-            return lost.name not in await names(made, requested)
+            return lost.name not in await names(made, observer)
 
         await made.until(is_unhealthy, "the killed server is unhealthy")
         await made.until(is_gone, "the killed server is removed", 30)
@@ -57,15 +57,15 @@ async def test_dead_server_is_removed_and_rejoins_as_a_new_member(tmp_path: Path
         # Autopilot does not shrink the cluster below three servers.
         rest[-1].kill()
         await made.until(
-            lambda: _failed(made, requested, rest[-1].name), "a second server has failed"
+            lambda: _failed(made, observer, rest[-1].name), "a second server has failed"
         )
-        assert len(await names(made, requested)) == 3
+        assert len(await names(made, observer)) == 3
         rest[-1].start()
 
         lost.start()
 
         async def is_back() -> bool:
-            members = {m["Node"]: m for m in await made.members(requested)}
+            members = {m["Node"]: m for m in await made.members(observer)}
             found = members.get(lost.name)
             return found is not None and found["Voter"] and found["ID"] != ids[lost.name]
 
@@ -74,8 +74,8 @@ async def test_dead_server_is_removed_and_rejoins_as_a_new_member(tmp_path: Path
         assert await made.get(lost, "kept", "&stale") == "1"
 
 
-async def _failed(made: Cluster, asked: Node, name: str) -> bool:
-    _, state = await get(made, asked, "/v1/operator/autopilot/state")
+async def _failed(made: Cluster, observer: Node, name: str) -> bool:
+    _, state = await get(made, observer, "/v1/operator/autopilot/state")
     servers = {server["Name"]: server for server in state["Servers"].values()}
     return servers[name]["NodeStatus"] == "failed"
 

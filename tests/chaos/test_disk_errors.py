@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.chaos.guarantees import check_logs, digests_equal, healthy
 from tests.chaos.lab import LabCluster, LabNode, lab_cluster
 from tests.chaos.machines import lacks_machines, lacks_strace
 from tests.chaos.processes import Writers, check_kept
-from tests.chaos.verdict import check_logs, digests_equal, healthy
 
 WHY = lacks_machines() or lacks_strace()
 pytestmark = [

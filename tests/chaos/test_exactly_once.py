@@ -17,8 +17,8 @@ import pytest
 
 from kvnode.client import KvnodeClient
 from kvnode.errors import NotNow
+from tests.chaos.guarantees import digests_equal
 from tests.chaos.processes import Cluster, cluster
-from tests.chaos.verdict import digests_equal
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(600)]
 

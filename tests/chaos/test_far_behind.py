@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.chaos.guarantees import digests_equal
 from tests.chaos.processes import Cluster, Node, cluster, running
-from tests.chaos.verdict import digests_equal
 from tests.ports import free_ports
 from tests.upgrades.released import environment
 
@@ -106,7 +106,7 @@ async def cluster_with_stuck_follower(
     """Yield a cluster, its leader, and a follower that rejects the last entry written."""
     nodes = three_nodes(directory)
     picky = nodes[1]
-    picky.module = ("tests.chaos.planted", bug)
+    picky.module = ("tests.chaos.planted_bugs", bug)
     async with running(nodes) as made:
         await made.ready()
         while (leader := await made.leader()) is picky:

@@ -29,12 +29,12 @@ async def voters(made: Cluster, node: Node) -> dict[str, str]:
     return {m["Node"]: m["ID"] for m in await made.members(node) if m["Voter"]}
 
 
-async def remove(made: Cluster, asked: Node, member: str) -> None:
+async def remove(made: Cluster, via: Node, member: str) -> None:
     """Remove a member. Retry on errors, because removal is rejected while another voter lags."""
     deadline, asked_before = time.monotonic() + 20.0, False
     while True:
         async with made.session.delete(
-            f"{asked.url}/v1/operator/raft/peer", params={"id": member}
+            f"{via.url}/v1/operator/raft/peer", params={"id": member}
         ) as response:
             text = await response.text()
         # An earlier attempt with an unknown outcome may have succeeded.

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.chaos.guarantees import digests_equal
 from tests.chaos.processes import Cluster, Writers, check_kept, cluster
-from tests.chaos.verdict import digests_equal
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(900)]
 

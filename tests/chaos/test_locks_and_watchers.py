@@ -12,17 +12,17 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.lockers import (
-    Asker,
+from tests.chaos.guarantees import digests_equal
+from tests.chaos.lock_clients import (
+    FailoverClient,
     Locker,
-    Notes,
+    LockHistory,
     Watcher,
     check_holds,
     pairs,
     write_under,
 )
 from tests.chaos.processes import Cluster, cluster
-from tests.chaos.verdict import digests_equal
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(900)]
 
@@ -44,7 +44,7 @@ async def test_lock_and_watch_guarantees_hold_while_leaders_are_killed(tmp_path:
         await made.leader()
         await made.ready()
         stop = asyncio.Event()
-        notes, counts = Notes(), Counter[str]()
+        notes, counts = LockHistory(), Counter[str]()
         prefixes = [f"watched/{number:02}/" for number in range(PREFIXES)]
         watchers = [Watcher(made, n, prefix) for n, prefix in enumerate(prefixes * 2)]
         keys = [f"locks/{number}" for number in range(8)]
@@ -96,16 +96,16 @@ async def kill_leaders(made: Cluster, seconds: float) -> int:
 
 async def final_states_are_seen(made: Cluster, watchers: list[Watcher]) -> None:
     """Check that every watcher reaches the final state after the writes stop."""
-    send = Asker(made, random.Random(32))
+    send = FailoverClient(made, random.Random(32))
     # let writes with an unknown outcome finish; a node holds them for up to 7 s
     await asyncio.sleep(8.0)
-    final = pairs(await send.until_answered("GET", "/v1/kv/watched/?recurse"))
+    final = pairs(await send.retry("GET", "/v1/kv/watched/?recurse"))
 
     async def all_seen() -> bool:
         return all(watcher.state == under(final, watcher.prefix) for watcher in watchers)
 
     await made.until(all_seen, "every watcher saw the final state", 15.0)
-    assert pairs(await send.until_answered("GET", "/v1/kv/watched/?recurse")) == final
+    assert pairs(await send.retry("GET", "/v1/kv/watched/?recurse")) == final
     send.close()
 
 

@@ -15,10 +15,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.chaos.guarantees import check_guarantees, healthy
 from tests.chaos.lab import VOLUME_MIB, lab_cluster
 from tests.chaos.machines import lacks_machines, lacks_volumes
 from tests.chaos.nemesis import Nemesis, kinds
-from tests.chaos.verdict import healthy, judge
 from tests.chaos.workload import Workload
 from tests.source import source_base
 
@@ -58,7 +58,7 @@ async def test_random_faults_cause_no_lost_write_or_stale_read(tmp_path: Path) -
                 await nemesis.step()
             lasted = time.monotonic() - began
             await load.stop()
-        figures = await judge(made, load)
+        figures = await check_guarantees(made, load)
         packets = made.network.counts()
     outcomes = dict(sorted(load.outcomes.items()))
     print("operations", outcomes)

@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.chaos.guarantees import check_logs, digests_equal, healthy
 from tests.chaos.lab import HTTP_PORT, LabCluster, LabNode, lab_cluster
 from tests.chaos.machines import ROOT, lacks_machines
-from tests.chaos.plain_http import Answer, Connection, NoAnswer
+from tests.chaos.plain_http import Connection, NoResponse, Response
 from tests.chaos.processes import Writers, check_kept, in_one_of_three
-from tests.chaos.verdict import check_logs, digests_equal, healthy
 
 pytestmark = [
     pytest.mark.chaos,
@@ -32,12 +32,12 @@ async def ask(
     body: bytes = b"",
     *,
     wait: float = 15,
-) -> Answer | None:
+) -> Response | None:
     """Send one request on a new connection. Return None if no response arrives in time."""
     connection = Connection(made.lab.clients.socket, node.host, HTTP_PORT)
     try:
         return await connection.request(method, target, body, timeout_s=wait)
-    except NoAnswer:
+    except NoResponse:
         return None
     finally:
         connection.close()

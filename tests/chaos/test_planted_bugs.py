@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.chaos.guarantees import check_guarantees, healthy
 from tests.chaos.lab import VOLUME_MIB, lab_cluster
 from tests.chaos.machines import lacks_machines, lacks_strace, lacks_volumes
 from tests.chaos.nemesis import RECOVERY_S_MAX, Nemesis
-from tests.chaos.verdict import healthy, judge
 from tests.chaos.workload import Workload
 
 pytestmark = [
@@ -50,7 +50,7 @@ async def test_a_planted_bug_is_found(
     if why:
         pytest.skip(why)
     with pytest.raises(AssertionError, match=sign):
-        await run_faults(tmp_path, ("tests.chaos.planted", bug), faults, volumes=volumes)
+        await run_faults(tmp_path, ("tests.chaos.planted_bugs", bug), faults, volumes=volumes)
 
 
 async def run_faults(
@@ -67,4 +67,4 @@ async def run_faults(
                 silent = [node.name for node in made.lab_nodes if not node.is_running]
                 assert not silent, f"{silent} exited unexpectedly\n{made.tails()}"
                 await load.first_after(time.monotonic(), RECOVERY_S_MAX)
-        await judge(made, load)
+        await check_guarantees(made, load)

@@ -14,8 +14,8 @@ import aiohttp
 import pytest
 
 from tests.backup.archive.archives import ID, archive, key, state, take_apart
+from tests.chaos.guarantees import digests_equal
 from tests.chaos.processes import Cluster, Node, cluster
-from tests.chaos.verdict import digests_equal
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(600)]
 

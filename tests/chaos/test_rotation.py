@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.chaos.guarantees import digests_equal
 from tests.chaos.processes import Cluster, Node, Writers, check_kept, running
-from tests.chaos.verdict import digests_equal
 from tests.ports import free_ports
 from tests.tls.conftest import Files, ca
 
@@ -109,7 +109,7 @@ async def test_credentials_are_rotated_without_a_failed_write(tmp_path: Path) ->
                 node.start()
                 await made.ready()
                 await writers.first_after(time.monotonic(), 10.0)
-        await digests_equal(made, nobody_else=True)
+        await digests_equal(made, no_stale_addresses=True)
         check_kept(writers, await made.dump(await made.leader(), "rotation/"))
         for node in nodes:
             assert not node.events("peer_secret_refused")
@@ -173,6 +173,6 @@ async def test_tls_and_peer_secret_are_enabled_by_rolling_restart(tmp_path: Path
                     await made.ready()
                     await writers.first_after(time.monotonic(), 10.0)
             await asyncio.sleep(0)
-        await digests_equal(made, nobody_else=True)
+        await digests_equal(made, no_stale_addresses=True)
         check_kept(writers, await made.dump(await made.leader(), "introduction/"))
     print(json.dumps({"acknowledged": len(writers.acknowledged), "lost": 0}))

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.chaos.guarantees import digests_equal
 from tests.chaos.processes import Node, Writers, check_kept, running
-from tests.chaos.verdict import digests_equal
 from tests.ports import free_ports
 from tests.tls.conftest import Files
 
@@ -126,7 +126,7 @@ async def test_one_certificate_for_the_services_names_is_enough(tmp_path: Path) 
                 leader = await made.leader()
                 await made.ready()
                 await made.write(leader, f"from/{first}", "1")
-                await digests_equal(made, nobody_else=True)
+                await digests_equal(made, no_stale_addresses=True)
                 assert "from/41" in await made.dump(leader, "from/")
                 for node in nodes:
                     assert not node.events("peer_tls_refused"), made.tails()

@@ -21,7 +21,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from tests.chaos.plain_http import Answer, Connection, NeverSent, NoAnswer
+from tests.chaos.plain_http import Connection, NeverSent, NoResponse, Response
 from tests.chaos.processes import Cluster, Node
 from tests.linearizability.operations import Operation, Pending, Recorder
 
@@ -317,7 +317,7 @@ class _Client:
         pending: Pending | Sequence[Pending] | None,
         body: bytes = b"",
         ledger_key: str = "",
-    ) -> Answer | None:
+    ) -> Response | None:
         """Send a request. If it fails or times out, record that on ``pending`` and return None."""
         calls = [pending] if isinstance(pending, Pending) else list(pending or ())
         node = self._node
@@ -328,7 +328,7 @@ class _Client:
             for call in calls:
                 call.failed()
             return None
-        except NoAnswer:
+        except NoResponse:
             self._record_unknown(calls, ledger_key, body)
             return None
         outcome = _classify(method, target, response)
@@ -399,35 +399,35 @@ class _Client:
         return max(0, seen - 1) if self._rng.random() < 0.15 else seen
 
 
-def _value_of(answer: Answer, *, v1: bool) -> tuple[str, int]:
+def _value_of(response: Response, *, v1: bool) -> tuple[str, int]:
     if v1:
-        (item,) = json.loads(answer.body)
+        (item,) = json.loads(response.body)
         return base64.b64decode(item["Value"] or "").decode(), int(item["ModifyIndex"])
-    index = answer.headers.get("x-kvnode-index") or answer.headers["x-consul-index"]
-    return answer.body.decode(), int(index)
+    index = response.headers.get("x-kvnode-index") or response.headers["x-consul-index"]
+    return response.body.decode(), int(index)
 
 
-def _classify(method: str, target: str, answer: Answer) -> str:
+def _classify(method: str, target: str, response: Response) -> str:
     """Classify a response as ``ok``, ``refused`` (no effect), ``unknown`` or ``surprise``."""
-    status = answer.status
+    status = response.status
     if status == 200:
         return "ok"
     if method == "GET":
         if status == 404:
             return "ok"
-        return "refused" if "retry-after" in answer.headers else _unanswered_read(answer)
+        return "refused" if "retry-after" in response.headers else _failed_read(response)
     if status == 409 and "cas=" in target and target.startswith("/kv/"):
         return "ok"
-    if status in {500, 503, 429} and "retry-after" in answer.headers:
+    if status in {500, 503, 429} and "retry-after" in response.headers:
         return "refused"
-    if status in {500, 504} and _UNKNOWN in answer.body:
+    if status in {500, 504} and _UNKNOWN in response.body:
         return "unknown"
     return "surprise"
 
 
-def _unanswered_read(answer: Answer) -> str:
+def _failed_read(response: Response) -> str:
     """Classify a failed read. A read has no effect, so its outcome is never unknown."""
-    return "refused" if answer.status in {500, 503, 504} and answer.body else "surprise"
+    return "refused" if response.status in {500, 503, 504} and response.body else "surprise"
 
 
 def written(operations: Sequence[Operation]) -> Callable[[str], list[Operation]]:

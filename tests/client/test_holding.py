@@ -58,14 +58,14 @@ async def test_lock_acquired_during_cancellation_is_released(
         async with kv.lock("deploy"):
             raise AssertionError
 
-    async def ask_and_give_up(method: str, path: str, query: Query = (), **options: Any) -> Reply:
+    async def send_and_give_up(method: str, path: str, query: Query = (), **options: Any) -> Reply:
         reply = await send(method, path, query, **options)
         if "acquire" in dict(query):
             waiting.cancel()
         return reply
 
     with monkeypatch.context() as patch:
-        patch.setattr(kv.requester, "request", ask_and_give_up)
+        patch.setattr(kv.requester, "request", send_and_give_up)
         waiting = asyncio.create_task(hold())
         with pytest.raises(asyncio.CancelledError):
             await waiting
@@ -198,12 +198,12 @@ async def test_slow_session_creation_is_followed_by_a_renewal(
     """Creation is slow while the cluster has no leader, which uses up part of the TTL."""
     send = kv.requester.request
 
-    async def ask_late(method: str, path: str, **options: Any) -> Reply:
+    async def send_late(method: str, path: str, **options: Any) -> Reply:
         if path.endswith("/create"):
             await asyncio.sleep(0.6)
         return await send(method, path, **options)
 
-    monkeypatch.setattr(kv.requester, "request", ask_late)
+    monkeypatch.setattr(kv.requester, "request", send_late)
     lease = Lease(kv, name="", ttl_s=1.5, delete=False, lock_delay_s=0)
     started = asyncio.get_running_loop().time()
     await lease.begin()

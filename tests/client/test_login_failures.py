@@ -27,7 +27,7 @@ def proof(tmp_path: Path) -> str:
     return str(file)
 
 
-def node(login: Handler) -> Handler:
+def handler_with_login(login: Handler) -> Handler:
     """Return a handler that passes logins to ``login``, and echoes the token of every other request."""
 
     async def handler(request: web.Request) -> web.StreamResponse:
@@ -48,7 +48,7 @@ async def test_slow_renewal_does_not_delay_other_requests(proof: str) -> None:
         return web.json_response(TOKEN)
 
     async with (
-        serving(node(login)) as url,
+        serving(handler_with_login(login)) as url,
         KvnodeClient(url, auth_method="m", auth_token_file=proof) as kv,
     ):
         assert await kv.leader() == "s3cret"
@@ -65,13 +65,13 @@ async def test_slow_renewal_does_not_delay_other_requests(proof: str) -> None:
 
 
 async def test_malformed_login_response_is_not_quoted(proof: str) -> None:
-    """It may still contain a secret."""
+    """A malformed response may still contain a secret."""
 
     async def login(_request: web.Request) -> web.StreamResponse:
         return web.json_response({**TOKEN, "CreateTime": None})
 
     async with (
-        serving(node(login)) as url,
+        serving(handler_with_login(login)) as url,
         KvnodeClient(url, auth_method="m", auth_token_file=proof) as kv,
     ):
         with pytest.raises(RemoteProtocolError, match="expected an ACL token") as caught:

@@ -54,7 +54,7 @@ PAGE = "<html>\r\n<head><title>404 Not Found</title></head><center>nginx</center
 
 
 @pytest.mark.parametrize(
-    "answer",
+    "response",
     [
         {"text": PAGE, "content_type": "text/html"},
         {"text": "404 page not found\n"},
@@ -62,9 +62,9 @@ PAGE = "<html>\r\n<head><title>404 Not Found</title></head><center>nginx</center
         {"text": "Invalid URL path: not a recognized HTTP API endpoint\n", "headers": {"X-Kvnode-Node": "n"}},
     ],
 )  # fmt: skip
-async def test_foreign_404_is_not_a_missing_key(answer: dict[str, str]) -> None:
+async def test_foreign_404_is_not_a_missing_key(response: dict[str, str]) -> None:
     async def handler(request: web.Request) -> web.StreamResponse:
-        return web.Response(status=404, **answer)  # type: ignore[arg-type]
+        return web.Response(status=404, **response)  # type: ignore[arg-type]
 
     async with serving(handler) as url, KvnodeClient(url + "consul") as kv:
         for call in (kv.get("k"), kv.list("k"), kv.keys("k"), kv.history("k"), kv.put("k", "v")):
@@ -112,7 +112,7 @@ async def test_unexpected_restore_response_is_a_protocol_error() -> None:
 
 
 @pytest.mark.parametrize(
-    ("answer", "message"),
+    ("response", "message"),
     [
         ({"status": 307, "headers": {"Location": "https://h/"}}, "redirects to https://h/"),
         ({"status": 400}, "HTTP 400 Bad Request"),
@@ -124,9 +124,9 @@ async def test_unexpected_restore_response_is_a_protocol_error() -> None:
         ({"status": 599}, "HTTP 599$"),
     ],
 )
-async def test_error_response_names_its_cause(answer: dict[str, object], message: str) -> None:
+async def test_error_response_names_its_cause(response: dict[str, object], message: str) -> None:
     async def handler(request: web.Request) -> web.StreamResponse:
-        return web.Response(**answer)  # type: ignore[arg-type]
+        return web.Response(**response)  # type: ignore[arg-type]
 
     async with serving(handler) as url, KvnodeClient(url, timeout_s=0.3) as kv:
         with pytest.raises(KvnodeError, match=message):

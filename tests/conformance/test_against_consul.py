@@ -91,7 +91,7 @@ def wanted_difference(
 
 def requests(seed: int, count: int) -> Iterator[tuple[str, str, bytes]]:
     """Generate random requests, most of them valid."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     quoted = {"ç": "%C3%A7", "sp ace": "sp%20ace", "<&>": "%3C&%3E"}
     reads = [
         "",
@@ -152,17 +152,17 @@ def requests(seed: int, count: int) -> Iterator[tuple[str, str, bytes]]:
         "pretty",
     ]
     for _ in range(count):
-        key = chance.choice(KEYS)
+        key = rng.choice(KEYS)
         path = "/v1/kv/" + quoted.get(key, key)
-        if chance.random() < 0.1:
+        if rng.random() < 0.1:
             path = "/v1/kv/"
-        match chance.choices(["GET", "PUT", "DELETE", "odd"], [8, 6, 2, 1])[0]:
+        match rng.choices(["GET", "PUT", "DELETE", "odd"], [8, 6, 2, 1])[0]:
             case "GET":
-                yield "GET", f"{path}?{chance.choice(reads)}", b""
+                yield "GET", f"{path}?{rng.choice(reads)}", b""
             case "PUT":
-                yield "PUT", f"{path}?{chance.choice(writes)}", chance.choice(VALUES)
+                yield "PUT", f"{path}?{rng.choice(writes)}", rng.choice(VALUES)
             case "DELETE":
-                yield "DELETE", f"{path}?{chance.choice(deletes)}", b""
+                yield "DELETE", f"{path}?{rng.choice(deletes)}", b""
             case _:
                 odd = [
                     ("OPTIONS", path),
@@ -176,7 +176,7 @@ def requests(seed: int, count: int) -> Iterator[tuple[str, str, bytes]]:
                     ("GET", "/v1/kv/a%2Fb"),
                     ("GET", "/v1/kv/a%252Fb"),
                 ]
-                yield (*chance.choice(odd), b"")
+                yield (*rng.choice(odd), b"")
 
 
 @pytest.mark.parametrize("seed", range(4))

@@ -80,14 +80,14 @@ async def test_every_combination_of_parameters_gets_a_response(kv: Kv) -> None:
     names = ["raw", "recurse", "keys", "separator", "cas", "flags", "acquire", "release"]
     names += ["stale", "consistent", "index", "wait", "pretty", "dc", "ns", "token", "x"]
     values = ["", "0", "1", "-1", "99999999999999999999", "abc", "%00", "5s", "dc1", "a%20b", "%zz"]
-    chance = random.Random(7)
+    rng = random.Random(7)
     pairs = list(itertools.product(names, values))
     for _ in range(400):
-        chosen = chance.sample(pairs, chance.randint(1, 4))
+        chosen = rng.sample(pairs, rng.randint(1, 4))
         query = "&".join(f"{name}={value}" for name, value in chosen)
         if "wait=5s" in query and "index=" in query:
             continue  # a future index would block, as it should
-        method = chance.choice(["GET", "PUT", "DELETE"])
+        method = rng.choice(["GET", "PUT", "DELETE"])
         query = query.replace("index=1", "index=0").replace("index=99999999999999999999", "index=x")
         response = await kv.wire(method, kv.path("a", query), b"v" if method == "PUT" else b"")
         assert response.status in {200, 400, 404, 500}, (method, query, response)
@@ -131,7 +131,7 @@ async def test_unusual_request_targets_get_a_response(wire: Wire, target: bytes)
 
 
 async def test_random_bytes_never_take_the_node_down(wire: Wire) -> None:
-    chance = random.Random(11)
+    rng = random.Random(11)
     starts = [
         b"",
         b"GET ",
@@ -141,7 +141,7 @@ async def test_random_bytes_never_take_the_node_down(wire: Wire) -> None:
     ]
     for _ in range(60):
         reader, writer = await wire.connect()
-        writer.write(chance.choice(starts) + chance.randbytes(chance.randint(1, 300)) + b"\r\n\r\n")
+        writer.write(rng.choice(starts) + rng.randbytes(rng.randint(1, 300)) + b"\r\n\r\n")
         writer.write_eof()
         try:
             raw = await asyncio.wait_for(reader.read(), 5)

@@ -28,7 +28,7 @@ class PendingQuery:
             await kv.get("settle")
         return not self._task.done()
 
-    async def answer(self) -> WireResponse:
+    async def response(self) -> WireResponse:
         return await asyncio.wait_for(self._task, 10)
 
 
@@ -46,7 +46,7 @@ async def test_a_key_wakes_when_it_changes(kv: Kv, other: Wire) -> None:
     await kv.put("b", "unrelated")
     assert await parked.still_waits(kv)
     await kv.put("a", "2")
-    response = await parked.answer()
+    response = await parked.response()
     assert response.status == 200
     assert response.json[0]["Value"] == "Mg=="
     assert response.index == response.json[0]["ModifyIndex"] > index
@@ -71,7 +71,7 @@ async def test_identical_write_does_not_wake_a_query(kv: Kv, other: Wire) -> Non
     await kv.put("a", "1")
     assert await parked.still_waits(kv)
     await kv.put("a", "2")
-    await parked.answer()
+    await parked.response()
 
 
 async def test_timeout_returns_the_current_state(kv: Kv) -> None:
@@ -90,7 +90,7 @@ async def test_future_index_blocks_until_the_timeout(kv: Kv, other: Wire) -> Non
     began = time.monotonic()
     parked = PendingQuery(other, kv.path("a", f"index={index + 10_000}&wait=300ms"))
     await kv.put("a", "2")
-    response = await parked.answer()
+    response = await parked.response()
     assert time.monotonic() - began >= 0.3, "the write must not wake the query"
     assert response.index < index + 10_000
 
@@ -101,7 +101,7 @@ async def test_a_deleted_key_wakes_with_404_and_the_deletes_index(kv: Kv, other:
     parked = PendingQuery(other, kv.path("a", f"index={index}&{LONG}"))
     assert await parked.still_waits(kv)
     await kv.delete("a")
-    response = await parked.answer()
+    response = await parked.response()
     assert response.status == 404
     assert response.index > index
 
@@ -114,7 +114,7 @@ async def test_missing_key_wakes_only_when_it_is_created(kv: Kv, other: Wire) ->
     await kv.put("b", "unrelated")
     assert await parked.still_waits(kv)
     await kv.put("a", "1")
-    assert (await parked.answer()).status == 200
+    assert (await parked.response()).status == 200
 
 
 @pytest.mark.parametrize("shape", ["recurse", "keys"])
@@ -125,7 +125,7 @@ async def test_a_prefix_wakes_on_any_change_under_it(kv: Kv, other: Wire, shape:
     await kv.put("q", "unrelated")
     assert await parked.still_waits(kv)
     await kv.put("p/b", "2")
-    response = await parked.answer()
+    response = await parked.response()
     assert response.status == 200
     assert len(response.json) == 2
     assert response.index > index
@@ -140,7 +140,7 @@ async def test_an_empty_prefix_result_wakes_only_for_its_prefix(kv: Kv, other: W
     await kv.put("q", "unrelated")
     assert await parked.still_waits(kv)
     await kv.put("p/a", "1")
-    assert (await parked.answer()).status == 200
+    assert (await parked.response()).status == 200
 
 
 async def test_deleting_the_tree_wakes_the_key_and_the_prefix(
@@ -153,7 +153,7 @@ async def test_deleting_the_tree_wakes_the_key_and_the_prefix(
     key = PendingQuery(third, kv.path("p/a", f"index={index}&{LONG}"))
     assert await prefix.still_waits(kv)
     await kv.delete("p/", "recurse")
-    for response in (await prefix.answer(), await key.answer()):
+    for response in (await prefix.response(), await key.response()):
         assert response.status == 404
         assert response.index > index
     await third.close()
@@ -166,7 +166,7 @@ async def test_every_consistency_mode_supports_blocking(kv: Kv, other: Wire, mod
     parked = PendingQuery(other, kv.path("a", f"{mode}&index={index}&{LONG}"))
     assert await parked.still_waits(kv)
     await kv.put("a", "2")
-    response = await parked.answer()
+    response = await parked.response()
     assert response.headers["x-consul-effective-consistency"] == mode
     assert response.json[0]["Value"] == "Mg=="
 
@@ -176,4 +176,4 @@ async def test_raw_read_supports_blocking(kv: Kv, other: Wire) -> None:
     index = (await kv.get("a")).index
     parked = PendingQuery(other, kv.path("a", f"raw&index={index}&{LONG}"))
     await kv.put("a", "2")
-    assert (await parked.answer()).body == b"2"
+    assert (await parked.response()).body == b"2"

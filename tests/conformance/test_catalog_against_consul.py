@@ -30,7 +30,7 @@ UUID = re.compile(rb"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 ADDRESS = re.compile(rb'"(Address|lan|lan_ipv4|wan|wan_ipv4)":"(127\.0\.0\.1|10\.0\.0\.1)"')
 
 
-class RegistrySide(Side):
+class CatalogSide(Side):
     """One of the compared systems, without the data that identifies its server."""
 
     async def ask(self, method: str, target: str, body: bytes) -> tuple[WireResponse, object]:
@@ -105,63 +105,63 @@ def wanted_difference(target: str, body: str, theirs: WireResponse, mine: WireRe
     return theirs.status == mine.status == 400 and b"decode failed" in theirs.body
 
 
-def node_members(chance: random.Random) -> dict[str, Any]:
-    members: dict[str, Any] = {"Node": chance.choice(NODES), "Address": "10.1.1.1"}
-    if chance.random() < 0.3:
-        members["ID"] = chance.choice(UUIDS)
-    if chance.random() < 0.3:
-        members["NodeMeta"] = {"a": chance.choice("bc")}
-    if chance.random() < 0.2:
+def node_members(rng: random.Random) -> dict[str, Any]:
+    members: dict[str, Any] = {"Node": rng.choice(NODES), "Address": "10.1.1.1"}
+    if rng.random() < 0.3:
+        members["ID"] = rng.choice(UUIDS)
+    if rng.random() < 0.3:
+        members["NodeMeta"] = {"a": rng.choice("bc")}
+    if rng.random() < 0.2:
         members["TaggedAddresses"] = {"lan": "10.1.1.2", "wan": "10.1.1.3"}
-    if chance.random() < 0.3:
+    if rng.random() < 0.3:
         members["SkipNodeUpdate"] = True
-    if chance.random() < 0.05:
-        del members[chance.choice(["Node", "Address"])]
+    if rng.random() < 0.05:
+        del members[rng.choice(["Node", "Address"])]
     return members
 
 
-def service_members(chance: random.Random) -> dict[str, Any]:
+def service_members(rng: random.Random) -> dict[str, Any]:
     # Each ID always denotes the same service; see ``wanted_difference``.
-    service = chance.choice(SERVICES)
+    service = rng.choice(SERVICES)
     ids = {"web": ["", "web-1"], "Web": ["web", "web-1"], "db": ["", "x/y"]}
-    members: dict[str, Any] = {"Service": service, "ID": chance.choice(ids[service])}
-    if chance.random() < 0.5:
-        members["Tags"] = chance.sample(["a", "B", "c"], chance.randint(1, 3))
-    if chance.random() < 0.5:
-        members["Port"] = chance.choice([0, 80])
-    if chance.random() < 0.3:
+    members: dict[str, Any] = {"Service": service, "ID": rng.choice(ids[service])}
+    if rng.random() < 0.5:
+        members["Tags"] = rng.sample(["a", "B", "c"], rng.randint(1, 3))
+    if rng.random() < 0.5:
+        members["Port"] = rng.choice([0, 80])
+    if rng.random() < 0.3:
         members["Meta"] = {"k": "v", "a": "<&>"}
-    if chance.random() < 0.2:
-        members["Address"] = chance.choice(["10.1.1.9", "0.0.0.0", "::", "host"])
-    if chance.random() < 0.2:
+    if rng.random() < 0.2:
+        members["Address"] = rng.choice(["10.1.1.9", "0.0.0.0", "::", "host"])
+    if rng.random() < 0.2:
         members["Weights"] = {"Passing": 3, "Warning": 2}
-    if chance.random() < 0.2:
+    if rng.random() < 0.2:
         members["EnableTagOverride"] = True
-    if chance.random() < 0.2:
+    if rng.random() < 0.2:
         members["TaggedAddresses"] = {"lan": {"Address": "h", "Port": 1}}
-    if chance.random() < 0.05:
+    if rng.random() < 0.05:
         members["Service"] = ""
     return members
 
 
-def check_members(chance: random.Random) -> dict[str, Any]:
-    members: dict[str, Any] = {"CheckID": chance.choice(CHECKS)}
-    if chance.random() < 0.7:
-        members["Name"] = chance.choice(["", "n", "ç"])
-    if chance.random() < 0.8:
-        members["Status"] = chance.choice(["passing", "warning", "critical", "odd", ""])
-    members["Output"] = f"o{chance.random()}"
-    if chance.random() < 0.3:
+def check_members(rng: random.Random) -> dict[str, Any]:
+    members: dict[str, Any] = {"CheckID": rng.choice(CHECKS)}
+    if rng.random() < 0.7:
+        members["Name"] = rng.choice(["", "n", "ç"])
+    if rng.random() < 0.8:
+        members["Status"] = rng.choice(["passing", "warning", "critical", "odd", ""])
+    members["Output"] = f"o{rng.random()}"
+    if rng.random() < 0.3:
         members["Notes"] = "n"
-    if chance.random() < 0.5:
-        members["ServiceID"] = chance.choice(["web", "web-1", "db", "x/y", "none"])
-    if chance.random() < 0.2:
+    if rng.random() < 0.5:
+        members["ServiceID"] = rng.choice(["web", "web-1", "db", "x/y", "none"])
+    if rng.random() < 0.2:
         members["Definition"] = {
             "HTTP": "http://h/", "Interval": "5s", "Timeout": "1s", "Method": "PUT", "Body": "b",
             "Header": {"X": ["1", "2"]}, "TLSSkipVerify": True,
             "DeregisterCriticalServiceAfter": "1m30s",
         }  # fmt: skip
-    if chance.random() < 0.1:
+    if rng.random() < 0.1:
         members["Definition"] = {"TCP": "h:1", "Interval": "500ms"}
     return members
 
@@ -196,132 +196,130 @@ READS = [
 
 def catalog_requests(seed: int, count: int) -> Iterator[tuple[str, str, str]]:
     """Generate random registrations, deregistrations and reads, most of them valid."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     for _ in range(count):
-        match chance.choices(["register", "deregister", "bad"], [8, 3, 1])[0]:
+        match rng.choices(["register", "deregister", "bad"], [8, 3, 1])[0]:
             case "register":
-                members = node_members(chance)
-                if chance.random() < 0.6:
-                    members["Service"] = service_members(chance)
-                if chance.random() < 0.5:
-                    members["Check"] = check_members(chance)
-                if chance.random() < 0.2:
-                    members["Checks"] = [check_members(chance) for _ in range(2)]
+                members = node_members(rng)
+                if rng.random() < 0.6:
+                    members["Service"] = service_members(rng)
+                if rng.random() < 0.5:
+                    members["Check"] = check_members(rng)
+                if rng.random() < 0.2:
+                    members["Checks"] = [check_members(rng) for _ in range(2)]
                 yield "PUT", "/v1/catalog/register", json.dumps(members)
             case "deregister":
-                members = {"Node": chance.choice(NODES)}
-                if chance.random() < 0.4:
-                    members["ServiceID"] = chance.choice(["web", "web-1", "db", "x/y", "none"])
-                elif chance.random() < 0.7:
-                    members["CheckID"] = chance.choice([*CHECKS, "none"])
+                members = {"Node": rng.choice(NODES)}
+                if rng.random() < 0.4:
+                    members["ServiceID"] = rng.choice(["web", "web-1", "db", "x/y", "none"])
+                elif rng.random() < 0.7:
+                    members["CheckID"] = rng.choice([*CHECKS, "none"])
                 yield "PUT", "/v1/catalog/deregister", json.dumps(members)
             case _:
-                path = chance.choice(["register", "deregister"])
-                body = chance.choice(
-                    ["", "x", "[]", "{}", '{"Node":1}', '{"Node":"n1","Address":2}']
-                )
+                path = rng.choice(["register", "deregister"])
+                body = rng.choice(["", "x", "[]", "{}", '{"Node":1}', '{"Node":"n1","Address":2}'])
                 yield "PUT", f"/v1/catalog/{path}", body
-        for target in chance.sample(READS, 3):
+        for target in rng.sample(READS, 3):
             yield "GET", target, ""
 
 
 def txn_requests(seed: int, count: int) -> Iterator[tuple[str, str, str]]:
     """Generate random transactions on nodes, services, checks and keys."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     verbs = ["set", "set", "set", "cas", "get", "get", "delete", "delete-cas", "odd"]
     for _ in range(count):
         items = []
-        for _ in range(chance.randint(1, 4)):
-            verb, node = chance.choice(verbs), chance.choice([*NODES, "none"])
-            match chance.choice(["Node", "Service", "Check", "KV"]):
+        for _ in range(rng.randint(1, 4)):
+            verb, node = rng.choice(verbs), rng.choice([*NODES, "none"])
+            match rng.choice(["Node", "Service", "Check", "KV"]):
                 case "Node":
-                    members = node_members(chance)
+                    members = node_members(rng)
                     members.pop("SkipNodeUpdate", None)
                     members["Meta"] = members.pop("NodeMeta", None)
                     items.append({"Node": {"Verb": verb, "Node": members}})
                 case "Service":
-                    members = service_members(chance)
+                    members = service_members(rng)
                     members.pop("TaggedAddresses", None)  # Consul 1.8 drops them
                     members["ID"] = members["ID"] or members["Service"] or "web"
                     items.append({"Service": {"Verb": verb, "Node": node, "Service": members}})
                 case "Check":
-                    check = check_members(chance) | {"Node": node}
+                    check = check_members(rng) | {"Node": node}
                     if verb == "cas":  # Consul drops the error and reports success
                         verb = "set"
                     items.append({"Check": {"Verb": verb, "Check": check}})
                 case _:
-                    members = {"Verb": verb, "Key": chance.choice("ab"), "Value": "MQ=="}
+                    members = {"Verb": verb, "Key": rng.choice("ab"), "Value": "MQ=="}
                     items.append({"KV": members})
         yield "PUT", "/v1/txn", json.dumps(items)
-        for target in chance.sample(READS, 2):
+        for target in rng.sample(READS, 2):
             yield "GET", target, ""
 
 
-def agent_check(chance: random.Random) -> dict[str, Any]:
-    members: dict[str, Any] = {"TTL": chance.choice(["1h", "1h", "60m0s", "0s", "x"])}
-    if chance.random() < 0.4:
-        members["Name"] = chance.choice(["n", "ç"])
-    if chance.random() < 0.4:
-        members["Status"] = chance.choice(["passing", "warning", "critical", "odd"])
-    if chance.random() < 0.3:
+def agent_check(rng: random.Random) -> dict[str, Any]:
+    members: dict[str, Any] = {"TTL": rng.choice(["1h", "1h", "60m0s", "0s", "x"])}
+    if rng.random() < 0.4:
+        members["Name"] = rng.choice(["n", "ç"])
+    if rng.random() < 0.4:
+        members["Status"] = rng.choice(["passing", "warning", "critical", "odd"])
+    if rng.random() < 0.3:
         members["notes"] = "n"
-    if chance.random() < 0.1:
+    if rng.random() < 0.1:
         members |= {"HTTP": "http://127.0.0.1:1/"}
-    if chance.random() < 0.1:
+    if rng.random() < 0.1:
         members = {"tcp": "127.0.0.1:1", "Interval": "1h"}
     return members
 
 
 def agent_requests(seed: int, count: int) -> Iterator[tuple[str, str, str]]:
     """Generate random requests that a service would send to its agent."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     checks = [*CHECKS, "service:db", "service:web-1", "service:x/y", "service:web-1:1", "none"]
     for _ in range(count):
-        match chance.choices(
-            ["service", "check", "report", "drop", "maintenance"], [4, 2, 5, 2, 2]
-        )[0]:
+        match rng.choices(["service", "check", "report", "drop", "maintenance"], [4, 2, 5, 2, 2])[
+            0
+        ]:
             case "service":
-                members = service_members(chance)
+                members = service_members(rng)
                 members["Name"] = members.pop("Service")
                 for old, new in (("EnableTagOverride", "enable_tag_override"),
                                  ("TaggedAddresses", "tagged_addresses")):  # fmt: skip
-                    if old in members and chance.random() < 0.5:
+                    if old in members and rng.random() < 0.5:
                         members[new] = members.pop(old)
-                if chance.random() < 0.4:
-                    members["Check"] = agent_check(chance)
-                    members["Check"]["CheckID"] = chance.choice(CHECKS)
-                if chance.random() < 0.2:
-                    members["checks"] = [agent_check(chance) for _ in range(2)]
-                flag = chance.choice(["", "", "?replace-existing-checks=true"])
+                if rng.random() < 0.4:
+                    members["Check"] = agent_check(rng)
+                    members["Check"]["CheckID"] = rng.choice(CHECKS)
+                if rng.random() < 0.2:
+                    members["checks"] = [agent_check(rng) for _ in range(2)]
+                flag = rng.choice(["", "", "?replace-existing-checks=true"])
                 yield "PUT", f"/v1/agent/service/register{flag}", json.dumps(members)
             case "check":
-                members = agent_check(chance)
-                if chance.random() < 0.4:
-                    members[chance.choice(["ID", "id"])] = chance.choice(CHECKS)
-                if chance.random() < 0.3:
-                    members["ServiceID"] = chance.choice(["web-1", "none"])
+                members = agent_check(rng)
+                if rng.random() < 0.4:
+                    members[rng.choice(["ID", "id"])] = rng.choice(CHECKS)
+                if rng.random() < 0.3:
+                    members["ServiceID"] = rng.choice(["web-1", "none"])
                 yield "PUT", "/v1/agent/check/register", json.dumps(members)
             case "report":
-                check = chance.choice(checks)
-                report = chance.choice(["pass", "warn", "fail"])
-                note = chance.choice(["", "?note=hello", "?note=%3C%26"])
+                check = rng.choice(checks)
+                report = rng.choice(["pass", "warn", "fail"])
+                note = rng.choice(["", "?note=hello", "?note=%3C%26"])
                 yield "PUT", f"/v1/agent/check/{report}/{check}{note}", ""
-                status = chance.choice(["passing", "warning", "critical", "odd", ""])
+                status = rng.choice(["passing", "warning", "critical", "odd", ""])
                 body = json.dumps({"Status": status, "Output": "o"})
                 yield "PUT", f"/v1/agent/check/update/{check}", body
             case "drop":
-                yield "PUT", f"/v1/agent/check/deregister/{chance.choice(checks)}", ""
-                name = chance.choice(["web-1", "x/y", "db", "none", ""])
+                yield "PUT", f"/v1/agent/check/deregister/{rng.choice(checks)}", ""
+                name = rng.choice(["web-1", "x/y", "db", "none", ""])
                 yield "PUT", f"/v1/agent/service/deregister/{name}", ""
             case _:
-                query = chance.choice(["enable=true", "enable=false", "enable=true&reason=r", "",
+                query = rng.choice(["enable=true", "enable=false", "enable=true&reason=r", "",
                                        "enable=x", "enable=0", "reason=r"])  # fmt: skip
-                name = chance.choice(["web-1", "x/y", "none", ""])
-                where = chance.choice(["maintenance", f"service/maintenance/{name}"])
+                name = rng.choice(["web-1", "x/y", "none", ""])
+                where = rng.choice(["maintenance", f"service/maintenance/{name}"])
                 yield "PUT", f"/v1/agent/{where}?{query}", ""
         yield "GET", "/v1/agent/services", ""
         yield "GET", "/v1/agent/checks", ""
-        yield "GET", f"/v1/agent/service/{chance.choice(['none', ''])}", ""
+        yield "GET", f"/v1/agent/service/{rng.choice(['none', ''])}", ""
 
 
 async def synchronised(consul: Wire) -> None:
@@ -336,7 +334,7 @@ async def synchronised(consul: Wire) -> None:
 
 
 async def compare(consul: Wire, ours: Wire, asked: Iterator[tuple[str, str, str]]) -> list[str]:
-    sides = [RegistrySide(Wire(consul.host, consul.port)), RegistrySide(ours)]
+    sides = [CatalogSide(Wire(consul.host, consul.port)), CatalogSide(ours)]
     differences = []
     for method, target, body in asked:
         (theirs, a), (mine, b) = [await side.ask(method, target, body.encode()) for side in sides]

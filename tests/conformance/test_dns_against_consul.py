@@ -22,7 +22,7 @@ from kvnode.config import load
 from kvnode.dns import DnsServer, DnsSettings
 from tests.conformance.test_catalog_against_consul import synchronised
 from tests.conformance.wire import Wire
-from tests.fuzz.machinery import fresh_seed
+from tests.fuzz.harness import fresh_seed
 from tests.http.fake_replica import FakeReplica
 
 pytestmark = pytest.mark.chaos

@@ -50,17 +50,17 @@ VALUES = [
 ]
 
 
-def expressions(chance: random.Random, path: str) -> str:
+def random_expression(rng: random.Random, path: str) -> str:
     """Generate an expression with one to three comparisons."""
     parts = []
-    for _ in range(chance.choice([1, 1, 2, 3])):
-        selector, value = chance.choice(SELECTORS[path].split()), chance.choice(VALUES)
-        form = chance.choice(
+    for _ in range(rng.choice([1, 1, 2, 3])):
+        selector, value = rng.choice(SELECTORS[path].split()), rng.choice(VALUES)
+        form = rng.choice(
             ["{s} == {v}", "{s} != {v}", "{v} in {s}", "{v} not in {s}", "{s} contains {v}",
              "{s} is empty", "{s} is not empty", "{s} matches {v}", "not {s} == {v}"]
         )  # fmt: skip
         parts.append(form.format(s=selector, v=value))
-    return chance.choice([" and ", " or "]).join(parts)
+    return rng.choice([" and ", " or "]).join(parts)
 
 
 def names(answer: WireResponse) -> list[str]:
@@ -74,11 +74,11 @@ def names(answer: WireResponse) -> list[str]:
     return sorted(found)
 
 
-def is_wider(expression: str, complaint: str) -> bool:
+def is_kvnode_extension(expression: str, error_message: str) -> bool:
     """Whether kvnode intentionally accepts an expression that Consul rejects or interprets differently."""
     # kvnode allows "is empty" on strings, numbers and booleans, and a missing value matches no pattern.
     by_name = "Meta" in expression or "Tagged" in expression
-    return "Empty" in complaint or ("matches" in expression and by_name)
+    return "Empty" in error_message or ("matches" in expression and by_name)
 
 
 @pytest.mark.parametrize("seed", range(4))
@@ -87,20 +87,20 @@ async def test_random_filters_get_the_same_responses(consul: Wire, ours: Wire, s
     for members in REGISTERED:
         for wire in wires:
             assert (await wire("PUT", "/v1/catalog/register", json.dumps(members))).status == 200
-    chance = random.Random(seed)
-    reported = selected = 0
+    rng = random.Random(seed)
+    rejected = selected = 0
     for _ in range(600):
-        path = chance.choice(list(SELECTORS))
-        expression = expressions(chance, path)
+        path = rng.choice(list(SELECTORS))
+        expression = random_expression(rng, path)
         theirs, mine = [await wire("GET", f"{path}?filter={quote(expression)}") for wire in wires]
-        if is_wider(expression, theirs.text if theirs.status != 200 else ""):
+        if is_kvnode_extension(expression, theirs.text if theirs.status != 200 else ""):
             continue
         if theirs.status == 200:
             selected += 1
             assert mine.status == 200, (expression, mine.text)
             assert names(mine) == names(theirs), expression
         else:
-            reported += 1
+            rejected += 1
             assert (mine.status, mine.text) == (400, theirs.text), expression
-    assert min(reported, selected) > 50
+    assert min(rejected, selected) > 50
     await wires[0].close()

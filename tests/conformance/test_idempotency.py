@@ -22,9 +22,9 @@ async def send(
     return await wire(method, target, body, {name: key})
 
 
-def essentials(answer: WireResponse) -> tuple[Any, ...]:
-    headers = {name: value for name, value in answer.headers.items() if name != "date"}
-    return answer.status, answer.body, headers
+def essentials(response: WireResponse) -> tuple[Any, ...]:
+    headers = {name: value for name, value in response.headers.items() if name != "date"}
+    return response.status, response.body, headers
 
 
 @pytest.mark.parametrize(

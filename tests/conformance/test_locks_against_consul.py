@@ -106,65 +106,65 @@ def wanted_difference(target: str, body: str, theirs: WireResponse, mine: WireRe
     return theirs.body == b"false" and mine.status == 500 and "acquire=" in target
 
 
-def operation(chance: random.Random, sessions: int) -> dict[str, Any]:
-    key = chance.choice(KEYS)
-    members: dict[str, Any] = {"Verb": chance.choice(VERBS), "Key": key}
+def operation(rng: random.Random, sessions: int) -> dict[str, Any]:
+    key = rng.choice(KEYS)
+    members: dict[str, Any] = {"Verb": rng.choice(VERBS), "Key": key}
     if members["Verb"] == "get-tree":
-        members["Key"] = chance.choice(["d/", "a", "none/", ""])
-    elif chance.random() < 0.03:
+        members["Key"] = rng.choice(["d/", "a", "none/", ""])
+    elif rng.random() < 0.03:
         members["Key"] = ""
-    value = chance.choice([b"", b"1", b"2"])
-    if value or chance.random() < 0.5:
+    value = rng.choice([b"", b"1", b"2"])
+    if value or rng.random() < 0.5:
         members["Value"] = base64.b64encode(value).decode()
-    if chance.random() < 0.2:
-        members["Flags"] = chance.choice([0, 7, 2**64 - 1])
-    members["Index"] = chance.choice([0, 1, f"@{key}", f"@{key}"])
-    members["Session"] = who(chance, sessions)
+    if rng.random() < 0.2:
+        members["Flags"] = rng.choice([0, 7, 2**64 - 1])
+    members["Index"] = rng.choice([0, 1, f"@{key}", f"@{key}"])
+    members["Session"] = who(rng, sessions)
     return {"KV": members}
 
 
-def who(chance: random.Random, sessions: int) -> str:
-    if not sessions or chance.random() < 0.1:
-        return chance.choice(["", "short", NOBODY, "z" + NOBODY[1:], "-" + NOBODY[1:], "a" * 36])
-    return f"${sessions - 1 - min(int(chance.expovariate(0.7)), sessions - 1)}"
+def who(rng: random.Random, sessions: int) -> str:
+    if not sessions or rng.random() < 0.1:
+        return rng.choice(["", "short", NOBODY, "z" + NOBODY[1:], "-" + NOBODY[1:], "a" * 36])
+    return f"${sessions - 1 - min(int(rng.expovariate(0.7)), sessions - 1)}"
 
 
 def requests(seed: int, count: int) -> Iterator[tuple[str, str, str]]:
     """Generate random requests, most of them valid."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     sessions = 0
     kinds = ["create", "session", "lock", "write", "read", "txn"]
     for _ in range(count):
-        key = chance.choice(KEYS)
-        match chance.choices(kinds, [3, 3, 10, 3, 4, 8])[0]:
+        key = rng.choice(KEYS)
+        match rng.choices(kinds, [3, 3, 10, 3, 4, 8])[0]:
             case "create":
                 body = {
-                    "LockDelay": chance.choice([0, 0, "60s"]),
-                    "Behavior": chance.choice(["release", "release", "delete"]),
-                    "Name": chance.choice(["", "n"]),
-                    "TTL": chance.choice(["", "3600s"]),
-                    "Checks": chance.choice([[], ["serfHealth"]]),
+                    "LockDelay": rng.choice([0, 0, "60s"]),
+                    "Behavior": rng.choice(["release", "release", "delete"]),
+                    "Name": rng.choice(["", "n"]),
+                    "TTL": rng.choice(["", "3600s"]),
+                    "Checks": rng.choice([[], ["serfHealth"]]),
                 }
                 sessions += 1
                 yield "PUT", "/v1/session/create", json.dumps(body)
             case "session":
-                route = chance.choice(["destroy", "destroy", "renew", "info", "info"])
+                route = rng.choice(["destroy", "destroy", "renew", "info", "info"])
                 method = "GET" if route == "info" else "PUT"
-                yield method, f"/v1/session/{route}/{who(chance, sessions)}", ""
-                yield "GET", chance.choice(["/v1/session/list", "/v1/session/node/kvnode-0"]), ""
+                yield method, f"/v1/session/{route}/{who(rng, sessions)}", ""
+                yield "GET", rng.choice(["/v1/session/list", "/v1/session/node/kvnode-0"]), ""
             case "lock":
-                verb = chance.choice(["acquire", "acquire", "acquire", "release"])
-                flags = chance.choice(["", "", "&flags=3"])
-                path = f"/v1/kv/{key}?{verb}={who(chance, sessions)}{flags}"
-                yield "PUT", path, chance.choice(["", "1", "2"])
+                verb = rng.choice(["acquire", "acquire", "acquire", "release"])
+                flags = rng.choice(["", "", "&flags=3"])
+                path = f"/v1/kv/{key}?{verb}={who(rng, sessions)}{flags}"
+                yield "PUT", path, rng.choice(["", "1", "2"])
             case "write":
-                write = chance.choice(["PUT", "PUT", "DELETE"])
-                yield write, f"/v1/kv/{key}" + chance.choice(["", "?cas=0", f"?cas=@{key}"]), "1"
+                write = rng.choice(["PUT", "PUT", "DELETE"])
+                yield write, f"/v1/kv/{key}" + rng.choice(["", "?cas=0", f"?cas=@{key}"]), "1"
             case "read":
-                yield "GET", chance.choice([f"/v1/kv/{key}", "/v1/kv/?recurse"]), ""
+                yield "GET", rng.choice([f"/v1/kv/{key}", "/v1/kv/?recurse"]), ""
             case _:
-                size = chance.choice([1, 1, 2, 3, 5])
-                ops = [operation(chance, sessions) for _ in range(size)]
+                size = rng.choice([1, 1, 2, 3, 5])
+                ops = [operation(rng, sessions) for _ in range(size)]
                 yield "PUT", "/v1/txn", json.dumps(ops)
                 yield "GET", "/v1/kv/?recurse", ""
 

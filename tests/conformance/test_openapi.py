@@ -140,25 +140,23 @@ def bounded(case: Any) -> Any:
     return case
 
 
-def judge(operation: Any, case: Any, answer: Any) -> None:
-    status, messages = answer.status_code, answer.content.decode(errors="replace")
+def check_response(operation: Any, case: Any, response: Any) -> None:
+    status, text = response.status_code, response.content.decode(errors="replace")
     if status >= 500:
         assert operation.path.startswith("/v1/"), (
-            f"{status} on one of kvnode's own routes: {messages!r}"
+            f"{status} on one of kvnode's own routes: {text!r}"
         )
         assert status == 500
-        assert CONSULS.fullmatch(messages), (
-            f"500 with a message that Consul does not have: {messages!r}"
-        )
+        assert CONSULS.fullmatch(text), f"500 with a message that Consul does not have: {text!r}"
     described = operation.definition.raw["responses"]
     # A mutated method or path may select a different operation.
     if status in {301, 307, 405} or (status == 404 and not case.path_parameters):
         return
-    assert str(status) in described, f"{status} is not described: {messages[:200]!r}"
-    if status == 200 and answer.headers.get("Content-Type", "").startswith("application/json"):
+    assert str(status) in described, f"{status} is not described: {text[:200]!r}"
+    if status == 200 and response.headers.get("Content-Type", "").startswith("application/json"):
         from schemathesis import checks
 
-        case.validate_response(answer, checks=[checks.response_schema_conformance])
+        case.validate_response(response, checks=[checks.response_schema_conformance])
 
 
 # the seed matters only with an explicit number
@@ -187,6 +185,6 @@ def test_operation_matches_its_description(node: str, schema: Any, name: str) ->
             response = bounded(case).call(
                 base_url=node, session=session, timeout=30, allow_redirects=False
             )
-        judge(operation, case, response)
+        check_response(operation, case, response)
 
     run()

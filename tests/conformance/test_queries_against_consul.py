@@ -12,7 +12,7 @@ import pytest
 
 from tests.conformance.test_catalog_against_consul import synchronised
 from tests.conformance.wire import Wire, WireResponse
-from tests.fuzz.machinery import fresh_seed
+from tests.fuzz.harness import fresh_seed
 
 pytestmark = pytest.mark.chaos
 
@@ -36,30 +36,30 @@ BAD_PLACE = re.compile(r"Bad (evaluation for|format) .*", re.DOTALL)
 ID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 
-def definition(chance: random.Random) -> dict[str, Any]:
+def definition(rng: random.Random) -> dict[str, Any]:
     """Generate a random query definition, which is usually valid."""
 
     def some(rate: float, **members: Any) -> dict[str, Any]:
-        return {name: value for name, value in members.items() if chance.random() < rate}
+        return {name: value for name, value in members.items() if rng.random() < rate}
 
-    service = {"Service": chance.choice(SERVICES[:2] if chance.random() < 0.6 else SERVICES)}
+    service = {"Service": rng.choice(SERVICES[:2] if rng.random() < 0.6 else SERVICES)}
     service |= some(
         0.15,
-        Tags=chance.choice([["a"], ["!A"], ["b", "!a"], [], ["${match(1)}"], ["", "b"]]),
+        Tags=rng.choice([["a"], ["!A"], ["b", "!a"], [], ["${match(1)}"], ["", "b"]]),
         OnlyPassing=True,
-        IgnoreCheckIDs=chance.choice([["c2"], ["c1", "c2"], []]),
-        NodeMeta=chance.choice([{"a": "b"}, {"a": "c"}, {}]),
-        ServiceMeta=chance.choice([{"k": "v"}, {"z": ""}]),
-        Near=chance.choice(["_agent", "n2", "none"]),
-        Failover=chance.choice([{"NearestN": 3}, {"NearestN": -1}, {"Datacenters": ["dc2"]}]),
+        IgnoreCheckIDs=rng.choice([["c2"], ["c1", "c2"], []]),
+        NodeMeta=rng.choice([{"a": "b"}, {"a": "c"}, {}]),
+        ServiceMeta=rng.choice([{"k": "v"}, {"z": ""}]),
+        Near=rng.choice(["_agent", "n2", "none"]),
+        Failover=rng.choice([{"NearestN": 3}, {"NearestN": -1}, {"Datacenters": ["dc2"]}]),
     )
-    template = chance.choice([{"Type": "name_prefix_match"}, {"Type": "odd"}] + [{}] * 2)
-    template |= some(0.4, Regexp=chance.choice(["^geo-(.*?)-([^-]+)$", "^(.*)$", "(", ""]))
+    template = rng.choice([{"Type": "name_prefix_match"}, {"Type": "odd"}] + [{}] * 2)
+    template |= some(0.4, Regexp=rng.choice(["^geo-(.*?)-([^-]+)$", "^(.*)$", "(", ""]))
     template |= some(0.2, RemoveEmptyTags=True)
-    return {"Name": chance.choice(NAMES), "Service": service} | some(
+    return {"Name": rng.choice(NAMES), "Service": service} | some(
         0.3,
         Template=template,
-        DNS={"TTL": chance.choice(["10s", "", "-1s", "x", "1500ms"])},
+        DNS={"TTL": rng.choice(["10s", "", "-1s", "x", "1500ms"])},
     )
 
 
@@ -78,11 +78,11 @@ class Side:
             self.ids.append(response.json["ID"])
         return response.status, self._seen(response)
 
-    def _seen(self, answer: WireResponse) -> object:
-        text = answer.text
+    def _seen(self, response: WireResponse) -> object:
+        text = response.text
         for number, known in enumerate(self.ids):
             text = text.replace(known, f"#{number}#")
-        if answer.headers.get("content-type") != "application/json":
+        if response.headers.get("content-type") != "application/json":
             text = BAD_PLACE.sub("a bad place", text)
             return ID.sub("ID", text)
         return alike(json.loads(text))
@@ -104,10 +104,10 @@ def alike(value: Any) -> Any:
     return value
 
 
-def request(chance: random.Random, made: int) -> tuple[str, str, str]:
-    known = f"#{chance.randrange(made)}#" if made else "none"
-    body = json.dumps(definition(chance))
-    match chance.randrange(9):
+def request(rng: random.Random, made: int) -> tuple[str, str, str]:
+    known = f"#{rng.randrange(made)}#" if made else "none"
+    body = json.dumps(definition(rng))
+    match rng.randrange(9):
         case 0 | 1:
             return "POST", "/v1/query", body
         case 2:
@@ -115,13 +115,13 @@ def request(chance: random.Random, made: int) -> tuple[str, str, str]:
         case 3:
             return "DELETE", f"/v1/query/{known}", ""
         case 4:
-            return "GET", chance.choice(["/v1/query", f"/v1/query/{known}"]), ""
+            return "GET", rng.choice(["/v1/query", f"/v1/query/{known}"]), ""
         case 5:
-            return "GET", f"/v1/query/{quote(chance.choice([*ASKED, known]))}/explain", ""
+            return "GET", f"/v1/query/{quote(rng.choice([*ASKED, known]))}/explain", ""
         case _:
-            requested = chance.choice([*ASKED, *ASKED, known])
-            option = chance.choice(["", "", "", "?near=n2", "?limit=x", "?limit=9", "?limit=-1"])
-            return "GET", f"/v1/query/{quote(requested, safe='#')}/execute{option}", ""
+            sent = rng.choice([*ASKED, *ASKED, known])
+            option = rng.choice(["", "", "", "?near=n2", "?limit=x", "?limit=9", "?limit=-1"])
+            return "GET", f"/v1/query/{quote(sent, safe='#')}/execute{option}", ""
 
 
 BAD_PATTERNS = ["(", "^(", "a)", "[a", "*", "a**", "(?P<n", "(?z)", "x{2,1}", "x{1001}", "\\", "[b-a]", "\\8",
@@ -147,13 +147,13 @@ async def test_random_queries_get_the_same_responses(consul: Wire, ours: Wire) -
         for wire in (consul, ours):
             assert (await wire("PUT", "/v1/catalog/register", json.dumps(members))).status == 200
     sides = [Side(consul), Side(ours)]
-    chance = random.Random(seed := fresh_seed())
+    rng = random.Random(seed := fresh_seed())
     differing = []
     for _ in range(STEPS):
-        requested = request(chance, len(sides[0].ids))
-        theirs, mine = [await side.ask(*requested) for side in sides]
+        sent = request(rng, len(sides[0].ids))
+        theirs, mine = [await side.ask(*sent) for side in sides]
         if theirs != mine:
-            differing.append(json.dumps((requested, theirs, mine)))
+            differing.append(json.dumps((sent, theirs, mine)))
         assert len(sides[0].ids) == len(sides[1].ids), (seed, differing[-1])
     await consul.close()
     assert not differing[:5], seed

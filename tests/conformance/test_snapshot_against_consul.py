@@ -211,27 +211,27 @@ async def test_consul_cli_saves_inspects_and_restores(ours: Wire, tmp_path: Path
     before = await content(ours)
     address = f"-http-addr=http://{ours.host}:{ours.port}"
     file = tmp_path / "backup.snap"
-    code, messages = await run("snapshot", "save", address, str(file))
-    assert (code, "Saved and verified snapshot to index" in messages) == (0, True), messages
-    code, messages = await run("snapshot", "inspect", str(file))
-    assert code == 0, messages
-    assert messages.split()[:2][0] == "ID"
+    code, output = await run("snapshot", "save", address, str(file))
+    assert (code, "Saved and verified snapshot to index" in output) == (0, True), output
+    code, output = await run("snapshot", "inspect", str(file))
+    assert code == 0, output
+    assert output.split()[:2][0] == "ID"
     await ours("DELETE", "/v1/kv/?recurse")
-    code, messages = await run("snapshot", "restore", address, str(file))
-    assert (code, messages.strip()) == (0, "Restored snapshot")
+    code, output = await run("snapshot", "restore", address, str(file))
+    assert (code, output.strip()) == (0, "Restored snapshot")
     assert await content(ours) == before
-    code, messages = await run("snapshot", "save", "-stale", address, str(file))
-    assert code == 0, messages
+    code, output = await run("snapshot", "save", "-stale", address, str(file))
+    assert code == 0, output
     file.write_bytes(file.read_bytes()[:-20])
-    code, messages = await run("snapshot", "restore", address, str(file))
+    code, output = await run("snapshot", "restore", address, str(file))
     assert code == 1
-    assert "Unexpected response code: 500 (failed to" in messages
+    assert "Unexpected response code: 500 (failed to" in output
     assert await content(ours) == before
 
 
 async def test_invalid_archives_get_the_same_errors(theirs: Wire, ours: Wire) -> None:
     good = (await theirs("GET", PATH)).body
     for body in (b"", b"hello, this is no archive", good[: len(good) // 2], good[:20]):
-        reported = await theirs("PUT", PATH, body)
+        response = await theirs("PUT", PATH, body)
         mine = await ours("PUT", PATH, body)
-        assert (mine.status, mine.text) == (reported.status, reported.text)
+        assert (mine.status, mine.text) == (response.status, response.text)

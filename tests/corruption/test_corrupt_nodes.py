@@ -10,8 +10,8 @@ from pathlib import Path
 import aiohttp
 import pytest
 
+from tests.chaos.guarantees import digests_equal
 from tests.chaos.processes import Cluster, Node, Writers, check_kept, cluster
-from tests.chaos.verdict import digests_equal
 from tests.source import source_base
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(240)]
@@ -37,7 +37,7 @@ def flip(path: Path, at: int, bit: int = 3) -> None:
     path.write_bytes(data)
 
 
-def damage_log(node: Node) -> None:
+def corrupt_log(node: Node) -> None:
     """Flip one bit in the middle of the newest segment's data."""
     segment = max((node.data / "raft").glob("*.seg"))
     used = len(segment.read_bytes().rstrip(b"\0"))
@@ -53,31 +53,31 @@ def lose_log_end(node: Node) -> None:
     segment.write_bytes(data[: used // 1024 * 512].ljust(len(data), b"\0"))
 
 
-def damage_votes(node: Node) -> None:
+def corrupt_votes(node: Node) -> None:
     (node.data / "raft" / "hard_state").write_bytes(b"\0" * 8192)
 
 
-def damage_identity(node: Node) -> None:
+def corrupt_identity(node: Node) -> None:
     flip(node.data / "identity.json", 40)
 
 
-def damage_manifest(node: Node) -> None:
+def corrupt_manifest(node: Node) -> None:
     [manifest] = (node.data / "state" / "1").glob("MANIFEST-*")
     flip(manifest, manifest.stat().st_size // 2)
 
 
-def damage_record_type(node: Node) -> None:
+def corrupt_record_type(node: Node) -> None:
     """Flip the manifest bit that would make RocksDB loop forever."""
     [manifest] = (node.data / "state" / "1").glob("MANIFEST-*")
     size = int.from_bytes(manifest.read_bytes()[4:6], "little")
     flip(manifest, 7 + size + 6, 2)
 
 
-def damage_base(node: Node) -> None:
+def corrupt_base(node: Node) -> None:
     (node.data / "raft" / "base").write_bytes(b"")
 
 
-def damage_tables(node: Node) -> None:
+def corrupt_tables(node: Node) -> None:
     """Corrupt a data block in every table. Opening the engine does not read these blocks."""
     tables = list((node.data / "state" / "1").glob("*.sst"))
     assert tables
@@ -126,7 +126,7 @@ async def test_corrupt_node_does_not_start_and_logs_advice(tmp_path: Path) -> No
         await written(made, 0.5)
         victim = next(node for node in made.nodes if node is not leader)
         victim.kill()
-        damage_log(victim)
+        corrupt_log(victim)
         before = {p: p.read_bytes() for p in victim.data.rglob("*") if p.is_file()}
         victim.start()
         assert victim.process is not None
@@ -147,13 +147,13 @@ async def test_corrupt_node_does_not_start_and_logs_advice(tmp_path: Path) -> No
 @pytest.mark.parametrize(
     "damage",
     [
-        damage_log,
+        corrupt_log,
         lose_log_end,
-        damage_votes,
-        damage_identity,
-        damage_manifest,
-        damage_record_type,
-        damage_base,
+        corrupt_votes,
+        corrupt_identity,
+        corrupt_manifest,
+        corrupt_record_type,
+        corrupt_base,
     ],
 )
 async def test_corrupt_node_heals_from_its_peers(tmp_path: Path, damage) -> None:
@@ -176,7 +176,7 @@ async def test_corrupt_node_heals_from_its_peers(tmp_path: Path, damage) -> None
         assert damage is not lose_log_end or "synced data is missing" in why, why
         assert (victim.data / "set-aside-damaged" / "raft").is_dir()
         check_kept(writers, await made.dump(victim, "w/"))
-        await digests_equal(made, nobody_else=True)
+        await digests_equal(made, no_stale_addresses=True)
 
 
 async def test_corruption_found_by_a_read_stops_the_node_and_is_recorded(tmp_path: Path) -> None:
@@ -191,7 +191,7 @@ async def test_corruption_found_by_a_read_stops_the_node_and_is_recorded(tmp_pat
         victim = next(node for node in made.nodes if node is not leader)
         old_id = node_id(victim)
         assert await asyncio.to_thread(victim.stop) == 0
-        damage_tables(victim)
+        corrupt_tables(victim)
         victim.start()
 
         async def met() -> bool:
@@ -221,7 +221,7 @@ async def test_corrupt_majority_is_not_quarantined(tmp_path: Path) -> None:
         victims = [node for node in made.nodes if node is not leader]
         for victim in victims:
             victim.kill()
-            damage_log(victim)
+            corrupt_log(victim)
         # Restart immediately, before the old leader steps down.
         for victim in victims:
             victim.start()
@@ -294,7 +294,7 @@ async def test_random_corruption_never_returns_a_wrong_value(tmp_path: Path) -> 
             await settled(made)
             check_kept(writers, await read_whole(made, victim))
             outcomes.append((f"{place} {what}", "healed" if aside.exists() else "whole"))
-        await digests_equal(made, nobody_else=True)
+        await digests_equal(made, no_stale_addresses=True)
     print(json.dumps({"seed": seed, "outcomes": outcomes}))
 
 

@@ -19,8 +19,8 @@ def found(*hosts, ttl_s=0.0):
 class Script:
     """Fake DNS rounds with preset results. ``gate`` delays them."""
 
-    def __init__(self, *answers):
-        self.answers = list(answers)
+    def __init__(self, *results):
+        self.results = list(results)
         self.rounds = 0
         self.gate = asyncio.Event()
         self.gate.set()
@@ -28,7 +28,7 @@ class Script:
     async def __call__(self, settings):
         self.rounds += 1
         await self.gate.wait()
-        return self.answers.pop(0) if len(self.answers) > 1 else self.answers[0]
+        return self.results.pop(0) if len(self.results) > 1 else self.results[0]
 
 
 @pytest.fixture(autouse=True)
@@ -38,13 +38,13 @@ def no_floor(monkeypatch):
 
 async def test_static_addresses_precede_dns_without_duplicates():
     script = Script(found("b", "a"))
-    discovery = Discovery(replace(DNS, retry_join=("z", "a")), ask=script)
+    discovery = Discovery(replace(DNS, retry_join=("z", "a")), query_dns=script)
     assert await discovery.lookup() == ["z:8300", "a:8300", "b:8300"]
 
 
 async def test_no_query_is_sent_without_join_srv():
     discovery = Discovery(
-        DiscoverySettings(retry_join=("a",), peer_port=1), ask=Script(found("never"))
+        DiscoverySettings(retry_join=("a",), peer_port=1), query_dns=Script(found("never"))
     )
     assert await discovery.lookup() == ["a:1"]
 
@@ -53,7 +53,7 @@ async def test_no_query_is_sent_without_join_srv():
 async def test_last_result_is_kept_when_dns_fails_or_is_empty(failed):
     """Only a non-empty DNS result replaces the known addresses (RC-56)."""
     script = Script(found("a", "b"), DnsResult([], 0.0, "why", failed), found("b"))
-    discovery = Discovery(DNS, ask=script)
+    discovery = Discovery(DNS, query_dns=script)
     assert await discovery.lookup() == ["a:8300", "b:8300"]
     assert await discovery.lookup() == ["a:8300", "b:8300"]
     assert (discovery.reason, discovery.failed) == ("why", failed)
@@ -64,14 +64,14 @@ async def test_last_result_is_kept_when_dns_fails_or_is_empty(failed):
 async def test_result_is_cached_for_its_clamped_ttl(monkeypatch):
     monkeypatch.setattr(module, "TTL_FLOOR_S", 60.0)
     script = Script(found("a", ttl_s=0.0))
-    discovery = Discovery(DNS, ask=script)
+    discovery = Discovery(DNS, query_dns=script)
     assert await discovery.lookup() == ["a:8300"]
     assert await discovery.lookup() == ["a:8300"]
     assert script.rounds == 1
     monkeypatch.setattr(module, "TTL_FLOOR_S", 0.05)
     monkeypatch.setattr(module, "TTL_CEILING_S", 0.1)
     script = Script(found("a", ttl_s=0.0), found("b", ttl_s=3600.0))
-    discovery = Discovery(DNS, ask=script)
+    discovery = Discovery(DNS, query_dns=script)
     async with asyncio.timeout(30):
         while script.rounds < 3:
             assert await discovery.lookup() == (["a:8300"] if script.rounds == 1 else ["b:8300"])
@@ -81,7 +81,7 @@ async def test_result_is_cached_for_its_clamped_ttl(monkeypatch):
 async def test_rounds_never_overlap():
     script = Script(found("a"))
     script.gate.clear()
-    discovery = Discovery(DNS, ask=script)
+    discovery = Discovery(DNS, query_dns=script)
     waiting = [asyncio.create_task(discovery.lookup()) for _ in range(5)]
     await asyncio.sleep(0)
     waiting[0].cancel()
@@ -103,7 +103,7 @@ async def test_discover_calls_back_later_with_addresses():
 async def test_close_cancels_pending_lookups():
     script = Script(found("a"))
     script.gate.clear()
-    discovery = Discovery(DNS, ask=script)
+    discovery = Discovery(DNS, query_dns=script)
     got = []
     discovery.discover(lambda value, error: got.append((value, error)))
     while not script.rounds:  # noqa: ASYNC110  # takes one or two iterations

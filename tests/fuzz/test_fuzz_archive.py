@@ -21,7 +21,7 @@ from kvnode.store.commands.restore import RestoreFinish, RestorePiece
 from kvnode.store.encoding.validation import INT64_MAX
 from kvnode.store.store import Store
 from tests.backup.archive.archives import CONSUL, SESSION, archive, key, meta, state, sums, tar
-from tests.fuzz.machinery import CASES, QUICK_CASES, fuzz, mutate, seeds
+from tests.fuzz.harness import CASES, QUICK_CASES, fuzz, mutate, seeds
 from tests.store.checks import check
 from tests.store.memory import MemoryEngine
 from tests.store.restores import RESTORE, apply
@@ -58,7 +58,7 @@ def consume(data: bytes) -> None:
     assert check(store) == []
 
 
-def damaged_case(rng: random.Random) -> None:
+def corrupt_case(rng: random.Random) -> None:
     """Mutate the compressed file."""
     consume(mutate(rng, archive(rng.choice(states())), [archive()]))
 
@@ -83,7 +83,7 @@ def meta_case(rng: random.Random) -> None:
     consume(gzip.compress(tar([*files.items(), ("SHA256SUMS", listed)]), 1))
 
 
-TARGETS = [damaged_case, tar_case, state_case, meta_case]
+TARGETS = [corrupt_case, tar_case, state_case, meta_case]
 
 
 @pytest.mark.parametrize("case", TARGETS)

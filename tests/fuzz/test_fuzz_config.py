@@ -13,7 +13,7 @@ import pytest
 
 from kvnode.config import SETTINGS, Config, load
 from kvnode.errors import SettingError
-from tests.fuzz.machinery import CASES, QUICK_CASES, fuzz, mutate, seeds, text, value
+from tests.fuzz.harness import CASES, QUICK_CASES, fuzz, mutate, seeds, text, value
 
 WORDS = ("8500", "-1", "0", "1e999", "nan", "inf", "64MiB", "1.5s", "1m30s", "9" * 400, "9" * 5000,
          "1." * 30, "true", "off", "debug", "", "=", "a,b,,c", "provider=k8s x=y", "0x10", "١٢",

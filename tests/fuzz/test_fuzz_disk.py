@@ -37,7 +37,7 @@ from kvnode.raft.types import (
     SnapshotMeta,
     Term,
 )
-from tests.fuzz.machinery import CASES, INTERESTING, QUICK_CASES, fuzz, mutate, seeds, value
+from tests.fuzz.harness import CASES, INTERESTING, QUICK_CASES, fuzz, mutate, seeds, value
 from tests.fuzz.memory_files import MemoryFiles
 
 MEMBERSHIP = Membership(

@@ -11,7 +11,7 @@ import pytest
 from dnslib import DNSError, DNSRecord
 
 from kvnode.dns import DnsServer, DnsSettings
-from tests.fuzz.machinery import CASES, QUICK_CASES, fuzz, mutate, seeds
+from tests.fuzz.harness import CASES, QUICK_CASES, fuzz, mutate, seeds
 from tests.http.fake_replica import FakeReplica
 
 NAMES = [

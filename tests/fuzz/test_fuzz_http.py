@@ -30,7 +30,7 @@ from kvnode.http.server.headers import HeadParser, RequestHead
 from kvnode.store.commands.base import Command, check_command
 from kvnode.store.commands.idempotency import Idempotent
 from kvnode.store.commands.sessions import SessionCreate
-from tests.fuzz.machinery import CASES, INTERESTING, QUICK_CASES, fuzz, mutate, seeds, text, value
+from tests.fuzz.harness import CASES, INTERESTING, QUICK_CASES, fuzz, mutate, seeds, text, value
 from tests.http.fake_replica import FakeReplica
 from tests.http.kv_requests import parse_kv
 
@@ -365,8 +365,8 @@ def run_connections(seed: int, cases: int) -> None:
             )
             shown = f"{data[:1500]!r}"
             assert agree(whole, patient), f"waiting changed what is stored: {shown}"
-            for reported in (whole, split, other, patient):
-                check(reported, shown, bodiless=b"HEAD" in data)
+            for result in (whole, split, other, patient):
+                check(result, shown, bodiless=b"HEAD" in data)
             stored += len(whole.stored)
             lean_only += whole.is_lean
             assert agree(whole, split), f"fragmentation changed what is stored: {shown}"
@@ -399,7 +399,7 @@ def agree(one: Exchange, other: Exchange) -> bool:
 
     A request with a body may be rejected before it has arrived completely, which closes the connection.
     """
-    fewer, more = sorted((one, other), key=lambda reported: len(reported.stored))
+    fewer, more = sorted((one, other), key=lambda result: len(result.stored))
     if fewer.stored == more.stored:
         return True
     status = last_status(fewer.answer)
@@ -408,21 +408,21 @@ def agree(one: Exchange, other: Exchange) -> bool:
     return fewer.stored == more.stored[: len(fewer.stored)] and status >= 400
 
 
-def check(told: Exchange, shown: str, *, bodiless: bool) -> None:
+def check(result: Exchange, shown: str, *, bodiless: bool) -> None:
     """Assert that every response has a documented status and no internal error."""
-    for command in told.stored:
+    for command in result.stored:
         check_command(command)
     if bodiless:
         return  # HEAD responses have no body, so Content-Length cannot delimit them.
-    for status, body in split_responses(told.answer):
+    for status, body in split_responses(result.answer):
         assert status in KNOWN, (status, shown)
         assert b"internal error" not in body, shown
         assert b"Traceback" not in body, shown
 
 
-def last_status(answer: bytes) -> int:
+def last_status(response: bytes) -> int:
     """Return the status of the last response, or 0 if there is none."""
-    found = re.findall(rb"HTTP/[0-9]\.[0-9] ([0-9]{3}) ", answer)
+    found = re.findall(rb"HTTP/[0-9]\.[0-9] ([0-9]{3}) ", response)
     return int(found[-1]) if found else 0
 
 

@@ -37,7 +37,7 @@ from kvnode.transport import framing
 from kvnode.transport.codec import decode_error, decode_message, encode_error, encode_message
 from kvnode.transport.framing import FrameDecoder, check_plain, pack_frame, unpack_frame
 from kvnode.transport.handshake import Lane, RejectReason, hello_frame, parse_hello, parse_refused
-from tests.fuzz.machinery import CASES, INTERESTING, QUICK_CASES, fuzz, mutate, seeds, value
+from tests.fuzz.harness import CASES, INTERESTING, QUICK_CASES, fuzz, mutate, seeds, value
 
 A, B = NodeId("a" * 36), NodeId("b" * 36)
 AT = LogId(Index(7), Term(3))
@@ -267,7 +267,7 @@ def command_case(rng: random.Random) -> None:
     assert encode(command) == data
 
 
-def answer_case(rng: random.Random) -> None:
+def response_case(rng: random.Random) -> None:
     """Fuzz the leader's results and errors, and the cluster formation messages."""
     item = as_tuples(value(rng, 4))
     try:
@@ -296,7 +296,7 @@ def answer_case(rng: random.Random) -> None:
         Pledge.decode(pledge)
 
 
-TARGETS = [framing_case, body_case, message_case, command_case, answer_case]
+TARGETS = [framing_case, body_case, message_case, command_case, response_case]
 
 
 def test_corpus_has_every_message_type() -> None:

@@ -25,7 +25,7 @@ from kvnode.transport.handshake import Lane, RejectReason, hello_frame, refused_
 from kvnode.transport.reports import Reports
 from kvnode.transport.secret import PeerSecrets, Proof, challenge_frame, parse_secrets
 from kvnode.transport.settings import TransportSettings
-from tests.fuzz.machinery import CASES, QUICK_CASES, fuzz, mutate, seeds, value
+from tests.fuzz.harness import CASES, QUICK_CASES, fuzz, mutate, seeds, value
 
 OURS = Hello(1, "cluster", NodeId("a" * 36), "n-0", 3, "host:8300", "host:8500", 3)
 THEIRS = OURS._replace(node_id=NodeId("b" * 36), name="n-1", address="host:8301")
@@ -121,7 +121,9 @@ def sent(pipe: Pipe) -> list[tuple[Any, ...]]:
     return [unpack_frame(body) for body in FrameDecoder().feed(bytes(pipe.written))]
 
 
-def answer_of(secrets: PeerSecrets, pipe: Pipe, rng: random.Random, *, dialed: bool) -> list[bytes]:
+def challenge_response(
+    secrets: PeerSecrets, pipe: Pipe, rng: random.Random, *, dialed: bool
+) -> list[bytes]:
     """Return the frames that a peer with these secrets sends in response to the challenge."""
     proof = Proof(secrets, dialed=dialed, channel=b"")
     frames = [proof.challenge()]
@@ -158,7 +160,7 @@ def stranger_case(rng: random.Random, *, dialed: bool) -> None:
     for _ in range(rng.randrange(1, 6)):
         dice = rng.random()
         if dice < 0.4:
-            data = b"".join(answer_of(GUESSES, pipe, rng, dialed=not dialed))
+            data = b"".join(challenge_response(GUESSES, pipe, rng, dialed=not dialed))
         elif dice < 0.6 and pipe.written:
             data = bytes(pipe.written)  # Reflection attack.
         else:

@@ -23,7 +23,7 @@ from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.encoding import history, records
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
-from tests.fuzz.machinery import CASES, INTERESTING, QUICK_CASES, fuzz, mutate, seeds
+from tests.fuzz.harness import CASES, INTERESTING, QUICK_CASES, fuzz, mutate, seeds
 from tests.store.memory import MemoryEngine
 
 DECODERS: list[Callable[..., Any]] = [
@@ -92,9 +92,9 @@ def record_case(rng: random.Random) -> None:
     """Run every decoder on mutated rows of every kind."""
     raw, record = rng.choice(rows())
     for decode in DECODERS:
-        damaged_raw = mutate(rng, raw) if rng.random() < 0.5 else raw
+        corrupt_raw = mutate(rng, raw) if rng.random() < 0.5 else raw
         damaged = mutate(rng, record, [row[1] for row in rows()])
-        arguments = {"raw": damaged_raw, "record": damaged, "with_value": rng.random() < 0.5}
+        arguments = {"raw": corrupt_raw, "record": damaged, "with_value": rng.random() < 0.5}
         wanted = inspect.signature(decode).parameters
         with contextlib.suppress(CorruptLog):
             decode(**{name: arguments[name] for name in wanted})

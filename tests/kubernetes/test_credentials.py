@@ -63,7 +63,7 @@ def test_no_pod_is_surplus_at_zero_replicas() -> None:
 
 
 @pytest.mark.parametrize(
-    ("settings", "said"),
+    ("settings", "expected"),
     [
         ({}, ""),
         ({"kubernetes_statefulset": "kv"}, ""),
@@ -71,7 +71,7 @@ def test_no_pod_is_surplus_at_zero_replicas() -> None:
         ({"kubernetes_leader_label": True}, "no effect without --kubernetes-statefulset"),
     ],
 )
-def test_ineffective_settings_are_reported(settings: dict[str, Any], said: str) -> None:
-    doubts = kubernetes_warning(Config(node_name="kv-1", **settings))
-    assert said in doubts
-    assert bool(said) == bool(doubts)
+def test_ineffective_settings_are_reported(settings: dict[str, Any], expected: str) -> None:
+    warning = kubernetes_warning(Config(node_name="kv-1", **settings))
+    assert expected in warning
+    assert bool(expected) == bool(warning)

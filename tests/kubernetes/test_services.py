@@ -175,9 +175,9 @@ async def test_node_syncs_services_and_keeps_them_during_an_api_outage(
             await cluster.until(lambda: is_("db", "192.0.2.7"), "db is copied")
             api.fault = 500
             del api.objects["services", "db"]
-            requested = len(api.requests)
+            request_count = len(api.requests)
             await cluster.until(
-                lambda: asyncio.sleep(0, len(api.requests) > requested), "it asks again"
+                lambda: asyncio.sleep(0, len(api.requests) > request_count), "it asks again"
             )
             assert await is_("db", "192.0.2.7")
             api.fault = 0

@@ -42,13 +42,13 @@ class Client(asyncio.Protocol):
             length = int(head[at + 16 : stop if stop > 0 else None]) if at >= 0 else 0
             if len(buffer) < end + 4 + length:
                 break
-            self._answered(int(head[9:12]), b"retry-after" in head, buffer[end + 4 :][:length])
+            self._on_response(int(head[9:12]), b"retry-after" in head, buffer[end + 4 :][:length])
             buffer = buffer[end + 4 + length :]
         self._buffer = buffer
 
-    def _answered(self, status: int, may_retry: bool, body: bytes) -> None:
+    def _on_response(self, status: int, may_retry: bool, body: bytes) -> None:
         key, started = self.under_way.popleft()
-        self.load.answered(key, status, may_retry, body, time.monotonic() - started)
+        self.load.record_response(key, status, may_retry, body, time.monotonic() - started)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.transport = None
@@ -78,7 +78,9 @@ class Load:
         self.unknown: list[str] = []
         self.last_s = 0.0
 
-    def answered(self, key: str, status: int, may_retry: bool, body: bytes, took_s: float) -> None:
+    def record_response(
+        self, key: str, status: int, may_retry: bool, body: bytes, took_s: float
+    ) -> None:
         self.counts[f"{status}{'+retry' if may_retry else ''}"] += 1
         self.latencies.append(took_s)
         self.last_s = time.monotonic()

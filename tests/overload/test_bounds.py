@@ -155,14 +155,14 @@ def test_number_of_connections_awaiting_rejection_is_limited(bound: int, refused
 
 async def test_connections_over_the_rejection_limit_are_closed_immediately(start: Start) -> None:
     node = await start(http_connections_max=2)
-    crowd = [await node.connect() for _ in range(4)]
+    idle_sockets = [await node.connect() for _ in range(4)]
     await until(lambda: node.server.admission_control.connections == 4)
     reader, writer = await node.connect()
     with suppress(ConnectionError):
         # This is shorter than the timeout for a silent connection that awaits its rejection.
         assert await asyncio.wait_for(reader.read(), 2) == b""
     writer.close()
-    for _, kept in crowd:
+    for _, kept in idle_sockets:
         kept.close()
 
 

@@ -195,19 +195,19 @@ async def test_idle_and_slow_clients_use_little_memory_and_time_out(tmp_path: Pa
             await made.write(leader, f"big/{number}", "x" * 500_000)
         at_rest = rss_mib(leader)
         async with watched(made):
-            crowd = Crowd(leader)
-            with closing(crowd):
-                await crowd.gather()
+            idle_sockets = Crowd(leader)
+            with closing(idle_sockets):
+                await idle_sockets.gather()
                 began = time.monotonic()
                 done = 0
                 while time.monotonic() - began < 36.0:
                     for node in made.nodes:
                         assert await made.put(node, f"k/{done}", "1", timeout_s=HEALTH_S_MAX)
                         done += 1
-                    crowd.drip()
+                    idle_sockets.drip()
                     await asyncio.sleep(0.5)
-                dripping = crowd.alive(crowd.dripping)
-                idle = crowd.alive(crowd.idle)
+                dripping = idle_sockets.alive(idle_sockets.dripping)
+                idle = idle_sockets.alive(idle_sockets.idle)
         print(
             json.dumps({"at_rest_mib": at_rest, "writes": done, "dripping": dripping, "idle": idle})
         )

@@ -36,9 +36,9 @@ class Watcher(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
-        self._ask()
+        self._send_request()
 
-    def _ask(self) -> None:
+    def _send_request(self) -> None:
         assert self._transport is not None
         request = f"GET {self._path}&index={self.index}&wait=60s HTTP/1.1\r\nHost: x\r\n\r\n"
         self._transport.write(request.encode())
@@ -67,7 +67,7 @@ class Watcher(asyncio.Protocol):
             self.last = bytes(buffer[head.end() :])
         buffer.clear()
         self._need = 0
-        self._ask()
+        self._send_request()
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._counts["lost"] += 1

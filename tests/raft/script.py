@@ -112,8 +112,8 @@ class Interpreter:
     # -- recording --------------------------------------------------------------------------------
 
     def _traced(self, node: str, event: str, fields: dict[str, Any]) -> None:
-        reported = " ".join(f"{k}={_plain(v)}" for k, v in fields.items() if v != "")
-        self.record("state", f"{node} {event} {reported}".rstrip())
+        details = " ".join(f"{k}={_plain(v)}" for k, v in fields.items() if v != "")
+        self.record("state", f"{node} {event} {details}".rstrip())
 
     def _sent(self, message: Message) -> None:
         heartbeat = isinstance(message, Heartbeat | HeartbeatReply)

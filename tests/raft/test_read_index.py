@@ -186,13 +186,13 @@ def test_silent_quorum_delays_a_read_by_at_most_one_heartbeat(voters: int, *, pa
     leader = cluster.elect(1)
     leader.raw.read_index("before")
     cluster.settle()
-    requested = leader.core.read_quorum - {leader.id}
-    assert len(requested) == voters // 2
+    other_voters = leader.core.read_quorum - {leader.id}
+    assert len(other_voters) == voters // 2
     if paused:
-        for node in requested:
+        for node in other_voters:
             cluster[node].up = False
     else:
-        cluster.isolate(*requested)
+        cluster.isolate(*other_voters)
     for number in range(10):
         leader.raw.read_index(number)
         cluster.settle()

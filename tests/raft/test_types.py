@@ -18,9 +18,9 @@ numbers = st.sets(st.integers(1, 9))
 
 
 @given(numbers, numbers, st.lists(st.integers(10, 20).map(nid), unique=True))
-def test_encode_and_decode_are_inverse(voters: set[int], learners: set[int], gone: list) -> None:  # type: ignore[type-arg]
-    now = membership(sorted(voters), sorted(learners - voters))._replace(removed=tuple(gone))
-    assert Membership.decode(now.encode()) == now
+def test_encode_and_decode_are_inverse(voters: set[int], learners: set[int], removed: list) -> None:  # type: ignore[type-arg]
+    members = membership(sorted(voters), sorted(learners - voters))._replace(removed=tuple(removed))
+    assert Membership.decode(members.encode()) == members
 
 
 def test_equal_memberships_are_equal_bytes() -> None:
@@ -38,21 +38,21 @@ def test_malformed_membership_raises_value_error(data: bytes) -> None:
 
 def test_node_is_added_promoted_and_removed() -> None:
     """RC-44, RC-47."""
-    now = membership([1]).with_learner(member(nid(2)))
-    assert (now.voters, now.learners) == ({nid(1)}, {nid(2)})
-    now = now.with_voter(nid(2))
-    assert (now.voters, now.learners) == ({nid(1), nid(2)}, frozenset())
-    now = now.without(nid(1))
-    assert (now.voters, now.removed) == ({nid(2)}, (nid(1),))
-    assert [m.node_id for m in now.members] == [nid(2)]
+    members = membership([1]).with_learner(member(nid(2)))
+    assert (members.voters, members.learners) == ({nid(1)}, {nid(2)})
+    members = members.with_voter(nid(2))
+    assert (members.voters, members.learners) == ({nid(1), nid(2)}, frozenset())
+    members = members.without(nid(1))
+    assert (members.voters, members.removed) == ({nid(2)}, (nid(1),))
+    assert [m.node_id for m in members.members] == [nid(2)]
 
 
 def test_removed_list_is_limited_and_drops_the_oldest() -> None:
-    now = membership([1])
+    members = membership([1])
     for number in range(10, 10 + REMOVED_MAX + 5):
-        now = now.without(nid(number))
-    assert len(now.removed) == REMOVED_MAX
-    assert now.removed[0] == nid(15)
+        members = members.without(nid(number))
+    assert len(members.removed) == REMOVED_MAX
+    assert members.removed[0] == nid(15)
 
 
 def test_node_removed_twice_is_listed_once() -> None:
@@ -61,11 +61,11 @@ def test_node_removed_twice_is_listed_once() -> None:
 
 def test_by_name_prefers_the_voter_over_its_replacement() -> None:
     """Two nodes share a name while one replaces the other."""
-    now = membership([2]).with_learner(Member(nid(1), "name-n2", "n1:1"))
-    found = now.by_name("name-n2")
+    members = membership([2]).with_learner(Member(nid(1), "name-n2", "n1:1"))
+    found = members.by_name("name-n2")
     assert found is not None
     assert found.node_id == nid(2)
-    assert now.by_name("nobody") is None
+    assert members.by_name("nobody") is None
 
 
 def test_nodes_are_sorted() -> None:

@@ -375,14 +375,14 @@ class Machine:
         return self.ask(KvSet(key, value))
 
     def ask(self, command: Command) -> Completion:
-        responses = Completion()
-        self.replica.write(command, responses)
-        return responses
+        completion = Completion()
+        self.replica.write(command, completion)
+        return completion
 
     def read(self) -> Completion:
-        responses = Completion()
-        self.replica.read(Consistency.CONSISTENT, responses)
-        return responses
+        completion = Completion()
+        self.replica.read(Consistency.CONSISTENT, completion)
+        return completion
 
 
 class Completion:
@@ -471,10 +471,10 @@ class Cluster:
 
     def ask(self, machine: Machine, command: Command) -> Any:
         """Write a command through a machine, and return the value of its result."""
-        responses = machine.ask(command)
-        self.until(lambda: responses.calls)
-        assert responses.error is None, responses.error
-        return responses.value.value
+        completion = machine.ask(command)
+        self.until(lambda: completion.calls)
+        assert completion.error is None, completion.error
+        return completion.value.value
 
     def hand_over(self, number: int) -> Machine:
         """Make another machine the leader, and return it."""

@@ -9,10 +9,10 @@ from tests.replica.harness import Cluster, Completion, Machine
 
 
 def stale_view(cluster: Cluster, machine: Machine) -> ReadView:
-    responses = Completion()
-    machine.replica.read(Consistency.STALE, responses)
-    cluster.until(lambda: responses.calls)
-    return responses.value
+    completion = Completion()
+    machine.replica.read(Consistency.STALE, completion)
+    cluster.until(lambda: completion.calls)
+    return completion.value
 
 
 def notifications(machine: Machine) -> list[None]:

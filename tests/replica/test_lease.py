@@ -21,16 +21,16 @@ def cluster(level: int = 1, **settings: str) -> Cluster:
 
 
 def ask(machine: Machine, consistency: Consistency = Consistency.DEFAULT) -> Completion:
-    responses = Completion()
-    machine.replica.read(consistency, responses)
-    return responses
+    completion = Completion()
+    machine.replica.read(consistency, completion)
+    return completion
 
 
 def is_served_locally(found: Cluster, machine: Machine, consistency: Consistency) -> bool:
     """Whether a read completes too quickly to have involved another node."""
-    responses = ask(machine, consistency)
+    completion = ask(machine, consistency)
     found.run(0.0)
-    return responses.value is not None
+    return completion.value is not None
 
 
 def test_leader_serves_reads_locally_until_its_lease_expires() -> None:

@@ -11,13 +11,13 @@ from tests.replica.harness import Cluster, Completion
 
 
 def ask(cluster: Cluster, number: int, *addresses: str) -> list[PodStatus]:
-    responses = Completion()
+    completion = Completion()
     began = cluster.world.now
-    cluster.machines[number].replica.pods(addresses, responses)
-    assert responses.calls == 0
-    cluster.until(lambda: responses.calls)
+    cluster.machines[number].replica.pods(addresses, completion)
+    assert completion.calls == 0
+    cluster.until(lambda: completion.calls)
     assert cluster.world.now - began <= 2.1
-    found: list[PodStatus] = responses.value
+    found: list[PodStatus] = completion.value
     return found
 
 
@@ -79,10 +79,10 @@ def test_pod_outside_the_cluster_is_listed_but_not_compared(cluster: Cluster) ->
     assert rows["n9"].cluster_id == ""
     assert rows["n9"].digest == ""
     assert rows["n0"].digest
-    responses = Completion()
-    cluster.machines[0].replica.pod_values(b"0", ("n9:1",), responses)
-    cluster.until(lambda: responses.calls)
-    assert sorted(row.address for row in responses.value) == ["n0:1", "n1:1", "n2:1"]
+    completion = Completion()
+    cluster.machines[0].replica.pod_values(b"0", ("n9:1",), completion)
+    cluster.until(lambda: completion.calls)
+    assert sorted(row.address for row in completion.value) == ["n0:1", "n1:1", "n2:1"]
 
 
 def test_malformed_response_marks_the_pod_as_unreachable(cluster: Cluster) -> None:
@@ -118,10 +118,10 @@ def test_each_pod_reports_its_value_of_a_key() -> None:
     leader.write(key)
     cluster.run(0.5)
     cluster.machines[2].kill()
-    responses = Completion()
-    leader.replica.pod_values(key, ("n1:1",), responses)
-    cluster.until(lambda: responses.calls)
-    found = {row.address: row for row in responses.value}
+    completion = Completion()
+    leader.replica.pod_values(key, ("n1:1",), completion)
+    cluster.until(lambda: completion.calls)
+    found = {row.address: row for row in completion.value}
     stored = leader.replica.store.get(key)
     assert stored is not None
     assert found["n0:1"].value == found["n1:1"].value == stored.value

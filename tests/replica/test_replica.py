@@ -53,16 +53,16 @@ def test_follower_acknowledges_only_durable_entries(cluster: Cluster) -> None:
     cluster.isolate(other)
     follower.journal.queue.hold = True
     messages = sent(follower)
-    responses = leader.write(b"k")
+    completion = leader.write(b"k")
     cluster.run(0.3)
     last = follower.replica.raft.log.last_index
     assert last == leader.replica.raft.log.last_index
     replies = [m for m in messages if isinstance(m, AppendEntriesReply)]
     assert all(reply.match_index < last for reply in replies)
-    assert responses.calls == 0
+    assert completion.calls == 0
     follower.journal.queue.release()
     follower.journal.queue.hold = False
-    cluster.until(lambda: responses.calls)
+    cluster.until(lambda: completion.calls)
 
 
 def test_vote_is_sent_only_after_it_is_durable(cluster: Cluster) -> None:
@@ -90,16 +90,16 @@ def test_store_is_never_ahead_of_the_local_log(cluster: Cluster) -> None:
     cluster.run(0.1)
     leader.journal.queue.hold = True
     before = leader.replica.store.applied_index
-    responses = leader.write(b"k")
+    completion = leader.write(b"k")
     cluster.run(0.3)
     assert leader.replica.raft.log.commit_index > before
     assert leader.replica.store.applied_index == before
-    assert responses.calls == 0
+    assert completion.calls == 0
     leader.journal.queue.release()
-    assert responses.calls == 0 or leader.replica.store.applied_index > before
+    assert completion.calls == 0 or leader.replica.store.applied_index > before
     leader.journal.queue.hold = False
-    cluster.until(lambda: responses.calls)
-    assert responses.value.value is True
+    cluster.until(lambda: completion.calls)
+    assert completion.value.value is True
 
 
 def test_single_node_cluster_responds_after_its_own_sync() -> None:
@@ -108,12 +108,12 @@ def test_single_node_cluster_responds_after_its_own_sync() -> None:
     cluster.until(lambda: cluster.leader() and cluster.machines[0].replica.raft.has_term_commit)
     node = cluster.machines[0]
     node.journal.queue.hold = True
-    responses = node.write(b"k")
+    completion = node.write(b"k")
     cluster.run(0.3)
-    assert responses.calls == 0
+    assert completion.calls == 0
     node.journal.queue.release()
     node.journal.queue.hold = False
-    cluster.until(lambda: responses.calls)
+    cluster.until(lambda: completion.calls)
 
 
 def test_writes_of_one_cycle_share_a_log_write_and_one_frame_per_follower(
@@ -122,8 +122,8 @@ def test_writes_of_one_cycle_share_a_log_write_and_one_frame_per_follower(
     leader = cluster.machines[0]
     messages = sent(leader)
     leader.journal.calls.clear()
-    responses = [leader.write(b"%d" % number) for number in range(50)]
-    cluster.until(lambda: all(found.calls for found in responses))
+    completions = [leader.write(b"%d" % number) for number in range(50)]
+    cluster.until(lambda: all(found.calls for found in completions))
     assert leader.journal.calls.count("save+log") == 1
     assert len([m for m in messages if getattr(m, "entries", ())]) == 2
 
@@ -135,7 +135,7 @@ def test_nothing_is_sent_after_a_failed_sync(cluster: Cluster) -> None:
     """RC-8: no replies, votes, heartbeats or successful responses."""
     leader, follower, _ = cluster.machines
     follower.journal.failure = DiskFailed("input/output error")
-    responses = leader.write(b"k")
+    completion = leader.write(b"k")
     cluster.until(lambda: follower.fatal)
     assert isinstance(follower.fatal, DiskFailed)
     messages = sent(follower)
@@ -144,16 +144,16 @@ def test_nothing_is_sent_after_a_failed_sync(cluster: Cluster) -> None:
     assert messages == []
     assert late.error is None or isinstance(late.error, NoLeader)
     assert follower.replica.status().state == "failed"
-    assert responses.value.value is True, "the other nodes form a quorum"
+    assert completion.value.value is True, "the other nodes form a quorum"
 
 
 def test_failed_sync_on_the_leader_acknowledges_nothing(cluster: Cluster) -> None:
     leader = cluster.machines[0]
     leader.journal.failure = DiskFailed("input/output error")
-    responses = leader.write(b"k")
+    completion = leader.write(b"k")
     cluster.until(lambda: leader.fatal)
     cluster.run(3.0)
-    assert responses.value is None
+    assert completion.value is None
     assert cluster.leader() is not leader
 
 
@@ -208,9 +208,9 @@ def test_input_that_changes_nothing_triggers_no_cycle(monkeypatch: pytest.Monkey
             follow()
 
         monkeypatch.setattr(machine.replica.leader_clock, "follow", counted)
-    responses = leader.write(b"k")
+    completion = leader.write(b"k")
     cluster.run(0.009)  # the followers learn of the commit only after this
-    assert responses.calls
+    assert completion.calls
     assert iterations == {"n0": 2, "n1": 1, "n2": 1}
 
 
@@ -259,8 +259,8 @@ def test_write_replaced_by_another_leader_has_no_effect(cluster: Cluster) -> Non
     cluster.isolate(n0)
     lost = n0.write(b"lost")
     cluster.until(lambda: not n0.replica.is_leader)
-    responses = cluster.machines[1].write(b"kept")
-    cluster.until(lambda: responses.calls)
+    completion = cluster.machines[1].write(b"kept")
+    cluster.until(lambda: completion.calls)
     cluster.network.heal()
     cluster.until(lambda: lost.calls)
     assert isinstance(lost.error, LeadershipLost)
@@ -270,8 +270,8 @@ def test_write_replaced_by_another_leader_has_no_effect(cluster: Cluster) -> Non
 
 def test_the_commit_index_reaches_followers_without_traffic(cluster: Cluster) -> None:
     leader, follower, _ = cluster.machines
-    responses = leader.write(b"k")
-    cluster.until(lambda: responses.calls)
+    completion = leader.write(b"k")
+    cluster.until(lambda: completion.calls)
     cluster.run(0.03)
     stale = Completion()
     follower.replica.read(Consistency.STALE, stale)
@@ -283,12 +283,12 @@ def test_stale_reads_need_no_other_node(cluster: Cluster) -> None:
     n0 = cluster.machines[0]
     cluster.isolate(n0)
     cluster.run(5.0)
-    responses = Completion()
-    n0.replica.read(Consistency.STALE, responses)
-    assert responses.calls == 0, "never from inside the call"
+    completion = Completion()
+    n0.replica.read(Consistency.STALE, completion)
+    assert completion.calls == 0, "never from inside the call"
     cluster.run(0.01)
-    assert responses.value.known_leader is False
-    assert responses.value.last_contact_ms > 2000
+    assert completion.value.known_leader is False
+    assert completion.value.last_contact_ms > 2000
 
 
 def test_appended_write_gets_a_new_deadline(cluster: Cluster) -> None:
@@ -296,14 +296,14 @@ def test_appended_write_gets_a_new_deadline(cluster: Cluster) -> None:
     leader, *others = cluster.machines
     for machine in others:
         machine.journal.queue.hold = True
-    responses = leader.write(b"k")
+    completion = leader.write(b"k")
     cluster.run(leader.settings.leader_wait_s + 1.0)
-    assert responses.calls == 0
+    assert completion.calls == 0
     for machine in others:
         machine.journal.queue.hold = False
         machine.journal.queue.release()
-    cluster.until(lambda: responses.calls)
-    assert responses.error is None
+    cluster.until(lambda: completion.calls)
+    assert completion.error is None
 
 
 def test_appended_write_times_out_regardless_of_the_leader_wait() -> None:
@@ -312,10 +312,10 @@ def test_appended_write_times_out_regardless_of_the_leader_wait() -> None:
     cluster.run(1.0)
     for machine in cluster.machines[1:]:
         machine.journal.queue.hold = True
-    responses = leader.write(b"k")
+    completion = leader.write(b"k")
     cluster.run(2.5)
-    assert isinstance(responses.error, Timeout)
-    assert responses.effect == "unknown"
+    assert isinstance(completion.error, Timeout)
+    assert completion.effect == "unknown"
 
 
 def test_zero_leader_wait_still_allows_a_known_leader_to_respond() -> None:
@@ -323,9 +323,9 @@ def test_zero_leader_wait_still_allows_a_known_leader_to_respond() -> None:
     leader, follower = cluster.led_by(0), cluster.machines[1]
     for _ in range(100):
         for machine in (leader, follower):
-            responses = [machine.read(), machine.write(b"k")]
-            cluster.until(lambda: all(each.calls for each in responses))  # noqa: B023
-            assert [each.error for each in responses] == [None, None]
+            completions = [machine.read(), machine.write(b"k")]
+            cluster.until(lambda: all(each.calls for each in completions))  # noqa: B023
+            assert [each.error for each in completions] == [None, None]
     handed_over = Completion()
     follower.replica.transfer_leadership(None, handed_over)
     cluster.until(lambda: handed_over.calls)
@@ -336,8 +336,8 @@ def test_catch_up_index_is_learned_from_the_leader_after_a_start(cluster: Cluste
     cluster.until(lambda: all(m.replica.lag.start_index for m in cluster.machines))
     n2 = cluster.machines[2]
     n2.kill()
-    responses = cluster.machines[0].write(b"k")
-    cluster.until(lambda: responses.calls)
+    completion = cluster.machines[0].write(b"k")
+    cluster.until(lambda: completion.calls)
     n2.start()
     assert n2.replica.lag.start_index == 0
     cluster.until(lambda: n2.replica.lag.start_index)
@@ -358,23 +358,23 @@ def test_stopping_leader_transfers_leadership_and_completes_pending_requests(
 ) -> None:
     """RC-57."""
     leader = cluster.machines[0]
-    responses = [leader.write(b"%d" % number) for number in range(5)]
-    responses += [leader.read() for _ in range(5)]
+    completions = [leader.write(b"%d" % number) for number in range(5)]
+    completions += [leader.read() for _ in range(5)]
     began = cluster.world.now
     done = stop(leader)
     cluster.until(lambda: done)
     assert cluster.world.now - began < 0.5
-    assert [found.error for found in responses] == [None] * 10
+    assert [found.error for found in completions] == [None] * 10
     assert cluster.leader() not in (None, leader)
 
 
 def test_continuous_requests_do_not_delay_shutdown(cluster: Cluster) -> None:
     leader = cluster.machines[0]
-    responses: list[Completion] = []
+    completions: list[Completion] = []
 
     def more() -> None:
-        if len(responses) < 2000:
-            responses.append(leader.write(b"k"))
+        if len(completions) < 2000:
+            completions.append(leader.write(b"k"))
             leader.clock.call_later(0.002, more)
 
     more()
@@ -384,9 +384,9 @@ def test_continuous_requests_do_not_delay_shutdown(cluster: Cluster) -> None:
     cluster.until(lambda: done)
     assert cluster.world.now - began < 1.0
     cluster.run(5.0)
-    assert len(responses) == 2000
-    rejected = [found for found in responses if found.error is not None]
-    assert all(found.calls == 1 for found in responses)
+    assert len(completions) == 2000
+    rejected = [found for found in completions if found.error is not None]
+    assert all(found.calls == 1 for found in completions)
     assert all(isinstance(found.error, NoLeader) for found in rejected)
 
 
@@ -422,10 +422,10 @@ def test_forwarded_write_has_an_unknown_outcome_at_shutdown(cluster: Cluster) ->
     leader, n1, _ = cluster.machines
     leader.clock.pause()
     cluster.run(0.01)
-    responses = n1.write(b"k")
+    completion = n1.write(b"k")
     cluster.run(0.01)
     n1.replica.pending.fail_all()
-    assert responses.effect == "unknown"
+    assert completion.effect == "unknown"
 
 
 def test_single_node_and_empty_node_stop_immediately() -> None:
@@ -447,11 +447,11 @@ def test_stopped_node_ignores_messages_and_serves_nothing(cluster: Cluster) -> N
     done = stop(n1)
     cluster.until(lambda: done)
     messages = sent(n1)
-    responses = Completion()
-    cluster.machines[0].transport.request(NodeId("n1"), "write", [b"x"], 1.0, responses)
-    cluster.until(lambda: responses.calls)
-    assert isinstance(responses.error, NoLeader)
-    assert responses.effect == "no"
+    completion = Completion()
+    cluster.machines[0].transport.request(NodeId("n1"), "write", [b"x"], 1.0, completion)
+    cluster.until(lambda: completion.calls)
+    assert isinstance(completion.error, NoLeader)
+    assert completion.effect == "no"
     cluster.run(2.0)
     assert messages == []
 
@@ -524,10 +524,10 @@ def test_leader_with_a_hung_disk_transfers_leadership(cluster: Cluster) -> None:
     """RC-69: otherwise it would keep sending heartbeats and committing, but never respond to clients."""
     leader = cluster.machines[0]
     leader.journal.queue.hold = True
-    responses = leader.write(b"k")
+    completion = leader.write(b"k")
     cluster.until(lambda: cluster.machines[0].replica.raft.role is not Role.LEADER, 60.0)
     cluster.until(lambda: cluster.leader() not in (None, leader))
     assert leader.events("disk_stalled")
     leader.journal.queue.hold = False
     leader.journal.queue.release()
-    cluster.until(lambda: responses.calls)
+    cluster.until(lambda: completion.calls)

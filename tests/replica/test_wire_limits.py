@@ -134,10 +134,10 @@ def test_write_larger_than_an_entry_is_rejected_on_any_node(number: int) -> None
     """In the log, it would stop every leader in turn."""
     cluster = Replicas(3).found()
     cluster.led_by(0)
-    responses = cluster.machines[number].write(b"k", bytes(wire_limits.ENTRY_BYTES_MAX))
-    cluster.until(lambda: responses.calls)
-    assert isinstance(responses.error, BadRequest)
-    assert "the limit for a log entry" in str(responses.error)
+    completion = cluster.machines[number].write(b"k", bytes(wire_limits.ENTRY_BYTES_MAX))
+    cluster.until(lambda: completion.calls)
+    assert isinstance(completion.error, BadRequest)
+    assert "the limit for a log entry" in str(completion.error)
 
 
 @pytest.mark.parametrize("number", [0, 1])
@@ -145,9 +145,9 @@ def test_largest_write_is_replicated_through_any_node(number: int) -> None:
     """Any write that the leader accepts from a client or a restore also works through a follower."""
     cluster = Replicas(3).found()
     cluster.led_by(0)
-    responses = cluster.machines[number].write(b"k", bytes(wire_limits.ENTRY_BYTES_MAX - 100))
-    cluster.until(lambda: responses.calls)
-    assert responses.error is None
+    completion = cluster.machines[number].write(b"k", bytes(wire_limits.ENTRY_BYTES_MAX - 100))
+    cluster.until(lambda: completion.calls)
+    assert completion.error is None
     cluster.run(0.5)
     assert [machine.replica.store.count() for machine in cluster.machines] == [1, 1, 1]
 
@@ -158,9 +158,9 @@ def test_hung_disk_rejects_writes_before_the_journal_queue_overflows() -> None:
     leader = cluster.led_by(0)
     last = leader.replica.raft.log.last_index
     leader.journal.pending = lambda: JOURNAL_CALLS_MAX // 2  # type: ignore[method-assign]
-    responses = leader.write(b"k")
-    cluster.until(lambda: responses.calls)
-    assert isinstance(responses.error, Overloaded)
+    completion = leader.write(b"k")
+    cluster.until(lambda: completion.calls)
+    assert isinstance(completion.error, Overloaded)
     assert leader.replica.raft.log.last_index == last
 
 
@@ -170,11 +170,11 @@ def test_response_to_a_forwarded_batch_fits_in_one_frame() -> None:
     writes = Txn(tuple([TxnOp(Verb.SET, b"k", b"", 0, 0, "")] * 4096), 0, 0)
     reads = Txn((TxnOp(Verb.GET_TREE, b"", b"", 0, 0, ""),), 6 << 20, 0)
     once = Idempotent(b"i", bytes(FINGERPRINT_BYTES), 1, 1, reads)
-    responses = {
+    completions = {
         writes: TxnOutcome((pair,) * 4096, ()),
         once: TxnOutcome((pair._replace(value=bytes(6 << 20)),), ()),
     }
-    for command, outcome in responses.items():
+    for command, outcome in completions.items():
         request = WriteRequest(command, encode(command), lambda *_: None, 0.0)
         weight = forwarding._weight(request)
         size = len(msgpack.packb(encode_result(Result(outcome, 1, 1))))

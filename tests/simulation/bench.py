@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from tests.simulation.swarm import Swarm
 
 T = TypeVar("T")
-Answered = Callable[[T | None, KvnodeError | None], None]
+OnResponse = Callable[[T | None, KvnodeError | None], None]
 CommitListener = Callable[[int, Command, Value], None]
 
 
@@ -88,7 +88,7 @@ class Bench:
         self.oracle = Store(MemoryEngineFactory().open_current())
         self._results: dict[int, Value] = {}
         """The oracle's result for each index."""
-        self._answers: list[tuple[int, Value, str]] = []
+        self._responses: list[tuple[int, Value, str]] = []
         """Write responses that have not been compared with the oracle yet."""
         self._unanswered: dict[int, tuple[SimNode, int, str, Done[Any]]] = {}
         self._numbers = 0
@@ -153,14 +153,14 @@ class Bench:
         """
         if self._failure is not None:
             raise self._failure
-        for index, value, text in self._answers:
+        for index, value, text in self._responses:
             if index not in self._results:
                 raise Violation(f"{text} returned uncommitted index {index}")
             if value != self._results[index]:
                 raise Violation(
                     f"{text} returned {value} at {index}, expected {self._results[index]}"
                 )
-        self._answers.clear()
+        self._responses.clear()
 
     # -- requests -----------------------------------------------------------------------------
 
@@ -170,7 +170,7 @@ class Bench:
         node: SimNode,
         text: str,
         send: Callable[[Replica, Done[T]], None],
-        answered: Answered[T],
+        on_response: OnResponse[T],
         *,
         timeout_s: float = 5.0,
     ) -> None:
@@ -181,7 +181,7 @@ class Bench:
             node: The target node.
             text: Description for the trace.
             send: Runs in the node's process and must call its ``done`` argument exactly once.
-            answered: Called once with a value or an error (``GaveUp`` if there was no response).
+            on_response: Called once with a value or an error (``GaveUp`` if there was no response).
             timeout_s: Client timeout.
         """
         self.asked += 1
@@ -195,7 +195,7 @@ class Bench:
             over = True
             self.trace(f"{client.name} {text} -> {error if error is not None else value!r}")
             try:
-                answered(value, error)
+                on_response(value, error)
             except Exception as failure:  # noqa: BLE001  # re-raised outside the node's code
                 self._failure = self._failure or failure
                 self.world.after_event = self._after_event
@@ -238,7 +238,7 @@ class Bench:
         client: Client,
         node: SimNode,
         command: Command,
-        answered: Answered[Result],
+        on_response: OnResponse[Result],
         text: str = "",
     ) -> None:
         """Send a write, and check its result against the oracle."""
@@ -246,9 +246,9 @@ class Bench:
 
         def checked(result: Result | None, error: KvnodeError | None) -> None:
             if result is not None and not _was_rejected_outside_log(command, result.value):
-                self._answers.append((result.index, result.value, text))
+                self._responses.append((result.index, result.value, text))
                 self.world.after_event = self._after_event
-            answered(result, error)
+            on_response(result, error)
 
         def send(replica: Replica, done: Done[Result]) -> None:
             replica.write(command, done)
@@ -261,7 +261,7 @@ class Bench:
         node: SimNode,
         text: str,
         look: Callable[[Store], T],
-        answered: Answered[T],
+        on_response: OnResponse[T],
         consistency: Consistency = Consistency.DEFAULT,
     ) -> None:
         """Send a read. ``look`` runs as soon as the consistency mode allows reading the store."""
@@ -277,7 +277,7 @@ class Bench:
             else:
                 replica.read(consistency, may_read)
 
-        self.ask(client, node, text, send, answered)
+        self.ask(client, node, text, send, on_response)
 
     def unanswered(self) -> list[str]:
         """Return the pending requests at live processes that were sent before the clients stopped."""

@@ -74,7 +74,7 @@ class DurableLog:
 
 
 @dataclass
-class _Seen:
+class _Observed:
     """The last observed state of a node's current process."""
 
     term: int = 0
@@ -110,7 +110,7 @@ class Invariants:
         """The contents of disks before they were rolled back."""
         self._memberships: dict[bytes, Membership] = {}
         """Cache of decoded memberships."""
-        self._seen: dict[NodeId, _Seen] = {}
+        self._seen: dict[NodeId, _Observed] = {}
         self._writing: dict[NodeId, set[tuple[int, int]]] = {}
         """The (index, term) pairs of each node's writes in progress."""
 
@@ -267,7 +267,7 @@ class Invariants:
             self.disks[node] = DurableLog(base=base)
         self.disk_hard_state(node, hard_state)
         self.disk_entries(node, tuple(entries))
-        self._seen[node] = _Seen(term=hard_state.term)
+        self._seen[node] = _Observed(term=hard_state.term)
 
     def began(self, node: NodeId, base: LogId, last_index: int) -> None:
         """Check the log that a process starts with, which may begin at a received snapshot.
@@ -310,7 +310,7 @@ class Invariants:
         self.checked += 1
         seen = self._seen.get(node)
         if seen is None:
-            seen = self._seen[node] = _Seen(term=raw.term)
+            seen = self._seen[node] = _Observed(term=raw.term)
         log = raw.log
         if (
             raw.term < seen.term
@@ -327,7 +327,7 @@ class Invariants:
         seen.term, seen.role = raw.term, raw.role
         seen.commit, seen.applied = log.commit_index, log.applied_index
 
-    def answers_alone(self, node: NodeId, term: int) -> None:
+    def check_lease_is_exclusive(self, node: NodeId, term: int) -> None:
         """Check that no later term has a leader while this node holds a lease (RC-34)."""
         newest = self.newest_term
         if newest > term:
@@ -422,7 +422,7 @@ class NoInvariants(Invariants):
         """Do nothing."""
 
     disk_hard_state = disk_entries = disk_writing = sending = observe = applied = recovered
-    began = answers_alone = recovered
+    began = check_lease_is_exclusive = recovered
 
     def disk_base(self, *_: object, **__: object) -> None:
         """Do nothing."""

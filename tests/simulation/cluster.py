@@ -32,8 +32,8 @@ from tests.simulation.nemesis import Nemesis
 from tests.simulation.network import Network
 from tests.simulation.node import SimEnvironment, SimNode
 from tests.simulation.swarm import ABSENCE, Swarm, draw
+from tests.simulation.workloads.all_workloads import WORKLOADS
 from tests.simulation.workloads.base import Workload
-from tests.simulation.workloads.catalog import CATALOG
 
 
 @dataclass
@@ -74,7 +74,7 @@ class Simulation:
         self._ids = 0
         self.bench = Bench(seed, self.swarm, self.world, self.invariants, self.trace, self.note)
         self.workloads = [
-            kind(self.bench) for kind in CATALOG if self.swarm.workloads.get(kind.name)
+            kind(self.bench) for kind in WORKLOADS if self.swarm.workloads.get(kind.name)
         ]
         self._weights = [self.swarm.workloads[workload.name] for workload in self.workloads]
         for workload in self.workloads:

@@ -91,7 +91,7 @@ class CoreFuzz:
         self.refusals: set[tuple[Term, NodeId]] = set()
         """The (term, follower) pairs for which the leader has received an AppendEntries rejection."""
         self.proposals = 0
-        self.answered_reads = 0
+        self.served_reads = 0
         self.names = 0
         rng = self.rng
         self.mix = Mix(
@@ -183,7 +183,7 @@ class CoreFuzz:
                 for read in state.reads:
                     requested = read
                     assert isinstance(requested, int)
-                    self.answered_reads += 1
+                    self.served_reads += 1
                     if state.index < requested:
                         raise Violation(f"{node.id}: a read at {state.index} missed {requested}")
             if ready.committed:

@@ -117,9 +117,9 @@ _real_delete_key = kv.delete_key
 
 def _deletes_quietly(batch: Any, index: int, command: KvDelete) -> Result:
     """Do not notify watchers when a key is deleted (RC-65)."""
-    reported = len(batch.changes)
+    change_count = len(batch.changes)
     result = _real_delete_key(batch, index, command)
-    del batch.changes[reported:]
+    del batch.changes[change_count:]
     return result
 
 

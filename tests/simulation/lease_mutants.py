@@ -38,7 +38,7 @@ def _looks_at_each_tick() -> Iterator[None]:
 
 
 @contextmanager
-def _counts_from_the_answer() -> Iterator[None]:
+def _counts_from_the_response() -> Iterator[None]:
     clocks: dict[NodeId, Callable[[], int]] = {}
 
     def tick(self: LeaderLease) -> None:
@@ -94,7 +94,7 @@ def _mutant(name: str, patch: Callable[[], Any], fault: str) -> Mutant:
 
 LEASE_MUTANTS = (
     _mutant("look at the lease before the read has come", _looks_at_each_tick, "usurp_pause"),
-    _mutant("count a lease from the answer", _counts_from_the_answer, "usurp_delay"),
+    _mutant("count a lease from the answer", _counts_from_the_response, "usurp_delay"),
     _mutant(
         "forget at a restart what was promised",
         replacing(rawnode.RawNode, "__init__", _forgets),

@@ -46,13 +46,13 @@ from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.table import HANDLERS
 from kvnode.store.encoding.records import META_KEY
 from tests.simulation.apply_mutants import APPLY_MUTANTS
-from tests.simulation.beyond_mutants import BEYOND_MUTANTS
 from tests.simulation.bounds_mutants import BOUNDS_MUTANTS
 from tests.simulation.cluster import Simulation
 from tests.simulation.core_fuzz import CoreFuzz
 from tests.simulation.disk import _SimFile
 from tests.simulation.feature_mutants import FEATURE_MUTANTS
 from tests.simulation.history_mutants import HISTORY_MUTANTS
+from tests.simulation.kv_extension_mutants import KV_EXTENSION_MUTANTS
 from tests.simulation.lease_mutants import LEASE_MUTANTS
 from tests.simulation.mutant import Mutant, replacing
 from tests.simulation.swarm import draw, for_leases, undisturbed
@@ -321,7 +321,7 @@ def _joins_open_round(core: Core) -> None:
 _real_drop_leadership = Core._drop_leadership
 
 
-def _answers_when_deposed(core: Core) -> None:
+def _serves_reads_when_deposed(core: Core) -> None:
     """Serve pending reads on losing leadership instead of failing them (RC-32)."""
     waiting = [*core.waiting_reads, *(read for _, _, reads in core.open_rounds for read in reads)]
     core.waiting_reads = []
@@ -617,7 +617,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "RC-32",
         "core",
         100,
-        replacing(Core, "_drop_leadership", _answers_when_deposed),
+        replacing(Core, "_drop_leadership", _serves_reads_when_deposed),
     ),
     Mutant(
         "append without the term's check",
@@ -704,7 +704,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("wipe", "power"),
     ),
     *FEATURE_MUTANTS,
-    *BEYOND_MUTANTS,
+    *KV_EXTENSION_MUTANTS,
     *HISTORY_MUTANTS,
     *LEASE_MUTANTS,
     *BOUNDS_MUTANTS,

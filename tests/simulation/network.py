@@ -260,8 +260,8 @@ class Connection:
 
     def _lost_dialler(self, reason: str) -> None:
         self.dialler.boots.leave(self.listener_hello)
-        requested, self.asked = self.asked, {}
-        for done, timer in requested.values():
+        pending, self.asked = self.asked, {}
+        for done, timer in pending.values():
             timer.cancel()
             done(None, PeerUnreachable(reason, took_effect="unknown"))
         for callback in self.on_lost:
@@ -304,7 +304,7 @@ class Connection:
                 except LocalProtocolError as broken:
                     error = PeerUnreachable(f"the answer {broken}", took_effect="unknown")
             raw = over_the_wire(encode_error(error)) if error is not None else ()
-            self.transmit(self.listener, lambda: self._answered(number, packed, raw))
+            self.transmit(self.listener, lambda: self._on_response(number, packed, raw))
 
         handler = self.listener.handler
         assert handler is not None
@@ -316,7 +316,7 @@ class Connection:
             lambda error: respond(None, error),
         )
 
-    def _answered(self, number: int, value: Any, error: tuple[Any, ...]) -> None:
+    def _on_response(self, number: int, value: Any, error: tuple[Any, ...]) -> None:
         found = self.asked.pop(number, None)
         if found is not None:
             done, timer = found

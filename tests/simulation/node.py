@@ -539,7 +539,7 @@ class SimNode:
         if invariants.newest_term > raft.term and self.settings.read_mode == "lease":
             lease = getattr(replica, "lease", None)  # The released build has no leases.
             if lease is not None and lease.holds():
-                invariants.answers_alone(raft.id, raft.term)
+                invariants.check_lease_is_exclusive(raft.id, raft.term)
         applied = replica.store.applied_index
         if applied != self.applied:
             if applied < self.applied:

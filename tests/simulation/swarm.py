@@ -6,8 +6,8 @@ from dataclasses import dataclass, replace
 
 from tests.simulation.clock import derive
 from tests.simulation.network import NetworkConditions
+from tests.simulation.workloads.all_workloads import WORKLOADS
 from tests.simulation.workloads.blocking_queries import BlockingQueries
-from tests.simulation.workloads.catalog import CATALOG
 from tests.simulation.workloads.change_feed import ChangeFeed
 from tests.simulation.workloads.long_commands import LongCommands
 from tests.simulation.workloads.upgrades import Upgrades
@@ -124,7 +124,7 @@ def draw(seed: int, *, mixed: bool | None = None, by_lease: bool | None = None) 
     chosen = [fault for fault in FAULTS if rng.random() < 0.45]
     more = derive(seed, "swarm/more")
     extra = {fault: more.choice((0.5, 1.0, 2.0)) for fault in MORE_FAULTS if more.random() < 0.3}
-    workloads = {kind.name: weight for kind in CATALOG if (weight := kind.draw(seed))}
+    workloads = {kind.name: weight for kind in WORKLOADS if (weight := kind.draw(seed))}
     if not mixed and size > 2 and derive(seed, "swarm/absence").random() < 0.05:
         extra[ABSENCE] = 5.0
     if mixed:

@@ -8,17 +8,17 @@ import pytest
 
 from tests.simulation.cluster import Simulation
 from tests.simulation.swarm import draw
+from tests.simulation.workloads.all_workloads import WORKLOADS
 from tests.simulation.workloads.base import Workload
 from tests.simulation.workloads.blocking_queries import BlockingQueries
-from tests.simulation.workloads.catalog import CATALOG
 
 
 def test_workload_names_are_unique() -> None:
-    names = [kind.name for kind in CATALOG]
+    names = [kind.name for kind in WORKLOADS]
     assert len(set(names)) == len(names)
 
 
-@pytest.mark.parametrize("kind", CATALOG, ids=lambda kind: kind.name)
+@pytest.mark.parametrize("kind", WORKLOADS, ids=lambda kind: kind.name)
 def test_workload_is_selected_by_some_seeds(kind: type[Workload]) -> None:
     if not any(kind.weights):
         pytest.skip("this workload only runs on its own")
@@ -28,7 +28,7 @@ def test_workload_is_selected_by_some_seeds(kind: type[Workload]) -> None:
 
 @pytest.mark.slow
 @pytest.mark.simulation
-@pytest.mark.parametrize("kind", CATALOG, ids=lambda kind: kind.name)
+@pytest.mark.parametrize("kind", WORKLOADS, ids=lambda kind: kind.name)
 def test_workload_passes_alone_without_faults(kind: type[Workload]) -> None:
     """Without faults, a violation most likely indicates a bug in the workload."""
     mixed = False if kind is BlockingQueries else None  # It needs the current store.

@@ -1,3 +1,5 @@
+"""Creating a CA, certificates and secrets."""
+
 import stat
 from pathlib import Path
 

@@ -101,20 +101,20 @@ def intermediate(folder: Path) -> CertificateFiles:
 
 
 @pytest.fixture(params=[plain, bare, intermediate], ids=lambda make: make.__name__)
-def made(request: pytest.FixtureRequest, tmp_path: Path) -> CertificateFiles:
+def certificate_files(request: pytest.FixtureRequest, tmp_path: Path) -> CertificateFiles:
     make: Callable[[Path], CertificateFiles] = request.param
     return make(tmp_path)
 
 
 @asynccontextmanager
-async def serving(made: CertificateFiles) -> AsyncIterator[int]:
+async def serving(certificate_files: CertificateFiles) -> AsyncIterator[int]:
     """Respond to every HTTPS request with ``true``."""
 
     async def respond(_request: web.BaseRequest) -> web.Response:
         return web.Response(text="true", headers={"X-Kvnode-Node": "n"})
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(made.cert, made.key)
+    context.load_cert_chain(certificate_files.cert, certificate_files.key)
     runner = web.ServerRunner(web.Server(respond), shutdown_timeout=0.1)
     await runner.setup()
     site = web.TCPSite(runner, "127.0.0.1", 0, ssl_context=context)
@@ -125,46 +125,54 @@ async def serving(made: CertificateFiles) -> AsyncIterator[int]:
         await runner.cleanup()
 
 
-async def test_client_accepts_the_certificate(made: CertificateFiles) -> None:
+async def test_client_accepts_the_certificate(certificate_files: CertificateFiles) -> None:
     async with (
-        serving(made) as port,
-        KvnodeClient(f"https://127.0.0.1:{port}", tls=ClientTls(ca_file=made.trusted)) as kv,
+        serving(certificate_files) as port,
+        KvnodeClient(
+            f"https://127.0.0.1:{port}", tls=ClientTls(ca_file=certificate_files.trusted)
+        ) as kv,
     ):
         assert await kv.put("a", "1")
 
 
 async def test_client_without_a_ca_file_trusts_the_system_cas(
-    made: CertificateFiles, monkeypatch: pytest.MonkeyPatch
+    certificate_files: CertificateFiles, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("SSL_CERT_FILE", made.trusted)
-    async with serving(made) as port, KvnodeClient(f"https://127.0.0.1:{port}") as kv:
+    monkeypatch.setenv("SSL_CERT_FILE", certificate_files.trusted)
+    async with serving(certificate_files) as port, KvnodeClient(f"https://127.0.0.1:{port}") as kv:
         assert await kv.put("a", "1")
 
 
 async def test_health_checks_trust_the_system_cas(
-    made: CertificateFiles, monkeypatch: pytest.MonkeyPatch
+    certificate_files: CertificateFiles, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("SSL_CERT_FILE", made.trusted)
+    monkeypatch.setenv("SSL_CERT_FILE", certificate_files.trusted)
     prober = Prober()
-    async with serving(made) as port:
+    async with serving(certificate_files) as port:
         definition = CheckDefinition(http=f"https://127.0.0.1:{port}/")
         check = Check("n", "c", name="c", type="http", definition=definition)
         found = await prober.probe(check)
     assert found.status == PASSING, found.output
 
 
-def test_peers_accept_the_certificate(made: CertificateFiles) -> None:
-    contexts = build(TlsFiles(cert=made.cert, key=made.key, ca=made.trusted))
+def test_peers_accept_the_certificate(certificate_files: CertificateFiles) -> None:
+    contexts = build(
+        TlsFiles(
+            cert=certificate_files.cert, key=certificate_files.key, ca=certificate_files.trusted
+        )
+    )
     assert "127.0.0.1" in contexts.leaf.names
 
 
-async def test_the_api_server_is_trusted(made: CertificateFiles, tmp_path: Path) -> None:
+async def test_the_api_server_is_trusted(
+    certificate_files: CertificateFiles, tmp_path: Path
+) -> None:
     """A certificate from another CA or for another name is still rejected."""
     (tmp_path / "token").write_text("t")
     (tmp_path / "namespace").write_text("default")
-    shutil.copy(made.trusted, tmp_path / "account.crt")
+    shutil.copy(certificate_files.trusted, tmp_path / "account.crt")
     (tmp_path / "account.crt").replace(tmp_path / "ca.crt")
-    async with serving(made) as port:
+    async with serving(certificate_files) as port:
 
         def api(host: str) -> ApiServer:
             url = f"https://{host}:{port}"
@@ -181,12 +189,14 @@ async def test_the_api_server_is_trusted(made: CertificateFiles, tmp_path: Path)
             await api("127.0.0.1").call("GET", "/api")
 
 
-async def test_names_and_chains_are_still_checked(made: CertificateFiles, tmp_path: Path) -> None:
+async def test_names_and_chains_are_still_checked(
+    certificate_files: CertificateFiles, tmp_path: Path
+) -> None:
     (tmp_path / "other").mkdir()
     other = plain(tmp_path / "other")
-    async with serving(made) as port:
+    async with serving(certificate_files) as port:
         for url, ca in (
-            (f"https://localhost:{port}", made.trusted),
+            (f"https://localhost:{port}", certificate_files.trusted),
             (f"https://127.0.0.1:{port}", other.trusted),
         ):
             tls = ClientTls(ca_file=ca)

@@ -9,17 +9,17 @@ OURS = Hello(1, "c", "a", "kvnode-0", 5, "h0:1", "h0:2", 3)
 THEIRS = Hello(1, "c", "b", "kvnode-1", 2, "h1:1", "h1:2", 3)
 
 
-def verdict(theirs, *, ours=OURS, lane=Lane.FAST, expected="", removed=False):
+def admit(theirs, *, ours=OURS, lane=Lane.FAST, expected="", removed=False):
     found = check_peer(ours, theirs, lane=lane, expected=expected, removed=removed)
     return None if found is None else found[0]
 
 
 def test_member_below_the_cluster_level_may_use_only_the_ask_lane():
     ours = OURS._replace(level=1, cluster_level=1, version="0.2.0")
-    assert verdict(THEIRS, ours=ours) is RejectReason.PROTOCOL
-    assert verdict(ours, ours=THEIRS) is RejectReason.PROTOCOL, "the old node must reject it too"
-    assert verdict(THEIRS, ours=ours, lane=Lane.ASK) is None
-    assert verdict(THEIRS._replace(level=1), ours=ours) is None
+    assert admit(THEIRS, ours=ours) is RejectReason.PROTOCOL
+    assert admit(ours, ours=THEIRS) is RejectReason.PROTOCOL, "the old node must reject it too"
+    assert admit(THEIRS, ours=ours, lane=Lane.ASK) is None
+    assert admit(THEIRS._replace(level=1), ours=ours) is None
     _, why = check_peer(ours, THEIRS, lane=Lane.BULK, expected="", removed=False)
     assert "kvnode-1 runs kvnode 0.1.0" in why
     assert "only kvnode 0.2.0 or newer" in why
@@ -27,25 +27,25 @@ def test_member_below_the_cluster_level_may_use_only_the_ask_lane():
 
 def test_peer_is_checked_for_identity_protocol_cluster_and_removal():
     """RC-47, RC-49 to RC-55."""
-    assert verdict(THEIRS) is None
-    assert verdict(THEIRS, expected="b") is None
-    assert verdict(THEIRS, expected="x") is RejectReason.IDENTITY
-    assert verdict(THEIRS._replace(protocol=0)) is RejectReason.PROTOCOL
-    assert verdict(THEIRS._replace(protocol=99)) is None, "a newer peer decides for itself"
-    assert verdict(THEIRS._replace(cluster_id="d")) is RejectReason.CLUSTER
-    assert verdict(THEIRS._replace(cluster_id="")) is None
-    assert verdict(THEIRS, ours=OURS._replace(cluster_id="")) is None
-    assert verdict(THEIRS, removed=True) is RejectReason.REMOVED
-    assert verdict(THEIRS._replace(cluster_id="d"), removed=True) is RejectReason.CLUSTER
+    assert admit(THEIRS) is None
+    assert admit(THEIRS, expected="b") is None
+    assert admit(THEIRS, expected="x") is RejectReason.IDENTITY
+    assert admit(THEIRS._replace(protocol=0)) is RejectReason.PROTOCOL
+    assert admit(THEIRS._replace(protocol=99)) is None, "a newer peer decides for itself"
+    assert admit(THEIRS._replace(cluster_id="d")) is RejectReason.CLUSTER
+    assert admit(THEIRS._replace(cluster_id="")) is None
+    assert admit(THEIRS, ours=OURS._replace(cluster_id="")) is None
+    assert admit(THEIRS, removed=True) is RejectReason.REMOVED
+    assert admit(THEIRS._replace(cluster_id="d"), removed=True) is RejectReason.CLUSTER
 
 
 def test_connection_with_the_own_node_id_is_accepted_only_as_a_request_to_itself():
     """The same node id at another address indicates a cloned data directory (RC-52)."""
-    assert verdict(OURS) is RejectReason.SELF
-    assert verdict(OURS, lane=Lane.ASK) is None
-    assert verdict(OURS._replace(boot=4)) is RejectReason.OLD_BOOT
-    assert verdict(OURS._replace(boot=6)) is RejectReason.DUPLICATE
-    assert verdict(OURS._replace(address="x:1"), lane=Lane.ASK) is RejectReason.DUPLICATE
+    assert admit(OURS) is RejectReason.SELF
+    assert admit(OURS, lane=Lane.ASK) is None
+    assert admit(OURS._replace(boot=4)) is RejectReason.OLD_BOOT
+    assert admit(OURS._replace(boot=6)) is RejectReason.DUPLICATE
+    assert admit(OURS._replace(address="x:1"), lane=Lane.ASK) is RejectReason.DUPLICATE
 
 
 def test_listener_rejects_a_dialer_that_expects_another_node():

@@ -269,7 +269,7 @@ async def test_stream_that_violates_the_protocol_is_discarded(net, frames):
 
 
 @pytest.mark.parametrize(
-    "answers",
+    "responses",
     [
         [(framing.SNAPSHOT_ACCEPTED, True, ""), (framing.SNAPSHOT_DONE, True, "")],  # too early
         [(framing.SNAPSHOT_ACCEPTED, True, ""), (framing.SNAPSHOT_ACK, 5)],
@@ -278,7 +278,7 @@ async def test_stream_that_violates_the_protocol_is_discarded(net, frames):
         [(framing.SNAPSHOT_CHUNK, 1, 1, b"")],
     ],
 )
-async def test_protocol_violation_by_the_receiver_fails_the_stream(net, answers):
+async def test_protocol_violation_by_the_receiver_fails_the_stream(net, responses):
     """The sender acts on ``done(None)``, so success must never be reported by mistake."""
     a = await net.start("a")
     hello = net.hello("b")
@@ -290,7 +290,7 @@ async def test_protocol_violation_by_the_receiver_fails_the_stream(net, answers)
             writer.write(pack_frame(hello_frame(hello, lane)))
             if lane is Lane.SNAPSHOT:
                 await reader.readexactly(HEADER_BYTES)  # the stream begins
-                for response in answers:
+                for response in responses:
                     writer.write(pack_frame(response))
             await reader.read()
         except (asyncio.IncompleteReadError, ConnectionError):

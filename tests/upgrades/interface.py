@@ -141,8 +141,8 @@ async def seen(version: str = "", commands: str | None = None) -> dict[str, list
             await made.ready()
             chosen = version if commands is None else commands
             exits = await asyncio.to_thread(_exits, leader.url, Path(folder), chosen)
-            requested = [each.target for each in record.exchanges if each.method == "GET"]
-            for target in (*requested, *GETS):
+            targets = [each.target for each in record.exchanges if each.method == "GET"]
+            for target in (*targets, *GETS):
                 responses.update(await _response_fields(made, target))
             metrics.update(await _metrics(made))
     return {"answers": sorted(responses), "metrics": sorted(metrics), "exits": exits}

@@ -11,16 +11,16 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.lockers import Locker, Notes, Watcher, check_holds, write_under
+from tests.chaos.guarantees import check_guarantees
+from tests.chaos.lock_clients import Locker, LockHistory, Watcher, check_holds, write_under
 from tests.chaos.processes import Cluster, Node, cluster
 from tests.chaos.test_change_feed import Reader
 from tests.chaos.test_change_feed import Writers as Changers
 from tests.chaos.test_locks_and_watchers import final_states_are_seen
-from tests.chaos.verdict import judge
 from tests.chaos.workload import Workload
 from tests.upgrades import released
 from tests.upgrades.level_one import ACL_FLAGS
-from tests.upgrades.upgrade_clients import Everything, Insistent
+from tests.upgrades.upgrade_clients import AllWritesClient, RetryingClient
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(900)]
 
@@ -37,7 +37,7 @@ async def test_upgrade_and_rollback_do_not_disturb_clients(before: str, tmp_path
     if before != released.FIRST:
         flags += ACL_FLAGS
     stop = asyncio.Event()
-    notes, counts, led = Notes(), Counter[str](), Counter[str]()
+    notes, counts, led = LockHistory(), Counter[str](), Counter[str]()
     async with cluster(tmp_path, flags=flags, environment=released.environment(before)) as made:
         await made.leader()
         await made.ready()
@@ -48,8 +48,8 @@ async def test_upgrade_and_rollback_do_not_disturb_clients(before: str, tmp_path
             for number, prefix in enumerate(("a/", "a/", "b/"))
         ]
         changers = Changers(made, 7)
-        everything = [Everything(made, number) for number in range(2)]
-        insistent = Insistent(made)
+        everything = [AllWritesClient(made, number) for number in range(2)]
+        insistent = RetryingClient(made)
         async with Workload(made, 13, clients=4) as load, asyncio.TaskGroup() as group:
             following = [group.create_task(each.run()) for each in (*watchers, *readers)]
             lockers = [Locker(made, number, keys, notes, stop) for number in range(8)]
@@ -74,7 +74,7 @@ async def test_upgrade_and_rollback_do_not_disturb_clients(before: str, tmp_path
             await feeds_are_complete(made, readers)
             for task in following:
                 task.cancel()
-        figures = await judge(made, load)
+        figures = await check_guarantees(made, load)
     check_holds(notes)
     assert not insistent.refused_by_all, insistent.refused_by_all[:5]
     assert not [watcher.fell for watcher in watchers if watcher.fell]
@@ -167,9 +167,9 @@ async def test_new_feature_is_enabled_automatically_after_the_last_upgrade(tmp_p
         for leader in made.nodes:
             await transfer(made, leader)
             for node in others:
-                status, messages = await register(node)
-                assert status == 400, messages
-                assert "kvnode-0 runs kvnode 0.1.0" in messages
+                status, text = await register(node)
+                assert status == 400, text
+                assert "kvnode-0 runs kvnode 0.1.0" in text
                 async with made.session.get(f"{node.url}/v1/agent/checks") as response:
                     assert await response.json() == {}
         first.flags.append("--finalize-after-s=3")

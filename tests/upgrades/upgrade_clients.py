@@ -9,20 +9,20 @@ import time
 import uuid
 from collections import Counter
 
-from tests.chaos.lockers import Asker
-from tests.chaos.plain_http import Connection, NeverSent, NoAnswer
+from tests.chaos.lock_clients import FailoverClient
+from tests.chaos.plain_http import Connection, NeverSent, NoResponse
 from tests.chaos.processes import Cluster, Node
 
 _REQUEST_TIMEOUT_S = 20.0
 """Request timeout. A node without a leader holds a request for 7 s before it returns an error."""
 
 
-class Everything:
+class AllWritesClient:
     """Sends every kind of write that 0.1.0 supports in random order, for both versions to apply."""
 
     def __init__(self, made: Cluster, number: int) -> None:
         self._rng = random.Random(f"everything {number}")
-        self._ask = Asker(made, self._rng)
+        self._client = FailoverClient(made, self._rng)
         self._session = ""
         self.answered: Counter[str] = Counter()
 
@@ -30,13 +30,13 @@ class Everything:
         """Send requests until ``stop`` is set."""
         while not stop.is_set():
             what, method, target, body = self._next()
-            response = await self._ask.try_once(method, target, body)
+            response = await self._client.try_once(method, target, body)
             if response is not None:
                 self.answered[what] += 1
                 if what == "session":
                     self._session = json.loads(response.body)["ID"]
             await asyncio.sleep(self._rng.uniform(0.0, 0.04))
-        self._ask.close()
+        self._client.close()
 
     def _next(self) -> tuple[str, str, str, bytes]:
         rng = self._rng
@@ -87,7 +87,7 @@ class Everything:
         )
 
 
-class Insistent:
+class RetryingClient:
     """Tries each node in turn until one succeeds, like a client that is given all addresses."""
 
     def __init__(self, made: Cluster) -> None:
@@ -103,8 +103,8 @@ class Insistent:
             self.answered += 1
             began = time.monotonic()
             value = f"{self.answered}".encode()
-            await self._ask("PUT", "/v1/kv/insistent", value)
-            found = await self._ask("GET", "/v1/kv/insistent?raw")
+            await self._send("PUT", "/v1/kv/insistent", value)
+            found = await self._send("GET", "/v1/kv/insistent?raw")
             if found not in (None, value):
                 self.refused_by_all.append(f"{value!r} was written, {found!r} read")
             self.slowest_s = max(self.slowest_s, time.monotonic() - began)
@@ -112,7 +112,7 @@ class Insistent:
         for connection in self._connections.values():
             connection.close()
 
-    async def _ask(self, method: str, target: str, body: bytes = b"") -> bytes | None:
+    async def _send(self, method: str, target: str, body: bytes = b"") -> bytes | None:
         reasons = []
         first = self.answered % len(self._made.nodes)
         for node in [*self._made.nodes[first:], *self._made.nodes[:first]]:
@@ -120,7 +120,7 @@ class Insistent:
                 response = await self._connection_to(node).request(
                     method, target, body, timeout_s=_REQUEST_TIMEOUT_S
                 )
-            except (NeverSent, NoAnswer) as error:
+            except (NeverSent, NoResponse) as error:
                 reasons.append(f"{node.name}: {error!r}")
                 continue
             if response.status == 200:

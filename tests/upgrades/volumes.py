@@ -129,8 +129,8 @@ async def ask(made: Cluster, exchange: Exchange) -> Exchange:
         )
 
 
-def _readable(body: bytes, answer: aiohttp.ClientResponse) -> Any:
-    if answer.content_type == "application/json":
+def _readable(body: bytes, response: aiohttp.ClientResponse) -> Any:
+    if response.content_type == "application/json":
         return json.loads(body)
     try:
         return body.decode()

@@ -36,7 +36,7 @@ INTERVAL_MIN_S: Final = 1.0
 """The shortest interval of a check, and the interval of alias checks."""
 TICK_S: Final = 0.05
 """The interval at which due probes are started."""
-STARTS_AT_ONCE: Final = 8
+STARTS_PER_ITERATION: Final = 8
 """The number of probes that start in one event-loop iteration."""
 POLL_S: Final = 0.25
 """The interval at which the catalog is polled for changed checks."""
@@ -180,13 +180,13 @@ class CheckRunner(Collector):
         loop = asyncio.get_running_loop()
         while await self._has_checks.wait():
             self._slots.abort_overdue(loop.time())
-            due = self._deadlines.take_due(loop.time(), STARTS_AT_ONCE)
+            due = self._deadlines.take_due(loop.time(), STARTS_PER_ITERATION)
             for check_id in due:
                 entry = self._scheduled[check_id]
                 entry.task = loop.create_task(self._run_once(entry), name=f"check {check_id}")
                 self._tasks.add(entry.task)
                 entry.task.add_done_callback(partial(self._on_probe_done, entry))
-            await asyncio.sleep(0 if len(due) == STARTS_AT_ONCE else TICK_S)
+            await asyncio.sleep(0 if len(due) == STARTS_PER_ITERATION else TICK_S)
 
     def _on_probe_done(self, entry: _Scheduled, task: asyncio.Task[None]) -> None:
         """Schedule the next probe. Those that fell due while this one ran are skipped."""

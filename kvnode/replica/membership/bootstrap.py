@@ -79,7 +79,7 @@ class Pledge(NamedTuple):
         """
         return self.cluster_id == cluster_id or self.bootstrapper == member
 
-    def is_void(self, own: NodeId, answers: Sequence[WhoResponse]) -> bool:
+    def is_void(self, own: NodeId, responses: Sequence[WhoResponse]) -> bool:
         """Whether the pledged cluster was certainly never created. Only valid on a node with an empty
         log.
 
@@ -94,18 +94,18 @@ class Pledge(NamedTuple):
                 response.hello.node_id == self.bootstrapper
                 or response.hello.name == self.bootstrapper_name
             )
-            for response in answers
+            for response in responses
         )
 
 
 def initial_members(
-    own: Member, expect: int, answers: Sequence[WhoResponse]
+    own: Member, expect: int, responses: Sequence[WhoResponse]
 ) -> tuple[Member, ...] | str:
     """Return the initial members, including ``own``, if ``own`` should bootstrap; else the reason to
     wait.
     """
     found = {own.name: own}
-    for hello, empty, _ in answers:
+    for hello, empty, _ in responses:
         if hello.node_id == own.node_id:
             continue
         if empty and not hello.expect:

@@ -127,7 +127,7 @@ class Formation:
         elif self._manual_joins.addresses:
             self._discovered([], None)
         else:
-            self._decide([], asked=0)
+            self._decide([], queried=0)
 
     def _discovered(self, addresses: list[str] | None, error: KvnodeError | None) -> None:
         if error is not None:
@@ -158,20 +158,20 @@ class Formation:
                 # The responses predate a change of this node's pledge, so ask again.
                 self._wait()
             elif missing == 0:
-                self._decide(responses, asked=len(wanted))
+                self._decide(responses, queried=len(wanted))
 
         for address in wanted:
             self._node.transport.request_address(
                 address, "who", None, QUERY_TIMEOUT_S, partial(on_response, address)
             )
 
-    def _decide(self, answers: list[WhoResponse], asked: int) -> None:
+    def _decide(self, responses: list[WhoResponse], queried: int) -> None:
         """Join, bootstrap or wait, once every address has responded or failed."""
         if self._is_finished:
             return
         own, settings = self._node.own_member(), self._node.settings
         pledge = own_pledge(self._node)
-        for hello, _, _ in answers:
+        for hello, _, _ in responses:
             their_cluster, node_id = hello.cluster_id, hello.node_id
             if (
                 their_cluster
@@ -181,15 +181,15 @@ class Formation:
                 self._join(hello)
                 return
         if pledge is not None:
-            if pledge.is_void(own.node_id, answers):
+            if pledge.is_void(own.node_id, responses):
                 self._save("", "", self._wait)
             else:
                 self._wait(f"pledged to a cluster that {pledge.bootstrapper_name} is bootstrapping")
         elif not settings.bootstrap_expect:
             reason = settings.no_bootstrap_reason or "not configured to bootstrap one"
-            self._wait(f"no cluster found among {asked} addresses; {reason}")
+            self._wait(f"no cluster found among {queried} addresses; {reason}")
         else:
-            found = initial_members(own, settings.bootstrap_expect, answers)
+            found = initial_members(own, settings.bootstrap_expect, responses)
             if isinstance(found, str):
                 self._wait(found)
             else:

@@ -31,7 +31,7 @@ class MembershipManager:
         self._leadership = leadership
         self._commits = commits
         self._caught_up_since: dict[NodeId, float] = {}
-        self._refusals: dict[NodeId, str] = {}
+        self._rejections: dict[NodeId, str] = {}
         self._banned_since: dict[str, float] = {}
         """For each banned name, when this node learned of the ban."""
 
@@ -135,13 +135,13 @@ class MembershipManager:
         except (MembershipRefused, NotLeader) as error:
             self._log_rejection(event, node_id, str(error))
             return False
-        self._refusals.clear()
+        self._rejections.clear()
         return True
 
     def _log_rejection(self, event: str, node_id: NodeId, reason: str) -> None:
         """Log why a change was rejected, but only once, because it is retried several times a second."""
-        if self._refusals.get(node_id) != reason:
-            self._refusals[node_id] = reason
+        if self._rejections.get(node_id) != reason:
+            self._rejections[node_id] = reason
             fields = {"wanted": event, "member": node_id, "reason": reason}
             self._node.trace("membership_refused", fields)
 

@@ -154,12 +154,14 @@ def serve_where(book: AddressBook, _sender: Hello, payload: Any, done: Done[Any]
     )
 
 
-def _learn_addresses(book: AddressBook, asked: list[NodeId], answer: Any) -> bool:
+def _learn_addresses(book: AddressBook, queried: list[NodeId], response: Any) -> bool:
     """Record the valid, requested rows of a ``where`` response, and return whether any was new."""
     changed = False
-    for row in answer if isinstance(answer, (list, tuple)) else ():
+    for row in response if isinstance(response, (list, tuple)) else ():
         match row:
-            case [str(node), int(boot), str(address)] if node in asked and 0 < len(address) <= 512:
+            case [str(node), int(boot), str(address)] if (
+                node in queried and 0 < len(address) <= 512
+            ):
                 changed |= book.learn_address(NodeId(node), boot, address)
             case _:
                 continue

@@ -87,7 +87,7 @@ CONTENT = state()
 GOOD = {"meta.json": meta(len(CONTENT)), "state.bin": CONTENT}
 
 
-def made(*members: tuple[str, bytes], padding: int = 1024) -> bytes:
+def compressed_tar(*members: tuple[str, bytes], padding: int = 1024) -> bytes:
     return gzip.compress(tar(list(members), padding))
 
 
@@ -107,37 +107,37 @@ BAD: dict[str, tuple[bytes, str]] = {
     "a cut tar": (gzip.compress(tar([*GOOD.items()])[:-1400]), "unexpected EOF"),
     "no end": (gzip.compress(tar([*GOOD.items()], 0)), "EOF"),
     "another file": (
-        made(*GOOD.items(), ("../../etc/passwd", b"x")),
+        compressed_tar(*GOOD.items(), ("../../etc/passwd", b"x")),
         'unexpected file "../../etc/passwd" in snapshot',
     ),
-    "a path": (made(("/state.bin", CONTENT)), 'unexpected file "/state.bin" in snapshot'),
+    "a path": (compressed_tar(("/state.bin", CONTENT)), 'unexpected file "/state.bin" in snapshot'),
     "a link": (link(), 'unexpected file "state.bin" in snapshot'),
-    "twice": (made(*GOOD.items(), ("state.bin", b"x")), '"state.bin" occurs twice'),
-    "no sums": (made(*GOOD.items()), 'file missing for "SHA256SUMS"'),
+    "twice": (compressed_tar(*GOOD.items(), ("state.bin", b"x")), '"state.bin" occurs twice'),
+    "no sums": (compressed_tar(*GOOD.items()), 'file missing for "SHA256SUMS"'),
     "no state": (
-        made(("meta.json", GOOD["meta.json"]), ("SHA256SUMS", sums(GOOD))),
+        compressed_tar(("meta.json", GOOD["meta.json"]), ("SHA256SUMS", sums(GOOD))),
         'file missing for "state.bin"',
     ),
     "a wrong sum": (
-        made(("meta.json", GOOD["meta.json"]), ("state.bin", CONTENT + b"x"),
+        compressed_tar(("meta.json", GOOD["meta.json"]), ("state.bin", CONTENT + b"x"),
              ("SHA256SUMS", sums(GOOD))),
         'failed checking integrity of snapshot: hash check failed for "state.bin"',
     ),
     "a wrong sum of meta": (
-        made(("meta.json", meta(3)), ("state.bin", CONTENT), ("SHA256SUMS", sums(GOOD))),
+        compressed_tar(("meta.json", meta(3)), ("state.bin", CONTENT), ("SHA256SUMS", sums(GOOD))),
         'hash check failed for "meta.json"',
     ),
     "a missing sum": (
-        made(*GOOD.items(), ("SHA256SUMS", sums({"meta.json": GOOD["meta.json"]}))),
+        compressed_tar(*GOOD.items(), ("SHA256SUMS", sums({"meta.json": GOOD["meta.json"]}))),
         'file missing for "state.bin"',
     ),
     "a sum of another file": (
-        made(*GOOD.items(), ("SHA256SUMS", sums({**GOOD, "x": b""}))),
+        compressed_tar(*GOOD.items(), ("SHA256SUMS", sums({**GOOD, "x": b""}))),
         'list missing hash for "x"',
     ),
-    "sums that are none": (made(*GOOD.items(), ("SHA256SUMS", b"\xff\n")), "not readable"),
+    "sums that are none": (compressed_tar(*GOOD.items(), ("SHA256SUMS", b"\xff\n")), "not readable"),
     "something behind": (
-        made(*GOOD.items(), ("SHA256SUMS", sums(GOOD)))[:-8] + b"\1" * 8,
+        compressed_tar(*GOOD.items(), ("SHA256SUMS", sums(GOOD)))[:-8] + b"\1" * 8,
         "gzip: invalid checksum",
     ),
     "a second tar behind": (
@@ -173,7 +173,7 @@ METAS: dict[str, bytes] = {
 @pytest.mark.parametrize("document", METAS.values(), ids=METAS)
 def test_invalid_metadata_is_rejected(document: bytes) -> None:
     files = {"meta.json": document, "state.bin": CONTENT}
-    assert "metadata" in rejection(made(*files.items(), ("SHA256SUMS", sums(files))))
+    assert "metadata" in rejection(compressed_tar(*files.items(), ("SHA256SUMS", sums(files))))
 
 
 @pytest.mark.parametrize("member", ["state.bin", "meta.json", "SHA256SUMS"])

@@ -28,7 +28,7 @@ def record(content: bytes, kind: int = 1, checksum: int | None = None) -> bytes:
     return struct.pack("<IHB", checksum, len(content), kind) + content
 
 
-def verdict(directory: Path, *records: bytes) -> str:
+def check_log_of(directory: Path, *records: bytes) -> str:
     (directory / "000001.log").write_bytes(b"".join(records))
     try:
         check_records(directory)
@@ -43,21 +43,23 @@ def test_crc32c_matches_the_standard_check_value() -> None:
 
 @pytest.mark.parametrize("kind", STRANGE)
 def test_record_with_an_invalid_type_is_reported(tmp_path: Path, kind: int) -> None:
-    result = verdict(tmp_path, record(b"a"), record(b"bc"), record(b"d", kind))
+    result = check_log_of(tmp_path, record(b"a"), record(b"bc"), record(b"d", kind))
     assert "000001.log: the record at 17 " in result
 
 
 def test_invalid_type_in_a_later_block_is_reported(tmp_path: Path) -> None:
     # the rest of the block is too short for a header
     first = record(b"x" * (32 * 1024 - 7 - 3)) + bytes(3)
-    assert "the record at 32776 " in verdict(tmp_path, first, record(b"a"), record(b"", 5))
+    assert "the record at 32776 " in check_log_of(tmp_path, first, record(b"a"), record(b"", 5))
 
 
 def test_data_after_a_torn_record_is_ignored(tmp_path: Path) -> None:
     """RocksDB never reads it, and a power failure must not look like corruption."""
-    assert not verdict(tmp_path, record(b"a"), record(b"bc", checksum=7), record(b"d", 5))
-    assert not verdict(tmp_path, record(b"a"), bytes(7), record(b"d", 5))
-    assert not verdict(tmp_path, record(b"a"), struct.pack("<IHB", 1, 60_000, 1), record(b"d", 5))
+    assert not check_log_of(tmp_path, record(b"a"), record(b"bc", checksum=7), record(b"d", 5))
+    assert not check_log_of(tmp_path, record(b"a"), bytes(7), record(b"d", 5))
+    assert not check_log_of(
+        tmp_path, record(b"a"), struct.pack("<IHB", 1, 60_000, 1), record(b"d", 5)
+    )
 
 
 def test_files_written_by_rocksdb_pass(tmp_path: Path) -> None:

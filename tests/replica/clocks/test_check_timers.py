@@ -21,7 +21,7 @@ CHECK = Check(
 
 def test_applied_update_prevents_expiry_before_the_store_reports_it() -> None:
     """The store applies a large batch first, and reports its changes over several later iterations."""
-    now, reported = 100.0, 0
+    now, notified_index = 100.0, 0
     proposed: list[Command] = []
 
     def propose(command: Command, _done: Done[Result]) -> None:
@@ -29,10 +29,10 @@ def test_applied_update_prevents_expiry_before_the_store_reports_it() -> None:
 
     store = Store(MemoryEngine())
     clock = FakeLeaderClock(lambda: now)
-    timers = CheckTimers(store, clock, propose, lambda: reported)
+    timers = CheckTimers(store, clock, propose, lambda: notified_index)
     store.listeners[CheckChange] = timers.changed
     store.apply_batch([(1, Register("n", Node("", "n", "10.0.0.1"), checks=(CHECK,)))])
-    reported = 1
+    notified_index = 1
     clock.lead(timers)
     now += 0.9
     clock.tick()
@@ -50,7 +50,7 @@ def test_applied_update_prevents_expiry_before_the_store_reports_it() -> None:
     assert proposed == []
     for _ in steps:
         pass
-    reported = at
+    notified_index = at
     now += 0.9
     clock.tick()
     assert proposed == []

@@ -33,10 +33,10 @@ def status(machine: Machine, node: str, check_id: str = "serfHealth") -> str:
 
 
 def ask(cluster: Cluster, machine: Machine, command: Any) -> Any:
-    responses = machine.ask(command)
-    cluster.until(lambda: responses.calls)
-    assert responses.error is None, responses.error
-    return responses.value.value
+    completion = machine.ask(command)
+    cluster.until(lambda: completion.calls)
+    assert completion.error is None, completion.error
+    return completion.value.value
 
 
 def session(session_id: str, node: str, *checks: str) -> SessionCreate:
@@ -342,7 +342,7 @@ def test_check_does_not_expire_while_its_update_is_queued() -> None:
     for machine in cluster.machines:
         machine.journal.queue.hold = False
         machine.journal.queue.release()
-    cluster.until(lambda: report.calls and all(responses.calls for responses in others))
+    cluster.until(lambda: report.calls and all(completion.calls for completion in others))
     assert report.value.index == others[-1].value.index + 1
     assert_consistent(cluster)
 

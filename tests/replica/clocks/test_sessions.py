@@ -35,10 +35,10 @@ def create(
     return command._replace(**members)
 
 
-def done(cluster: Cluster, answers: Completion) -> Any:
-    cluster.until(lambda: answers.calls)
-    assert answers.error is None, answers.error
-    return answers.value
+def done(cluster: Cluster, responses: Completion) -> Any:
+    cluster.until(lambda: responses.calls)
+    assert responses.error is None, responses.error
+    return responses.value
 
 
 def ask(cluster: Cluster, machine: Machine, command: Any) -> Any:
@@ -46,9 +46,9 @@ def ask(cluster: Cluster, machine: Machine, command: Any) -> Any:
 
 
 def renew(machine: Machine, who: str) -> Completion:
-    responses = Completion()
-    machine.replica.renew_session(who, responses)
-    return responses
+    completion = Completion()
+    machine.replica.renew_session(who, completion)
+    return completion
 
 
 @pytest.fixture
@@ -104,18 +104,18 @@ def test_session_created_during_bootstrap_survives() -> None:
     """Its entry may be applied in the same batch as the first membership, which defines its node."""
     cluster = Cluster(3).found()
     machine = cluster.machines[0]
-    responses = machine.ask(create(A))
+    completion = machine.ask(create(A))
     machine.replica.raft.campaign()
     machine.replica.wake()
     cluster.until(lambda: machine.replica.is_leader)
     for follower in cluster.machines[1:]:
         follower.journal.queue.hold = True
     cluster.run(0.2)  # the node is the leader, but nothing is committed yet
-    assert not responses.calls
+    assert not completion.calls
     for follower in cluster.machines[1:]:
         follower.journal.queue.hold = False
         follower.journal.queue.release()
-    assert done(cluster, responses).value is True
+    assert done(cluster, completion).value is True
     cluster.run(5.0)
     assert cluster.machines[0].replica.store.session(A) is not None
 
@@ -223,12 +223,12 @@ def test_unconfirmed_leader_does_not_renew(cluster: Cluster) -> None:
     old = cluster.machines[0]
     ask(cluster, old, create(A))
     cluster.isolate(old)
-    responses = renew(old, A)
+    completion = renew(old, A)
     cluster.run(0.5)
-    assert not responses.calls
-    cluster.until(lambda: responses.calls)
-    assert isinstance(responses.error, NoLeader)
-    assert responses.effect == "no"
+    assert not completion.calls
+    cluster.until(lambda: completion.calls)
+    assert isinstance(completion.error, NoLeader)
+    assert completion.effect == "no"
 
 
 def test_a_renewal_waits_for_the_next_leader(cluster: Cluster) -> None:
@@ -246,10 +246,10 @@ def test_renewal_without_a_leader_eventually_fails_with_no_leader(cluster: Clust
     cluster.machines[0].kill()
     cluster.machines[1].kill()
     began = cluster.world.now
-    responses = renew(cluster.machines[2], A)
-    cluster.until(lambda: responses.calls)
-    assert isinstance(responses.error, NoLeader)
-    assert str(responses.error) == "No cluster leader"
+    completion = renew(cluster.machines[2], A)
+    cluster.until(lambda: completion.calls)
+    assert isinstance(completion.error, NoLeader)
+    assert str(completion.error) == "No cluster leader"
     assert 6.9 <= cluster.world.now - began <= 8.0
 
 
@@ -262,10 +262,10 @@ def test_renewal_at_a_busy_leader_fails_with_timeout(
     leader.write(b"k")
     cluster.run(0.1)
     waiting = [renew(machine, A) for machine in cluster.machines[:2]]
-    cluster.until(lambda: all(responses.calls for responses in waiting))
+    cluster.until(lambda: all(completion.calls for completion in waiting))
     leader.replica.applier.loading = False
-    assert [type(responses.error) for responses in waiting] == [Timeout, Timeout]
-    assert [responses.effect for responses in waiting] == ["no", "no"]
+    assert [type(completion.error) for completion in waiting] == [Timeout, Timeout]
+    assert [completion.effect for completion in waiting] == ["no", "no"]
     done(cluster, renew(leader, A))
 
 
@@ -284,8 +284,11 @@ def test_many_renewals_share_rounds_and_frames(cluster: Cluster) -> None:
 
     follower.transport.request = count  # type: ignore[method-assign]
     waiting = [renew(follower, who) for who in ids] + [renew(follower, A)]
-    cluster.until(lambda: all(responses.calls for responses in waiting))
-    assert [responses.value and responses.value.session_id for responses in waiting] == [*ids, None]
+    cluster.until(lambda: all(completion.calls for completion in waiting))
+    assert [completion.value and completion.value.session_id for completion in waiting] == [
+        *ids,
+        None,
+    ]
     assert requested.count("renew") == 2
     assert follower.replica.renewals.count == 0
 
@@ -295,8 +298,8 @@ def test_pending_renewals_are_limited(cluster: Cluster) -> None:
     small = Cluster(1, waiting_requests_max=3).found()
     machine = small.machines[0]
     waiting = [renew(machine, A) for _ in range(4)]
-    small.until(lambda: all(responses.calls for responses in waiting))
-    assert [type(responses.error) for responses in waiting] == [*[type(None)] * 3, Overloaded]
+    small.until(lambda: all(completion.calls for completion in waiting))
+    assert [type(completion.error) for completion in waiting] == [*[type(None)] * 3, Overloaded]
 
 
 def test_large_sessions_are_split_across_responses(cluster: Cluster) -> None:
@@ -310,8 +313,8 @@ def test_large_sessions_are_split_across_responses(cluster: Cluster) -> None:
     leader.replica.renewals.serve_renew(follower.transport.hello, ids, whole)
     assert [item is RETRY_LATER for item in done(cluster, whole)] == [*[False] * 3, True, True]
     waiting = [renew(follower, who) for who in ids]
-    cluster.until(lambda: all(responses.calls for responses in waiting))
-    assert [responses.value.session_id for responses in waiting] == ids
+    cluster.until(lambda: all(completion.calls for completion in waiting))
+    assert [completion.value.session_id for completion in waiting] == ids
 
 
 def test_stopping_node_fails_all_pending_renewals(cluster: Cluster) -> None:
@@ -332,9 +335,9 @@ def test_stopping_node_fails_all_pending_renewals(cluster: Cluster) -> None:
     "payload", [None, [], "text", ["short"], [A, 5], [A] * (RENEWALS_PER_REQUEST_MAX + 1)]
 )
 def test_malformed_forwarded_renewals_are_rejected(cluster: Cluster, payload: Any) -> None:
-    responses, sender = Completion(), cluster.machines[2].transport.hello
-    cluster.machines[0].replica.renewals.serve_renew(sender, payload, responses)
-    assert responses.error is not None
+    completion, sender = Completion(), cluster.machines[2].transport.hello
+    cluster.machines[0].replica.renewals.serve_renew(sender, payload, completion)
+    assert completion.error is not None
     hop = Completion()
     cluster.machines[1].replica.renewals.serve_renew(sender, [A], hop)
     assert isinstance(hop.error, NotLeader)
@@ -551,8 +554,8 @@ def test_large_results_of_forwarded_transactions_do_not_share_a_frame(cluster: C
         ask(cluster, follower, KvSet(b"large/%d" % number, bytes(400_000)))
     txn = Txn((TxnOp(Verb.SET, b"x"), TxnOp(Verb.GET_TREE, b"large/")), 4 << 20)
     waiting = [follower.ask(txn) for _ in range(5)]
-    for responses in waiting:
-        assert len(done(cluster, responses).value.pairs) == 9
+    for completion in waiting:
+        assert len(done(cluster, completion).value.pairs) == 9
 
 
 def test_nearly_full_disk_rejects_new_locks_and_sessions_but_releases_them(

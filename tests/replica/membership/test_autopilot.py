@@ -27,18 +27,18 @@ def start(count: int = 3, **settings: float) -> tuple[Cluster, Machine]:
 def apply(cluster: Cluster, machine: Machine, **changes: object) -> None:
     """Change the given autopilot parameters and keep the others."""
     command = AutopilotSet(*machine.replica.autopilot_configuration()[:8])._replace(**changes)
-    responses = machine.ask(command)
-    cluster.until(lambda: responses.calls)
-    assert responses.value.value is True
+    completion = machine.ask(command)
+    cluster.until(lambda: completion.calls)
+    assert completion.value.value is True
     cluster.run(1.0)
 
 
 def health(cluster: Cluster, machine: Machine) -> ClusterHealth:
-    responses = Completion()
-    machine.replica.health(responses)
-    cluster.until(lambda: responses.calls)
-    assert responses.error is None
-    found: ClusterHealth = responses.value
+    completion = Completion()
+    machine.replica.health(completion)
+    cluster.until(lambda: completion.calls)
+    assert completion.error is None
+    found: ClusterHealth = completion.value
     return found
 
 
@@ -200,15 +200,15 @@ def test_new_leader_restarts_the_grace_period() -> None:
 # -- force-leave
 
 
-@pytest.mark.parametrize("asked", [0, 1])
-def test_force_leave_removes_an_unreachable_member(asked: int) -> None:
+@pytest.mark.parametrize("via", [0, 1])
+def test_force_leave_removes_an_unreachable_member(via: int) -> None:
     cluster, leader = start()
     cluster.machines[2].kill()
     cluster.run(3.0)
-    responses = Completion()
-    cluster.machines[asked].replica.force_leave("n2", responses)
-    cluster.until(lambda: responses.calls)
-    assert responses.value is True
+    completion = Completion()
+    cluster.machines[via].replica.force_leave("n2", completion)
+    cluster.until(lambda: completion.calls)
+    assert completion.value is True
     cluster.until(lambda: names(leader) == ["n0", "n1"])
 
 
@@ -263,10 +263,10 @@ def start_undiscovered(cluster: Cluster, name: str) -> Machine:
 
 
 def join(cluster: Cluster, machine: Machine, address: str) -> Completion:
-    responses = Completion()
-    machine.replica.join(address, responses)
-    cluster.until(lambda: responses.calls)
-    return responses
+    completion = Completion()
+    machine.replica.join(address, completion)
+    cluster.until(lambda: completion.calls)
+    return completion
 
 
 def test_node_without_discovered_peers_joins_the_given_address() -> None:

@@ -11,41 +11,50 @@ from kvnode.replica.membership.bootstrap import Pledge, WhoResponse, initial_mem
 OWN = Member(NodeId("id-0"), "kv-0", "kv-0:1")
 
 
-def answer(name: str, *, empty: bool = True, expect: int = 3, node_id: str = "") -> WhoResponse:
+def who_response(
+    name: str, *, empty: bool = True, expect: int = 3, node_id: str = ""
+) -> WhoResponse:
     own_id = NodeId(node_id or name.replace("kv", "id"))
     return WhoResponse(Hello(1, "", own_id, name, 1, f"{name}:1", "", expect), empty, "")
 
 
 @pytest.mark.parametrize(
-    ("answers", "found"),
+    ("responses", "found"),
     [
-        ([answer("kv-1"), answer("kv-2")], ["kv-0", "kv-1", "kv-2"]),
-        ([answer("kv-10"), answer("kv-2"), answer("kv-1")], ["kv-0", "kv-1", "kv-2"]),
-        ([answer("kv-0"), answer("kv-1")], "found 2 of 3 expected nodes"),
-        ([answer("kv-1"), answer("kv-2", expect=0)], "found 2 of 3 expected nodes"),
-        ([answer("kv-1"), answer("aa")], "waiting for aa to bootstrap"),
-        ([answer("kv-1", expect=5)], "kv-1 holds data or expects 5 nodes, not 3"),
-        ([answer("kv-1", empty=False)], "kv-1 holds data or expects 3 nodes, not 3"),
-        ([answer("kv-1"), answer("kv-1", node_id="x")], "two nodes are named kv-1"),
+        ([who_response("kv-1"), who_response("kv-2")], ["kv-0", "kv-1", "kv-2"]),
+        (
+            [who_response("kv-10"), who_response("kv-2"), who_response("kv-1")],
+            ["kv-0", "kv-1", "kv-2"],
+        ),
+        ([who_response("kv-0"), who_response("kv-1")], "found 2 of 3 expected nodes"),
+        ([who_response("kv-1"), who_response("kv-2", expect=0)], "found 2 of 3 expected nodes"),
+        ([who_response("kv-1"), who_response("aa")], "waiting for aa to bootstrap"),
+        ([who_response("kv-1", expect=5)], "kv-1 holds data or expects 5 nodes, not 3"),
+        ([who_response("kv-1", empty=False)], "kv-1 holds data or expects 3 nodes, not 3"),
+        ([who_response("kv-1"), who_response("kv-1", node_id="x")], "two nodes are named kv-1"),
     ],
 )
 def test_first_node_by_name_bootstraps_with_all_expected_nodes(
-    answers: list[WhoResponse], found: list[str] | str
+    responses: list[WhoResponse], found: list[str] | str
 ) -> None:
-    chosen = initial_members(OWN, 3, answers)
+    chosen = initial_members(OWN, 3, responses)
     assert (chosen if isinstance(chosen, str) else [member.name for member in chosen]) == found
 
 
 def test_pledge_is_void_only_if_its_cluster_was_certainly_never_created() -> None:
     other = Member(NodeId("id-1"), "kv-1", "kv-1:1")
     pledge = Pledge("c", other.node_id, (OWN, other))
-    promised = answer("kv-1")._replace(pledged_to="c")
+    promised = who_response("kv-1")._replace(pledged_to="c")
     assert not pledge.is_void(OWN.node_id, [])
     assert not pledge.is_void(OWN.node_id, [promised]), "it is still bootstrapping"
-    assert not pledge.is_void(OWN.node_id, [answer("kv-1", empty=False)]), "it may have a cluster"
-    assert not pledge.is_void(OWN.node_id, [answer("kv-2")]), "another node cannot know"
-    assert pledge.is_void(OWN.node_id, [answer("kv-1")])
-    assert pledge.is_void(OWN.node_id, [answer("kv-1", node_id="new")]), "its volume was emptied"
+    assert not pledge.is_void(OWN.node_id, [who_response("kv-1", empty=False)]), (
+        "it may have a cluster"
+    )
+    assert not pledge.is_void(OWN.node_id, [who_response("kv-2")]), "another node cannot know"
+    assert pledge.is_void(OWN.node_id, [who_response("kv-1")])
+    assert pledge.is_void(OWN.node_id, [who_response("kv-1", node_id="new")]), (
+        "its volume was emptied"
+    )
     assert pledge.is_void(other.node_id, []), "the bootstrapper's own log is empty"
 
 

@@ -52,9 +52,9 @@ def test_five_nodes_scale_down_in_one_step(replicas: int, leader: int) -> None:
     wanted = [machine.record.node_id for machine in staying]
     cluster.until(lambda: all(voters(machine) == wanted for machine in staying))
     cluster.until(lambda: cluster.leader() in staying)
-    responses = staying[-1].write(b"k")
-    cluster.until(lambda: responses.calls)
-    assert responses.error is None
+    completion = staying[-1].write(b"k")
+    cluster.until(lambda: completion.calls)
+    assert completion.error is None
     for machine in going:
         assert machine.identity.aside, "its next start must not use the old state"
         assert machine.fatal is None, "leaving the cluster is not a failure"
@@ -122,9 +122,9 @@ def test_node_serves_requests_while_it_waits_for_its_removal() -> None:
     stop(cluster.machines[2])
     cluster.run(5.0)
     assert "is waiting to be removed" in cluster.machines[2].replica.status().reason
-    responses = [cluster.machines[2].write(b"k%d" % number) for number in range(20)]
-    cluster.until(lambda: all(response.calls for response in responses))
-    assert all(response.error is None for response in responses)
+    completions = [cluster.machines[2].write(b"k%d" % number) for number in range(20)]
+    cluster.until(lambda: all(response.calls for response in completions))
+    assert all(response.error is None for response in completions)
 
 
 @pytest.mark.parametrize("going", [0, 2])

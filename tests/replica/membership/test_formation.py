@@ -34,9 +34,9 @@ def formed(cluster: Cluster) -> bool:
 
 def check_one_cluster(cluster: Cluster) -> None:
     assert len({machine.record.cluster_id for machine in cluster.machines}) == 1
-    responses = [machine.write(machine.name.encode()) for machine in cluster.machines]
-    cluster.until(lambda: all(found.calls for found in responses))
-    assert [found.error for found in responses] == [None] * len(responses)
+    completions = [machine.write(machine.name.encode()) for machine in cluster.machines]
+    cluster.until(lambda: all(found.calls for found in completions))
+    assert [found.error for found in completions] == [None] * len(completions)
 
 
 def hello(machine: Machine, **changes: Any) -> Hello:
@@ -45,12 +45,12 @@ def hello(machine: Machine, **changes: Any) -> Hello:
 
 def request_pledge(machine: Machine, sender: Hello, pledge: str | Pledge) -> list[bool]:
     """Ask a machine for its pledge. Its response is appended to the returned list."""
-    responses: list[bool] = []
+    completions: list[bool] = []
     payload = pledge.encode() if isinstance(pledge, Pledge) else pledge
     machine.replica.formation.serve_pledge(
-        sender, payload, lambda given, _error: responses.append(given)
+        sender, payload, lambda given, _error: completions.append(given)
     )
-    return responses
+    return completions
 
 
 def pledge_of(cluster: Cluster, bootstrapper: int, name: str = "c1") -> Pledge:
@@ -259,11 +259,11 @@ def test_pledge_is_confirmed_only_once_it_is_durable() -> None:
     cluster = idle()
     n0, n1, _ = cluster.machines
     n1.identity.queue.hold = True
-    responses = request_pledge(n1, hello(n0), pledge_of(cluster, 0))
+    completion = request_pledge(n1, hello(n0), pledge_of(cluster, 0))
     cluster.run(0.1)
-    assert responses == []
+    assert completion == []
     n1.identity.queue.release()
-    assert responses == [True]
+    assert completion == [True]
     assert n1.record.pledge
 
 
@@ -285,9 +285,9 @@ def test_same_bootstrapper_can_retry() -> None:
     cluster = idle()
     n0, n1, _ = cluster.machines
     for name in ("c1", "c2"):
-        responses = request_pledge(n1, hello(n0), pledge_of(cluster, 0, name))
+        completion = request_pledge(n1, hello(n0), pledge_of(cluster, 0, name))
         cluster.run(0.1)
-        assert responses == [True]
+        assert completion == [True]
     assert Pledge.decode(n1.record.pledge).cluster_id == "c2"
 
 
@@ -388,21 +388,21 @@ def test_invalid_pledge_request_is_rejected(change: str) -> None:
         sender = hello(n0, node_id=NodeId("x"))
     if change == "expects":
         sender = hello(n0, expect=5)
-    responses: list[bool] = []
+    completions: list[bool] = []
     text = payload.encode() if isinstance(payload, Pledge) else payload
-    n1.replica.formation.serve_pledge(sender, text, lambda given, _error: responses.append(given))
+    n1.replica.formation.serve_pledge(sender, text, lambda given, _error: completions.append(given))
     cluster.run(0.1)
-    assert responses == [False]
+    assert completions == [False]
     assert n1.record.pledge == ""
 
 
 def test_cluster_member_gives_no_pledge() -> None:
     cluster = Cluster(3).found()
     cluster.led_by(0)
-    responses = request_pledge(
+    completion = request_pledge(
         cluster.machines[1], hello(cluster.machines[0]), pledge_of(cluster, 0)
     )
-    assert responses == [False]
+    assert completion == [False]
     assert cluster.machines[1].record.cluster_id == CLUSTER
 
 
@@ -486,10 +486,10 @@ def test_join_request_with_another_nodes_identity_is_rejected() -> None:
         [1, 2, 3],
         ["", "n", "a"],
     ):
-        responses = Completion()
-        cluster.machines[1].transport.request(NodeId("n0"), "join", payload, 5.0, responses)
-        cluster.until(lambda found=responses: found.calls)  # type: ignore[misc]
-        errors.append(responses.error)
+        completion = Completion()
+        cluster.machines[1].transport.request(NodeId("n0"), "join", payload, 5.0, completion)
+        cluster.until(lambda found=completion: found.calls)  # type: ignore[misc]
+        errors.append(completion.error)
     assert all(error is not None for error in errors)
 
 

@@ -14,16 +14,16 @@ def start(count: int = 3) -> tuple[Cluster, list[Machine]]:
 
 
 def transfer(machine: Machine, name: str | None) -> Completion:
-    responses = Completion()
-    machine.replica.transfer_leadership(NodeId(name) if name else None, responses)
-    return responses
+    completion = Completion()
+    machine.replica.transfer_leadership(NodeId(name) if name else None, completion)
+    return completion
 
 
 def test_any_node_can_request_a_transfer_to_a_named_voter() -> None:
     cluster, machines = start()
-    responses = transfer(machines[1], "n2")
-    cluster.until(lambda: responses.calls)
-    assert responses.value == "n2"
+    completion = transfer(machines[1], "n2")
+    cluster.until(lambda: completion.calls)
+    assert completion.value == "n2"
     assert cluster.leader() is machines[2]
 
 
@@ -32,27 +32,27 @@ def test_leadership_goes_to_the_most_advanced_voter_by_default() -> None:
     cluster.network.cut(NodeId("n0"), NodeId("n1"))
     write = machines[0].write(b"k")
     cluster.until(lambda: write.calls)
-    responses = transfer(machines[0], None)
-    cluster.until(lambda: responses.calls)
-    assert responses.value == "n2"
+    completion = transfer(machines[0], None)
+    cluster.until(lambda: completion.calls)
+    assert completion.value == "n2"
 
 
 def test_transfer_to_an_invalid_target_is_rejected() -> None:
     cluster, machines = start()
     for name in ("n0", "somebody"):
-        responses = transfer(machines[0], name)
-        cluster.until(lambda found=responses: found.calls)  # type: ignore[misc]
-        assert isinstance(responses.error, MembershipRefused)
+        completion = transfer(machines[0], name)
+        cluster.until(lambda found=completion: found.calls)  # type: ignore[misc]
+        assert isinstance(completion.error, MembershipRefused)
 
 
 def test_failed_transfer_times_out_and_writes_resume() -> None:
     """RC-19."""
     cluster, machines = start()
     machines[1].clock.pause()
-    responses, write = transfer(machines[0], "n1"), machines[0].write(b"k")
-    cluster.until(lambda: responses.calls)
-    assert isinstance(responses.error, Timeout)
-    assert responses.effect == "no"
+    completion, write = transfer(machines[0], "n1"), machines[0].write(b"k")
+    cluster.until(lambda: completion.calls)
+    assert isinstance(completion.error, Timeout)
+    assert completion.effect == "no"
     cluster.until(lambda: write.calls)
     assert write.error is None
 
@@ -63,14 +63,14 @@ def test_operator_request_fails_immediately_without_a_leader() -> None:
     cluster.until(lambda: machines[0].replica.raft.leader_id is None)
     removal = Completion()
     machines[0].replica.remove_member(NodeId("n2"), removal)
-    for responses in (removal, transfer(machines[0], "n2")):
-        cluster.until(lambda found=responses: found.calls, 0.1)  # type: ignore[misc]
-        assert isinstance(responses.error, NoLeader)
+    for completion in (removal, transfer(machines[0], "n2")):
+        cluster.until(lambda found=completion: found.calls, 0.1)  # type: ignore[misc]
+        assert isinstance(completion.error, NoLeader)
 
 
 def test_transfer_here_fails_on_a_follower() -> None:
     cluster, machines = start()
-    responses = Completion()
-    machines[1].replica.leadership.transfer_here(None, responses)
+    completion = Completion()
+    machines[1].replica.leadership.transfer_here(None, completion)
     cluster.run(0.01)
-    assert isinstance(responses.error, NotLeader)
+    assert isinstance(completion.error, NotLeader)

@@ -16,15 +16,15 @@ def start(count: int = 3, **settings: float) -> tuple[Cluster, Machine]:
 
 
 def join(machine: Machine, node_id: str, name: str) -> Completion:
-    responses = Completion()
-    machine.replica.membership_manager.admit(Member(NodeId(node_id), name, f"{name}:1"), responses)
-    return responses
+    completion = Completion()
+    machine.replica.membership_manager.admit(Member(NodeId(node_id), name, f"{name}:1"), completion)
+    return completion
 
 
 def remove(machine: Machine, name: str) -> Completion:
-    responses = Completion()
-    machine.replica.remove_member(NodeId(name), responses)
-    return responses
+    completion = Completion()
+    machine.replica.remove_member(NodeId(name), completion)
+    return completion
 
 
 def ids(machine: Machine) -> tuple[list[str], list[str]]:
@@ -41,9 +41,9 @@ def test_a_new_node_becomes_a_voter_through_a_learner() -> None:
     assert ids(leader) == (["n0", "n1", "n2"], ["n3"])
     cluster.until(lambda: not ids(leader)[1])
     assert ids(leader)[0] == ["n0", "n1", "n2", "n3"]
-    responses = new.write(b"k")
-    cluster.until(lambda: responses.calls)
-    assert responses.error is None
+    completion = new.write(b"k")
+    cluster.until(lambda: completion.calls)
+    assert completion.error is None
 
 
 @pytest.mark.parametrize("stable_s", [0.5, 1.0, 3.0])
@@ -95,9 +95,9 @@ def test_node_that_lost_its_volume_replaces_its_old_id() -> None:
 
 def test_a_name_is_not_taken_from_a_live_member() -> None:
     cluster, leader = start()
-    responses = join(leader, "other", "n2")
+    completion = join(leader, "other", "n2")
     cluster.run(0.5)
-    assert isinstance(responses.error, MembershipRefused)
+    assert isinstance(completion.error, MembershipRefused)
 
 
 def test_a_name_is_not_taken_from_a_live_learner_whose_voter_is_gone() -> None:
@@ -109,9 +109,9 @@ def test_a_name_is_not_taken_from_a_live_learner_whose_voter_is_gone() -> None:
     lost.start()
     cluster.until(lambda: ids(leader)[1] == ["n2-2"])
     cluster.run(1.0)
-    responses = join(leader, "third", "n2")
+    completion = join(leader, "third", "n2")
     cluster.run(1.0)
-    assert isinstance(responses.error, MembershipRefused)
+    assert isinstance(completion.error, MembershipRefused)
     assert ids(leader)[1] == ["n2-2"]
 
 
@@ -129,9 +129,9 @@ def test_unreachable_learner_with_the_same_name_is_replaced() -> None:
 def test_repeated_join_succeeds_without_a_change() -> None:
     cluster, leader = start()
     before = leader.replica.raft.log.membership_index
-    responses = join(leader, "n1", "n1")
+    completion = join(leader, "n1", "n1")
     cluster.run(0.1)
-    assert responses.value == "n0"
+    assert completion.value == "n0"
     assert leader.replica.raft.log.membership_index == before
 
 
@@ -141,9 +141,9 @@ def test_removed_node_id_cannot_rejoin() -> None:
     removed = Completion()
     leader.replica.remove_member(NodeId("n2"), removed)
     cluster.until(lambda: removed.calls)
-    responses = join(leader, "n2", "n2")
+    completion = join(leader, "n2", "n2")
     cluster.run(0.1)
-    assert isinstance(responses.error, MembershipRefused)
+    assert isinstance(completion.error, MembershipRefused)
 
 
 def test_one_change_at_a_time() -> None:
@@ -157,8 +157,8 @@ def test_one_change_at_a_time() -> None:
 
 def test_follower_neither_adds_nor_removes_members() -> None:
     cluster, _ = start()
-    responses = join(cluster.machines[1], "x", "x")
-    assert isinstance(responses.error, NotLeader)
+    completion = join(cluster.machines[1], "x", "x")
+    assert isinstance(completion.error, NotLeader)
     removed = Completion()
     cluster.machines[1].replica.membership_manager.remove_here(NodeId("n2"), removed)
     assert isinstance(removed.error, NotLeader)
@@ -236,21 +236,21 @@ def test_deposed_leader_forgets_which_learners_have_caught_up() -> None:
 def test_removal_on_a_partitioned_leader_does_not_succeed() -> None:
     cluster, leader = start()
     cluster.isolate(leader)
-    responses = Completion()
-    leader.replica.membership_manager.remove_here(NodeId("n2"), responses)
-    cluster.until(lambda: responses.calls)
-    assert responses.value is None
-    assert responses.effect in ("unknown", "no")
+    completion = Completion()
+    leader.replica.membership_manager.remove_here(NodeId("n2"), completion)
+    cluster.until(lambda: completion.calls)
+    assert completion.value is None
+    assert completion.effect in ("unknown", "no")
 
 
 def test_removal_does_not_count_on_a_voter_that_just_died() -> None:
     """The core trusts that voter for an election timeout, but the removal could never be committed."""
     cluster, leader = start()
     cluster.machines[1].kill()
-    responses = Completion()
-    leader.replica.remove_member(NodeId("n2"), responses)
-    cluster.until(lambda: responses.calls)
-    assert isinstance(responses.error, MembershipRefused)
+    completion = Completion()
+    leader.replica.remove_member(NodeId("n2"), completion)
+    cluster.until(lambda: completion.calls)
+    assert isinstance(completion.error, MembershipRefused)
     assert ids(leader)[0] == ["n0", "n1", "n2"]
     assert leader.write(b"k").calls == 0
     cluster.run(1.0)
@@ -260,10 +260,10 @@ def test_removal_does_not_count_on_a_voter_that_just_died() -> None:
 def test_name_removed_before_a_shutdown_is_banned_temporarily() -> None:
     """Kubernetes restarts the removed pod immediately, and it must not rejoin before it is scaled away."""
     cluster, leader = start()
-    responses = Completion()
-    cluster.machines[1].replica.remove_member(NodeId("n2"), responses, readmit_s=30.0)
-    cluster.until(lambda: responses.calls)
-    assert responses.error is None
+    completion = Completion()
+    cluster.machines[1].replica.remove_member(NodeId("n2"), completion, readmit_s=30.0)
+    cluster.until(lambda: completion.calls)
+    assert completion.error is None
     removed = cluster.machines[2]
     removed.kill()
     removed.wipe()
@@ -282,10 +282,10 @@ def test_name_removed_before_a_shutdown_is_banned_temporarily() -> None:
 
 def test_ban_expires_without_a_join_request() -> None:
     cluster, leader = start()
-    responses = Completion()
+    completion = Completion()
     cluster.machines[2].kill()
-    leader.replica.remove_member(NodeId("n2"), responses, readmit_s=5.0)
-    cluster.until(lambda: responses.calls)
+    leader.replica.remove_member(NodeId("n2"), completion, readmit_s=5.0)
+    cluster.until(lambda: completion.calls)
     assert leader.replica.raft.membership.kept_out == (("n2", 5),)
     cluster.until(lambda: not leader.replica.raft.membership.kept_out, 10.0)
 
@@ -295,17 +295,17 @@ def test_ban_expires_without_a_join_request() -> None:
 
 def test_any_node_accepts_a_removal_request() -> None:
     cluster, leader = start()
-    responses = remove(cluster.machines[1], "n2")
-    cluster.until(lambda: responses.calls)
-    assert responses.error is None
+    completion = remove(cluster.machines[1], "n2")
+    cluster.until(lambda: completion.calls)
+    assert completion.error is None
     assert leader.replica.raft.membership.nodes() == ["n0", "n1"]
 
 
 def test_leader_transfers_leadership_before_removing_itself() -> None:
     cluster, leader = start()
-    responses = remove(leader, "n0")
-    cluster.until(lambda: responses.calls)
-    assert responses.error is None
+    completion = remove(leader, "n0")
+    cluster.until(lambda: completion.calls)
+    assert completion.error is None
     cluster.until(lambda: leader.fatal)
     successor = cluster.leader()
     assert successor is not None
@@ -316,14 +316,14 @@ def test_leader_that_cannot_transfer_reports_why_its_removal_failed() -> None:
     """The error must not claim that there is no leader."""
     cluster, leader = start()
     cluster.isolate(leader)
-    responses = remove(leader, "n0")
-    cluster.until(lambda: responses.calls)
-    assert not isinstance(responses.error, NoLeader)
+    completion = remove(leader, "n0")
+    cluster.until(lambda: completion.calls)
+    assert not isinstance(completion.error, NoLeader)
 
 
 def test_last_voter_and_non_members_cannot_be_removed() -> None:
     cluster, leader = start(1)
     for name in ("n0", "somebody"):
-        responses = remove(leader, name)
-        cluster.until(lambda found=responses: found.calls)  # type: ignore[misc]
-        assert isinstance(responses.error, MembershipRefused)
+        completion = remove(leader, name)
+        cluster.until(lambda found=completion: found.calls)  # type: ignore[misc]
+        assert isinstance(completion.error, MembershipRefused)

@@ -117,14 +117,14 @@ def test_two_nodes_that_moved_find_each_other_through_a_third(
 
 
 @pytest.mark.parametrize(
-    "answer", [None, 3, [3], [["n1"]], [["n1", "1", "x:1"]], [["n9", 9, "x:1"]], [["n1", 9, ""]]]
+    "response", [None, 3, [3], [["n1"]], [["n1", "1", "x:1"]], [["n9", 9, "x:1"]], [["n1", 9, ""]]]
 )
-def test_malformed_where_response_changes_nothing(answer: object) -> None:
+def test_malformed_where_response_changes_nothing(response: object) -> None:
     cluster = Cluster(3).found()
     machine = cluster.led_by(0)
     book = machine.replica.book
     before = book.candidates(NodeId("n1"), machine.replica.raft.membership, "")
-    assert not _learn_addresses(book, [NodeId("n1")], answer)
+    assert not _learn_addresses(book, [NodeId("n1")], response)
     assert book.candidates(NodeId("n1"), machine.replica.raft.membership, "") == before
 
 
@@ -143,8 +143,8 @@ def test_node_responds_to_a_leader_whose_removal_was_rolled_back() -> None:
     successor.replica.wake()
     cluster.until(lambda: successor.replica.is_leader and successor.replica.raft.has_term_commit)
     cluster.network.heal()
-    responses = successor.write(b"k")
-    cluster.until(lambda: responses.calls)
+    completion = successor.write(b"k")
+    cluster.until(lambda: completion.calls)
     cluster.until(lambda: lonely.replica.store.get(b"k") is not None)
     assert peers(lonely) == ["n1", "n2"]
 

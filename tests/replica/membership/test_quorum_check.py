@@ -47,9 +47,9 @@ def led(count: int, leader: int = 0, **settings: float) -> Cluster:
 
 
 def writes(machine: Machine) -> bool:
-    responses = machine.write(b"k")
-    machine.cluster.until(lambda: responses.calls, 12.0)
-    return responses.error is None
+    completion = machine.write(b"k")
+    machine.cluster.until(lambda: completion.calls, 12.0)
+    return completion.error is None
 
 
 @pytest.mark.parametrize("leader", [0, 2])

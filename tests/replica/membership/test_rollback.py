@@ -82,8 +82,8 @@ def test_old_volume_is_detected_however_often_it_is_restarted(cluster: Cluster) 
 def test_leader_detects_a_copy_from_the_latest_run(cluster: Cluster) -> None:
     machine = cluster.machines[2]
     old = image(machine)
-    responses = cluster.machines[0].write(b"k")
-    cluster.until(lambda: responses.calls)
+    completion = cluster.machines[0].write(b"k")
+    cluster.until(lambda: completion.calls)
     cluster.run(1.0)
     restore(machine, old)
     assert_stopped(cluster, machine)
@@ -91,13 +91,13 @@ def test_leader_detects_a_copy_from_the_latest_run(cluster: Cluster) -> None:
 
 def test_normal_restarts_are_accepted(cluster: Cluster) -> None:
     for machine in (*cluster.machines, *cluster.machines):
-        responses = machine.write(b"k")
-        cluster.until(lambda: responses.calls)  # noqa: B023  # called immediately
+        completion = machine.write(b"k")
+        cluster.until(lambda: completion.calls)  # noqa: B023  # called immediately
         restart(cluster, machine)
     assert all(machine.fatal is None for machine in cluster.machines)
-    responses = cluster.machines[1].write(b"last")
-    cluster.until(lambda: responses.calls)
-    assert responses.error is None
+    completion = cluster.machines[1].write(b"last")
+    cluster.until(lambda: completion.calls)
+    assert completion.error is None
     known = {peer.node_id: peer.boot for peer in cluster.machines[0].record.peers}
     assert known == {"n1": 3, "n2": 3}
 
@@ -118,6 +118,6 @@ def test_node_stops_when_it_is_rejected_as_rolled_back(cluster: Cluster) -> None
     restart(cluster, machine)
     restore(machine, old)
     assert_stopped(cluster, machine)
-    responses: list[Any] = []
-    machine.replica.read(Consistency.STALE, lambda *found: responses.append(found))
+    completions: list[Any] = []
+    machine.replica.read(Consistency.STALE, lambda *found: completions.append(found))
     assert machine.replica.stopped

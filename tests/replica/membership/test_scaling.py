@@ -17,15 +17,15 @@ class StatefulSet:
         self.cluster = cluster
         self.replicas = replicas
         self.failure = ""
-        self.asked = 0
+        self.request_count = 0
         self.delay_s = 0.01
 
     def ask(self, done: Done[Scale]) -> None:
-        self.asked += 1
+        self.request_count += 1
         clock = self.cluster.machines[0].clock
-        clock.call_later(self.delay_s, self._answer, done)
+        clock.call_later(self.delay_s, self._respond, done)
 
-    def _answer(self, done: Done[Scale]) -> None:
+    def _respond(self, done: Done[Scale]) -> None:
         if self.failure:
             done(None, ApiServerFailed(self.failure))
         else:
@@ -119,11 +119,11 @@ def test_size_is_reread_for_each_decision() -> None:
     cluster, statefulset, leader = start(5)
     statefulset.replicas = 3
     cluster.run(70.0)
-    requested = statefulset.asked
+    request_count = statefulset.request_count
     statefulset.replicas = 5
     cluster.machines[4].kill()
     cluster.run(40.0)
-    assert statefulset.asked > requested
+    assert statefulset.request_count > request_count
     assert len(voters(leader)) == 5
 
 
@@ -131,10 +131,10 @@ def test_size_is_reread_for_each_decision() -> None:
 def test_healthy_nodes_query_the_size_once_a_minute() -> None:
     cluster, statefulset, _ = start(3)
     cluster.run(10.0)
-    assert statefulset.asked == 3, "each node checks its permissions at startup"
+    assert statefulset.request_count == 3, "each node checks its permissions at startup"
     statefulset.delay_s = 90.0
     cluster.run(200.0)
-    assert statefulset.asked <= 3 * 4
+    assert statefulset.request_count <= 3 * 4
 
 
 def test_follower_removes_no_member() -> None:

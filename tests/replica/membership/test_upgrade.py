@@ -43,16 +43,16 @@ def replace(machine: Machine, level: int) -> None:
 
 
 def finalize(machine: Machine) -> Completion:
-    responses = Completion()
-    machine.replica.finalize_upgrade(responses)
-    return responses
+    completion = Completion()
+    machine.replica.finalize_upgrade(completion)
+    return completion
 
 
 def waits_for(found: Cluster, machine: Machine) -> Any:
-    responses = Completion()
-    machine.replica.request_upgrade_status(responses)
-    found.until(lambda: responses.calls)
-    return responses.value
+    completion = Completion()
+    machine.replica.request_upgrade_status(completion)
+    found.until(lambda: completion.calls)
+    return completion.value
 
 
 def appended(found: Cluster) -> list[int]:
@@ -79,10 +79,10 @@ def test_one_old_member_keeps_the_cluster_at_the_old_level() -> None:
     assert cluster_levels(found) == [0, 0, 0]
     before = appended(found)
     for machine in found.machines[:2]:
-        responses = finalize(machine)
-        found.until(lambda a=responses: a.calls)
-        assert isinstance(responses.error, LevelTooLow)
-        assert "0.2.0 or newer on all members: n2 runs kvnode 0.1.0" in str(responses.error)
+        completion = finalize(machine)
+        found.until(lambda a=completion: a.calls)
+        assert isinstance(completion.error, LevelTooLow)
+        assert "0.2.0 or newer on all members: n2 runs kvnode 0.1.0" in str(completion.error)
     assert appended(found) == before, "nothing was appended"
     for machine in found.machines[:2]:
         status = waits_for(found, machine)
@@ -93,9 +93,9 @@ def test_one_old_member_keeps_the_cluster_at_the_old_level() -> None:
 def test_an_old_leader_is_sent_nothing_that_it_cannot_read() -> None:
     found = cluster(0, 1, 1)
     found.run(3 * AFTER_S)
-    responses = finalize(found.machines[1])
-    found.until(lambda: responses.calls)
-    assert "n0 runs kvnode 0.1.0" in str(responses.error)
+    completion = finalize(found.machines[1])
+    found.until(lambda: completion.calls)
+    assert "n0 runs kvnode 0.1.0" in str(completion.error)
     assert cluster_levels(found) == [0, 0, 0]
     assert "n0 runs kvnode 0.1.0" in waits_for(found, found.machines[2]).waiting_for
 
@@ -130,9 +130,9 @@ def test_operator_can_finalize_when_automatic_finalization_is_off() -> None:
     found.run(10 * AFTER_S)
     assert cluster_levels(found) == [0, 0, 0]
     assert "finalize" in waits_for(found, found.machines[1]).waiting_for
-    responses = finalize(found.machines[1])
-    found.until(lambda: responses.calls)
-    assert responses.value == 1
+    completion = finalize(found.machines[1])
+    found.until(lambda: completion.calls)
+    assert completion.value == 1
     again = finalize(found.machines[2])
     found.run(1)
     assert again.value == 1
@@ -245,11 +245,11 @@ def test_command_without_new_fields_keeps_its_old_encoding() -> None:
 def test_leader_checks_the_level_of_forwarded_commands() -> None:
     found = cluster(1, 1, 0)
     leader, follower, _ = found.machines
-    responses = Completion()
+    completion = Completion()
     data = codec.encode(RaiseLevel(1))
-    follower.transport.request(leader.record.node_id, "write", [data], 5.0, responses)
+    follower.transport.request(leader.record.node_id, "write", [data], 5.0, completion)
     found.run(1)
-    assert responses.value[0][0] == "level_too_low"
+    assert completion.value[0][0] == "level_too_low"
 
 
 def test_data_directory_is_marked_before_data_of_the_new_level_arrives() -> None:

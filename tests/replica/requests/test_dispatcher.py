@@ -131,9 +131,9 @@ def test_truncated_long_writes_do_not_count_against_the_limit() -> None:
     cluster.network.heal()
     cluster.run(1.0)
     cluster.hand_over(0)
-    responses = leader.write(b"k", LARGE)
-    cluster.until(lambda: responses.calls)
-    assert responses.error is None
+    completion = leader.write(b"k", LARGE)
+    cluster.until(lambda: completion.calls)
+    assert completion.error is None
 
 
 @pytest.mark.parametrize("consistency", [Consistency.CONSISTENT, Consistency.STALE])
@@ -143,8 +143,8 @@ def test_many_ready_reads_are_served_within_the_time_budget(consistency: Consist
     leader = cluster.led_by(0)
     cluster.run(0.5)
     reads, responded = [Completion() for _ in range(200)], [0]
-    for responses in reads:
-        leader.replica.read(consistency, responses)
+    for completion in reads:
+        leader.replica.read(consistency, completion)
     cluster.until(
         lambda: responded.append(sum(each.calls for each in reads)) or responded[-1] == 200
     )

@@ -42,15 +42,15 @@ class Wire:
     """A fake transport whose requests wait until the test responds."""
 
     def __init__(self) -> None:
-        self.asked: list[tuple[str, str, Any, float, Done[Any]]] = []
+        self.requests: list[tuple[str, str, Any, float, Done[Any]]] = []
 
     def request(
         self, to: str, method: str, payload: Any, timeout_s: float, done: Done[Any]
     ) -> None:
-        self.asked.append((to, method, payload, timeout_s, done))
+        self.requests.append((to, method, payload, timeout_s, done))
 
-    def answer(self, value: Any = None, error: KvnodeError | None = None) -> None:
-        self.asked.pop(0)[4](value, error)
+    def respond(self, value: Any = None, error: KvnodeError | None = None) -> None:
+        self.requests.pop(0)[4](value, error)
 
 
 class Setup:
@@ -65,14 +65,14 @@ class Setup:
         self.progress += 1
 
     def write(self, data: bytes = b"x") -> Completion:
-        responses = Completion()
-        self.pending.admit(WriteRequest(KvSet(b"k", b""), data, responses, 7.0))
-        return responses
+        completion = Completion()
+        self.pending.admit(WriteRequest(KvSet(b"k", b""), data, completion, 7.0))
+        return completion
 
     def read(self) -> Completion:
-        responses = Completion()
-        self.pending.admit(ReadRequest(responses, 7.0))
-        return responses
+        completion = Completion()
+        self.pending.admit(ReadRequest(completion, 7.0))
+        return completion
 
     def flush(self, leader: str = "L") -> None:
         self.forwarder.flush(leader)  # type: ignore[arg-type]
@@ -91,7 +91,7 @@ def test_writes_of_one_cycle_are_batched_up_to_a_size_limit(setup: Setup) -> Non
     for size in (60, 30, 30, 200, 1):
         setup.write(bytes(size))
     setup.flush()
-    assert [[len(data) for data in requested[2]] for requested in setup.wire.asked] == [
+    assert [[len(data) for data in sent[2]] for sent in setup.wire.requests] == [
         [60, 30], [30], [200], [1]
     ]  # fmt: skip
 
@@ -101,16 +101,16 @@ def test_short_writes_are_sent_first_and_separately_from_long_ones(setup: Setup)
     for size in (5000, 10, 5000, 5000, 5000, 20):
         setup.write(bytes(size))
     setup.flush()
-    assert [[len(data) for data in requested[2]] for requested in setup.wire.asked] == [
+    assert [[len(data) for data in sent[2]] for sent in setup.wire.requests] == [
         [10, 20], *[[5000]] * LONG_REQUESTS_MAX
     ]  # fmt: skip
     setup.write(b"x")
     setup.flush()
-    assert setup.wire.asked.pop()[2] == [b"x"], "sent while long writes are in flight"
-    setup.wire.answer([OK, OK])
-    setup.wire.answer([OK])
+    assert setup.wire.requests.pop()[2] == [b"x"], "sent while long writes are in flight"
+    setup.wire.respond([OK, OK])
+    setup.wire.respond([OK])
     setup.flush()
-    assert len(setup.wire.asked) == LONG_REQUESTS_MAX
+    assert len(setup.wire.requests) == LONG_REQUESTS_MAX
     assert len(setup.pending.long_writes) == 1
 
 
@@ -122,19 +122,19 @@ def test_large_delete_is_sent_alone_and_outside_the_window(setup: Setup) -> None
     setup.write(b"x")
     setup.write(b"y")
     setup.flush()
-    *deletions, others = setup.wire.asked
-    assert [requested[2] for requested in deletions] == [[b"delete"]] * WRITE_REQUESTS_MAX
+    *deletions, others = setup.wire.requests
+    assert [sent[2] for sent in deletions] == [[b"delete"]] * WRITE_REQUESTS_MAX
     assert others[2] == [b"x", b"y"]
-    assert min(requested[3] for requested in deletions) > 10 * others[3]
+    assert min(sent[3] for sent in deletions) > 10 * others[3]
     setup.write(b"z")
     setup.flush()
-    assert setup.wire.asked[-1][2] == [b"z"]
+    assert setup.wire.requests[-1][2] == [b"z"]
 
 
 def test_each_write_gets_its_own_result(setup: Setup) -> None:
-    responses = [setup.write() for _ in range(4)]
+    completions = [setup.write() for _ in range(4)]
     setup.flush()
-    setup.wire.answer(
+    setup.wire.respond(
         [
             OK,
             ["overloaded", "full", "no"],
@@ -142,10 +142,10 @@ def test_each_write_gets_its_own_result(setup: Setup) -> None:
             ["disk_nearly_full", "1 MiB free", "no"],
         ]
     )
-    assert responses[0].value == Result(True, 5, 5)
-    kinds = [type(found.error) for found in responses[1:]]
+    assert completions[0].value == Result(True, 5, 5)
+    kinds = [type(found.error) for found in completions[1:]]
     assert kinds == [Overloaded, LeadershipLost, DiskNearlyFull]
-    assert [found.effect for found in responses[1:]] == ["no", "unknown", "no"]
+    assert [found.effect for found in completions[1:]] == ["no", "unknown", "no"]
 
 
 def test_unappended_writes_are_requeued_in_order_before_newer_ones(setup: Setup) -> None:
@@ -153,7 +153,7 @@ def test_unappended_writes_are_requeued_in_order_before_newer_ones(setup: Setup)
         setup.write(name)
     setup.flush()
     setup.write(b"d")
-    setup.wire.answer([NOT_LEADER, OK, NOT_LEADER])
+    setup.wire.respond([NOT_LEADER, OK, NOT_LEADER])
     assert [request.data for request in setup.pending.writes] == [b"a", b"c", b"d"]
     assert setup.progress == 0, "a rejection must not cause a busy loop"
 
@@ -168,10 +168,10 @@ def test_unappended_writes_are_requeued_in_order_before_newer_ones(setup: Setup)
     ],
 )
 def test_batch_that_had_no_effect_is_requeued(setup: Setup, error: KvnodeError) -> None:
-    responses = [setup.write(), setup.write()]
+    completions = [setup.write(), setup.write()]
     setup.flush()
-    setup.wire.answer(None, error)
-    assert [found.calls for found in responses] == [0, 0]
+    setup.wire.respond(None, error)
+    assert [found.calls for found in completions] == [0, 0]
     assert len(setup.pending.writes) == 2
 
 
@@ -187,15 +187,15 @@ def test_batch_without_a_response_has_an_unknown_outcome(
     setup: Setup, error: KvnodeError, kind: type[KvnodeError]
 ) -> None:
     """RC-58: it may have been appended."""
-    responses = setup.write()
+    completion = setup.write()
     setup.flush()
-    setup.wire.answer(None, error)
-    assert isinstance(responses.error, kind)
-    assert responses.effect == "unknown"
+    setup.wire.respond(None, error)
+    assert isinstance(completion.error, kind)
+    assert completion.effect == "unknown"
 
 
 @pytest.mark.parametrize(
-    "answer",
+    "response",
     [
         None,
         [],
@@ -209,12 +209,12 @@ def test_batch_without_a_response_has_an_unknown_outcome(
         [["ok", [b"", 5, 5]]],
     ],
 )
-def test_malformed_response_only_makes_the_outcome_unknown(setup: Setup, answer: Any) -> None:
+def test_malformed_response_only_makes_the_outcome_unknown(setup: Setup, response: Any) -> None:
     """Data from a peer is never trusted."""
-    responses = setup.write()
+    completion = setup.write()
     setup.flush()
-    setup.wire.answer(answer)
-    assert responses.effect == "unknown"
+    setup.wire.respond(response)
+    assert completion.effect == "unknown"
     assert setup.pending.count == 0
 
 
@@ -223,16 +223,16 @@ def test_unresponsive_leader_does_not_block_its_successor(setup: Setup) -> None:
     for _ in range(WRITE_REQUESTS_MAX + 1):
         setup.write(bytes(100))
     setup.flush("old")
-    assert len(setup.wire.asked) == WRITE_REQUESTS_MAX
+    assert len(setup.wire.requests) == WRITE_REQUESTS_MAX
     setup.flush("old")
-    assert len(setup.wire.asked) == WRITE_REQUESTS_MAX, "the window is full"
+    assert len(setup.wire.requests) == WRITE_REQUESTS_MAX, "the window is full"
     setup.flush("new")
-    assert setup.wire.asked[-1][0] == "new"
+    assert setup.wire.requests[-1][0] == "new"
     for _ in range(WRITE_REQUESTS_MAX):
-        setup.wire.answer(None, Timeout("late"))
+        setup.wire.respond(None, Timeout("late"))
     setup.write()
     setup.flush("new")
-    assert len(setup.wire.asked) == 2
+    assert len(setup.wire.requests) == 2
 
 
 def test_reads_sent_to_a_former_leader_are_retried(setup: Setup) -> None:
@@ -244,7 +244,7 @@ def test_reads_sent_to_a_former_leader_are_retried(setup: Setup) -> None:
     setup.forwarder.follow(None)
     assert len(setup.pending.reads) == 2
     setup.flush("new")  # type: ignore[arg-type]
-    old, _, new = (requested[4] for requested in setup.wire.asked)
+    old, _, new = (sent[4] for sent in setup.wire.requests)
     old(3, None)
     assert setup.pending.take_readable(Index(100)) == []
     new(9, None)
@@ -258,10 +258,10 @@ def test_reads_are_batched_while_two_requests_are_in_flight(setup: Setup) -> Non
     for _ in range(5):
         setup.read()
         setup.flush()
-    assert len(setup.wire.asked) == READ_REQUESTS_MAX
-    setup.wire.answer(4, None)
+    assert len(setup.wire.requests) == READ_REQUESTS_MAX
+    setup.wire.respond(4, None)
     setup.flush()
-    assert len(setup.wire.asked) == READ_REQUESTS_MAX
+    assert len(setup.wire.requests) == READ_REQUESTS_MAX
     assert not setup.pending.reads
 
 
@@ -271,10 +271,10 @@ def test_reads_are_batched_while_two_requests_are_in_flight(setup: Setup) -> Non
 def test_read_is_requeued_if_no_read_index_arrives(
     setup: Setup, value: Any, error: KvnodeError | None
 ) -> None:
-    responses = setup.read()
+    completion = setup.read()
     setup.flush()
-    setup.wire.answer(value, error)
-    assert responses.calls == 0
+    setup.wire.respond(value, error)
+    assert completion.calls == 0
     assert len(setup.pending.reads) == 1
 
 
@@ -286,10 +286,10 @@ def once(key: bytes = b"k", keys_max: int = 100_000) -> Idempotent:
 
 
 def repeatable(setup: Setup, keys_max: int = 100_000) -> Completion:
-    responses = Completion()
+    completion = Completion()
     command = once(keys_max=keys_max)
-    setup.pending.admit(WriteRequest(command, b"once", responses, 7.0))
-    return responses
+    setup.pending.admit(WriteRequest(command, b"once", completion, 7.0))
+    return completion
 
 
 def test_idempotent_writes_are_retried_with_the_next_leader(setup: Setup) -> None:
@@ -299,7 +299,7 @@ def test_idempotent_writes_are_retried_with_the_next_leader(setup: Setup) -> Non
     setup.forwarder.follow(None)  # type: ignore[arg-type]
     assert [request.data for request in setup.pending.writes] == [b"once"]
     setup.flush("new")
-    old, new = (requested[4] for requested in setup.wire.asked)
+    old, new = (sent[4] for sent in setup.wire.requests)
     old(None, PeerUnreachable("silent", took_effect="unknown"))
     assert (again.calls, other.effect) == (0, "unknown")
     assert not setup.pending.writes, "it is in flight"
@@ -311,32 +311,32 @@ def test_idempotent_writes_are_retried_with_the_next_leader(setup: Setup) -> Non
 def test_late_success_from_a_former_leader_counts_but_a_late_error_does_not(
     setup: Setup,
 ) -> None:
-    responses = [repeatable(setup), repeatable(setup)]
+    completions = [repeatable(setup), repeatable(setup)]
     setup.flush("old")
     setup.forwarder.follow(None)  # type: ignore[arg-type]
-    setup.wire.answer([OK, NOT_LEADER])
-    assert [found.calls for found in responses] == [1, 0]
+    setup.wire.respond([OK, NOT_LEADER])
+    assert [found.calls for found in completions] == [1, 0]
     assert len(setup.pending.writes) == 2, "no write is queued twice"
 
 
 @pytest.mark.parametrize("leads", [False, True])
 def test_write_completed_by_a_late_response_is_not_resent(setup: Setup, leads: bool) -> None:
     """By the next election its idempotency key may have expired, and newer values may have been written."""
-    responses = repeatable(setup)
+    completion = repeatable(setup)
     setup.flush("old")
     setup.forwarder.follow(None)  # type: ignore[arg-type]
-    setup.wire.answer([OK])
-    assert responses.calls == 1
+    setup.wire.respond([OK])
+    assert completion.calls == 1
     if leads:
         assert setup.pending.take_writes() == []
     else:
         setup.flush("new")
-        assert setup.wire.asked == []
+        assert setup.wire.requests == []
     assert not setup.pending.writes
 
 
 @pytest.mark.parametrize(
-    ("answer", "error"),
+    ("response", "error"),
     [
         (None, PeerUnreachable("broke", took_effect="unknown")),
         (None, Timeout("late")),
@@ -344,22 +344,22 @@ def test_write_completed_by_a_late_response_is_not_resent(setup: Setup, leads: b
     ],
 )
 def test_unknown_outcome_is_resolved_by_a_retry(
-    setup: Setup, answer: Any, error: KvnodeError | None
+    setup: Setup, response: Any, error: KvnodeError | None
 ) -> None:
-    responses = repeatable(setup)
+    completion = repeatable(setup)
     setup.flush()
-    setup.wire.answer(answer, error)
-    assert (responses.calls, len(setup.pending.writes)) == (0, 1)
+    setup.wire.respond(response, error)
+    assert (completion.calls, len(setup.pending.writes)) == (0, 1)
     setup.flush()
-    setup.wire.answer([["overloaded", "full", "no"]])
-    assert responses.effect == "unknown", "the first attempt may have been executed"
+    setup.wire.respond([["overloaded", "full", "no"]])
+    assert completion.effect == "unknown", "the first attempt may have been executed"
 
 
 def test_write_is_not_retried_if_few_idempotency_keys_are_retained(setup: Setup) -> None:
-    responses = repeatable(setup, keys_max=1000)
+    completion = repeatable(setup, keys_max=1000)
     setup.flush()
-    setup.wire.answer(None, Timeout("late"))
-    assert responses.effect == "unknown"
+    setup.wire.respond(None, Timeout("late"))
+    assert completion.effect == "unknown"
 
 
 def test_delete_returned_by_the_leader_is_resent_alone(setup: Setup) -> None:
@@ -367,29 +367,29 @@ def test_delete_returned_by_the_leader_is_resent_alone(setup: Setup) -> None:
     setup.pending.admit(WriteRequest(KvDeleteTree(b"big/"), b"delete", Completion(), 7.0))
     setup.write()
     setup.flush()
-    setup.wire.answer([NOT_LEADER, NOT_LEADER])
+    setup.wire.respond([NOT_LEADER, NOT_LEADER])
     setup.flush()
-    assert [requested[2] for requested in setup.wire.asked] == [[b"delete"], [b"x"]]
+    assert [sent[2] for sent in setup.wire.requests] == [[b"delete"], [b"x"]]
 
 
 # -- both ends together ---------------------------------------------------------------------------
 
 
 def ask(cluster: Cluster, sender: int, to: int, method: str, payload: Any) -> Completion:
-    responses = Completion()
+    completion = Completion()
     machines = cluster.machines
     machines[sender].transport.request(
-        machines[to].record.node_id, method, payload, 30.0, responses
+        machines[to].record.node_id, method, payload, 30.0, completion
     )
-    return responses
+    return completion
 
 
 def test_write_through_a_follower_is_applied_once_and_completes() -> None:
     cluster = Cluster(3).found()
     cluster.led_by(0)
-    responses = cluster.machines[1].write(b"k")
-    cluster.until(lambda: responses.calls)
-    assert responses.value.value is True
+    completion = cluster.machines[1].write(b"k")
+    cluster.until(lambda: completion.calls)
+    assert completion.value.value is True
     cluster.run(0.5)
     assert all(machine.replica.store.count() == 1 for machine in cluster.machines)
 
@@ -400,11 +400,11 @@ def test_write_is_executed_once_when_the_leaders_host_is_lost() -> None:
         cluster = Cluster(3).found()
         cluster.led_by(0)
         began = cluster.world.now
-        responses = cluster.machines[1].ask(once())
+        completion = cluster.machines[1].ask(once())
         cluster.run(delay_s)
         cluster.isolate(cluster.machines[0])
-        cluster.until(lambda: responses.calls)  # noqa: B023  # called immediately
-        assert responses.value.value == 1
+        cluster.until(lambda: completion.calls)  # noqa: B023  # called immediately
+        assert completion.value.value == 1
         assert cluster.world.now - began < cluster.settings.leader_wait_s
         assert cluster.ask(cluster.machines[2], once(b"other")) == 2
 
@@ -419,8 +419,8 @@ def test_write_without_a_result_is_not_retried_forever() -> None:
     for number in range(5):
         waiting.append(cluster.machines[1].ask(once(b"%d" % number)))
         cluster.run(0.05)  # one tick
-    cluster.until(lambda: all(responses.calls for responses in waiting), 12.0)
-    assert {responses.effect for responses in waiting} == {"unknown"}
+    cluster.until(lambda: all(completion.calls for completion in waiting), 12.0)
+    assert {completion.effect for completion in waiting} == {"unknown"}
     assert leader.replica.raft.log.last_index == last + 5
 
 
@@ -428,10 +428,10 @@ def test_a_forwarded_write_is_not_forwarded_again() -> None:
     """RC-59: the write is returned, and the node that forwarded it decides what to do."""
     cluster = Cluster(3).found()
     cluster.led_by(0)
-    responses = ask(cluster, 1, 2, "write", [encode(KvSet(b"k", b"v"))])
-    cluster.until(lambda: responses.calls)
-    assert [part[0] for part in responses.value] == ["not_leader"]
-    assert responses.value[0][2] == "no"
+    completion = ask(cluster, 1, 2, "write", [encode(KvSet(b"k", b"v"))])
+    cluster.until(lambda: completion.calls)
+    assert [part[0] for part in completion.value] == ["not_leader"]
+    assert completion.value[0][2] == "no"
     reads = ask(cluster, 1, 2, "read_index", None)
     cluster.until(lambda: reads.calls)
     assert isinstance(reads.error, NotLeader)
@@ -445,28 +445,28 @@ def test_invalid_write_is_rejected_without_affecting_its_batch() -> None:
     unknown, bad_type = msgpack.packb((99,)), msgpack.packb((1, "text", b"", 0, None))
     negative = msgpack.packb((1, b"k", b"", -1, None))
     batch = [good, bytes(2000), unknown, bad_type, negative, b"", "text", good]
-    responses = ask(cluster, 1, 0, "write", batch)
-    cluster.until(lambda: responses.calls)
-    assert [part[0] for part in responses.value] == ["ok", *["refused"] * 6, "ok"]
-    assert {part[2] for part in responses.value[1:-1]} == {"no"}
+    completion = ask(cluster, 1, 0, "write", batch)
+    cluster.until(lambda: completion.calls)
+    assert [part[0] for part in completion.value] == ["ok", *["refused"] * 6, "ok"]
+    assert {part[2] for part in completion.value[1:-1]} == {"no"}
     assert cluster.machines[0].fatal is None
 
 
 def test_rejected_write_fails_with_bad_request() -> None:
     cluster = Cluster(3, command_bytes_max=1000).found()
     cluster.led_by(0)
-    responses = cluster.machines[1].write(b"k", bytes(2000))
-    cluster.until(lambda: responses.calls)
-    assert isinstance(responses.error, BadRequest)
+    completion = cluster.machines[1].write(b"k", bytes(2000))
+    cluster.until(lambda: completion.calls)
+    assert isinstance(completion.error, BadRequest)
 
 
 @pytest.mark.parametrize("payload", [None, [], "text", {}, [b"x"] * 1025])
 def test_malformed_batch_is_rejected(payload: Any) -> None:
     cluster = Cluster(3).found()
     cluster.led_by(0)
-    responses = ask(cluster, 1, 0, "write", payload)
-    cluster.until(lambda: responses.calls)
-    assert responses.error is not None
+    completion = ask(cluster, 1, 0, "write", payload)
+    cluster.until(lambda: completion.calls)
+    assert completion.error is not None
     assert cluster.machines[0].fatal is None
 
 
@@ -475,9 +475,9 @@ def test_writes_held_back_by_a_transfer_reach_the_next_leader() -> None:
     cluster.led_by(0)
     n0, n1, n2 = cluster.machines
     n0.replica.transfer_leadership(n1.record.node_id, lambda _value, _error: None)
-    responses = [machine.write(machine.name.encode()) for machine in (n0, n1, n2)]
-    cluster.until(lambda: all(found.calls for found in responses))
-    assert [found.value.value for found in responses] == [True] * 3
+    completions = [machine.write(machine.name.encode()) for machine in (n0, n1, n2)]
+    cluster.until(lambda: all(found.calls for found in completions))
+    assert [found.value.value for found in completions] == [True] * 3
     assert cluster.leader() is n1
 
 
@@ -494,10 +494,10 @@ def test_paused_leader_delays_requests_only_until_the_election() -> None:
         cluster.run(0.001)
     reads = lost[1::2]
     cluster.until(lambda: cluster.leader() not in (None, n0))
-    responses = n1.write(b"after")
+    completion = n1.write(b"after")
     began = cluster.world.now
-    cluster.until(lambda: responses.calls)
-    assert responses.error is None
+    cluster.until(lambda: completion.calls)
+    assert completion.error is None
     assert cluster.world.now - began < 1.0
     cluster.until(lambda: all(found.calls for found in reads), 1.0)
     assert all(found.error is None for found in reads)
@@ -509,11 +509,11 @@ def test_reads_sent_to_a_paused_leader_move_to_its_successor() -> None:
     n0 = cluster.led_by(0)
     n0.clock.pause()
     n1 = cluster.machines[1]
-    responses = n1.read()
+    completion = n1.read()
     cluster.run(0.01)
     n1.replica.raft.report_unreachable(NodeId("n0"))
-    cluster.until(lambda: responses.calls, 6.0)
-    assert responses.error is None
+    cluster.until(lambda: completion.calls, 6.0)
+    assert completion.error is None
 
 
 def test_queued_requests_fail_with_no_leader_after_the_wait() -> None:

@@ -18,17 +18,17 @@ def test_nearly_full_node_rejects_only_writes_that_add_data() -> None:
         rejected = machine.write(b"more")
         cas = machine.ask(KvSet(b"more", b"", 0, 0))
         cluster.until(lambda a=rejected, b=cas: a.calls and b.calls)  # type: ignore[misc]
-        for responses in (rejected, cas):
-            assert isinstance(responses.error, DiskNearlyFull)
-            assert responses.effect == "no"
-            assert "1 MiB free" in str(responses.error)
+        for completion in (rejected, cas):
+            assert isinstance(completion.error, DiskNearlyFull)
+            assert completion.effect == "no"
+            assert "1 MiB free" in str(completion.error)
     going_on = [leader.read(), follower.read()]
     going_on += [follower.ask(KvDelete(b"k")), leader.ask(KvDeleteTree(b"x"))]
     going_on.append(leader.ask(ReapTombstones(1)))
     removed = Completion()
     leader.replica.remove_member(cluster.machines[2].record.node_id, removed)
-    cluster.until(lambda: all(responses.calls for responses in [*going_on, removed]))
-    assert [responses.error for responses in [*going_on, removed]] == [None] * 6
+    cluster.until(lambda: all(completion.calls for completion in [*going_on, removed]))
+    assert [completion.error for completion in [*going_on, removed]] == [None] * 6
     assert leader.replica.status().reason == "1 MiB free"
     assert leader.replica.status().state == "running"
     leader.replica.write_refusal = ""
@@ -54,9 +54,9 @@ def test_excess_requests_are_rejected_before_they_are_appended() -> None:
     leader = cluster.led_by(0)
     # The new leader's own registrations count against the limit too.
     cluster.until(lambda: not leader.replica.pending.count)
-    responses = [leader.write(b"%d" % number) for number in range(15)]
-    cluster.until(lambda: all(found.calls for found in responses))
-    rejected = [found for found in responses if found.error is not None]
+    completions = [leader.write(b"%d" % number) for number in range(15)]
+    cluster.until(lambda: all(found.calls for found in completions))
+    rejected = [found for found in completions if found.error is not None]
     assert len(rejected) == 5
     assert all(isinstance(found.error, Overloaded) for found in rejected)
     assert leader.replica.store.count() == 10
@@ -67,11 +67,11 @@ def test_leader_without_a_quorum_limits_its_pending_writes() -> None:
     cluster = Cluster(3, uncommitted_bytes_max=10_000).found()
     leader = cluster.led_by(0)
     cluster.isolate(leader)
-    responses = []
+    completions = []
     for number in range(20):
-        responses.append(leader.write(b"%d" % number, bytes(2000)))
+        completions.append(leader.write(b"%d" % number, bytes(2000)))
         cluster.run(0.001)
-    rejected = [found for found in responses if found.calls]
+    rejected = [found for found in completions if found.calls]
     assert len(rejected) > 10
     assert all(isinstance(found.error, Overloaded) for found in rejected)
     assert all(found.effect == "no" for found in rejected)
@@ -82,10 +82,10 @@ def test_write_callback_is_never_called_synchronously() -> None:
     cluster.until(lambda: cluster.leader())
     node = cluster.machines[0]
     node.replica.write_refusal = "full"
-    responses = node.write(b"k")
-    assert responses.calls == 0
+    completion = node.write(b"k")
+    assert completion.calls == 0
     node.replica.stopped = True
     late = node.read()
     assert late.calls == 0
     cluster.run(0.01)
-    assert (responses.calls, late.calls) == (1, 1)
+    assert (completion.calls, late.calls) == (1, 1)

@@ -33,7 +33,7 @@ def filled(*, level: int = 0, **settings: int) -> tuple[Cluster, Machine]:
         machine.level = level
     leader = cluster.found().led_by(0)
     done = [leader.write(b"big/%d" % number) for number in range(KEYS)]
-    cluster.until(lambda: all(responses.calls for responses in done))
+    cluster.until(lambda: all(completion.calls for completion in done))
     assert_identical(cluster)
     return cluster, leader
 
@@ -49,12 +49,12 @@ def used(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
     return found
 
 
-def begin(cluster: Cluster, leader: Machine, asked: Machine | None = None) -> Completion:
+def begin(cluster: Cluster, leader: Machine, via: Machine | None = None) -> Completion:
     """Start a delete, and run until the leader's held worker has to finish the precomputation."""
     leader.worker.queue.hold = True
-    responses = (asked or leader).ask(KvDeleteTree(b"big/"))
+    completion = (via or leader).ask(KvDeleteTree(b"big/"))
     cluster.until(lambda: leader.replica.store.precomputed and len(leader.worker.queue))
-    return responses
+    return completion
 
 
 def release(leader: Machine) -> None:
@@ -62,39 +62,39 @@ def release(leader: Machine) -> None:
     leader.worker.queue.release()
 
 
-@pytest.mark.parametrize("asked", [0, 1])
-def test_other_writes_continue_while_a_delete_is_precomputed(used: list[bool], asked: int) -> None:
+@pytest.mark.parametrize("via", [0, 1])
+def test_other_writes_continue_while_a_delete_is_precomputed(used: list[bool], via: int) -> None:
     cluster, leader = filled()
-    responses = begin(cluster, leader, cluster.machines[asked])
+    completion = begin(cluster, leader, cluster.machines[via])
     others = [machine.write(b"big/new") for machine in cluster.machines]
     others += [leader.write(b"other"), leader.ask(KvDeleteTree(b"big/12"))]
     cluster.until(lambda: all(other.calls for other in others))
-    assert responses.calls == 0
+    assert completion.calls == 0
     release(leader)
-    cluster.until(lambda: responses.calls)
-    assert responses.value.value is True
+    cluster.until(lambda: completion.calls)
+    assert completion.value.value is True
     assert used == [True]
     assert list_keys(leader.replica.store) == [b"other"]
     assert_identical(cluster)
 
 
-@pytest.mark.parametrize("asked", [0, 1])
+@pytest.mark.parametrize("via", [0, 1])
 @pytest.mark.parametrize("value_bytes", [1, 10_000])
 def test_other_writes_continue_while_a_transaction_replaces_a_tree(
-    used: list[bool], asked: int, value_bytes: int
+    used: list[bool], via: int, value_bytes: int
 ) -> None:
     """This holds for any transaction size, although long writes are forwarded differently."""
     cluster, leader = filled(level=1)
-    machine = cluster.machines[asked]
+    machine = cluster.machines[via]
     ops = (TxnOp(Verb.DELETE_TREE, b"big/"), TxnOp(Verb.SET, b"big/7", bytes(value_bytes)))
     leader.worker.queue.hold = True
-    responses = machine.ask(Txn(ops, 0))
+    completion = machine.ask(Txn(ops, 0))
     others = [machine.ask(KvSet(b"big/8", bytes(value_bytes))), leader.write(b"other")]
     cluster.until(lambda: all(other.calls for other in others), 1.0)
-    assert responses.calls == 0
+    assert completion.calls == 0
     release(leader)
-    cluster.until(lambda: responses.calls)
-    assert responses.value.value.errors == ()
+    cluster.until(lambda: completion.calls)
+    assert completion.value.value.errors == ()
     assert_identical(cluster)
     assert used == [True] * 3
     assert list_keys(leader.replica.store) == [b"big/7", b"other"]
@@ -108,13 +108,13 @@ def test_other_writes_continue_while_a_tree_is_copied(
     cluster, leader = filled(level=1)
     leader.worker.queue.hold = True
     copy = KvCopy(b"big/", b"new/", True, move, False, None, KEYS, 1 << 20, 100)
-    responses, other = cluster.machines[1].ask(copy), cluster.machines[1].write(b"other")
+    completion, other = cluster.machines[1].ask(copy), cluster.machines[1].write(b"other")
     cluster.until(lambda: other.calls and leader.replica.store.precomputed, 1.0)
-    assert responses.calls == 0
+    assert completion.calls == 0
     release(leader)
-    cluster.until(lambda: responses.calls)
+    cluster.until(lambda: completion.calls)
     assert_identical(cluster)
-    assert (responses.value.value, used) == (KEYS, [True] * 3)
+    assert (completion.value.value, used) == (KEYS, [True] * 3)
     assert leader.replica.store.count() == 1 + (KEYS if move else 2 * KEYS)
 
 
@@ -129,12 +129,12 @@ def test_every_node_precomputes_the_removal_of_a_session_or_node(
     session = SessionCreate(SESSION, "", "n1", 0, RELEASE, "", 0, (), ())
     locks = [KvLock(b"big/%d" % number, b"", SESSION) for number in range(KEYS)]
     done = [leader.ask(command) for command in (node, *services, session, *locks)]
-    cluster.until(lambda: all(responses.calls for responses in done))
+    cluster.until(lambda: all(completion.calls for completion in done))
     cluster.run(1.0)
-    responses = leader.ask(end)
+    completion = leader.ask(end)
     cluster.until(lambda: leader.replica.store.precomputed)
     other = leader.write(b"other")
-    cluster.until(lambda: responses.calls and other.calls)
+    cluster.until(lambda: completion.calls and other.calls)
     assert_identical(cluster)
     assert used == [True] * 3
     assert list(leader.replica.store.sessions()) == []
@@ -143,14 +143,14 @@ def test_every_node_precomputes_the_removal_of_a_session_or_node(
 def test_busy_log_does_not_overshoot_the_reserved_index(used: list[bool]) -> None:
     """The delete is proposed at that index, and any remaining work is done at apply time."""
     cluster, leader = filled()
-    responses = begin(cluster, leader)
+    completion = begin(cluster, leader)
     others = []
     while leader.replica.store.precomputed and not leader.replica.store.precomputed.is_due:
         others.append(leader.write(b"other/%d" % len(others)))
         cluster.run(0.0005)
         assert len(others) < 1000
     release(leader)
-    cluster.until(lambda: responses.calls and all(other.calls for other in others))
+    cluster.until(lambda: completion.calls and all(other.calls for other in others))
     assert used == [True]
     assert leader.replica.store.count() == len(others)
     assert_identical(cluster)
@@ -163,20 +163,20 @@ def test_reserved_index_allows_for_writes_after_an_idle_period(
     monkeypatch.setattr(large_deletions, "_S_PER_KEY", 0.1)
     cluster, leader = filled()
     cluster.run(2.0)
-    responses = begin(cluster, leader)
+    completion = begin(cluster, leader)
     others = [leader.write(b"other/%d" % number) for number in range(200)]
     cluster.until(lambda: all(other.calls for other in others))
-    assert responses.calls == 0
+    assert completion.calls == 0
     release(leader)
-    cluster.until(lambda: responses.calls)
+    cluster.until(lambda: completion.calls)
     assert_identical(cluster)
 
 
 def test_memory_of_a_delete_is_freed_after_the_response() -> None:
     cluster, leader = filled()
-    responses = begin(cluster, leader)
+    completion = begin(cluster, leader)
     release(leader)
-    cluster.until(lambda: responses.calls)
+    cluster.until(lambda: completion.calls)
     cluster.until(lambda: not any(m.replica.store.leftovers for m in cluster.machines))
 
 
@@ -197,7 +197,7 @@ def test_deposed_leader_requeues_its_deferred_deletes() -> None:
 def test_several_deletes_are_precomputed_in_sequence(used: list[bool]) -> None:
     cluster, leader = filled()
     results = [leader.ask(KvDeleteTree(prefix)) for prefix in (b"big/1", b"big/2", b"big/")]
-    cluster.until(lambda: all(responses.calls for responses in results))
+    cluster.until(lambda: all(completion.calls for completion in results))
     assert used == [True, True, True]
     assert leader.replica.store.count() == 0
     assert_identical(cluster)
@@ -208,13 +208,13 @@ def test_delete_is_proposed_even_if_its_precomputation_is_abandoned(
 ) -> None:
     """A large concurrent change invalidates the precomputation, so no empty entries are appended."""
     cluster, leader = filled()
-    responses = begin(cluster, leader)
+    completion = begin(cluster, leader)
     last = leader.replica.raft.log.last_index
     monkeypatch.setattr(store_module, "SMALL_BATCH_ROWS_MAX", 0)
     leader.write(b"other")
     cluster.until(lambda: leader.replica.store.precomputed is None)
     release(leader)
-    cluster.until(lambda: responses.calls)
+    cluster.until(lambda: completion.calls)
     assert used == []
     assert leader.replica.raft.log.last_index < last + 100
     assert_identical(cluster)
@@ -243,7 +243,7 @@ def test_small_tree_in_a_large_store_reserves_a_nearby_index(
     monkeypatch.setattr(store_module.Store, "count", lambda _store: 1_000_000)
     cluster, leader = filled(precompute_keys_min=KEYS)
     done = [leader.write(b"other/%d" % number) for number in range(2 * KEYS)]
-    cluster.until(lambda: all(responses.calls for responses in done))
+    cluster.until(lambda: all(completion.calls for completion in done))
     assert cluster.ask(leader, KvDeleteTree(b"big/"))
     assert used == [True]
 
@@ -270,7 +270,7 @@ def test_precomputation_is_used_despite_writes_in_every_cycle(
     """Empty entries are appended in steps, the last one ahead of writes that would overshoot the index."""
     monkeypatch.setattr(large_deletions, "FILL_BATCH_ENTRIES", 5)
     cluster, leader = filled()
-    responses = begin(cluster, leader)
+    completion = begin(cluster, leader)
     others = []
 
     def write() -> None:
@@ -280,14 +280,14 @@ def test_precomputation_is_used_despite_writes_in_every_cycle(
 
     release(leader)
     write()
-    cluster.until(lambda: responses.calls and all(other.calls for other in others))
+    cluster.until(lambda: completion.calls and all(other.calls for other in others))
     assert used == [True]
     assert_identical(cluster)
 
 
 def test_writes_proposed_on_a_tick_do_not_overshoot_the_reserved_index(used: list[bool]) -> None:
     cluster, leader = filled()
-    responses = begin(cluster, leader)
+    completion = begin(cluster, leader)
     replica = leader.replica
     prepared = replica.store.precomputed
     assert prepared is not None
@@ -298,8 +298,8 @@ def test_writes_proposed_on_a_tick_do_not_overshoot_the_reserved_index(used: lis
     others += [leader.write(b"other") for _ in range(40)]
     replica.dispatcher.propose_stragglers()
     release(leader)
-    cluster.until(lambda: responses.calls and all(other.calls for other in others))
-    assert responses.value.index == prepared.at
+    cluster.until(lambda: completion.calls and all(other.calls for other in others))
+    assert completion.value.index == prepared.at
     assert used == [True]
     assert_identical(cluster)
 
@@ -310,17 +310,17 @@ def test_leader_waits_for_a_follower_that_precomputes_slowly(then: str) -> None:
     cluster, leader = filled(level=1)
     slow = cluster.machines[2]
     slow.worker.queue.hold = True
-    responses = leader.ask(KvDeleteTree(b"big/"))
+    completion = leader.ask(KvDeleteTree(b"big/"))
     cluster.run(0.5)
     assert leader.replica.store.precomputed.is_ready
-    assert not responses.calls
+    assert not completion.calls
     written, read = leader.write(b"other"), slow.read()
     cluster.until(lambda: written.calls and read.calls)
-    assert (written.error, read.error, responses.calls) == (None, None, 0)
+    assert (written.error, read.error, completion.calls) == (None, None, 0)
     if then == "is ready":
         release(slow)
     cluster.run(1.0 if then == "hangs" else 0.2)
-    assert responses.value.value is True
+    assert completion.value.value is True
 
 
 def test_slow_follower_keeps_its_precomputation() -> None:
@@ -329,7 +329,7 @@ def test_slow_follower_keeps_its_precomputation() -> None:
     slow = cluster.machines[2]
     slow.journal.queue.hold = True
     results = [leader.ask(KvDeleteTree(prefix)) for prefix in (b"big/1", b"big/2")]
-    cluster.until(lambda: all(responses.calls for responses in results))
+    cluster.until(lambda: all(completion.calls for completion in results))
     cluster.run(0.1)
     prepared = slow.replica.store.precomputed
     assert prepared is not None
@@ -345,14 +345,14 @@ def test_forwarded_delete_waits_alone_and_gets_the_extended_timeout() -> None:
     leader.worker.queue.hold = True
     follower = cluster.machines[1]
     others = [follower.write(b"other/1")]
-    responses = follower.ask(KvDeleteTree(b"big/"))
+    completion = follower.ask(KvDeleteTree(b"big/"))
     others.append(follower.write(b"other/2"))
     cluster.until(lambda: all(other.calls for other in others), 1.0)
     cluster.run(2 * leader.settings.request_timeout_s)
-    assert responses.calls == 0
+    assert completion.calls == 0
     release(leader)
-    cluster.until(lambda: responses.calls)
-    assert responses.error is None
+    cluster.until(lambda: completion.calls)
+    assert completion.error is None
     assert leader.replica.store.count() == len(others)
     assert_identical(cluster)
 
@@ -367,14 +367,14 @@ def test_delete_that_a_follower_considered_small_delays_no_other_write(level: in
     cluster.run(0.5)
     behind.journal.queue.hold = True
     done = [leader.write(b"big/%d" % number) for number in range(KEYS)]
-    cluster.until(lambda: all(responses.calls for responses in done))
+    cluster.until(lambda: all(completion.calls for completion in done))
     leader.worker.queue.hold = True
-    responses, other = behind.ask(KvDeleteTree(b"big/")), behind.write(b"other")
+    completion, other = behind.ask(KvDeleteTree(b"big/")), behind.write(b"other")
     cluster.until(lambda: other.calls, 1.0)
     assert other.error is None
     release(leader)
-    cluster.until(lambda: responses.calls)
-    assert responses.error is None
+    cluster.until(lambda: completion.calls)
+    assert completion.error is None
     behind.journal.queue.hold = False
     behind.journal.queue.release()
     assert list_keys(leader.replica.store) == [b"other"]
@@ -394,8 +394,8 @@ def test_delete_that_waits_too_long_times_out_without_effect(level: int, timeout
     assert last.effect == "no"
     assert "leader" not in str(last.error)
     release(leader)
-    cluster.until(lambda: all(responses.calls for responses in before))
-    assert [responses.error for responses in before] == [None, None]
+    cluster.until(lambda: all(completion.calls for completion in before))
+    assert [completion.error for completion in before] == [None, None]
     assert_identical(cluster)
 
 
@@ -409,7 +409,7 @@ def test_delete_without_precomputation_does_not_hold_the_tree_in_memory(
     tree = txn if in_transaction else KvDeleteTree(b"big/")
     results = [leader.ask(KvDeleteTree(b"big/1")), leader.write(b"big/before")]
     results += [leader.ask(tree), leader.write(b"big/after")]
-    cluster.until(lambda: all(responses.calls for responses in results))
+    cluster.until(lambda: all(completion.calls for completion in results))
     assert_identical(cluster)
     assert used == [True] * 3
     assert list_keys(leader.replica.store) == [b"big/after"]

@@ -53,15 +53,15 @@ def test_neither_node_handles_more_than_one_slice_per_iteration(
     def is_answered() -> bool:
         nonlocal iteration
         iteration += 1
-        return all(responses.calls for responses in waiting)
+        return all(completion.calls for completion in waiting)
 
     monkeypatch.setattr(codec, "_pack", packing)
     monkeypatch.setattr(codec, "_pair", reading)
     txn = Txn((TxnOp(Verb.DELETE, b"x"), TxnOp(Verb.GET_TREE, b"tree")), 10_000)
     waiting = [follower.ask(txn) for _ in range(3)]
     cluster.until(is_answered)
-    for responses in waiting:
-        assert [each.key for each in responses.value.value.pairs] == KEYS
+    for completion in waiting:
+        assert [each.key for each in completion.value.value.pairs] == KEYS
     for counted in (written, read):
         assert (max(counted.values()), counted.total()) == (SLICE, 3 * len(KEYS))
 

@@ -25,17 +25,17 @@ DONE = Result(True, 1)
 
 
 def write(pending, deadline: float = 7.0, *, local_only: bool = False) -> tuple[Any, Completion]:
-    responses = Completion()
-    request = WriteRequest(COMMAND, b"data", responses, deadline, local_only=local_only)
+    completion = Completion()
+    request = WriteRequest(COMMAND, b"data", completion, deadline, local_only=local_only)
     pending.admit(request)
-    return request, responses
+    return request, completion
 
 
 def read(pending, deadline: float = 7.0, *, local_only: bool = False) -> tuple[Any, Completion]:
-    responses = Completion()
-    request = ReadRequest(responses, deadline, local_only=local_only)
+    completion = Completion()
+    request = ReadRequest(completion, deadline, local_only=local_only)
     pending.admit(request)
-    return request, responses
+    return request, completion
 
 
 @pytest.fixture
@@ -49,10 +49,10 @@ def propose(pending, index: int, term: int, request: WriteRequest) -> None:
 
 
 def test_request_completes_once_however_often_it_is_finished(pending) -> None:
-    request, responses = write(pending)
+    request, completion = write(pending)
     pending.finish(request, DONE)
     pending.finish(request, None, NoLeader())
-    assert responses.value == DONE
+    assert completion.value == DONE
     assert (pending.count, pending.bytes) == (0, 0)
 
 
@@ -72,20 +72,20 @@ def test_write_whose_index_is_reused_has_an_unknown_outcome(pending) -> None:
 def test_write_has_no_effect_if_another_entry_commits_at_its_index(
     pending,
 ) -> None:
-    request, responses = write(pending)
+    request, completion = write(pending)
     propose(pending, 12, 3, request)
     pending.applied(Index(12), Term(4), DONE)
-    assert isinstance(responses.error, LeadershipLost)
-    assert responses.effect == "no"
+    assert isinstance(completion.error, LeadershipLost)
+    assert completion.effect == "no"
 
 
 def test_write_covered_by_a_snapshot_has_an_unknown_outcome(pending) -> None:
-    request, responses = write(pending)
+    request, completion = write(pending)
     propose(pending, 12, 3, request)
     later, still = write(pending)
     propose(pending, 13, 3, later)
     pending.skipped_to(Index(12))
-    assert responses.effect == "unknown"
+    assert completion.effect == "unknown"
     assert still.calls == 0
 
 
@@ -106,9 +106,9 @@ def test_timeout_error_depends_on_the_stage(pending) -> None:
     assert isinstance(waiting.error, NoLeader)
     assert isinstance(in_log.error, Timeout)
     assert in_log.effect == "unknown"
-    for responses in (parked, core):
-        assert isinstance(responses.error, Timeout)
-        assert responses.effect == "no"
+    for completion in (parked, core):
+        assert isinstance(completion.error, Timeout)
+        assert completion.effect == "no"
     assert pending.count == 0
     assert not pending.has_proposed
     assert pending.take_readable(Index(9)) == []
@@ -116,14 +116,14 @@ def test_timeout_error_depends_on_the_stage(pending) -> None:
 
 def test_sweep_leaves_forwarded_writes_to_the_transport(pending) -> None:
     """Only the transport knows whether it may have arrived."""
-    request, responses = write(pending)
+    request, completion = write(pending)
     pending.writes.clear()
     request.stage = SENT
     pending.sweep(100.0)
-    assert responses.calls == 0
+    assert completion.calls == 0
     pending.put_back([request])
     pending.sweep(100.0)
-    assert isinstance(responses.error, NoLeader)
+    assert isinstance(completion.error, NoLeader)
 
 
 @patches_classes
@@ -146,10 +146,10 @@ def test_sweep_before_the_first_deadline_visits_no_request(pending) -> None:
 
 
 def test_earliest_deadline_is_recomputed_after_a_sweep(pending) -> None:
-    responses = [write(pending, deadline)[1] for deadline in (3.0, 1.0, 2.0)]
+    completions = [write(pending, deadline)[1] for deadline in (3.0, 1.0, 2.0)]
     for now, responded in ((1.0, [0, 1, 0]), (2.0, [0, 1, 1]), (3.0, [1, 1, 1])):
         pending.sweep(now)
-        assert [found.calls for found in responses] == responded
+        assert [found.calls for found in completions] == responded
 
 
 def test_requeued_writes_precede_newer_ones(pending) -> None:
@@ -176,23 +176,23 @@ def test_short_writes_are_taken_before_long_ones_that_came_earlier(pending) -> N
 def test_queued_long_write_times_out_as_overloaded_if_there_is_a_leader(
     pending,
 ) -> None:
-    responses = [Completion(), Completion()]
-    pending.admit(WriteRequest(COMMAND, bytes(5000), responses[0], 1.0))
-    pending.admit(WriteRequest(COMMAND, bytes(5000), responses[1], 2.0))
+    completions = [Completion(), Completion()]
+    pending.admit(WriteRequest(COMMAND, bytes(5000), completions[0], 1.0))
+    pending.admit(WriteRequest(COMMAND, bytes(5000), completions[1], 2.0))
     pending.sweep(1.0, has_leader=True)
     pending.sweep(2.0)
-    assert [type(found.error) for found in responses] == [Overloaded, NoLeader]
-    assert [found.effect for found in responses] == ["no", "no"]
+    assert [type(found.error) for found in completions] == [Overloaded, NoLeader]
+    assert [found.effect for found in completions] == ["no", "no"]
     assert not pending.has_queued
 
 
 def test_queued_request_fails_with_timeout_if_there_is_a_leader(
     pending,
 ) -> None:
-    responses = [write(pending, 1.0)[1], read(pending, 1.0)[1]]
+    completions = [write(pending, 1.0)[1], read(pending, 1.0)[1]]
     pending.sweep(1.0, has_leader=True)
-    assert [type(found.error) for found in responses] == [Timeout, Timeout]
-    assert [found.effect for found in responses] == ["no", "no"]
+    assert [type(found.error) for found in completions] == [Timeout, Timeout]
+    assert [found.effect for found in completions] == ["no", "no"]
 
 
 def test_every_error_of_a_retried_write_has_an_unknown_outcome(pending) -> None:
@@ -203,10 +203,10 @@ def test_every_error_of_a_retried_write_has_an_unknown_outcome(pending) -> None:
         lambda _request: pending.sweep(7.0),
         lambda _request: pending.fail_all(),
     ):
-        request, responses = write(pending)
+        request, completion = write(pending)
         request.may_have_run = True
         fail(request)
-        found.append(responses.effect)
+        found.append(completion.effect)
     assert found == ["unknown"] * 4
 
 
@@ -215,19 +215,19 @@ def test_rejection_that_hides_an_earlier_attempt_has_an_unknown_outcome(
     pending, reason: int
 ) -> None:
     """The client sent the write only once, and would conclude that it was not executed."""
-    request, responses = write(pending)
+    request, completion = write(pending)
     request.may_have_run = True
     pending.finish(request, Result(Refused(reason, 5), 5))
-    assert responses.effect == "unknown"
+    assert completion.effect == "unknown"
 
 
 def test_completed_request_is_not_requeued(pending) -> None:
-    request, responses = write(pending)
+    request, completion = write(pending)
     taken = pending.take_writes()
     pending.finish(request, DONE)
     pending.put_back(taken)
     assert not pending.writes
-    assert responses.calls == 1
+    assert completion.calls == 1
 
 
 def test_local_only_requests_fail_and_the_others_keep_their_order(pending) -> None:
@@ -236,7 +236,7 @@ def test_local_only_requests_fail_and_the_others_keep_their_order(pending) -> No
     forwarded = [write(pending, local_only=True)[1], read(pending, local_only=True)[1]]
     own.append(write(pending)[0])
     pending.fail_local_only(lambda: NotLeader("x"))
-    assert all(isinstance(responses.error, NotLeader) for responses in forwarded)
+    assert all(isinstance(completion.error, NotLeader) for completion in forwarded)
     assert [*pending.writes, *pending.reads] == [own[0], own[2], own[1]]
 
 
@@ -265,8 +265,8 @@ def test_shutdown_fails_requests_in_every_stage(pending) -> None:
     waiting = read(pending)[1]
     pending.fail_all()
     assert (in_log.effect, on_the_way.effect) == ("unknown", "unknown")
-    for responses in (queued, core, parked, waiting):
-        assert isinstance(responses.error, NoLeader)
+    for completion in (queued, core, parked, waiting):
+        assert isinstance(completion.error, NoLeader)
     assert (pending.count, pending.bytes) == (0, 0)
     pending.put_back([sent])
     assert not pending.writes
@@ -290,11 +290,11 @@ def test_no_request_is_admitted_after_shutdown(pending) -> None:
 
 
 def test_request_requeued_after_shutdown_fails(pending) -> None:
-    request, responses = write(pending)
+    request, completion = write(pending)
     taken = pending.take_writes()
     pending._closed = True
     pending.put_back(taken)
-    assert isinstance(responses.error, NoLeader)
+    assert isinstance(completion.error, NoLeader)
     assert request not in pending._open
 
 

@@ -23,17 +23,17 @@ def cluster() -> Cluster:
 
 def ask(cluster: Cluster, number: int, method: str, payload: Any, **sender: Any) -> Completion:
     machine = cluster.machines[number]
-    responses = Completion()
+    completion = Completion()
     hello: Hello = cluster.machines[1].transport.hello._replace(**sender)
     machine.replica.service.handle(
         hello,
         method,
         payload,
-        lambda value: responses(value if value is not None else "nothing", None),
-        lambda error: responses(None, error),
+        lambda value: completion(value if value is not None else "nothing", None),
+        lambda error: completion(None, error),
     )
-    cluster.until(lambda: responses.calls)
-    return responses
+    cluster.until(lambda: completion.calls)
+    return completion
 
 
 @pytest.mark.parametrize("method", sorted(FOR_MEMBERS))
@@ -41,8 +41,8 @@ def ask(cluster: Cluster, number: int, method: str, payload: Any, **sender: Any)
 def test_non_members_cannot_call_member_methods(
     cluster: Cluster, method: str, cluster_id: str
 ) -> None:
-    responses = ask(cluster, 0, method, None, cluster_id=cluster_id)
-    assert isinstance(responses.error, NotLeader)
+    completion = ask(cluster, 0, method, None, cluster_id=cluster_id)
+    assert isinstance(completion.error, NotLeader)
 
 
 def test_unknown_method_is_rejected(cluster: Cluster) -> None:
@@ -93,10 +93,10 @@ def test_malformed_join_is_rejected(cluster: Cluster, method: str, payload: Any)
 def test_join_is_forwarded_to_the_leader_only_once(cluster: Cluster) -> None:
     """RC-59."""
     new = {"node_id": NodeId("x"), "name": "x", "cluster_id": ""}
-    responses = ask(cluster, 1, "join", ["x", "x", "x:1"], **new)
-    assert responses.value == "n0"
-    responses = ask(cluster, 1, "join_hop", ["y", "y", "y:1"])
-    assert isinstance(responses.error, NotLeader)
+    completion = ask(cluster, 1, "join", ["x", "x", "x:1"], **new)
+    assert completion.value == "n0"
+    completion = ask(cluster, 1, "join_hop", ["y", "y", "y:1"])
+    assert isinstance(completion.error, NotLeader)
 
 
 def test_removing_an_unknown_member_is_rejected(cluster: Cluster) -> None:
@@ -113,7 +113,7 @@ def test_transfer_without_a_target_picks_another_voter(cluster: Cluster, payload
 
 def test_stopped_node_rejects_requests(cluster: Cluster) -> None:
     cluster.machines[0].replica.stopped = True
-    responses = Completion()
-    cluster.machines[1].transport.request(NodeId("n0"), "who", None, 1.0, responses)
-    cluster.until(lambda: responses.calls)
-    assert responses.effect == "no"
+    completion = Completion()
+    cluster.machines[1].transport.request(NodeId("n0"), "who", None, 1.0, completion)
+    cluster.until(lambda: completion.calls)
+    assert completion.effect == "no"

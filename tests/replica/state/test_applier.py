@@ -28,7 +28,7 @@ def start_cluster(**settings: int) -> tuple[Cluster, Machine]:
     cluster = Cluster(3, apply_steps_max=1, **settings).found()
     leader = cluster.led_by(0)
     done = [leader.write(b"big/%d" % number) for number in range(9)]
-    cluster.until(lambda: all(responses.calls for responses in done))
+    cluster.until(lambda: all(completion.calls for completion in done))
     cluster.until(lambda: all(m.replica.store.count() == 9 for m in cluster.machines))
     return cluster, leader
 
@@ -37,9 +37,9 @@ def begin(cluster: Cluster, leader: Machine) -> Completion:
     """Run until every node is in the middle of deleting a tree, with no effect visible yet."""
     for machine in cluster.machines:
         machine.worker.queue.hold = True
-    responses = leader.ask(KvDeleteTree(b"big/"))
+    completion = leader.ask(KvDeleteTree(b"big/"))
     cluster.until(lambda: all(m.replica.applier.is_busy for m in cluster.machines))
-    return responses
+    return completion
 
 
 def release(cluster: Cluster) -> None:
@@ -60,17 +60,17 @@ def assert_identical(cluster: Cluster) -> None:
 def test_heartbeats_and_stale_reads_continue_during_a_slow_entry() -> None:
     cluster, leader = start_cluster()
     term = leader.replica.raft.term
-    responses = begin(cluster, leader)
+    completion = begin(cluster, leader)
     behind, read, stale = leader.write(b"behind"), leader.read(), Completion()
     cluster.run(5.0)
     leader.replica.read(Consistency.STALE, stale)
     cluster.run(0.1)
     assert (leader.replica.is_leader, leader.replica.raft.term) == (True, term)
-    assert (responses.calls, behind.calls, read.calls, stale.calls) == (0, 0, 0, 1)
+    assert (completion.calls, behind.calls, read.calls, stale.calls) == (0, 0, 0, 1)
     assert [m.replica.store.count() for m in cluster.machines] == [9, 9, 9], "the delete is atomic"
     release(cluster)
-    cluster.until(lambda: responses.calls and behind.calls and read.calls)
-    assert (responses.value.value, behind.error, read.error) == (True, None, None)
+    cluster.until(lambda: completion.calls and behind.calls and read.calls)
+    assert (completion.value.value, behind.error, read.error) == (True, None, None)
     assert list_keys(leader.replica.store) == [b"behind"]
     assert_identical(cluster)
 
@@ -78,46 +78,46 @@ def test_heartbeats_and_stale_reads_continue_during_a_slow_entry() -> None:
 def test_committed_write_gets_its_result_however_late() -> None:
     """RC-58: an outcome that is merely late is not reported as unknown."""
     cluster, leader = start_cluster()
-    responses = begin(cluster, leader)
+    completion = begin(cluster, leader)
     behind, read = leader.write(b"behind"), leader.read()
     cluster.run(0.5)
     cluster.isolate(leader)
     lost = leader.write(b"lost")
     cluster.run(15.0)
-    assert (responses.calls, behind.calls) == (0, 0)
+    assert (completion.calls, behind.calls) == (0, 0)
     assert isinstance(lost.error, Timeout)
     assert lost.error.took_effect == "unknown"
     assert isinstance(read.error, Timeout)
     cluster.network.heal()
     release(cluster)
-    cluster.until(lambda: responses.calls and behind.calls)
-    assert (responses.value.value, behind.error) == (True, None)
+    cluster.until(lambda: completion.calls and behind.calls)
+    assert (completion.value.value, behind.error) == (True, None)
     assert_identical(cluster)
 
 
 def test_straggler_behind_a_slow_entry_does_not_fail_with_no_leader() -> None:
     """It waits for the next batch, but not until all writes in flight have been applied."""
     cluster, leader = start_cluster()
-    responses = begin(cluster, leader)
+    completion = begin(cluster, leader)
     behind = [leader.write(b"behind") for _ in range(8)]
     cluster.run(0.5)
     late = leader.write(b"late")
     cluster.run(30.0)
     release(cluster)
-    cluster.until(lambda: responses.calls and late.calls and all(each.calls for each in behind))
+    cluster.until(lambda: completion.calls and late.calls and all(each.calls for each in behind))
     assert late.error is None
     assert_identical(cluster)
 
 
 def test_node_that_crashes_during_an_entry_applies_it_again() -> None:
     cluster, leader = start_cluster()
-    responses = begin(cluster, leader)
+    completion = begin(cluster, leader)
     victim = cluster.machines[1]
     victim.kill()
     release(cluster)
     victim.start()
     assert victim.replica.store.count() == 9
-    cluster.until(lambda: responses.calls and not victim.replica.store.count())
+    cluster.until(lambda: completion.calls and not victim.replica.store.count())
     assert_identical(cluster)
 
 
@@ -139,14 +139,14 @@ def test_nothing_is_applied_while_a_snapshot_replaces_the_store() -> None:
 
 def test_snapshot_abandons_the_entries_in_progress() -> None:
     cluster, leader = start_cluster()
-    responses = begin(cluster, leader)
+    completion = begin(cluster, leader)
     victim = cluster.machines[1]
     cluster.isolate(victim)
     for machine in (leader, cluster.machines[2]):
         machine.worker.queue.hold = False
         machine.worker.queue.release()
     after = leader.write(b"after")
-    cluster.until(lambda: responses.calls and after.calls)
+    cluster.until(lambda: completion.calls and after.calls)
     raft, store = leader.replica.raft, leader.replica.store
     meta = SnapshotMeta(raft.log.last, raft.membership)
     assert meta.last.index == store.applied_index
@@ -177,7 +177,7 @@ def test_precomputation_waits_for_the_entries_in_progress() -> None:
 def test_apply_backlog_is_limited() -> None:
     """RC-67: the backlog is held in memory."""
     cluster, leader = start_cluster(log_entries_max=10)
-    responses = begin(cluster, leader)
+    completion = begin(cluster, leader)
     errors: list[KvnodeError | None] = []
     for number in range(100):
         leader.replica.write(
@@ -187,7 +187,7 @@ def test_apply_backlog_is_limited() -> None:
     assert 50 < len(errors) < 90
     assert all(isinstance(error, Overloaded) for error in errors), "definitely not appended"
     release(cluster)
-    cluster.until(lambda: responses.calls and len(errors) == 100)
+    cluster.until(lambda: completion.calls and len(errors) == 100)
     assert errors.count(None) > 10
     assert_identical(cluster)
 
@@ -205,7 +205,7 @@ def test_entries_in_progress_are_not_compacted() -> None:
         leader.worker.queue.release(1)
         assert log.base.index <= store.applied_index
     release(cluster)
-    cluster.until(lambda: all(responses.calls for responses in done))
+    cluster.until(lambda: all(completion.calls for completion in done))
     assert_identical(cluster)
 
 
@@ -252,8 +252,8 @@ def test_short_entries_that_write_many_rows_are_split_into_batches(
         for to in range(1, 11)
     ]
     results = [leader.ask(copy) for copy in copies]
-    cluster.until(lambda: all(responses.calls for responses in results))
-    assert [responses.value.value for responses in results] == [400] * 10
+    cluster.until(lambda: all(completion.calls for completion in results))
+    assert [completion.value.value for completion in results] == [400] * 10
     assert_identical(cluster)
     assert leader.replica.store.count() == 11 * 400
     assert 2 * 3 * 400 < max(sizes) < 3 * 3 * 400

@@ -27,7 +27,7 @@ def write(cluster: Cluster, count: int = 1) -> None:
     cluster.run(0.03)
 
 
-def has(machine: Machine, key: bytes = b"a0") -> bool:
+def has_applied(machine: Machine, key: bytes = b"a0") -> bool:
     return machine.replica.store.get(key) is not None
 
 
@@ -35,11 +35,11 @@ def test_follower_defers_entries_until_the_next_tick(cluster: Cluster) -> None:
     leader, follower, _ = cluster.machines
     write(cluster)
     log = follower.replica.raft.log
-    assert has(leader)
+    assert has_applied(leader)
     assert log.commit_index == leader.replica.raft.log.commit_index
-    assert not has(follower)
+    assert not has_applied(follower)
     cluster.run(TICK_S)
-    assert has(follower)
+    assert has_applied(follower)
 
 
 @pytest.mark.parametrize("consistency", Consistency)
@@ -49,7 +49,7 @@ def test_read_sees_all_entries_known_to_be_committed(
     follower = cluster.machines[1]
     write(cluster)
     seen: list[bool] = []
-    follower.replica.read(consistency, lambda _view, _error: seen.append(has(follower)))
+    follower.replica.read(consistency, lambda _view, _error: seen.append(has_applied(follower)))
     cluster.run(0.03)
     assert seen == [True]
 
@@ -75,19 +75,19 @@ def test_many_entries_are_not_deferred(cluster: Cluster) -> None:
     """Applying them all together would stall the event loop."""
     follower = cluster.machines[1]
     write(cluster, DEFERRED_MAX + 1)
-    assert has(follower, b"a%d" % (DEFERRED_MAX // 2))
+    assert has_applied(follower, b"a%d" % (DEFERRED_MAX // 2))
 
 
 def test_new_leader_applies_deferred_entries_before_starting_its_timers(cluster: Cluster) -> None:
     """The timers must start from the newest sessions and checks that the node knows."""
     leader, follower, _ = cluster.machines
     write(cluster)
-    assert not has(follower)
+    assert not has_applied(follower)
     begun: list[bool] = []
     begin = follower.replica.check_timers.begin
 
     def spy() -> None:
-        begun.append(has(follower))
+        begun.append(has_applied(follower))
         begin()
 
     follower.replica.check_timers.begin = spy  # type: ignore[method-assign]
@@ -98,10 +98,10 @@ def test_new_leader_applies_deferred_entries_before_starting_its_timers(cluster:
 
 def test_pod_listing_does_not_show_deferred_entries_as_lag(cluster: Cluster) -> None:
     write(cluster, 3)
-    responses = Completion()
-    cluster.machines[1].replica.pods((), responses)
-    cluster.until(lambda: responses.calls)
-    assert [row.lag for row in responses.value] == [0, 0, 0]
+    completion = Completion()
+    cluster.machines[1].replica.pods((), completion)
+    cluster.until(lambda: completion.calls)
+    assert [row.lag for row in completion.value] == [0, 0, 0]
 
 
 def test_saving_new_entries_takes_priority_over_applying(cluster: Cluster) -> None:
@@ -112,12 +112,12 @@ def test_saving_new_entries_takes_priority_over_applying(cluster: Cluster) -> No
     cluster.until(lambda: all(each.calls for each in many))
     follower.journal.queue.release()  # the entries are now durable, but not known to be committed
     cluster.run(0.001)
-    assert not has(follower)
+    assert not has_applied(follower)
     newer = leader.write(b"newer")
     cluster.until(lambda: newer.calls)
     log = follower.replica.raft.log
     assert log.commit_index - log.applied_index > DEFERRED_MAX
-    assert not has(follower)
+    assert not has_applied(follower)
     follower.journal.queue.release()
     cluster.run(0.001)
-    assert has(follower)
+    assert has_applied(follower)

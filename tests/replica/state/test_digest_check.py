@@ -20,9 +20,9 @@ def start(count: int = 3, **settings: Any) -> Cluster:
 
 
 def report_divergence(machine: Machine, sender: Hello, payload: Any) -> Completion:
-    responses = Completion()
-    machine.replica.digest_checker.serve_diverged(sender, payload, responses)
-    return responses
+    completion = Completion()
+    machine.replica.digest_checker.serve_diverged(sender, payload, completion)
+    return completion
 
 
 def diverge(machine: Machine) -> None:
@@ -131,9 +131,9 @@ def test_only_a_valid_report_from_the_leader_stops_a_node(payload: Any) -> None:
     index = n1.replica.store.applied_index
     assert report_divergence(n1, follower, [index, "00"]).calls, "not the leader"
     assert n1.fatal is None
-    responses = Completion()
-    cluster.machines[0].transport.request(NodeId("n1"), "diverged", payload, 1.0, responses)
-    cluster.until(lambda: responses.calls)
+    completion = Completion()
+    cluster.machines[0].transport.request(NodeId("n1"), "diverged", payload, 1.0, completion)
+    cluster.until(lambda: completion.calls)
     assert n1.fatal is None
     assert not report_divergence(n1, leader, [index, "00"]).calls
     assert isinstance(n1.fatal, StateDiverged)

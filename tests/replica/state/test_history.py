@@ -16,9 +16,9 @@ def start(count: int = 1, **settings: Any) -> tuple[Cluster, Machine]:
 
 
 def fill(cluster: Cluster, machine: Machine, count: int, size: int = 1) -> None:
-    responses = [machine.write(b"%d" % number, bytes(size)) for number in range(count)]
-    cluster.until(lambda: all(found.calls for found in responses))
-    assert [found.error for found in responses] == [None] * count
+    completions = [machine.write(b"%d" % number, bytes(size)) for number in range(count)]
+    cluster.until(lambda: all(found.calls for found in completions))
+    assert [found.error for found in completions] == [None] * count
 
 
 def test_number_of_changes_is_limited_on_every_node() -> None:

@@ -19,9 +19,9 @@ def start(count: int = 1, **settings: Any) -> tuple[Cluster, Machine]:
 
 
 def fill(cluster: Cluster, machine: Machine, count: int, size: int = 1) -> None:
-    responses = [machine.write(b"%d" % number, bytes(size)) for number in range(count)]
-    cluster.until(lambda: all(found.calls for found in responses))
-    assert [found.error for found in responses] == [None] * count
+    completions = [machine.write(b"%d" % number, bytes(size)) for number in range(count)]
+    cluster.until(lambda: all(found.calls for found in completions))
+    assert [found.error for found in completions] == [None] * count
 
 
 def flushed_index(machine: Machine) -> int:
@@ -152,8 +152,8 @@ def test_nothing_is_compacted_while_a_snapshot_is_loaded() -> None:
 def test_old_tombstones_are_reaped_by_the_leaders_clock_alone() -> None:
     cluster, node = start(3, tombstone_age_s=10.0, tombstone_interval_s=1.0)
     fill(cluster, node, 1)
-    responses = node.ask(KvDelete(b"0"))
-    cluster.until(lambda: responses.calls)
+    completion = node.ask(KvDelete(b"0"))
+    cluster.until(lambda: completion.calls)
     cluster.run(5.0)
     assert all(len(list_tombstones(machine.replica.store)) == 1 for machine in cluster.machines)
     cluster.run(10.0)

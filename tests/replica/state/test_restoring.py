@@ -31,17 +31,17 @@ def used(count: int = 3, **settings: Any) -> tuple[Cluster, Machine]:
     cluster = Cluster(count, **settings).found()
     leader = cluster.led_by(0)
     done = [leader.write(b"old/%d" % number) for number in range(5)]
-    cluster.until(lambda: all(responses.calls for responses in done))
+    cluster.until(lambda: all(completion.calls for completion in done))
     return cluster, leader
 
 
 def ask(cluster: Cluster, machine: Machine, commands: list[Command]) -> list[Any]:
     values = []
     for command in commands:
-        responses = machine.ask(command)
-        cluster.until(lambda: responses.calls, 60)  # noqa: B023  # called before the loop continues
-        assert responses.error is None, responses.error
-        values.append(responses.value.value)
+        completion = machine.ask(command)
+        cluster.until(lambda: completion.calls, 60)  # noqa: B023  # called before the loop continues
+        assert completion.error is None, completion.error
+        values.append(completion.value.value)
     return values
 
 
@@ -87,9 +87,9 @@ def begin(cluster: Cluster, leader: Machine, finish: RestoreFinish) -> Completio
     """Propose the final entry, and run until every node is about to build the new state."""
     for machine in cluster.machines:
         machine.worker.queue.hold = True
-    responses = leader.ask(finish)
+    completion = leader.ask(finish)
     cluster.until(lambda: all(m.replica.applier.rebuilding for m in cluster.machines))
-    return responses
+    return completion
 
 
 def release(cluster: Cluster) -> None:
@@ -100,35 +100,35 @@ def release(cluster: Cluster) -> None:
 
 def test_later_entries_wait_for_the_rebuild() -> None:
     cluster, leader, finish = staged()
-    responses = begin(cluster, leader, finish)
+    completion = begin(cluster, leader, finish)
     after = [leader.write(b"new/after"), cluster.machines[1].write(b"new/after too")]
     read, stale = leader.read(), Completion()
     leader.replica.read(Consistency.STALE, stale)
     cluster.run(1.0)
     assert leader.replica.is_leader, "heartbeats continue"
-    assert (responses.calls, read.calls, stale.calls) == (0, 0, 1)
+    assert (completion.calls, read.calls, stale.calls) == (0, 0, 1)
     assert [a.calls for a in after] == [0, 0]
     assert old(leader), "stale reads return the complete old state"
     assert not restored(leader)
     release(cluster)
-    cluster.until(lambda: responses.calls and read.calls and all(a.calls for a in after))
-    assert responses.value.value is True
+    cluster.until(lambda: completion.calls and read.calls and all(a.calls for a in after))
+    assert completion.value.value is True
     assert [a.error for a in after] == [None, None]
     assert leader.replica.store.get(b"new/after") is not None
-    assert after[0].value.index > responses.value.index
+    assert after[0].value.index > completion.value.index
     assert_converged(cluster)
 
 
 def test_renewal_of_an_archived_session_waits_for_the_rebuild() -> None:
     """Another node may already have returned the session, and an error would make its client abandon it."""
     cluster, leader, finish = staged()
-    responses = begin(cluster, leader, finish)
+    completion = begin(cluster, leader, finish)
     renewal = Completion()
     leader.replica.renew_session(HOLDER, renewal)
     cluster.run(0.1)
     assert not renewal.calls
     release(cluster)
-    cluster.until(lambda: responses.calls and renewal.calls)
+    cluster.until(lambda: completion.calls and renewal.calls)
     assert isinstance(renewal.value, Session)
 
 
@@ -137,27 +137,27 @@ def test_existing_sessions_are_renewed_during_the_rebuild(through: int) -> None:
     """A rebuild can take long, and clients abandon a session that they cannot renew."""
     cluster, leader, finish = staged()
     ask(cluster, leader, [SessionCreate(HOLDER, "", "n0", 0, RELEASE, "10s", 10 * 10**9, (), ())])
-    responses = begin(cluster, leader, finish)
+    completion = begin(cluster, leader, finish)
     for _ in range(6):
         renewal = Completion()
         cluster.machines[through].replica.renew_session(HOLDER, renewal)
         cluster.until(lambda: renewal.calls, 1.0)  # noqa: B023  # called here and now
         assert isinstance(renewal.value, Session)
         cluster.run(5.0)
-    assert not responses.calls
+    assert not completion.calls
     release(cluster)
-    cluster.until(lambda: responses.calls)
+    cluster.until(lambda: completion.calls)
     assert leader.replica.store.session(HOLDER) is not None, "the archive has it as well"
     assert_converged(cluster)
 
 
 def test_two_restores_in_one_batch_take_effect_in_order() -> None:
     cluster, leader, finish = staged()
-    responses = begin(cluster, leader, finish)
+    completion = begin(cluster, leader, finish)
     second = [leader.ask(command) for command in pieces([key_row(b"newer")], 3, OTHER)]
     cluster.run(0.5)
     release(cluster)
-    cluster.until(lambda: responses.calls and all(a.calls for a in second))
+    cluster.until(lambda: completion.calls and all(a.calls for a in second))
     assert [a.value.value for a in second] == [True, True]
     cluster.until(lambda: all(list_keys(m.replica.store) == [b"newer"] for m in cluster.machines))
     assert_converged(cluster)
@@ -170,9 +170,9 @@ def test_restore_wakes_all_watchers() -> None:
         for watches in (machine.replica.watches, machine.replica.session_watches):
             watches.watch(b"anything", is_prefix=False, callback=received.append)
             watches.watch(b"x/", is_prefix=True, callback=received.append)
-    responses = leader.ask(finish)
+    completion = leader.ask(finish)
     cluster.until(lambda: all(map(restored, cluster.machines)))
-    assert received == [responses.value.index] * 12
+    assert received == [completion.value.index] * 12
 
 
 class Dying:
@@ -319,7 +319,7 @@ def test_half_prepared_engine_is_not_used_for_the_new_state() -> None:
 def test_a_leader_that_dies_before_the_finish_is_committed_leaves_the_old_state() -> None:
     cluster, leader, finish = staged()
     cluster.isolate(leader)
-    responses = leader.ask(finish)
+    completion = leader.ask(finish)
     cluster.run(0.1)
     leader.kill()
     successor = cluster.led_by(1)
@@ -329,7 +329,7 @@ def test_a_leader_that_dies_before_the_finish_is_committed_leaves_the_old_state(
     leader.start()
     cluster.run(3.0)
     assert all(map(old, cluster.machines))
-    assert responses.calls == 0
+    assert completion.calls == 0
     # The client retries, and the restore completes.
     assert ask(cluster, cluster.machines[2], [finish]) == [True]
     cluster.until(lambda: all(map(restored, cluster.machines)))
@@ -458,10 +458,10 @@ def test_sessions_do_not_expire_during_a_long_restore() -> None:
     ask(cluster, leader, [session])
     *others, finish = pieces(ROWS, 3)
     ask(cluster, leader, others)
-    responses = begin(cluster, leader, finish)
+    completion = begin(cluster, leader, finish)
     cluster.run(30.0)
     release(cluster)
-    cluster.until(lambda: responses.calls)
+    cluster.until(lambda: completion.calls)
     cluster.run(2.0)
     assert leader.replica.store.session(HOLDER) is not None
 
@@ -510,16 +510,16 @@ def test_final_entry_waits_until_the_voters_have_prepared(slow: int, recovers: b
     queue = cluster.machines[slow].worker.queue
     queue.hold = True
     ask(cluster, cluster.machines[1], pieces(ROWS, 3)[:-1])
-    responses = Completion()
-    cluster.machines[1].replica.await_restore_prepared(3.0, responses)
+    completion = Completion()
+    cluster.machines[1].replica.await_restore_prepared(3.0, completion)
     cluster.run(2.0)
-    assert responses.calls == 0
+    assert completion.calls == 0
     if recovers:
         queue.hold = False
         queue.release()
-    cluster.until(lambda: responses.calls, 0.5 if recovers else 1.5)
+    cluster.until(lambda: completion.calls, 0.5 if recovers else 1.5)
     cluster.run(3.0)
-    assert (responses.calls, responses.error) == (1, None)
+    assert (completion.calls, completion.error) == (1, None)
 
 
 @pytest.mark.parametrize(("count", "is_rejected"), [(3, False), (40, True)])
@@ -533,11 +533,11 @@ def test_a_voter_without_space_is_reported_before_the_final_entry(
     leader = cluster.found().led_by(0)
     cluster.machines[2].replica.write_refusal = "the volume is nearly full"
     ask(cluster, leader, pieces([key_row(b"%02d" % number) for number in range(count)], 1)[:-1])
-    responses = Completion()
-    leader.replica.await_restore_prepared(3.0, responses)
+    completion = Completion()
+    leader.replica.await_restore_prepared(3.0, completion)
     cluster.run(4.0)
-    assert responses.calls == 1
-    assert isinstance(responses.error, DiskNearlyFull) == is_rejected
+    assert completion.calls == 1
+    assert isinstance(completion.error, DiskNearlyFull) == is_rejected
 
 
 RESERVE = 16
@@ -592,10 +592,10 @@ def test_keys_that_cannot_be_deferred_need_free_space(ttl_ns: int, is_rejected: 
     cluster, leader, _ = tight(lambda: RESERVE + 1)
     rows = [key_row(b"%02d" % number, ttl_ns=ttl_ns) for number in range(20)]
     ask(cluster, leader, pieces(rows, 1)[:-1])
-    responses = Completion()
-    leader.replica.await_restore_prepared(3.0, responses)
-    cluster.until(lambda: responses.calls)
-    assert isinstance(responses.error, DiskNearlyFull) == is_rejected
+    completion = Completion()
+    leader.replica.await_restore_prepared(3.0, completion)
+    cluster.until(lambda: completion.calls)
+    assert isinstance(completion.error, DiskNearlyFull) == is_rejected
 
 
 def test_nearly_full_node_accepts_only_the_first_piece() -> None:

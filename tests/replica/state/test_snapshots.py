@@ -55,9 +55,9 @@ def test_follower_behind_the_log_catches_up_by_snapshot() -> None:
     cluster.network.heal()
     cluster.until(lambda: caught_up(leader, late))
     assert late.snapshots.log == ["begin", "write", "write", "commit", "discard"]
-    responses = late.write(b"after")
-    cluster.until(lambda: responses.calls)
-    assert responses.error is None
+    completion = late.write(b"after")
+    cluster.until(lambda: completion.calls)
+    assert completion.error is None
     assert late.snapshots.whole is None
 
 
@@ -69,19 +69,19 @@ def test_nothing_is_applied_and_no_read_is_released_while_a_snapshot_is_loaded()
     cluster.until(lambda: len(late.worker.queue))
     before = late.replica.store.applied_index
     until_loading(cluster, late)
-    responses, stale = late.read(), Completion()
+    completion, stale = late.read(), Completion()
     late.replica.read(Consistency.STALE, stale)
     cluster.run(0.5)
     assert late.replica.store.applied_index == before
-    assert responses.calls == 0
+    assert completion.calls == 0
     assert stale.calls == 1
     assert late.replica.store.get(b"39") is None
     late.worker.queue.release(1)  # loaded; the old engine is still to be closed
     assert late.replica.store.get(b"39") is not None
     late.worker.queue.hold = False
     late.worker.queue.release()
-    cluster.until(lambda: responses.calls)
-    assert responses.error is None
+    cluster.until(lambda: completion.calls)
+    assert completion.error is None
 
 
 def test_the_old_engine_is_closed_only_after_the_new_one_is_in_place() -> None:
@@ -138,9 +138,9 @@ def test_snapshot_that_does_not_fit_is_dropped_without_stopping_the_node(step: s
     assert cluster.world.now - began >= 2 * leader.settings.snapshot_pause_s
     assert late.fatal is None
     assert not late.replica.applier.loading or step == "commit"
-    responses = leader.write(b"more")
-    cluster.until(lambda: responses.calls)
-    assert responses.error is None
+    completion = leader.write(b"more")
+    cluster.until(lambda: completion.calls)
+    assert completion.error is None
     late.snapshots.fail.clear()
     cluster.until(lambda: caught_up(leader, late))
 
@@ -268,10 +268,10 @@ def test_a_deposed_leader_ends_its_stream() -> None:
     leader.replica.sender.start(InstallSnapshot(raft.id, late_id, raft.term, meta))
     higher = Heartbeat(NodeId("n1"), raft.id, Term(raft.term + 1), Index(0), 0)
     raft.step(higher)
-    responses = Completion()
-    requested[0](responses)
+    completion = Completion()
+    requested[0](completion)
     cluster.run(0.01)
-    assert isinstance(responses.error, PeerUnreachable)
+    assert isinstance(completion.error, PeerUnreachable)
 
 
 # -- the receiver alone ---------------------------------------------------------------------------
@@ -293,18 +293,18 @@ class Receiving:
         self.hellos = [machine.transport.hello for machine in self.cluster.machines]
 
     def chunk(self, sender: int, chunk: bytes = b"x") -> KvnodeError | None:
-        responses: list[KvnodeError | None] = []
-        self.receiver.chunk(self.hellos[sender], chunk, responses.append)
+        completions: list[KvnodeError | None] = []
+        self.receiver.chunk(self.hellos[sender], chunk, completions.append)
         self.cluster.run(0.01)
-        assert len(responses) == 1
-        return responses[0]
+        assert len(completions) == 1
+        return completions[0]
 
     def end(self, sender: int, ok: bool = True) -> KvnodeError | None:
-        responses: list[KvnodeError | None] = []
-        self.receiver.end(self.hellos[sender], ok, responses.append)
+        completions: list[KvnodeError | None] = []
+        self.receiver.end(self.hellos[sender], ok, completions.append)
         self.cluster.run(0.01)
-        assert len(responses) == 1
-        return responses[0]
+        assert len(completions) == 1
+        return completions[0]
 
 
 @pytest.fixture
@@ -364,14 +364,14 @@ def test_snapshot_that_the_core_no_longer_needs_is_dropped(
     assert r.receiver.begin(r.hellos[0], r.term, r.meta)
     assert r.chunk(0) is None
     r.node.worker.queue.hold = True
-    responses: list[KvnodeError | None] = []
-    r.receiver.end(r.hellos[0], True, responses.append)
+    completions: list[KvnodeError | None] = []
+    r.receiver.end(r.hellos[0], True, completions.append)
     raft = r.node.replica.raft
     raft.step(Heartbeat(NodeId("n1"), raft.id, Term(r.term + 1), Index(0), 0))
     r.node.worker.queue.hold = False
     r.node.worker.queue.release()
     r.cluster.run(0.1)
-    assert responses == [None]
+    assert completions == [None]
     assert not r.node.replica.applier.loading
     assert r.node.snapshots.whole is None
     assert r.node.fatal is None
@@ -398,7 +398,7 @@ def test_writes_skipped_by_a_snapshot_have_an_unknown_outcome() -> None:
     cluster = Cluster(3).found()
     n0 = cluster.led_by(0)
     cluster.isolate(n0)
-    responses = n0.write(b"k")
+    completion = n0.write(b"k")
     cluster.run(0.01)
     raft = n0.replica.raft
     committed = Completion()
@@ -407,7 +407,7 @@ def test_writes_skipped_by_a_snapshot_have_an_unknown_outcome() -> None:
     meta = SnapshotMeta(LogId(Index(50), term), raft.membership)
     n0.replica.applier.loading = True
     n0.replica.step_snapshot(InstallSnapshot(NodeId("n1"), raft.id, term, meta))
-    assert responses.effect == "unknown"
+    assert completion.effect == "unknown"
     assert committed.effect == "unknown"
 
 
@@ -440,9 +440,9 @@ def test_status_reports_the_progress_of_a_snapshot() -> None:
     assert replica.status().reason == ""
     meta = SnapshotMeta(LogId(Index(1000), Term(9)), replica.raft.membership)
     assert replica.receiver.begin(sender, 9, meta)
-    responses = []
-    replica.receiver.chunk(sender, b"x" * (3 << 20), responses.append)
+    completions = []
+    replica.receiver.chunk(sender, b"x" * (3 << 20), completions.append)
     assert replica.status().reason == "copying the data of n0: 3 MiB so far"
-    replica.receiver.end(sender, ok=False, done=responses.append)
+    replica.receiver.end(sender, ok=False, done=completions.append)
     cluster.run(0.1)
     assert replica.status().reason == ""

@@ -144,8 +144,8 @@ class BlockingQueries(Workload):
             connections_max=100, requests_max=1000, bytes_max=1 << 20
         )
         rng = derive(self.bench.seed, f"jitter/{node.name}/{node.life}")
-        one_at_a_turn = derive(self.bench.seed, f"turns/{node.name}/{node.life}").random() < 0.5
-        budget_s = 0.0 if one_at_a_turn else 1e9  # Keep wall-clock time out of the run.
+        one_per_iteration = derive(self.bench.seed, f"turns/{node.name}/{node.life}").random() < 0.5
+        budget_s = 0.0 if one_per_iteration else 1e9  # Keep wall-clock time out of the run.
         lists = ListBuilder(SETTINGS, node.clock)
         blocking = BlockingQueryManager(
             node.replica, admission_control, lists, node.clock, rng, budget_s
@@ -166,9 +166,11 @@ class BlockingQueries(Workload):
         target = watcher.path + mark + b"index=%d&wait=%b" % (watcher.index, wait)
         node = rng.choice(up)
         watcher.at, watcher.life = node, node.life
-        self._get(watcher.client, node, target, partial(self._answered, watcher))
+        self._get(watcher.client, node, target, partial(self._on_response, watcher))
 
-    def _get(self, client: Client, node: SimNode, target: bytes, answered: Done[Response]) -> None:
+    def _get(
+        self, client: Client, node: SimNode, target: bytes, on_response: Done[Response]
+    ) -> None:
         life = (node.name, node.life)
         path, _, query = target.partition(b"?")
         operation = parse_kv("GET", path, query, b"", SETTINGS)
@@ -185,9 +187,9 @@ class BlockingQueries(Workload):
 
             self._runners[life].start(operation, respond)
 
-        self.bench.ask(client, node, f"GET {target.decode()}", send, answered, timeout_s=8.0)
+        self.bench.ask(client, node, f"GET {target.decode()}", send, on_response, timeout_s=8.0)
 
-    def _answered(
+    def _on_response(
         self, watcher: _Watcher, response: Response | None, error: KvnodeError | None
     ) -> None:
         if self.bench.winding_down:

@@ -235,11 +235,13 @@ class ChangeFeed(Workload):
                 if missed := self._between(reader.position, settled, reader.prefix):
                     raise Violation(f"{node.name}: settled at {settled.index}, without {missed}")
                 reader.position = settled
-            self.bench.in_process(node, self.rng.uniform(0, 0.2), partial(self._tell, node, reader))
+            self.bench.in_process(
+                node, self.rng.uniform(0, 0.2), partial(self._notify, node, reader)
+            )
 
         watches.watch(reader.prefix, is_prefix=True, callback=woken)
 
-    def _tell(self, node: SimNode, reader: _Reader) -> None:
+    def _notify(self, node: SimNode, reader: _Reader) -> None:
         assert node.replica is not None, "this runs in its process"
         store = node.replica.store
         while True:

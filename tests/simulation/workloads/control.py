@@ -41,7 +41,7 @@ class Control(Workload):
         self._fired: list[tuple[int, str]] = []
         """Index and id of every event that was committed."""
         self._parameters: AutopilotConfiguration | None = None
-        self._told: dict[str, int] = {}
+        self._notified: dict[str, int] = {}
         """The latest event that each node's watch has seen."""
         self._compared: dict[str, tuple[int, tuple[UserEvent, ...]]] = {}
         """For each node, the event count and contents that were last verified."""
@@ -97,15 +97,15 @@ class Control(Workload):
                 raise Violation(f"{node.name}: notified of event {index} before it was applied")
             self._watch(node)
 
-        self._told[node.name] = _newest(replica.store)
+        self._notified[node.name] = _newest(replica.store)
         replica.event_watches.watch(b"", is_prefix=True, callback=changed)
 
     def applied(self, node: SimNode) -> None:
         assert node.replica is not None
         store = node.replica.store
-        if self._told.get(node.name) != _newest(store):
+        if self._notified.get(node.name) != _newest(store):
             raise Violation(
-                f"{node.name}: event watch missed {self._told.get(node.name)} to {_newest(store)}"
+                f"{node.name}: event watch missed {self._notified.get(node.name)} to {_newest(store)}"
             )
         self._compare(node.name, store)
 

@@ -62,15 +62,15 @@ class Upgrades(Workload):
         if not node.build.is_current:
             self.bench.read(client, node, "level of a released version", _nothing, _ignore)
         elif client.rng.random() < 0.5:
-            self.bench.write(client, node, RaiseLevel(LEVEL), self._answered)
+            self.bench.write(client, node, RaiseLevel(LEVEL), self._on_response)
         else:
 
             def send(replica: Replica, done: Done[int]) -> None:
                 replica.finalize_upgrade(done)
 
-            self.bench.ask(client, node, "finalize", send, self._answered)
+            self.bench.ask(client, node, "finalize", send, self._on_response)
 
-    def _answered(self, _value: object, error: KvnodeError | None) -> None:
+    def _on_response(self, _value: object, error: KvnodeError | None) -> None:
         self.bench.note("level refused" if isinstance(error, LevelTooLow) else "level asked")
 
     def missing(self) -> str | None:

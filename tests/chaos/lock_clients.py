@@ -11,7 +11,7 @@ import time
 from dataclasses import dataclass, field
 from typing import Any
 
-from tests.chaos.plain_http import Answer, Connection, NeverSent, NoAnswer
+from tests.chaos.plain_http import Connection, NeverSent, NoResponse, Response
 from tests.chaos.processes import Cluster
 
 TTL_S = 5.0
@@ -20,7 +20,7 @@ _REQUEST_TIMEOUT_S = 15.0
 """Request timeout. A node without a leader holds a request for 7 s before it returns an error."""
 
 
-class Asker:
+class FailoverClient:
     """Sends one request at a time to a running node, and switches nodes if there is no response."""
 
     def __init__(self, made: Cluster, rng: random.Random) -> None:
@@ -28,7 +28,7 @@ class Asker:
         self._rng = rng
         self._connection: Connection | None = None
 
-    async def try_once(self, method: str, target: str, body: bytes = b"") -> Answer | None:
+    async def try_once(self, method: str, target: str, body: bytes = b"") -> Response | None:
         """Send a request once. Return None if it was not sent, failed or has an unknown outcome."""
         if self._connection is None:
             running = [node for node in self._made.nodes if node.is_running]
@@ -41,13 +41,13 @@ class Asker:
             response = await self._connection.request(
                 method, target, body, timeout_s=_REQUEST_TIMEOUT_S
             )
-        except (NeverSent, NoAnswer):
+        except (NeverSent, NoResponse):
             self.close()
             await asyncio.sleep(0.02)
             return None
         return response if response.status in (200, 404) else None
 
-    async def until_answered(self, method: str, target: str, body: bytes = b"") -> Answer:
+    async def retry(self, method: str, target: str, body: bytes = b"") -> Response:
         """Retry a request until it succeeds. The request must be idempotent."""
         while (response := await self.try_once(method, target, body)) is None:
             self.close()
@@ -67,19 +67,19 @@ class Hold:
     session: str
     index: int
     """Raft index of the acquisition."""
-    told_at: float
+    notified_at: float
     renewed_at: float
     """When the last successful renewal was sent. The session must live for at least one TTL from then."""
     released: int = 0
     """Raft index of the release, or 0 if the lock was not released or the outcome is unknown."""
-    release_asked_at: float = 0.0
+    release_requested_at: float = 0.0
     """When a release with an unknown outcome was sent, or 0 if there was none."""
     destroyed_at: float = 0.0
     """When the request to destroy the session was sent, or 0 if it was not."""
 
 
 @dataclass
-class Notes:
+class LockHistory:
     """The observations of all lock clients."""
 
     holds: list[Hold] = field(default_factory=list)
@@ -92,10 +92,10 @@ class Locker:
     """Acquires locks until stopped. It releases each lock, or destroys or abandons the session."""
 
     def __init__(
-        self, made: Cluster, number: int, keys: list[str], notes: Notes, stop: asyncio.Event
+        self, made: Cluster, number: int, keys: list[str], notes: LockHistory, stop: asyncio.Event
     ) -> None:
         self._rng = random.Random(f"locker {number}")
-        self._client = Asker(made, self._rng)
+        self._client = FailoverClient(made, self._rng)
         self._number = number
         self._keys = keys
         self._notes = notes
@@ -134,7 +134,7 @@ class Locker:
                 return
             self._notes.refused += 1
             await asyncio.sleep(self._rng.uniform(0.02, 0.3))
-        await self._client.until_answered("PUT", f"/v1/session/destroy/{session}")
+        await self._client.retry("PUT", f"/v1/session/destroy/{session}")
 
     async def _hold(self, hold: Hold) -> None:
         until = time.monotonic() + self._rng.uniform(0.0, 2.5)
@@ -152,16 +152,16 @@ class Locker:
         way = self._rng.random()
         if way < 0.6:
             target = f"/v1/kv/{hold.key}?release={hold.session}"
-            asked_at = time.monotonic()
+            requested_at = time.monotonic()
             response = await self._client.try_once("PUT", target, b"free")
-            hold.release_asked_at = asked_at if response is None else 0.0
+            hold.release_requested_at = requested_at if response is None else 0.0
             if response is not None and response.body == b"true":
                 hold.released = response.index
-                await self._client.until_answered("PUT", f"/v1/session/destroy/{hold.session}")
+                await self._client.retry("PUT", f"/v1/session/destroy/{hold.session}")
                 return
         if way < 0.9:
             hold.destroyed_at = time.monotonic()
-            await self._client.until_answered("PUT", f"/v1/session/destroy/{hold.session}")
+            await self._client.retry("PUT", f"/v1/session/destroy/{hold.session}")
 
     async def _renew(self, session: str, renewed_at: float) -> tuple[bool, float]:
         sent = time.monotonic()
@@ -181,7 +181,7 @@ class Locker:
         self._notes.violations.append(text)
 
 
-def check_holds(notes: Notes) -> None:
+def check_holds(notes: LockHistory) -> None:
     """Check mutual exclusion by index, that no session expired early, and that lock-delay held."""
     assert not notes.violations, notes.violations[:5]
     by_key: dict[str, list[Hold]] = {}
@@ -194,19 +194,19 @@ def check_holds(notes: Notes) -> None:
             assert one.session != other.session, (one, other)
             if one.released:
                 assert one.released < other.index, (one, other)
-            elif one.release_asked_at:  # a release that was applied causes no lock-delay
-                assert other.told_at >= one.release_asked_at, (one, other)
+            elif one.release_requested_at:  # a release that was applied causes no lock-delay
+                assert other.notified_at >= one.release_requested_at, (one, other)
             elif one.destroyed_at:
-                assert other.told_at >= one.destroyed_at + LOCK_DELAY_S, (one, other)
+                assert other.notified_at >= one.destroyed_at + LOCK_DELAY_S, (one, other)
             else:
-                assert other.told_at >= one.renewed_at + TTL_S + LOCK_DELAY_S, (one, other)
+                assert other.notified_at >= one.renewed_at + TTL_S + LOCK_DELAY_S, (one, other)
 
 
 class Watcher:
     """Watches a prefix with blocking queries on any node, and keeps the latest result."""
 
     def __init__(self, made: Cluster, number: int, prefix: str) -> None:
-        self._client = Asker(made, random.Random(f"watcher {number}"))
+        self._client = FailoverClient(made, random.Random(f"watcher {number}"))
         self.prefix = prefix
         self.index = 0
         self.state: dict[str, tuple[str, int]] = {}
@@ -230,9 +230,9 @@ class Watcher:
             self.state = pairs(response)
 
 
-def pairs(answer: Answer) -> dict[str, tuple[str, int]]:
+def pairs(response: Response) -> dict[str, tuple[str, int]]:
     """Return the value and ModifyIndex of each key in the response to a recursive read."""
-    found: list[dict[str, Any]] = json.loads(answer.body) if answer.status == 200 else []
+    found: list[dict[str, Any]] = json.loads(response.body) if response.status == 200 else []
     return {
         item["Key"]: (base64.b64decode(item["Value"] or "").decode(), item["ModifyIndex"])
         for item in found
@@ -244,7 +244,7 @@ async def write_under(
 ) -> None:
     """Put and delete random keys under a prefix until ``stop`` is set."""
     rng = random.Random(f"writer {number}")
-    send = Asker(made, rng)
+    send = FailoverClient(made, rng)
     sequence = 0
     while not stop.is_set():
         sequence += 1

@@ -182,9 +182,9 @@ def test_node_ids_are_resolved_with_one_scan_and_without_decoding(
     scans, scan = [], MemoryEngine.scan
     monkeypatch.setattr(MemoryEngine, "scan", lambda *args: scans.append(args) or scan(*args))
     # Reads match a node ID in any case, but renames require an exact match.
-    requested = [(Verb.SET, "Id-7"), (Verb.SET, "id-7"), (Verb.SET, "Id-77"), (Verb.SET, "")]
-    requested += [(Verb.GET, "ID-7"), (Verb.GET, "Id-8"), (Verb.GET, "none")]
-    ops = [TxnOp(verb, b"", record=AnyRecord(Node(id_, "new", ""))) for verb, id_ in requested]
+    operations = [(Verb.SET, "Id-7"), (Verb.SET, "id-7"), (Verb.SET, "Id-77"), (Verb.SET, "")]
+    operations += [(Verb.GET, "ID-7"), (Verb.GET, "Id-8"), (Verb.GET, "none")]
+    ops = [TxnOp(verb, b"", record=AnyRecord(Node(id_, "new", ""))) for verb, id_ in operations]
     authorizer = Authorizer([Rule("node", "n7", False, Access.DENY)], default_allow=True)
     with pytest.raises(OperationsDenied) as denied:
         authorize_operations(authorizer, Txn(tuple(ops), 1000), store)

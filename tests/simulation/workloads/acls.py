@@ -29,7 +29,7 @@ TOKENS = tuple(f"token-{number}" for number in range(3))
 PREFIX = b"owned/"
 
 
-class AccessRules(Workload):
+class Acls(Workload):
     """Checks that deleted tokens cannot write."""
 
     name = "access rules"

@@ -1,4 +1,4 @@
-"""Run a node that treats its volume as small: ``python -m tests.corruption.little_room agent ...``.
+"""Run a node that treats its volume as small: ``python -m tests.corruption.small_volume_node agent ...``.
 
 Its log segments are 512 KiB instead of 16 MiB, which makes it fast to copy and read them hundreds of
 times.

@@ -35,7 +35,7 @@ async def healthy(cluster: Cluster, timeout_s: float = CLOSING_TIMEOUT_S) -> Non
 
 
 async def digests_equal(
-    cluster: Cluster, timeout_s: float = 30.0, *, nobody_else: bool = False
+    cluster: Cluster, timeout_s: float = 30.0, *, no_stale_addresses: bool = False
 ) -> dict[str, Any]:
     """Wait until all nodes report a digest of their applied state, and compare the digests (RC-74).
 
@@ -44,7 +44,7 @@ async def digests_equal(
     Args:
         cluster: A cluster in which all nodes are running.
         timeout_s: Time allowed for all nodes to respond.
-        nobody_else: Also require that no unreachable address is listed, such as a node's old one.
+        no_stale_addresses: Also require that no unreachable address is listed, such as a node's old one.
     """
     found: list[dict[str, Any]] = []
 
@@ -54,7 +54,7 @@ async def digests_equal(
         assert len({pod["digest"] for pod in pods} - {""}) <= 1, f"the data differs: {pods}"
         found = [pod for pod in pods if pod["reachable"]]
         complete = len(found) == len(cluster.nodes) and all(pod["digest"] for pod in found)
-        return complete and not (nobody_else and len(pods) > len(found))
+        return complete and not (no_stale_addresses and len(pods) > len(found))
 
     await cluster.until(comparable, "all nodes report a digest", timeout_s)
     assert len({pod["digest_index"] for pod in found}) == 1, found
@@ -93,10 +93,10 @@ def check_ledger(load: Workload, found: dict[str, tuple[str, int]], where: str) 
     """Check that all acknowledged ledger writes are present, and only attempted ones (RC-1)."""
     lost = [key for key in load.ledger if key not in found]
     assert not lost, f"{where}: {len(lost)} acknowledged writes are lost: {lost[:5]}"
-    requested = load.ledger | load.in_doubt
+    attempted = load.ledger | load.in_doubt
     for key, (value, _) in found.items():
         if key.startswith("w/"):
-            assert requested.get(key) == value, f"{where}: {key} holds {value!r:.80}"
+            assert attempted.get(key) == value, f"{where}: {key} holds {value!r:.80}"
 
 
 def check_listings(listings: Sequence[Listing], operations: Sequence[Operation]) -> None:
@@ -153,7 +153,7 @@ def _differences(dumps: Sequence[dict[str, tuple[str, int]]]) -> list[str]:
     ][:10]
 
 
-async def judge(cluster: Cluster, load: Workload) -> dict[str, Any]:
+async def check_guarantees(cluster: Cluster, load: Workload) -> dict[str, Any]:
     """Check all guarantees after the faults have ended, and return statistics to print.
 
     Raises:

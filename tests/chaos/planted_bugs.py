@@ -1,4 +1,4 @@
-"""Runs a node with a deliberate bug: ``python -m tests.chaos.planted <bug> agent …``.
+"""Runs a node with a deliberate bug: ``python -m tests.chaos.planted_bugs <bug> agent …``.
 
 The bugs prove that the chaos tests can detect failures. Some are in code that the simulator does not
 run, such as a skipped sync, an ignored sync error or a wrong HTTP response.

@@ -64,7 +64,7 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
     root = tmp_path_factory.mktemp("node")
 
     async def fill() -> Path:
-        module = ("tests.corruption.little_room",)
+        module = ("tests.corruption.small_volume_node",)
         node = Node("kvnode-0", root / "kvnode-0", *free_ports(2), [*FLAGS], module=module)
         async with running([node]) as made:
             await made.leader()

@@ -52,7 +52,7 @@ class _Time:
     ttl_s: float
 
 
-class BeyondConsul(Workload):
+class KvExtensions(Workload):
     """Checks key expiry, idempotent writes and the atomicity of moves."""
 
     name = "beyond consul"

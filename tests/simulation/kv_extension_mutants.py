@@ -60,7 +60,7 @@ def _leaves_the_source(batch: Batch, index: int, command: KvCopy) -> Steps[Resul
     return kv_extra.copy_keys(batch, index, command._replace(move=False))
 
 
-BEYOND_MUTANTS: tuple[Mutant, ...] = (
+KV_EXTENSION_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "a leader goes on with old times of keys",
         "RC-61",

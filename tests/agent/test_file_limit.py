@@ -27,7 +27,7 @@ def test_part_of_the_file_limit_is_reserved_for_the_node(limit: int) -> None:
         assert others <= limit - min(limit // 2, 1024)
 
 
-class Confined(Node):
+class LowFileLimitNode(Node):
     """A node with a low limit on open files."""
 
     def start(self) -> None:
@@ -46,7 +46,7 @@ async def test_idle_clients_do_not_stop_a_node_with_few_files(tmp_path: Path, se
         pytest.skip("the open file limit is too low for this test")
     ports = free_ports(2)
     flags = ["--bootstrap-expect", "1", "--write-buffer-bytes", "65536", "--log-entries-max", "100"]
-    node = Confined("kvnode-0", tmp_path / "n", ports[0], ports[1], flags)
+    node = LowFileLimitNode("kvnode-0", tmp_path / "n", ports[0], ports[1], flags)
     tls = None
     if secure:  # The idle clients never start the TLS handshake.
         files = Files(tmp_path / "tls")
@@ -60,11 +60,11 @@ async def test_idle_clients_do_not_stop_a_node_with_few_files(tmp_path: Path, se
         await made.leader()
         await made.ready()
         assert node.events("file_limit_is_low")
-        crowd = [socket.socket() for _ in range(700)]
-        for number, made_socket in enumerate(crowd):
-            made_socket.settimeout(2)
+        idle_sockets = [socket.socket() for _ in range(700)]
+        for number, idle_socket in enumerate(idle_sockets):
+            idle_socket.settimeout(2)
             try:
-                made_socket.connect((node.host, ports[number % 2]))
+                idle_socket.connect((node.host, ports[number % 2]))
             except OSError:
                 continue
         stored = 0
@@ -73,6 +73,6 @@ async def test_idle_clients_do_not_stop_a_node_with_few_files(tmp_path: Path, se
             stored += await made.put(node, f"k{number}", "x" * 2000)
         assert node.is_running, made.tails()
         assert stored == 200, made.tails()
-        for made_socket in crowd:
-            made_socket.close()
+        for idle_socket in idle_sockets:
+            idle_socket.close()
         assert not node.events("node_must_stop")

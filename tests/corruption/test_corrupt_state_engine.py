@@ -88,7 +88,7 @@ def damaged(rng: random.Random, source: Path, target: Path, name: str) -> str:
     return what
 
 
-def judge(directory: Path, what: str) -> str:
+def read_and_classify(directory: Path, what: str) -> str:
     """Open the engine, read everything and return a verdict. Fails on incorrect data."""
     opened = False
     engine: RocksEngine | None = None
@@ -119,7 +119,7 @@ def attack(crashed: Path, scratch: Path, seed: int, names: list[str], cases: int
     found: Counter[str] = Counter()
     for _ in range(cases):
         what = damaged(rng, crashed, scratch, rng.choice(names))
-        found[judge(scratch, what)] += 1
+        found[read_and_classify(scratch, what)] += 1
     return found
 
 
@@ -133,7 +133,7 @@ def test_truncated_manifest_is_rejected_or_harmless(crashed: Path, tmp_path: Pat
         shutil.copytree(crashed, scratch)
         with (scratch / "1" / manifest.name).open("r+b") as file:
             file.truncate(at)
-        judge(scratch, f"{manifest.name} cut to {at}")
+        read_and_classify(scratch, f"{manifest.name} cut to {at}")
 
 
 @pytest.mark.slow
@@ -213,9 +213,7 @@ def test_every_start_adds_a_milestone(tmp_path: Path) -> None:
         engine.close()
 
 
-def opened_where_keys_are_damaged(
-    crashed: Path, folder: Path, heard: list[CorruptLog]
-) -> RocksEngine:
+def open_with_corrupt_keys(crashed: Path, folder: Path, heard: list[CorruptLog]) -> RocksEngine:
     """Flip a bit in every table at the first offset that breaks reading the keys but not opening.
 
     The offset must be searched for, because the block layout depends on when the engine flushed.
@@ -247,7 +245,7 @@ def test_corruption_found_by_any_reader_is_reported_to_the_node(
 ) -> None:
     """Corruption found by a request or a snapshot thread must stop the node too (RC-71)."""
     received: list[CorruptLog] = []
-    engine = opened_where_keys_are_damaged(crashed, tmp_path, received)
+    engine = open_with_corrupt_keys(crashed, tmp_path, received)
     store = Store(engine)
     with pytest.raises(CorruptLog):
         list_pairs(store)
