@@ -17,14 +17,14 @@ def lookups(monkeypatch):
     class Lookups:
         gate = threading.Event()
         names: list[str] = []  # noqa: RUF012 - fresh for each test
-        answer: object = [(0, 0, 0, "", ("10.0.0.1", 0)), (0, 0, 0, "", ("10.0.0.1", 0))]
+        result: object = [(0, 0, 0, "", ("10.0.0.1", 0)), (0, 0, 0, "", ("10.0.0.1", 0))]
 
         def getaddrinfo(self, host, *args, **kwargs):
             self.names.append(host)
             self.gate.wait(5)
-            if isinstance(self.answer, Exception):
-                raise self.answer
-            return self.answer
+            if isinstance(self.result, Exception):
+                raise self.result
+            return self.result
 
     made = Lookups()
     made.names = []
@@ -66,7 +66,7 @@ async def test_number_of_stuck_lookups_is_limited(lookups):
 
 @pytest.mark.parametrize("error", [socket.gaierror(-2, "unknown"), UnicodeError("label too long")])
 async def test_unknown_names_are_unreachable_peers(lookups, error):
-    lookups.answer = error
+    lookups.result = error
     lookups.gate.set()
     with pytest.raises(PeerUnreachable, match="cannot resolve"):
         await ThreadResolver()(Address("h", 1))

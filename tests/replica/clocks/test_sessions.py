@@ -60,7 +60,7 @@ def cluster() -> Cluster:
     return found
 
 
-def hand_over(cluster: Cluster, number: int) -> Machine:
+def transfer_leadership(cluster: Cluster, number: int) -> Machine:
     """Transfer leadership to another machine."""
     leader, successor = cluster.leader(), cluster.machines[number]
     assert leader is not None
@@ -164,7 +164,7 @@ def test_new_session_can_be_renewed_through_a_lagging_node(
 def test_new_leader_restarts_every_ttl(cluster: Cluster) -> None:
     ask(cluster, cluster.machines[0], create(A))
     cluster.run(19.0)
-    hand_over(cluster, 1)
+    transfer_leadership(cluster, 1)
     elected = cluster.world.now
     cluster.run(19.0)
     assert cluster.machines[1].replica.store.session(A) is not None
@@ -438,10 +438,10 @@ def test_a_lock_delay_survives_leader_changes(cluster: Cluster) -> None:
     """RC-62: leader changes do not restart it either, because every node tracks it."""
     ended = start_lock_delay(cluster)
     cluster.run(5.0)
-    hand_over(cluster, 1)
+    transfer_leadership(cluster, 1)
     assert ask(cluster, cluster.machines[1], KvLock(b"k", b"b", B)) is False
     cluster.run(4.0)
-    hand_over(cluster, 2)
+    transfer_leadership(cluster, 2)
     cluster.run(ended + 14.8 - cluster.world.now)
     assert ask(cluster, cluster.machines[0], KvLock(b"k", b"b", B)) is False
     cluster.run(0.3)
@@ -480,7 +480,7 @@ def test_a_lock_delay_survives_a_snapshot() -> None:
     cluster.until(lambda: late.replica.store.digest == leader.replica.store.digest)
     assert "commit" in late.snapshots.log
     cluster.run(0.5)
-    hand_over(cluster, 2)
+    transfer_leadership(cluster, 2)
     assert ask(cluster, late, KvLock(b"k", b"b", B)) is False
     cluster.run(ended + 14.9 - cluster.world.now)
     assert ask(cluster, late, KvLock(b"k", b"b", B)) is False

@@ -5,7 +5,9 @@ from __future__ import annotations
 import pytest
 
 from kvnode.http.large_bodies import LARGE_BODY_BYTES
-from tests.acl.conftest import AclClient
+from tests.acl.conftest import AclClient, ruled
+
+__all__ = ["ruled"]
 
 MALFORMED = b"{" * (LARGE_BODY_BYTES + 1)
 """Parsing this gives 400, so a 403 shows that it was not parsed."""

@@ -11,9 +11,11 @@ from kvnode.acl.lookup import find
 from kvnode.acl.models import MANAGEMENT_ID, BindingRule, Token, hashed, put, token_rows
 from kvnode.store.commands.acl import AclWrite
 from kvnode.tls.authority import make_ca
-from tests.acl.conftest import MANAGEMENT, AclClient
+from tests.acl.conftest import MANAGEMENT, AclClient, ruled
 from tests.acl.test_login import CONFIG, login, prepare, signed
 from tests.auth.test_bindings import apply
+
+__all__ = ["ruled"]
 
 
 async def send(ruled, path, body, method="PUT"):
