@@ -48,7 +48,7 @@ def found(pattern: str, files: list[Path], flags: int = 0) -> list[str]:
 
 def docstring(path: Path) -> str:
     """Return a module's docstring. A regex is used because parsing all modules takes seconds."""
-    begin = re.match(r'(?:#.*\n|\s)*"""(.*?)"""', path.read_text(), re.DOTALL)
+    begin = re.match(r'(?:#.*\n|\s)*r?"""(.*?)"""', path.read_text(), re.DOTALL)
     return begin[1].strip() if begin else ""
 
 
