@@ -81,7 +81,7 @@ test: install-dev system-packages tools ## run the linters and all tests, includ
 
 LOWEST := .cache/venv-lowest
 # Together, these tests exercise every dependency.
-USING := $(addprefix tests/,cli/test_main.py cli/test_streams.py cli/commands/test_tls.py client/test_client.py bench/test_load.py \
+USING := $(addprefix tests/,cli/test_main.py cli/test_streams.py cli/commands/test_tls.py client/test_client.py client/test_keys.py bench/test_load.py \
 	discovery acl/test_login.py http/server/test_https.py catalog/test_filters.py formats cli/commands/test_render.py transport/test_metrics.py transport/test_uvloop.py process/test_logs.py)
 .PHONY: lowest test-lowest
 lowest: # installing takes one core, as lint does: `make test` runs them side by side

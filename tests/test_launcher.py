@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.processes import cluster
+from tests.chaos.processes import running_cluster
 
 pytestmark = pytest.mark.chaos
 
@@ -14,9 +14,9 @@ pytestmark = pytest.mark.chaos
 async def test_launched_node_imports_no_kvnode_module_again(tmp_path: Path) -> None:
     """A new import would slow down every test with real nodes, and no other test would notice."""
     shown = {"PYTHONPROFILEIMPORTTIME": "1"}
-    async with cluster(tmp_path, 1, environment=shown) as made:
-        await made.ready()
-        lines = made.nodes[0].log.read_text().splitlines()
+    async with running_cluster(tmp_path, 1, environment=shown) as cluster:
+        await cluster.ready()
+        lines = cluster.nodes[0].log.read_text().splitlines()
     read = [line.split("|")[-1].strip() for line in lines if line.startswith("import time:")]
     assert read, "Python lists what it reads"
     assert [name for name in read if name.split(".")[0] in {"kvnode", "aiohttp"}] == []

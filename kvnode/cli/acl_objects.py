@@ -92,7 +92,7 @@ def show_list(
     cluster: Cluster, kind: AclKind, output: Format, *, meta: bool, **filters: str
 ) -> None:
     """Print all objects of a kind."""
-    items = cluster.ask(lambda kv: kv.acl_list(kind, **filters))
+    items = cluster.call(lambda kv: kv.acl_list(kind, **filters))
     if output is Format.json:
         emit_json(items)
     elif items:
@@ -115,7 +115,7 @@ def update(
             kind, id_of(kind, current), fields if isinstance(fields, dict) else await fields
         )
 
-    return cluster.ask(run)
+    return cluster.call(run)
 
 
 def delete(cluster: Cluster, kind: AclKind, object_id: str, name: str, output: Format) -> None:
@@ -126,7 +126,7 @@ def delete(cluster: Cluster, kind: AclKind, object_id: str, name: str, output: F
         await kv.acl_delete(kind, found)
         return found
 
-    deleted = cluster.ask(run)
+    deleted = cluster.call(run)
     if output is Format.json:
         emit_json({"success": True, "id": deleted})
     else:

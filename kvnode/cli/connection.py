@@ -71,7 +71,7 @@ class Cluster:
         client.requester.use_plain_sender()
         return client
 
-    def ask(self, call: Callable[[KvnodeClient], Coroutine[Any, Any, T]]) -> T:
+    def call(self, call: Callable[[KvnodeClient], Coroutine[Any, Any, T]]) -> T:
         """Run ``call`` with a new client in a new event loop, and return its result."""
 
         async def run() -> T:
@@ -257,7 +257,7 @@ def _with_options(function: Callable[..., Any]) -> Callable[..., Any]:
             auth_token_file=os.path.expanduser(trim(given["auth_token_file"])),
         )
         if "datacenter" not in own and (name := given["datacenter"]):
-            cluster.ask(lambda kv: kv.request("GET", "/v1/status/leader", params={"dc": name}))
+            cluster.call(lambda kv: kv.request("GET", "/v1/status/leader", params={"dc": name}))
         return function(cluster, **{name: given[name] for name in own if name != "cluster"})
 
     command.__name__, command.__doc__ = function.__name__, function.__doc__

@@ -22,12 +22,12 @@ takes a ``Request`` and returns an operation, which ``runner`` executes::
 
     def info(self, request):
         # … parse request.rest and request.options …
-        return Read(options, answer, watch)
+        return Read(options, build_response, watch)
 
-- ``Read(options, answer, watch)`` calls ``respond`` to read the store. The runner handles consistency,
-  staleness, blocking (``watch``), headers and errors.
-- ``Write(command, answer)`` replicates the command and passes its result to ``respond``.
-- ``ReplicaCall(ask, answer)`` calls another method of the replica, for example to renew a session.
+- ``Read(options, build_response, watch)`` calls ``build_response`` to read the store. The runner handles
+  consistency, staleness, blocking (``watch``), headers and errors.
+- ``Write(command, build_response)`` replicates the command and passes its result to ``build_response``.
+- ``ReplicaCall(call, build_response)`` calls another method of the replica, for example to renew a session.
 - A handler that needs several steps is a coroutine function that returns a ``Response`` or a ``Stream``.
 - A handler rejects an invalid request by raising ``ApiError``.
 

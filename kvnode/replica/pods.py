@@ -20,7 +20,7 @@ from kvnode.replica.requests.service import LEVELS
 from kvnode.wire_limits import ADDRESSES_MAX
 
 QUERY_TIMEOUT_S = 1.0
-"""The timeout of each round of requests. ``ask`` makes two rounds."""
+"""The timeout of each round of requests. A listing makes two rounds."""
 
 _COUNTS = ("free_bytes", "volume_bytes", "reads", "writes", "errors")
 

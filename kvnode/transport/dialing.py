@@ -87,7 +87,7 @@ class Dialer:
             raise PeerUnreachable("; ".join(sorted(set(reasons)))[:300], took_effect="no")
         return winner
 
-    async def ask(
+    async def request(
         self,
         address: Address,
         method: str,

@@ -287,7 +287,7 @@ class TcpTransport:
                 self._address_requests += 1
                 deadline = self.loop.time() + timeout_s
                 task = self.spawn(
-                    self.dialer.ask(target, method, payload, deadline, done), f"ask {address}"
+                    self.dialer.request(target, method, payload, deadline, done), f"ask {address}"
                 )
                 task.add_done_callback(self._address_request_done)
                 return
@@ -467,15 +467,17 @@ class TcpTransport:
             self.metrics.messages_foreign += len(messages)
 
     def requested(
-        self, connection: PeerConnection, method: str, payload: Any, answer: Responder
+        self, connection: PeerConnection, method: str, payload: Any, responder: Responder
     ) -> None:
         """Pass a peer's request to the driver."""
         assert connection.peer is not None, "greeted"
         assert self.handler is not None, "started"
         if self._closing:
-            answer.fail(PeerUnreachable("this node is stopping", took_effect="no"))
+            responder.fail(PeerUnreachable("this node is stopping", took_effect="no"))
         else:
-            self.handler.on_request(connection.peer, method, payload, answer.reply, answer.fail)
+            self.handler.on_request(
+                connection.peer, method, payload, responder.reply, responder.fail
+            )
 
     def snapshot_offered(
         self, connection: PeerConnection, frame: tuple[Any, ...]

@@ -19,12 +19,12 @@ class AclClient:
         self.node = node
         self.count = 0
 
-    async def ask(self, method, path, body=b"", secret=MANAGEMENT):
+    async def request(self, method, path, body=b"", secret=MANAGEMENT):
         headers = {"X-Consul-Token": secret} if secret else {}
         return await self.node.wire(method, path, body, headers=headers)
 
     async def make(self, what, **members):
-        response = await self.ask("PUT", f"/v1/acl/{what}", json.dumps(members).encode())
+        response = await self.request("PUT", f"/v1/acl/{what}", json.dumps(members).encode())
         assert response.status == 200, response.body
         return json.loads(response.body)
 
@@ -36,7 +36,7 @@ class AclClient:
 
 
 @pytest.fixture(params=[True, pytest.param(False, marks=pytest.mark.slow)], ids=["fast", "aiohttp"])
-async def ruled(start, request):
+async def acl_client(start, request):
     node = await start(
         acl_enabled=True,
         acl_default_policy="deny",

@@ -129,13 +129,13 @@ async def test_random_tokens_have_the_same_permissions_as_in_consul(consul, star
             links = []
             for part, text in enumerate(texts):
                 body = json.dumps({"Name": f"p{number}-{part}", "Rules": text})
-                made = await wire("PUT", "/v1/acl/policy", body, headers=headers)
-                assert made.status == 200, (text, made.body)
-                links.append({"ID": made.json["ID"]})
-            made = await wire(
+                created = await wire("PUT", "/v1/acl/policy", body, headers=headers)
+                assert created.status == 200, (text, created.body)
+                links.append({"ID": created.json["ID"]})
+            created = await wire(
                 "PUT", "/v1/acl/token", json.dumps({"Policies": links}), headers=headers
             )
-            secrets.append(made.json["SecretID"])
+            secrets.append(created.json["SecretID"])
         for _ in range(REQUESTS):
             method, path, body = request(rng)
             by_manager = rng.random() < 0.1

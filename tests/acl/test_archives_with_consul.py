@@ -67,17 +67,17 @@ async def test_acls_migrate_from_consul_and_back(theirs: Wire, start: Start) -> 
     chosen = {"acl_default_policy": "deny", "acl_initial_management": MANAGEMENT}
     ours = AclClient(await start(acl_enabled=True, **chosen))
     saved = (await send("GET", "/v1/snapshot")).body
-    assert (await ours.ask("PUT", "/v1/snapshot", saved)).status == 200
+    assert (await ours.request("PUT", "/v1/snapshot", saved)).status == 200
     shown = token["SecretID"]
-    assert (await ours.ask("GET", "/v1/kv/shop/x?raw", secret=shown)).body == b"1"
-    assert (await ours.ask("GET", "/v1/kv/other", secret=shown)).status == 403
+    assert (await ours.request("GET", "/v1/kv/shop/x?raw", secret=shown)).body == b"1"
+    assert (await ours.request("GET", "/v1/kv/other", secret=shown)).status == 403
     for kind, rows in lists.items():
-        found = (await ours.ask("GET", f"/v1/acl/{kind}")).json
+        found = (await ours.request("GET", f"/v1/acl/{kind}")).json
         assert names(found) >= names(rows), kind
-    mine = (await ours.ask("GET", f"/v1/acl/token/{token['AccessorID']}")).json
+    mine = (await ours.request("GET", f"/v1/acl/token/{token['AccessorID']}")).json
     assert mine["ExpirationTime"][:19] == token["ExpirationTime"][:19]
 
-    back = (await ours.ask("GET", "/v1/snapshot")).body
+    back = (await ours.request("GET", "/v1/snapshot")).body
     assert (await send("PUT", "/v1/snapshot", back)).status == 200
     async with asyncio.timeout(30):  # Consul's leader recreates its configured token after a delay
         while (moved := await send("GET", f"/v1/acl/token/{token['AccessorID']}")).status != 200:  # noqa: ASYNC110

@@ -20,10 +20,10 @@ MANAGES = 'acl = "write"\noperator = "write"'
 
 
 def before(
-    ruled: AclClient, monkeypatch: pytest.MonkeyPatch, name: str, change: Command
+    acl_client: AclClient, monkeypatch: pytest.MonkeyPatch, name: str, change: Command
 ) -> list[int]:
     """Apply a concurrent change just before this node's next read or write."""
-    replica, done = ruled.node.replica, []
+    replica, done = acl_client.node.replica, []
     send: Callable[..., None] = getattr(replica, name)
 
     def late(*args: Any, **kwargs: Any) -> None:
@@ -52,25 +52,25 @@ def without_policy(token: dict[str, Any]) -> AclWrite:
     ],
 )
 async def test_permission_that_is_revoked_during_a_request_is_not_used(
-    ruled: AclClient, monkeypatch: pytest.MonkeyPatch, asked: str, name: str
+    acl_client: AclClient, monkeypatch: pytest.MonkeyPatch, asked: str, name: str
 ) -> None:
     """Otherwise a token that is being revoked could create its own replacement."""
     method, _, path = asked.partition(" ")
-    token = await ruled.token(MANAGES)
-    changed = before(ruled, monkeypatch, name, without_policy(token))
-    response = await ruled.ask(method, path, b"{}", token["SecretID"])
+    token = await acl_client.token(MANAGES)
+    changed = before(acl_client, monkeypatch, name, without_policy(token))
+    response = await acl_client.request(method, path, b"{}", token["SecretID"])
     assert changed
     assert response.status == 403
-    assert not ruled.node.replica.transferred
-    assert len((await ruled.ask("GET", "/v1/acl/tokens")).json) == 3, "two are built in"
+    assert not acl_client.node.replica.transferred
+    assert len((await acl_client.request("GET", "/v1/acl/tokens")).json) == 3, "two are built in"
 
 
 async def test_transaction_returns_its_result_although_its_token_was_deleted(
-    ruled: AclClient, monkeypatch: pytest.MonkeyPatch
+    acl_client: AclClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The transaction took effect before the deletion."""
-    token = await ruled.token('key_prefix "a/" { policy = "write" }')
-    replica = ruled.node.replica
+    token = await acl_client.token('key_prefix "a/" { policy = "write" }')
+    replica = acl_client.node.replica
     apply = replica._apply
 
     def and_delete(command: Command, done: Callable[..., None]) -> None:
@@ -85,42 +85,48 @@ async def test_transaction_returns_its_result_although_its_token_was_deleted(
     monkeypatch.setattr(replica, "_apply", and_delete)
     items = [{"KV": {"Verb": "set", "Key": "a/x", "Value": "MQ=="}}]
     async with asyncio.timeout(5):
-        response = await ruled.ask("PUT", "/v1/txn", json.dumps(items).encode(), token["SecretID"])
+        response = await acl_client.request(
+            "PUT", "/v1/txn", json.dumps(items).encode(), token["SecretID"]
+        )
     assert response.status == 200
     assert response.json["Results"][0]["KV"]["Key"] == "a/x"
 
 
 async def test_a_session_that_this_node_does_not_know_yet_is_protected(
-    ruled: AclClient, monkeypatch: pytest.MonkeyPatch
+    acl_client: AclClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    made = json.loads((await ruled.ask("PUT", "/v1/session/create", b'{"NodeChecks": []}')).body)
-    command = ruled.node.replica.commands[-1]
+    created = json.loads(
+        (await acl_client.request("PUT", "/v1/session/create", b'{"NodeChecks": []}')).body
+    )
+    command = acl_client.node.replica.commands[-1]
     command = getattr(command, "command", command)
     assert not isinstance(command, Idempotent)
-    await ruled.ask("PUT", f"/v1/session/destroy/{made['ID']}")
-    secret = (await ruled.token('key_prefix "" { policy = "write" }'))["SecretID"]
-    assert before(ruled, monkeypatch, "read", command) == []
-    response = await ruled.ask("PUT", f"/v1/session/destroy/{made['ID']}", secret=secret)
+    await acl_client.request("PUT", f"/v1/session/destroy/{created['ID']}")
+    secret = (await acl_client.token('key_prefix "" { policy = "write" }'))["SecretID"]
+    assert before(acl_client, monkeypatch, "read", command) == []
+    response = await acl_client.request(
+        "PUT", f"/v1/session/destroy/{created['ID']}", secret=secret
+    )
     assert response.status == 403
-    assert ruled.node.replica.store.session(made["ID"]) is not None
+    assert acl_client.node.replica.store.session(created["ID"]) is not None
 
 
-async def test_transaction_with_many_keys_is_filtered_by_ranges(ruled, monkeypatch):
+async def test_transaction_with_many_keys_is_filtered_by_ranges(acl_client, monkeypatch):
     rules = """
         key_prefix "t/" { policy = "write" }
         key_prefix "t/01" { policy = "deny" }
         key "t/0150" { policy = "read" }
         key "t/0200" { policy = "deny" }
     """
-    secret = (await ruled.token(rules))["SecretID"]
-    replica, requested, allows = ruled.node.replica, [], Authorizer.allows
+    secret = (await acl_client.token(rules))["SecretID"]
+    replica, requested, allows = acl_client.node.replica, [], Authorizer.allows
     keys = [f"t/{number:04d}" for number in range(1200)]
     commands = [KvSet(key.encode(), b"") for key in keys]
     replica.store.apply_batch(list(enumerate(commands, replica.next_index)))
     replica.next_index += len(keys)
     monkeypatch.setattr(Authorizer, "allows", lambda *args: requested.append(args) or allows(*args))
     body = [{"KV": {"Verb": verb, "Key": "t/"}} for verb in ("delete", "get-tree")]
-    response = await ruled.ask("PUT", "/v1/txn", json.dumps(body).encode(), secret)
+    response = await acl_client.request("PUT", "/v1/txn", json.dumps(body).encode(), secret)
     reported = [result["KV"]["Key"] for result in response.json["Results"]]
     assert reported == [*keys[:100], "t/0150", *keys[201:]]
     assert len(requested) < 10

@@ -16,45 +16,51 @@ READ_ONLY = "builtin/global-read-only"
 
 
 @pytest.fixture
-async def ruled(start):
+async def acl_client(start):
     return await start_with_acls(start)
 
 
-async def test_read_only_policy_exists_once_the_upgrade_is_finalized(ruled):
+async def test_read_only_policy_exists_once_the_upgrade_is_finalized(acl_client):
     link = json.dumps({"Policies": [{"ID": READ_ONLY_ID}]}).encode()
-    assert (await ruled.ask("PUT", "/v1/acl/token", link)).status == 500
-    await finalize_upgrade(ruled)
-    assert (await ruled.ask("GET", f"/v1/acl/policy/name/{READ_ONLY}")).json["ID"] == READ_ONLY_ID
-    assert (await ruled.ask("DELETE", f"/v1/acl/policy/{READ_ONLY_ID}")).status == 500
-    await ruled.make("auth-method", Name="m", Type="jwt", Config=CONFIG)
-    await ruled.make("binding-rule", AuthMethod="m", BindType="policy", BindName=READ_ONLY)
+    assert (await acl_client.request("PUT", "/v1/acl/token", link)).status == 500
+    await finalize_upgrade(acl_client)
+    assert (await acl_client.request("GET", f"/v1/acl/policy/name/{READ_ONLY}")).json[
+        "ID"
+    ] == READ_ONLY_ID
+    assert (await acl_client.request("DELETE", f"/v1/acl/policy/{READ_ONLY_ID}")).status == 500
+    await acl_client.make("auth-method", Name="m", Type="jwt", Config=CONFIG)
+    await acl_client.make("binding-rule", AuthMethod="m", BindType="policy", BindName=READ_ONLY)
     for token in (
-        await ruled.make("token", Policies=[{"Name": READ_ONLY}]),
-        (await login(ruled, signed())).json,
+        await acl_client.make("token", Policies=[{"Name": READ_ONLY}]),
+        (await login(acl_client, signed())).json,
     ):
         secret = token["SecretID"]
-        assert (await ruled.ask("PUT", "/v1/kv/a", b"1", secret)).status == 403
-        assert (await ruled.ask("GET", "/v1/kv/a", secret=secret)).status == 404
-        assert (await ruled.ask("GET", "/v1/acl/policies", secret=secret)).json[1][
+        assert (await acl_client.request("PUT", "/v1/kv/a", b"1", secret)).status == 403
+        assert (await acl_client.request("GET", "/v1/kv/a", secret=secret)).status == 404
+        assert (await acl_client.request("GET", "/v1/acl/policies", secret=secret)).json[1][
             "Name"
         ] == READ_ONLY
 
 
-async def test_token_can_live_for_years(ruled):
-    token = await ruled.make("token", ExpirationTTL="87600h")
+async def test_token_can_live_for_years(acl_client):
+    token = await acl_client.make("token", ExpirationTTL="87600h")
     assert (datetime.fromisoformat(token["ExpirationTime"]) - datetime.now(UTC)).days > 3600
 
 
 @pytest.mark.parametrize("target", [{"CheckID": "c"}, {"ServiceID": "db"}])
-async def test_node_write_allows_deregistering_its_services(ruled, target):
+async def test_node_write_allows_deregistering_its_services(acl_client, target):
     check = {"CheckID": "c", "ServiceID": "db"}
     body = {"Node": "n", "Address": "10.0.0.1", "Service": {"Service": "db"}, "Check": check}
-    assert (await ruled.ask("PUT", "/v1/catalog/register", json.dumps(body).encode())).status == 200
+    assert (
+        await acl_client.request("PUT", "/v1/catalog/register", json.dumps(body).encode())
+    ).status == 200
     removal = json.dumps({"Node": "n", **target}).encode()
     for node, status in (("other", 403), ("n", 200)):
-        secret = await secret_for(ruled, f'node "{node}" {{ policy = "write" }}')
-        assert (await ruled.ask("PUT", "/v1/catalog/deregister", removal, secret)).status == status
-    assert (await ruled.ask("GET", "/v1/health/node/n")).json == []
+        secret = await secret_for(acl_client, f'node "{node}" {{ policy = "write" }}')
+        assert (
+            await acl_client.request("PUT", "/v1/catalog/deregister", removal, secret)
+        ).status == status
+    assert (await acl_client.request("GET", "/v1/health/node/n")).json == []
 
 
 @pytest.mark.parametrize(
@@ -67,10 +73,10 @@ async def test_node_write_allows_deregistering_its_services(ruled, target):
         ("service/deregister/web", b""),
     ],
 )
-async def test_service_token_learns_that_its_registration_is_gone(ruled, path, body):
-    secret = await secret_for(ruled, 'service "web" { policy = "write" }')
-    expected = await ruled.ask("PUT", f"/v1/agent/{path}", body)
-    response = await ruled.ask("PUT", f"/v1/agent/{path}", body, secret)
+async def test_service_token_learns_that_its_registration_is_gone(acl_client, path, body):
+    secret = await secret_for(acl_client, 'service "web" { policy = "write" }')
+    expected = await acl_client.request("PUT", f"/v1/agent/{path}", body)
+    response = await acl_client.request("PUT", f"/v1/agent/{path}", body, secret)
     assert (response.status, response.body) == (expected.status, expected.body)
 
 
@@ -78,17 +84,17 @@ async def test_monitor_needs_agent_read_and_its_audit_events_operator_read(start
     async def follow(_level, _as_json, with_audit):
         yield b"audit" if with_audit else b"plain"
 
-    ruled = await start_with_acls(start, context={"follow_log": follow})
+    acl_client = await start_with_acls(start, context={"follow_log": follow})
     for rules, body in (
         ('agent "kvnode-0" { policy = "read" }', b"plain"),
         ('operator = "read"', b"audit"),
         ('agent "other" { policy = "read" }', b"Permission denied"),
     ):
-        secret = await secret_for(ruled, rules)
-        assert (await ruled.ask("GET", "/v1/agent/monitor", secret=secret)).body == body
+        secret = await secret_for(acl_client, rules)
+        assert (await acl_client.request("GET", "/v1/agent/monitor", secret=secret)).body == body
 
 
-async def test_restore_is_audited_once(ruled):
+async def test_restore_is_audited_once(acl_client):
     with capture_logs() as logs:
-        await ruled.ask("PUT", "/v1/snapshot", b"not an archive")
+        await acl_client.request("PUT", "/v1/snapshot", b"not an archive")
     assert [entry["event"] for entry in logs].count("access_granted") == 1

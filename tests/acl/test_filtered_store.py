@@ -114,11 +114,11 @@ def test_each_hidden_session_takes_one_step() -> None:
     """The caller can yield to the event loop between two steps."""
     store = Store(MemoryEngine())
     ids = [f"{number:08x}-1111-4111-8111-111111111111" for number in range(4)]
-    made = [
+    created = [
         SessionCreate(id_, "", "b" if at else "a", 0, RELEASE, "", 0, (), ())
         for at, id_ in enumerate(ids)
     ]
-    store.apply_batch(list(enumerate(made, 1)))
+    store.apply_batch(list(enumerate(created, 1)))
     rules = [Rule("session", "a", False, Access.READ)]
     view = AclFilteredStore(store, Authorizer(rules, default_allow=False), "x").view()
     found = [None if session is None else session.session_id for session in view.each_session()]

@@ -10,46 +10,48 @@ from tests.http.routes.test_kv_history import apply
 WRITER = 'key_prefix "app/" { policy = "write" }'
 
 
-async def test_write_carries_the_accessor_id_from_feature_level_2(ruled, monkeypatch):
-    token = await ruled.token(WRITER)
-    apply(ruled.node, RaiseLevel(2))
-    store, commands = ruled.node.replica.store, []
+async def test_write_carries_the_accessor_id_from_feature_level_2(acl_client, monkeypatch):
+    token = await acl_client.token(WRITER)
+    apply(acl_client.node, RaiseLevel(2))
+    store, commands = acl_client.node.replica.store, []
     real = type(store).applying
     monkeypatch.setattr(
         type(store),
         "applying",
         lambda self, entries, **more: commands.extend(entries) or real(self, entries, **more),
     )
-    assert (await ruled.ask("PUT", "/v1/kv/app/a", b"1", token["SecretID"])).status == 200
+    assert (await acl_client.request("PUT", "/v1/kv/app/a", b"1", token["SecretID"])).status == 200
     ((_, command),) = commands
     assert isinstance(command, Permitted)
     assert command.author == token["AccessorID"].encode()
 
 
-async def test_purge_requires_write_on_the_keys_and_on_operator(ruled):
+async def test_purge_requires_write_on_the_keys_and_on_operator(acl_client):
     for rules, target, status in (
         (WRITER, "app/a", 403),
         ('operator = "write"', "app/a", 403),
         (WRITER + '\noperator = "write"', "app?recurse", 403),
         (WRITER + '\noperator = "write"', "app/?recurse", 200),
     ):
-        secret = (await ruled.token(rules))["SecretID"]
-        assert (await ruled.ask("DELETE", f"/history/{target}", secret=secret)).status == status
+        secret = (await acl_client.token(rules))["SecretID"]
+        assert (
+            await acl_client.request("DELETE", f"/history/{target}", secret=secret)
+        ).status == status
 
 
-async def test_author_is_recorded_without_acl_rows_and_is_never_a_secret(ruled, monkeypatch):
-    apply(ruled.node, RaiseLevel(2))
-    real, authors = ruled.node.replica.write, []
+async def test_author_is_recorded_without_acl_rows_and_is_never_a_secret(acl_client, monkeypatch):
+    apply(acl_client.node, RaiseLevel(2))
+    real, authors = acl_client.node.replica.write, []
 
     def write(command, done):
         authors.append(getattr(command, "author", None))
         real(command, done)
 
-    monkeypatch.setattr(ruled.node.replica, "write", write)
-    await ruled.ask("PUT", "/v1/kv/a")
+    monkeypatch.setattr(acl_client.node.replica, "write", write)
+    await acl_client.request("PUT", "/v1/kv/a")
     assert authors == [MANAGEMENT_ID.encode()]
 
     both = "5f423562-aca1-53c3-e121-cb0eb2ea1cd3"
-    await ruled.make("token", AccessorID=both, SecretID=both, Policies=[{"ID": MANAGEMENT_ID}])
-    assert (await ruled.ask("PUT", "/v1/kv/a", secret=both)).status == 200
+    await acl_client.make("token", AccessorID=both, SecretID=both, Policies=[{"ID": MANAGEMENT_ID}])
+    assert (await acl_client.request("PUT", "/v1/kv/a", secret=both)).status == 200
     assert authors[-1] == b""

@@ -66,32 +66,36 @@ async def serve():
         await runner.cleanup()
 
 
-async def prepare(ruled, config, selector="value.team==red", name="team-${value.team}", **method):
-    await ruled.make("policy", Name="shop", Rules='key_prefix "shop/" { policy = "write" }')
-    await ruled.make("role", Name="team-red", Policies=[{"Name": "shop"}])
-    await ruled.make("auth-method", **({"Name": "m", "Type": "jwt", "Config": config} | method))
+async def prepare(
+    acl_client, config, selector="value.team==red", name="team-${value.team}", **method
+):
+    await acl_client.make("policy", Name="shop", Rules='key_prefix "shop/" { policy = "write" }')
+    await acl_client.make("role", Name="team-red", Policies=[{"Name": "shop"}])
+    await acl_client.make(
+        "auth-method", **({"Name": "m", "Type": "jwt", "Config": config} | method)
+    )
     rule = {"AuthMethod": "m", "BindType": "role", "BindName": name, "Selector": selector}
-    await ruled.make("binding-rule", **rule)
+    await acl_client.make("binding-rule", **rule)
 
 
-async def login(ruled, bearer, **more):
+async def login(acl_client, bearer, **more):
     body = {"AuthMethod": "m", "BearerToken": bearer, **more}
-    return await ruled.ask("POST", "/v1/acl/login", json.dumps(body).encode(), "")
+    return await acl_client.request("POST", "/v1/acl/login", json.dumps(body).encode(), "")
 
 
-async def test_jwt_login_grants_the_bound_role_until_logout(ruled):
-    await prepare(ruled, CONFIG, MaxTokenTTL="5m")
-    response = await login(ruled, signed(), Meta={"pod": "x"})
+async def test_jwt_login_grants_the_bound_role_until_logout(acl_client):
+    await prepare(acl_client, CONFIG, MaxTokenTTL="5m")
+    response = await login(acl_client, signed(), Meta={"pod": "x"})
     assert response.status == 200
     token = response.json
     assert token["Description"] == 'token created via login: {"pod":"x"}'
     assert [role["Name"] for role in token["Roles"]] == ["team-red"]
     assert token["ExpirationTime"]
     secret = token["SecretID"]
-    assert (await ruled.ask("PUT", "/v1/kv/shop/a", b"1", secret)).status == 200
-    assert (await ruled.ask("PUT", "/v1/kv/other", b"1", secret)).status == 403
-    assert (await ruled.ask("POST", "/v1/acl/logout", b"", secret)).body == b"true"
-    assert (await ruled.ask("PUT", "/v1/kv/shop/a", b"1", secret)).body == b"ACL not found"
+    assert (await acl_client.request("PUT", "/v1/kv/shop/a", b"1", secret)).status == 200
+    assert (await acl_client.request("PUT", "/v1/kv/other", b"1", secret)).status == 403
+    assert (await acl_client.request("POST", "/v1/acl/logout", b"", secret)).body == b"true"
+    assert (await acl_client.request("PUT", "/v1/kv/shop/a", b"1", secret)).body == b"ACL not found"
 
 
 @pytest.mark.parametrize(
@@ -111,15 +115,15 @@ async def test_jwt_login_grants_the_bound_role_until_logout(ruled):
         ({"key": None, "algorithm": "none"}, 500, "no known key"),
     ],
 )
-async def test_invalid_jwt_is_rejected_with_a_reason(ruled, claims, status, why):
-    await prepare(ruled, CONFIG)
-    response = await login(ruled, signed(**claims))
+async def test_invalid_jwt_is_rejected_with_a_reason(acl_client, claims, status, why):
+    await prepare(acl_client, CONFIG)
+    response = await login(acl_client, signed(**claims))
     assert (response.status, why in response.text) == (status, True), response.text
 
 
-async def test_public_key_is_not_accepted_as_an_hmac_secret(ruled):
+async def test_public_key_is_not_accepted_as_an_hmac_secret(acl_client):
     """This is the JWT algorithm confusion attack."""
-    await prepare(ruled, CONFIG)
+    await prepare(acl_client, CONFIG)
     head, body, _ = signed().split(".")
     import base64
     import hashlib
@@ -128,41 +132,41 @@ async def test_public_key_is_not_accepted_as_an_hmac_secret(ruled):
     head = base64.urlsafe_b64encode(b'{"alg":"HS256","typ":"JWT"}').decode().rstrip("=")
     mac = hmac.new(PUBLIC, f"{head}.{body}".encode(), hashlib.sha256).digest()
     forged = f"{head}.{body}.{base64.urlsafe_b64encode(mac).decode().rstrip('=')}"
-    assert (await login(ruled, forged)).status == 500
+    assert (await login(acl_client, forged)).status == 500
 
 
 JWK = json.loads(jwt.algorithms.ECAlgorithm.to_jwk(KEY.public_key())) | {"kid": "k1"}
 WITHOUT_KEYS = {name: value for name, value in CONFIG.items() if name != "JWTValidationPubKeys"}
 
 
-async def test_keys_are_fetched_from_a_jwks_url(ruled, serve, monkeypatch):
+async def test_keys_are_fetched_from_a_jwks_url(acl_client, serve, monkeypatch):
     """The key set can be large, and failed logins must not fetch it again."""
     monkeypatch.setattr("kvnode.auth.key_sets.PAUSE_S", 300.0)
     others = [JWK | {"kid": f"other-{number}"} for number in range(2000)]
     url, requests = await serve({"/keys": {"keys": [*others, JWK]}})
-    await prepare(ruled, WITHOUT_KEYS | {"JWKSURL": f"{url}/keys"})
+    await prepare(acl_client, WITHOUT_KEYS | {"JWKSURL": f"{url}/keys"})
     stranger = ec.generate_private_key(ec.SECP256R1())
     for _ in range(3):
-        assert (await login(ruled, signed())).status == 200
-        assert "no known key" in (await login(ruled, signed(stranger))).text
+        assert (await login(acl_client, signed())).status == 200
+        assert "no known key" in (await login(acl_client, signed(stranger))).text
     assert len(requests) == 1
 
 
-async def test_new_keys_are_found_after_a_pause(ruled, serve, monkeypatch):
+async def test_new_keys_are_found_after_a_pause(acl_client, serve, monkeypatch):
     responses = {"/keys": {"keys": [JWK | {"kid": "old"}]}}
     url, requests = await serve(responses)
-    await prepare(ruled, WITHOUT_KEYS | {"JWKSURL": f"{url}/keys"})
-    assert "no known key" in (await login(ruled, signed())).text
+    await prepare(acl_client, WITHOUT_KEYS | {"JWKSURL": f"{url}/keys"})
+    assert "no known key" in (await login(acl_client, signed())).text
     responses["/keys"] = {"error": "maintenance"}
     monkeypatch.setattr("kvnode.auth.key_sets.PAUSE_S", 0.0)
     for _ in range(2):
-        assert "not a JWKS" in (await login(ruled, signed())).text
+        assert "not a JWKS" in (await login(acl_client, signed())).text
     responses["/keys"] = {"keys": [JWK]}
-    assert (await login(ruled, signed())).status == 200
+    assert (await login(acl_client, signed())).status == 200
     assert len(requests) == 4
 
 
-async def test_concurrent_lookups_share_one_jwks_request(ruled, serve):
+async def test_concurrent_lookups_share_one_jwks_request(acl_client, serve):
     url, requests = await serve({"/keys": {"keys": [JWK]}})
     source = KeySource(f"{url}/keys", "", False)
     key_sets = KeySets()
@@ -174,50 +178,50 @@ async def test_concurrent_lookups_share_one_jwks_request(ruled, serve):
     assert {id(each) for each in found} == {id(found[0])}
 
 
-async def test_discovery_rejects_tokens_of_another_issuer(ruled, serve):
+async def test_discovery_rejects_tokens_of_another_issuer(acl_client, serve):
     """Some providers sign for all of their customers with the same keys."""
     responses = {"/a/.well-known/openid-configuration": {}, "/keys": {"keys": [JWK]}}
     url, _ = await serve(responses)
     about = {"issuer": f"{url}/a", "jwks_uri": f"{url}/keys"}
     responses["/a/.well-known/openid-configuration"] = about
     config = {name: value for name, value in WITHOUT_KEYS.items() if name != "BoundIssuer"}
-    await prepare(ruled, config | {"OIDCDiscoveryURL": f"{url}/a"})
-    assert (await login(ruled, signed(iss=f"{url}/a"))).status == 200
-    assert "Invalid issuer" in (await login(ruled, signed(iss=f"{url}/b"))).text
+    await prepare(acl_client, config | {"OIDCDiscoveryURL": f"{url}/a"})
+    assert (await login(acl_client, signed(iss=f"{url}/a"))).status == 200
+    assert "Invalid issuer" in (await login(acl_client, signed(iss=f"{url}/b"))).text
 
 
-async def test_jwt_with_an_audience_is_rejected_if_none_is_bound(ruled):
-    await prepare(ruled, CONFIG | {"BoundAudiences": []})
-    assert "error validating claims" in (await login(ruled, signed())).text
-    assert (await login(ruled, signed(aud=None))).status == 200
+async def test_jwt_with_an_audience_is_rejected_if_none_is_bound(acl_client):
+    await prepare(acl_client, CONFIG | {"BoundAudiences": []})
+    assert "error validating claims" in (await login(acl_client, signed())).text
+    assert (await login(acl_client, signed(aud=None))).status == 200
 
 
-async def test_rule_that_uses_an_unmapped_claim_fails_the_login(ruled):
-    await prepare(ruled, CONFIG, selector="")
-    await ruled.ask(
+async def test_rule_that_uses_an_unmapped_claim_fails_the_login(acl_client):
+    await prepare(acl_client, CONFIG, selector="")
+    await acl_client.request(
         "PUT",
         "/v1/acl/auth-method/m",
         json.dumps({"Type": "jwt", "Config": CONFIG | {"ClaimMappings": {}}}).encode(),
     )
-    assert "unknown variable accessed: value.team" in (await login(ruled, signed())).text
+    assert "unknown variable accessed: value.team" in (await login(acl_client, signed())).text
 
 
-async def test_login_fails_if_its_method_is_deleted_concurrently(ruled, serve):
-    store = ruled.node.replica.store
+async def test_login_fails_if_its_method_is_deleted_concurrently(acl_client, serve):
+    store = acl_client.node.replica.store
 
     def delete(_) -> dict:
         gone = AclWrite(2**40, (), (("auth-method", "m"),))
-        store.apply_batch([(ruled.node.replica.next_index, gone)])
-        ruled.node.replica.next_index += 1
+        store.apply_batch([(acl_client.node.replica.next_index, gone)])
+        acl_client.node.replica.next_index += 1
         return {"keys": [JWK]}
 
     url, _ = await serve({"/keys": delete})
-    await prepare(ruled, WITHOUT_KEYS | {"JWKSURL": f"{url}/keys"})
-    assert (await login(ruled, signed())).status == 403
-    assert len((await ruled.ask("GET", "/v1/acl/tokens")).json) == 2, "both are built in"
+    await prepare(acl_client, WITHOUT_KEYS | {"JWKSURL": f"{url}/keys"})
+    assert (await login(acl_client, signed())).status == 403
+    assert len((await acl_client.request("GET", "/v1/acl/tokens")).json) == 2, "both are built in"
 
 
-async def test_a_pod_logs_in_by_its_service_account(ruled, serve):
+async def test_a_pod_logs_in_by_its_service_account(acl_client, serve):
     def review(text: str) -> dict:
         token = json.loads(text)["spec"]["token"]
         user = {"username": f"system:serviceaccount:{token}:web", "uid": "u"}
@@ -227,23 +231,27 @@ async def test_a_pod_logs_in_by_its_service_account(ruled, serve):
 
     url, requests = await serve({"/apis/authentication.k8s.io/v1/tokenreviews": review})
     config = {"Host": url, "CACert": make_ca().cert.decode(), "ServiceAccountJWT": "mine"}
-    await prepare(ruled, config, "serviceaccount.namespace==shop", "team-red", Type="kubernetes")
-    assert (await login(ruled, "shop")).status == 200
+    await prepare(
+        acl_client, config, "serviceaccount.namespace==shop", "team-red", Type="kubernetes"
+    )
+    assert (await login(acl_client, "shop")).status == 200
     assert requests[0][0] == "Bearer mine"
     with capture_logs() as logged:
         for bearer in ("bank", "none"):
-            assert (await login(ruled, bearer)).status == 403
+            assert (await login(acl_client, bearer)).status == 403
     rejections = [line["lacks"] for line in logged if line["event"] == "access_refused"]
     assert rejections == ["a binding rule", "a service account's token: it has expired"]
-    assert (await login(ruled, "")).status == 500
+    assert (await login(acl_client, "")).status == 500
 
 
-async def test_deleting_a_method_deletes_its_tokens_and_rules(ruled):
-    await prepare(ruled, CONFIG)
-    secret = (await login(ruled, signed())).json["SecretID"]
-    await ruled.ask("DELETE", "/v1/acl/auth-method/m")
-    assert (await ruled.ask("GET", "/v1/kv/shop/a", secret=secret)).body == b"ACL not found"
-    assert (await ruled.ask("GET", "/v1/acl/binding-rules")).json == []
+async def test_deleting_a_method_deletes_its_tokens_and_rules(acl_client):
+    await prepare(acl_client, CONFIG)
+    secret = (await login(acl_client, signed())).json["SecretID"]
+    await acl_client.request("DELETE", "/v1/acl/auth-method/m")
+    assert (
+        await acl_client.request("GET", "/v1/kv/shop/a", secret=secret)
+    ).body == b"ACL not found"
+    assert (await acl_client.request("GET", "/v1/acl/binding-rules")).json == []
 
 
 @pytest.mark.parametrize(
@@ -271,26 +279,26 @@ async def test_deleting_a_method_deletes_its_tokens_and_rules(ruled):
     ],
     ids=repr,
 )
-async def test_invalid_method_or_binding_rule_is_rejected(ruled, what, members, why):
-    await prepare(ruled, CONFIG)
-    response = await ruled.ask("PUT", f"/v1/acl/{what}", json.dumps(members).encode())
+async def test_invalid_method_or_binding_rule_is_rejected(acl_client, what, members, why):
+    await prepare(acl_client, CONFIG)
+    response = await acl_client.request("PUT", f"/v1/acl/{what}", json.dumps(members).encode())
     assert response.status == 500
     assert why in response.text
 
 
-async def test_logins_remove_expired_tokens(ruled):
+async def test_logins_remove_expired_tokens(acl_client):
     """Each login removes only a limited number, so that it stays fast."""
-    await prepare(ruled, CONFIG)
-    store = ruled.node.replica.store
+    await prepare(acl_client, CONFIG)
+    store = acl_client.node.replica.store
     rows = []
     for number in range(150):
         accessor = f"{number:08x}-1111-4111-8111-111111111111"
         rows += token_rows(Token(accessor, hashed(accessor), expires="2020-01-01T00:00:00Z"))
-    store.apply_batch([(ruled.node.replica.next_index, AclWrite(2**40, tuple(rows)))])
-    ruled.node.replica.next_index += 1
+    store.apply_batch([(acl_client.node.replica.next_index, AclWrite(2**40, tuple(rows)))])
+    acl_client.node.replica.next_index += 1
     left = []
     for _ in range(2):
-        assert (await login(ruled, signed())).status == 200
+        assert (await login(acl_client, signed())).status == 200
         left.append(sum(bool(token.expires) for token in find_all(store.engine, Token)))
     assert left[0] in (50, 51)
     assert left[1] <= 1

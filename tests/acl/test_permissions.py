@@ -48,18 +48,20 @@ MINE = {"ID": "m", "Service": "mine"}
     ids=repr,
 )
 async def test_registration_requires_write_on_the_replaced_records(
-    ruled: AclClient, body: Any, status: int
+    acl_client: AclClient, body: Any, status: int
 ) -> None:
     theirs = {
         "Service": {"ID": "y", "Service": "yours"},
         "Check": {"CheckID": "c", "ServiceID": "y"},
     }
-    assert (await ruled.ask("PUT", PATH, json.dumps(THERE | theirs).encode())).status == 200
-    secret = (await ruled.token(RULES))["SecretID"]
-    before = ruled.node.replica.store.digest
-    response = await ruled.ask("PUT", PATH, json.dumps(body).encode(), secret)
+    assert (
+        await acl_client.request("PUT", PATH, json.dumps(THERE | theirs).encode())
+    ).status == 200
+    secret = (await acl_client.token(RULES))["SecretID"]
+    before = acl_client.node.replica.store.digest
+    response = await acl_client.request("PUT", PATH, json.dumps(body).encode(), secret)
     assert response.status == status, response.body
-    assert (ruled.node.replica.store.digest == before) == (status == 403)
+    assert (acl_client.node.replica.store.digest == before) == (status == 403)
 
 
 Y = {"ID": "y", "Service": "mine"}
@@ -95,16 +97,18 @@ Y = {"ID": "y", "Service": "mine"}
     ids=repr,
 )
 async def test_transaction_requires_write_on_the_replaced_records(
-    ruled: AclClient, operations: Any, status: int
+    acl_client: AclClient, operations: Any, status: int
 ) -> None:
     theirs = {
         "Service": {"ID": "y", "Service": "yours"},
         "Check": {"CheckID": "c", "ServiceID": "y"},
     }
-    assert (await ruled.ask("PUT", PATH, json.dumps(THERE | theirs).encode())).status == 200
-    secret = (await ruled.token(RULES))["SecretID"]
+    assert (
+        await acl_client.request("PUT", PATH, json.dumps(THERE | theirs).encode())
+    ).status == 200
+    secret = (await acl_client.token(RULES))["SecretID"]
     body = json.dumps(operations).encode()
-    response = await ruled.ask("PUT", "/v1/txn", body, secret)
+    response = await acl_client.request("PUT", "/v1/txn", body, secret)
     assert response.status == status, response.body
     if status == 409:
         assert response.json["Errors"] == [{"OpIndex": 0, "What": "Permission denied"}]
@@ -126,10 +130,12 @@ def test_transaction_results_are_filtered_before_they_are_returned() -> None:
     assert outcome.records == (records[0], records[2], records[4])
 
 
-async def test_skip_node_update_cannot_create_a_node_without_permission(ruled: AclClient) -> None:
-    secret = (await ruled.token('service "mine" { policy = "write" }'))["SecretID"]
+async def test_skip_node_update_cannot_create_a_node_without_permission(
+    acl_client: AclClient,
+) -> None:
+    secret = (await acl_client.token('service "mine" { policy = "write" }'))["SecretID"]
     body = {"Node": "new", "Address": "10.0.0.1", "SkipNodeUpdate": True}
-    assert (await ruled.ask("PUT", PATH, json.dumps(body).encode(), secret)).status == 403
+    assert (await acl_client.request("PUT", PATH, json.dumps(body).encode(), secret)).status == 403
 
 
 @pytest.mark.parametrize(
@@ -143,13 +149,15 @@ async def test_skip_node_update_cannot_create_a_node_without_permission(ruled: A
     ids=repr,
 )
 async def test_lagging_node_authorizes_against_the_latest_names(
-    ruled: AclClient, monkeypatch: pytest.MonkeyPatch, path: str, body: Any
+    acl_client: AclClient, monkeypatch: pytest.MonkeyPatch, path: str, body: Any
 ) -> None:
     """The service was renamed, but this node has not applied that entry yet."""
     service = {"Service": Y, "Check": {"CheckID": "c", "ServiceID": "y"}}
-    assert (await ruled.ask("PUT", PATH, json.dumps(THERE | service).encode())).status == 200
-    secret = (await ruled.token(RULES))["SecretID"]
-    replica = ruled.node.replica
+    assert (
+        await acl_client.request("PUT", PATH, json.dumps(THERE | service).encode())
+    ).status == 200
+    secret = (await acl_client.token(RULES))["SecretID"]
+    replica = acl_client.node.replica
     read = replica.read
 
     def catch_up(consistency: Consistency, done: Any) -> None:
@@ -160,7 +168,7 @@ async def test_lagging_node_authorizes_against_the_latest_names(
         read(consistency, done)
 
     monkeypatch.setattr(replica, "read", catch_up)
-    response = await ruled.ask("PUT", path, json.dumps(body).encode(), secret)
+    response = await acl_client.request("PUT", path, json.dumps(body).encode(), secret)
     assert response.status in (403, 409), response.body
     found = replica.store.catalog().service("there", "y")
     assert found is not None
@@ -203,11 +211,13 @@ def test_node_ids_are_resolved_with_one_scan_and_without_decoding(
     ids=repr,
 )
 async def test_alias_of_another_node_requires_read_on_its_target(
-    ruled: AclClient, alias: Any, status: int
+    acl_client: AclClient, alias: Any, status: int
 ) -> None:
-    secret = (await ruled.token(RULES))["SecretID"]
+    secret = (await acl_client.token(RULES))["SecretID"]
     body = json.dumps({"Name": "mine", "Check": alias}).encode()
-    assert (await ruled.ask("PUT", "/v1/agent/service/register", body, secret)).status == status
+    assert (
+        await acl_client.request("PUT", "/v1/agent/service/register", body, secret)
+    ).status == status
 
 
 async def test_isolated_node_notes_only_authorized_ttl_updates(start: Any) -> None:
@@ -215,10 +225,10 @@ async def test_isolated_node_notes_only_authorized_ttl_updates(start: Any) -> No
     settings = {"acl_default_policy": "deny", "acl_initial_management": MANAGEMENT}
     client = AclClient(await start({"local_health": local}, acl_enabled=True, **settings))
     body = json.dumps({"Name": "yours", "Check": {"TTL": "1h", "Status": "passing"}}).encode()
-    await client.ask("PUT", "/v1/agent/service/register", body)
+    await client.request("PUT", "/v1/agent/service/register", body)
     other = (await client.token(RULES))["SecretID"]
     local.set_isolated(True)
     client.node.replica.write_error = client.node.replica.read_error = NoLeader("No cluster leader")
     for secret, status in ((other, 200), (MANAGEMENT, 503)):
-        await client.ask("PUT", "/v1/agent/check/fail/service:yours", b"", secret)
-        assert (await client.ask("GET", "/v1/agent/health/service/id/yours")).status == status
+        await client.request("PUT", "/v1/agent/check/fail/service:yours", b"", secret)
+        assert (await client.request("GET", "/v1/agent/health/service/id/yours")).status == status

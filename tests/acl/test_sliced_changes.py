@@ -85,13 +85,15 @@ async def test_tokens_of_a_method_are_scanned_in_slices_and_removed_in_one_entry
 
 
 async def test_deleting_a_method_over_http_is_sliced(
-    ruled: AclClient, monkeypatch: pytest.MonkeyPatch
+    acl_client: AclClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    counted = fill(ruled.node.replica, monkeypatch)
-    response = await measure(counted, partial(ruled.ask, "DELETE", "/v1/acl/auth-method/gone"))
+    counted = fill(acl_client.node.replica, monkeypatch)
+    response = await measure(
+        counted, partial(acl_client.request, "DELETE", "/v1/acl/auth-method/gone")
+    )
     assert (response.status, response.json) == (200, True)
     assert counted.most <= ROWS_MAX < counted.all
-    assert_one_is_left(ruled.node.replica)
+    assert_one_is_left(acl_client.node.replica)
 
 
 async def test_concurrent_logins_neither_survive_nor_prevent_the_deletion(
@@ -171,9 +173,9 @@ async def test_written_rules_are_parsed_once_and_off_the_event_loop(
 
 
 async def test_rules_written_over_http_are_parsed_once_and_off_the_event_loop(
-    ruled: AclClient, monkeypatch: pytest.MonkeyPatch
+    acl_client: AclClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     readers = note_readers(monkeypatch)
-    await ruled.make("policy", Name="p", Rules=long_rules("read"))
+    await acl_client.make("policy", Name="p", Rules=long_rules("read"))
     assert len(readers) == 1
     assert threading.current_thread() not in readers

@@ -78,9 +78,9 @@ class TokenHistory:
         if read_acl_row(get, KINDS[Token], TOKEN.row_id) is None:
             if as_of >= self._index:  # otherwise the command is rejected
                 self.gone_since = None
-            leader.ask(AclWrite(as_of, tuple(token_rows(TOKEN))))
+            leader.submit(AclWrite(as_of, tuple(token_rows(TOKEN))))
         else:
-            leader.ask(AclWrite(as_of, (), tuple(rows_of(TOKEN))))
+            leader.submit(AclWrite(as_of, (), tuple(rows_of(TOKEN))))
 
 
 def play(seed: int) -> tuple[int, int]:
@@ -90,7 +90,7 @@ def play(seed: int) -> tuple[int, int]:
     for machine in cluster.machines:
         machine.level = LEVEL
     leader = cluster.found().led_by(0)
-    cluster.ask(leader, RaiseLevel(LEVEL))
+    cluster.submit(leader, RaiseLevel(LEVEL))
     readers = {machine.name: StaleReader(machine) for machine in cluster.machines}
     history = TokenHistory(cluster)
     late = rejected = 0
@@ -143,8 +143,8 @@ def test_every_node_serves_its_first_stale_read_throughout_the_promised_outage()
     for machine in cluster.machines:
         machine.level = LEVEL
     leader = cluster.found().led_by(0)
-    cluster.ask(leader, RaiseLevel(LEVEL))
-    cluster.ask(leader, AclWrite(0, tuple(token_rows(TOKEN))))
+    cluster.submit(leader, RaiseLevel(LEVEL))
+    cluster.submit(leader, AclWrite(0, tuple(token_rows(TOKEN))))
     readers = [StaleReader(machine) for machine in cluster.machines]
     cluster.run(3.9)
     for machine in cluster.machines:

@@ -70,34 +70,36 @@ BODIES = {
 }
 
 
-async def expired(ruled) -> str:
+async def expired(acl_client) -> str:
     """Store an expired token and return its secret."""
     secret = "22222222-2222-4222-8222-222222222222"
     accessor = "33333333-3333-4333-8333-333333333333"
     past = (datetime.now(UTC) - timedelta(seconds=1)).isoformat()
-    may_all = (await ruled.make("token", Policies=[{"Name": "global-management"}]))["Policies"][0]
+    may_all = (await acl_client.make("token", Policies=[{"Name": "global-management"}]))[
+        "Policies"
+    ][0]
     token = Token(accessor, hashed(secret), expires=past)
     token = token._replace(grants=token.grants._replace(policies=(may_all["ID"],)))
-    store = ruled.node.replica.store
+    store = acl_client.node.replica.store
     rows = (
         AclPut("token", accessor, to_document(token)),
         AclPut("secret", token.secret, accessor.encode()),
     )
     command = AclWrite(read_acl_index(store.engine.get), rows)
-    store.apply_batch([(ruled.node.replica.next_index, command)])
-    ruled.node.replica.next_index += 1
+    store.apply_batch([(acl_client.node.replica.next_index, command)])
+    acl_client.node.replica.next_index += 1
     return secret
 
 
-async def deleted(ruled) -> str:
-    token = await ruled.make("token", Policies=[{"Name": "global-management"}])
-    assert (await ruled.ask("GET", "/v1/kv/b/x", secret=token["SecretID"])).status == 200
-    await ruled.ask("DELETE", f"/v1/acl/token/{token['AccessorID']}")
+async def deleted(acl_client) -> str:
+    token = await acl_client.make("token", Policies=[{"Name": "global-management"}])
+    assert (await acl_client.request("GET", "/v1/kv/b/x", secret=token["SecretID"])).status == 200
+    await acl_client.request("DELETE", f"/v1/acl/token/{token['AccessorID']}")
     return token["SecretID"]
 
 
-async def narrow(ruled) -> str:
-    return (await ruled.token(NARROW))["SecretID"]
+async def narrow(acl_client) -> str:
+    return (await acl_client.token(NARROW))["SecretID"]
 
 
 async def wrong(_) -> str:
@@ -110,42 +112,42 @@ async def none(_) -> str:
 
 @pytest.mark.parametrize("who", [none, wrong, expired, deleted, narrow])
 @pytest.mark.parametrize("attempt", ATTEMPTS)
-async def test_unauthorized_request_changes_and_reveals_nothing(ruled, attempt, who):
+async def test_unauthorized_request_changes_and_reveals_nothing(acl_client, attempt, who):
     for key in (b"b/x", b"b/z"):
-        await ruled.ask("PUT", f"/v1/kv/{key.decode()}", SECRET_TEXT)
-    secret = await who(ruled)
-    store = ruled.node.replica.store
+        await acl_client.request("PUT", f"/v1/kv/{key.decode()}", SECRET_TEXT)
+    secret = await who(acl_client)
+    store = acl_client.node.replica.store
     before = store.digest
     method, _, path = attempt.partition(" ")
-    response = await ruled.ask(method, path, BODIES.get(attempt, b"1"), secret)
+    response = await acl_client.request(method, path, BODIES.get(attempt, b"1"), secret)
     assert store.digest == before, "nothing was changed"
     assert response.status in {403, 404} or response.body in {b"[]", b"[]\n", b"0\n"}, response
     assert SECRET_TEXT not in response.body
     assert b"b/" not in response.body
     # The same request succeeds with the required permissions.
-    allowed = (await ruled.token(ATTEMPTS[attempt]))["SecretID"]
-    response = await ruled.ask(method, path, BODIES.get(attempt, b"1"), allowed)
+    allowed = (await acl_client.token(ATTEMPTS[attempt]))["SecretID"]
+    response = await acl_client.request(method, path, BODIES.get(attempt, b"1"), allowed)
     assert response.status in {200, 409}, response
 
 
-async def test_every_route_declares_its_permissions(ruled):
-    missing = [route.path for route in ruled.node.server.router.routes if route.needs is None]
+async def test_every_route_declares_its_permissions(acl_client):
+    missing = [route.path for route in acl_client.node.server.router.routes if route.needs is None]
     assert not missing
 
 
-async def test_unauthorized_restore_is_denied_before_the_upload(ruled):
+async def test_unauthorized_restore_is_denied_before_the_upload(acl_client):
     """The upload would use disk space."""
-    reader, writer = await ruled.node.connect()
+    reader, writer = await acl_client.node.connect()
     writer.write(b"PUT /v1/snapshot HTTP/1.1\r\nHost: x\r\nContent-Length: 1000000\r\n\r\n")
     async with asyncio.timeout(5):
         assert b" 403 " in await reader.readline()
     writer.close()
 
 
-async def test_only_the_expected_routes_are_public(ruled):
+async def test_only_the_expected_routes_are_public(acl_client):
     opened = {
         route.path
-        for route in ruled.node.server.router.routes
+        for route in acl_client.node.server.router.routes
         if route.needs is no_permission and not route.path.startswith("/v1/acl/")
     }
     assert opened == {
@@ -175,18 +177,18 @@ OPERATIONS = [
 
 @pytest.mark.parametrize("beside", [None, {"Verb": "set", "Key": "a/x", "Value": "MQ=="}])
 @pytest.mark.parametrize(("operation", "_needs"), OPERATIONS, ids=lambda o: str(o)[:30])
-async def test_each_operation_of_a_transaction_is_authorized(ruled, operation, _needs, beside):
+async def test_each_operation_of_a_transaction_is_authorized(acl_client, operation, _needs, beside):
     """The error is the same whether or not the key exists."""
-    await ruled.ask("PUT", "/v1/kv/b/x", SECRET_TEXT)
-    secret = (await ruled.token('key_prefix "a/" { policy = "write" }'))["SecretID"]
+    await acl_client.request("PUT", "/v1/kv/b/x", SECRET_TEXT)
+    secret = (await acl_client.token('key_prefix "a/" { policy = "write" }'))["SecretID"]
     items = [{"KV": operation}] + ([{"KV": beside}] if beside else [])
-    before = ruled.node.replica.store.digest
+    before = acl_client.node.replica.store.digest
     reported = []
     for key in (operation["Key"], "b/none/"):
         items[0] = {"KV": operation | {"Key": key}}
-        response = await ruled.ask("PUT", "/v1/txn", json.dumps(items).encode(), secret)
+        response = await acl_client.request("PUT", "/v1/txn", json.dumps(items).encode(), secret)
         reported.append((response.status, response.body))
-    assert ruled.node.replica.store.digest == before
+    assert acl_client.node.replica.store.digest == before
     assert reported[0] == reported[1]
     assert reported[0] == (
         409,
@@ -194,14 +196,16 @@ async def test_each_operation_of_a_transaction_is_authorized(ruled, operation, _
     )
 
 
-async def test_get_tree_returns_only_visible_keys(ruled):
+async def test_get_tree_returns_only_visible_keys(acl_client):
     for key in ("a/x", "a/hidden"):
-        await ruled.ask("PUT", f"/v1/kv/{key}", SECRET_TEXT)
+        await acl_client.request("PUT", f"/v1/kv/{key}", SECRET_TEXT)
     rules = 'key_prefix "a/" { policy = "write" } key "a/hidden" { policy = "deny" }'
-    secret = (await ruled.token(rules))["SecretID"]
+    secret = (await acl_client.token(rules))["SecretID"]
     tree = {"KV": {"Verb": "get-tree", "Key": "a/"}}
     for more in ([], [{"KV": {"Verb": "set", "Key": "a/y", "Value": "MQ=="}}]):
-        response = await ruled.ask("PUT", "/v1/txn", json.dumps([tree, *more]).encode(), secret)
+        response = await acl_client.request(
+            "PUT", "/v1/txn", json.dumps([tree, *more]).encode(), secret
+        )
         assert response.status == 200
         found = {item["KV"]["Key"] for item in response.json["Results"]}
         assert found == {"a/x"} | ({"a/y"} if more else set())

@@ -18,7 +18,7 @@ from kvnode.cli.app import app
 from tests.agent.test_full_volumes import fill, free_bytes, relieve, text_of, volume
 from tests.backup.archive.archives import archive, key, state
 from tests.chaos.guarantees import digests_equal
-from tests.chaos.processes import Cluster, Node, cluster
+from tests.chaos.processes import Cluster, Node, running_cluster
 
 pytestmark = pytest.mark.slow
 VOLUME_MIB = 32
@@ -29,16 +29,16 @@ async def snapshot(node: Node, *words: str) -> Result:
     return await asyncio.to_thread(CliRunner().invoke, app, arguments)
 
 
-async def last_backup(made: Cluster, node: Node) -> float:
-    lines = (await text_of(made, node, "/metrics")).splitlines()
+async def last_backup(cluster: Cluster, node: Node) -> float:
+    lines = (await text_of(cluster, node, "/metrics")).splitlines()
     return next(float(line.split()[1]) for line in lines if line.startswith("kvnode_backup_last"))
 
 
-async def write_until_70_percent_full(made: Cluster, node: Node) -> None:
+async def write_until_70_percent_full(cluster: Cluster, node: Node) -> None:
     rng = Random(0)
     while free_bytes(node) > 0.3 * (VOLUME_MIB << 20):
         url = f"{node.url}/v1/kv/{rng.getrandbits(64)}"
-        async with made.session.put(url, data=rng.randbytes(50_000)) as response:
+        async with cluster.session.put(url, data=rng.randbytes(50_000)) as response:
             # Only a compaction that briefly takes the reserve may reject a write.
             assert response.status == 200 or "nearly full" in await response.text()
 
@@ -48,7 +48,10 @@ async def test_backup_of_a_full_volume_restores_into_a_new_cluster(tmp_path: Pat
     with ExitStack() as volumes:
         for name in ("old/kvnode-0", "new/kvnode-0", "new/kvnode-1", "new/kvnode-2"):
             volumes.enter_context(volume(tmp_path / name / "data", VOLUME_MIB))
-        async with cluster(tmp_path / "old", 1) as old, cluster(tmp_path / "new") as new:
+        async with (
+            running_cluster(tmp_path / "old", 1) as old,
+            running_cluster(tmp_path / "new") as new,
+        ):
             await old.ready()
             source, target = old.nodes[0], new.nodes[0]
             await write_until_70_percent_full(old, source)
@@ -96,11 +99,11 @@ async def test_restore_that_outgrows_the_volume_fails_and_frees_its_space(tmp_pa
     values = [rng.randbytes(20_000).hex().encode() for _ in range(800)]
     path.write_bytes(archive(state([key(b"%05d" % at, one) for at, one in enumerate(values)])))
     with volume(tmp_path / "kvnode-0/data", VOLUME_MIB):
-        async with cluster(tmp_path, 1) as made:
-            await made.ready()
-            (node,) = made.nodes
-            assert await made.put(node, "old", "kept")
+        async with running_cluster(tmp_path, 1) as cluster:
+            await cluster.ready()
+            (node,) = cluster.nodes
+            assert await cluster.put(node, "old", "kept")
             rejected = await snapshot(node, "restore", str(path))
             assert "enlarge the volumes" in rejected.stderr, rejected.output
-            await made.until(partial(made.put, node, "new", "accepted"), "a write succeeds")
-            assert await made.dump(node) == {"old": b"kept", "new": b"accepted"}
+            await cluster.until(partial(cluster.put, node, "new", "accepted"), "a write succeeds")
+            assert await cluster.dump(node) == {"old": b"kept", "new": b"accepted"}

@@ -23,11 +23,11 @@ ALL = {"consul-network-segment": "", "why": "a:b", "zone": "a"}
 async def replica(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[FakeReplica]:
     monkeypatch.setattr(catalog_entry, "POLL_S", 0.005)
     monkeypatch.setattr(catalog_entry, "RETRY_S", 0.005)
-    made = FakeReplica()
-    entry = CatalogEntry(made, NODE, ("zone:a", "why:a:b"))
-    made.write_error = NoLeader("nobody leads", took_effect="no")
+    fake = FakeReplica()
+    entry = CatalogEntry(fake, NODE, ("zone:a", "why:a:b"))
+    fake.write_error = NoLeader("nobody leads", took_effect="no")
     async with background(entry.run(), "catalog entry"):
-        yield made
+        yield fake
 
 
 async def until(condition: Callable[[], bool]) -> None:

@@ -240,9 +240,9 @@ async def test_released_version_serves_its_recovered_directory(name: str, tmp_pa
     record = Record.load(name)
     recover(volume(name, tmp_path))
     before = next(each.body for each in record.exchanges if each.target == "/v1/kv/?recurse")
-    async with running(nodes_on(tmp_path, record, released.environment(record.version))) as made:
-        node = await made.leader()
-        async with made.session.get(f"{node.url}/v1/kv/?recurse") as response:
+    async with running(nodes_on(tmp_path, record, released.environment(record.version))) as cluster:
+        node = await cluster.leader()
+        async with cluster.session.get(f"{node.url}/v1/kv/?recurse") as response:
             after = await response.json()
             assert int(response.headers["X-Consul-Index"]) > BUMP
     locked = {pair["Key"] for pair in before if pair.get("Session")}

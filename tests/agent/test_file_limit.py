@@ -56,9 +56,9 @@ async def test_idle_clients_do_not_stop_a_node_with_few_files(tmp_path: Path, se
         ]
         node.scheme = "https"
         tls = ssl.create_default_context(cafile=files.ca)
-    async with running([node], tls) as made:
-        await made.leader()
-        await made.ready()
+    async with running([node], tls) as cluster:
+        await cluster.leader()
+        await cluster.ready()
         assert node.events("file_limit_is_low")
         idle_sockets = [socket.socket() for _ in range(700)]
         for number, idle_socket in enumerate(idle_sockets):
@@ -70,9 +70,9 @@ async def test_idle_clients_do_not_stop_a_node_with_few_files(tmp_path: Path, se
         stored = 0
         for number in range(200):
             # Reuses an existing connection.
-            stored += await made.put(node, f"k{number}", "x" * 2000)
-        assert node.is_running, made.tails()
-        assert stored == 200, made.tails()
+            stored += await cluster.put(node, f"k{number}", "x" * 2000)
+        assert node.is_running, cluster.tails()
+        assert stored == 200, cluster.tails()
         for idle_socket in idle_sockets:
             idle_socket.close()
         assert not node.events("node_must_stop")

@@ -16,7 +16,7 @@ from random import Random
 import aiohttp
 import pytest
 
-from tests.chaos.processes import Cluster, Node, Writers, check_kept, cluster
+from tests.chaos.processes import Cluster, Node, Writers, check_no_write_lost, running_cluster
 
 pytestmark = pytest.mark.slow
 MIB = 64
@@ -57,92 +57,92 @@ async def small_volumes(directory: Path) -> AsyncIterator[Cluster]:
     with ExitStack() as volumes:
         for number in range(3):
             volumes.enter_context(volume(directory / f"kvnode-{number}" / "data"))
-        async with cluster(directory) as made:
-            await made.ready(timeout_s=120.0)
-            yield made
+        async with running_cluster(directory) as cluster:
+            await cluster.ready(timeout_s=120.0)
+            yield cluster
 
 
-async def text_of(made: Cluster, node: Node, path: str) -> str:
-    async with made.session.get(f"{node.url}{path}") as response:
+async def text_of(cluster: Cluster, node: Node, path: str) -> str:
+    async with cluster.session.get(f"{node.url}{path}") as response:
         return await response.text()
 
 
 async def test_a_follower_whose_volume_fills_up_stays_and_catches_up(tmp_path: Path) -> None:
     """The volume has no free byte for a while, and the cluster keeps accepting writes."""
-    async with small_volumes(tmp_path) as made:
-        leader = await made.leader()
-        victim, other = [node for node in made.nodes if node is not leader]
+    async with small_volumes(tmp_path) as cluster:
+        leader = await cluster.leader()
+        victim, other = [node for node in cluster.nodes if node is not leader]
         assert victim.process is not None
-        async with Writers(made, 3, "w") as writers:
+        async with Writers(cluster, 3, "w") as writers:
             await writers.first_after(0.0, 30.0)
             fill(victim, leave=1 << 20)
 
             async def noticed() -> bool:
-                facts = await made.status(victim)
+                facts = await cluster.status(victim)
                 return (
                     bool(victim.events("volume_full"))
                     and facts is not None
                     and facts["applied_index"] == facts["last_log_index"]
                 )
 
-            await made.until(noticed, "the node takes no more entries, and has applied all")
+            await cluster.until(noticed, "the node takes no more entries, and has applied all")
             fill(victim)
             for number in range(100):
-                await made.write(other, f"big/{number}", "x" * 100_000)
+                await cluster.write(other, f"big/{number}", "x" * 100_000)
             assert free_bytes(victim) == 0
-            assert "the volume is full" in await text_of(made, victim, "/health/ready")
-            assert "kvnode_volume_full 1.0" in await text_of(made, victim, "/metrics")
-            assert await made.get(victim, "w/0/0", "&stale") == "0-0"
+            assert "the volume is full" in await text_of(cluster, victim, "/health/ready")
+            assert "kvnode_volume_full 1.0" in await text_of(cluster, victim, "/metrics")
+            assert await cluster.get(victim, "w/0/0", "&stale") == "0-0"
         relieve(victim)
 
         async def caught_up() -> bool:
-            return await made.get(victim, "big/99", "&stale") is not None
+            return await cluster.get(victim, "big/99", "&stale") is not None
 
-        await made.until(caught_up, "the node has what it missed")
+        await cluster.until(caught_up, "the node has what it missed")
         assert victim.process.poll() is None, "it is the same process"
-        check_kept(writers, await made.dump(victim, "w/"))
+        check_no_write_lost(writers, await cluster.dump(victim, "w/"))
 
 
 async def test_leader_with_a_nearly_full_volume_transfers_leadership(tmp_path: Path) -> None:
-    async with small_volumes(tmp_path) as made:
-        leader = await made.leader()
-        other = next(node for node in made.nodes if node is not leader)
+    async with small_volumes(tmp_path) as cluster:
+        leader = await cluster.leader()
+        other = next(node for node in cluster.nodes if node is not leader)
         fill(leader, leave=MIB << 16)
 
         async def handed_over() -> bool:
-            return await made.leader() is not leader
+            return await cluster.leader() is not leader
 
-        await made.until(handed_over, "another node leads")
-        await made.write(other, "k", "v")
-        assert await made.get(leader, "k") == "v", "it goes on to take part"
+        await cluster.until(handed_over, "another node leads")
+        await cluster.write(other, "k", "v")
+        assert await cluster.get(leader, "k") == "v", "it goes on to take part"
 
 
 async def test_node_whose_write_fails_on_a_full_volume_waits_for_space(tmp_path: Path) -> None:
     """Usually a write fails before the next check, and the process restarts itself instead of exiting."""
-    async with small_volumes(tmp_path) as made:
-        leader = await made.leader()
-        victim, other = [node for node in made.nodes if node is not leader]
+    async with small_volumes(tmp_path) as cluster:
+        leader = await cluster.leader()
+        victim, other = [node for node in cluster.nodes if node is not leader]
         assert victim.process is not None
-        async with Writers(made, 3, "w") as writers:
+        async with Writers(cluster, 3, "w") as writers:
             await writers.first_after(0.0, 30.0)
             victim.signal(signal.SIGSTOP)
             fill(victim)
             for number in range(10):
-                await made.write(other, f"big/{number}", "x" * 100_000)
+                await cluster.write(other, f"big/{number}", "x" * 100_000)
             victim.signal(signal.SIGCONT)
 
             async def waits() -> bool:
                 with suppress(aiohttp.ClientError):
-                    return "the volume is full" in await text_of(made, victim, "/health/ready")
+                    return "the volume is full" in await text_of(cluster, victim, "/health/ready")
                 return False
 
-            await made.until(waits, "the node says what it waits for")
-            await made.write(other, "k", "v")
-            await made.until(waits, "it still does")
+            await cluster.until(waits, "the node says what it waits for")
+            await cluster.write(other, "k", "v")
+            await cluster.until(waits, "it still does")
         relieve(victim)
-        await made.ready()
+        await cluster.ready()
         assert victim.process.poll() is None, "it is the same process"
-        check_kept(writers, await made.dump(victim, "w/"))
+        check_no_write_lost(writers, await cluster.dump(victim, "w/"))
 
 
 @pytest.mark.timeout(300)
@@ -151,22 +151,22 @@ async def test_compactions_fit_into_the_reserve_of_a_small_volume(
 ) -> None:
     """Keys are scattered so that compactions rewrite much, and values are incompressible."""
     rng = Random(0)
-    async with small_volumes(tmp_path) as made:
-        leader = await made.leader()
-        while not any(node.events("volume_nearly_full") for node in made.nodes):
+    async with small_volumes(tmp_path) as cluster:
+        leader = await cluster.leader()
+        while not any(node.events("volume_nearly_full") for node in cluster.nodes):
             for _ in range(50):
                 url = f"{leader.url}/v1/kv/big/{rng.getrandbits(64)}"
-                async with made.session.put(url, data=rng.randbytes(4000)) as response:
+                async with cluster.session.put(url, data=rng.randbytes(4000)) as response:
                     await response.read()
 
         async def deleted() -> bool:
-            async with made.session.delete(f"{leader.url}/v1/kv/big/?recurse") as response:
+            async with cluster.session.delete(f"{leader.url}/v1/kv/big/?recurse") as response:
                 return response.status == 200
 
-        await made.until(deleted, "the keys are deleted")
-        await made.write(leader, "k", "v")
-        await made.ready()
-        for node in made.nodes:
+        await cluster.until(deleted, "the keys are deleted")
+        await cluster.write(leader, "k", "v")
+        await cluster.ready()
+        for node in cluster.nodes:
             assert node.process is not None
             assert node.process.poll() is None
             assert not node.events("volume_full")

@@ -7,11 +7,11 @@ from functools import partial
 from kvnode.feature_levels import LEVEL
 from kvnode.replica.futures import wait_for
 from kvnode.store.commands.cluster import RaiseLevel
-from tests.acl.conftest import MANAGEMENT, AclClient, ruled
+from tests.acl.conftest import MANAGEMENT, AclClient, acl_client
 from tests.acl.test_login import serve
 from tests.http.conftest import Start, start
 
-__all__ = ["ruled", "serve", "start"]
+__all__ = ["acl_client", "serve", "start"]
 
 
 async def start_with_acls(start: Start, **settings: object) -> AclClient:
@@ -25,9 +25,9 @@ async def start_with_acls(start: Start, **settings: object) -> AclClient:
     )
 
 
-async def finalize_upgrade(ruled: AclClient) -> None:
-    await wait_for(partial(ruled.node.replica.write, RaiseLevel(LEVEL)))
+async def finalize_upgrade(acl_client: AclClient) -> None:
+    await wait_for(partial(acl_client.node.replica.write, RaiseLevel(LEVEL)))
 
 
-async def secret_for(ruled: AclClient, rules: str) -> str:
-    return str((await ruled.token(rules))["SecretID"])
+async def secret_for(acl_client: AclClient, rules: str) -> str:
+    return str((await acl_client.token(rules))["SecretID"])

@@ -18,45 +18,45 @@ from tests.auth.conftest import secret_for, start_with_acls
 DISCOVERY = 'node_prefix "" { policy = "read" } service_prefix "" { policy = "read" }'
 
 
-async def set_token(ruled, kind, secret, sender=MANAGEMENT):
+async def set_token(acl_client, kind, secret, sender=MANAGEMENT):
     body = json.dumps({"Token": secret}).encode()
-    return (await ruled.ask("PUT", f"/v1/agent/token/{kind}", body, sender)).status
+    return (await acl_client.request("PUT", f"/v1/agent/token/{kind}", body, sender)).status
 
 
 async def test_dns_token_applies_to_dns_only(start):
-    ruled = await start_with_acls(start)
-    secret, server = await secret_for(ruled, DISCOVERY), ruled.node.server
-    assert await set_token(ruled, "dns", secret, sender=secret) == 403
+    acl_client = await start_with_acls(start)
+    secret, server = await secret_for(acl_client, DISCOVERY), acl_client.node.server
+    assert await set_token(acl_client, "dns", secret, sender=secret) == 403
     assert not server.public_store().catalog().nodes()
-    assert await set_token(ruled, "dns", secret + "\n") == 200
+    assert await set_token(acl_client, "dns", secret + "\n") == 200
     assert server.public_store().catalog().nodes()
-    assert (await ruled.ask("GET", "/v1/catalog/nodes", secret="")).json == []
+    assert (await acl_client.request("GET", "/v1/catalog/nodes", secret="")).json == []
     server.reload_tokens(Config())
     assert not server.public_store().catalog().nodes()
 
 
 async def test_unsetting_the_default_token_ends_its_blocking_queries(start, monkeypatch):
     monkeypatch.setattr(revocation, "INTERVAL_S", 0.005)
-    ruled = await start_with_acls(start)
-    await ruled.ask("PUT", "/v1/kv/a", b"1")
-    secret = await secret_for(ruled, 'key "a" { policy = "read" }')
-    assert await set_token(ruled, "default", secret) == 200
-    index = (await ruled.ask("GET", "/v1/kv/a", secret="")).index
-    reader, writer = await ruled.node.connect()
+    acl_client = await start_with_acls(start)
+    await acl_client.request("PUT", "/v1/kv/a", b"1")
+    secret = await secret_for(acl_client, 'key "a" { policy = "read" }')
+    assert await set_token(acl_client, "default", secret) == 200
+    index = (await acl_client.request("GET", "/v1/kv/a", secret="")).index
+    reader, writer = await acl_client.node.connect()
     writer.write(b"GET /v1/kv/a?index=%d HTTP/1.1\r\nHost: x\r\n\r\n" % index)
-    assert (await ruled.ask("GET", "/v1/kv/a", secret="")).status == 200
-    assert await set_token(ruled, "acl_token", "") == 200
+    assert (await acl_client.request("GET", "/v1/kv/a", secret="")).status == 200
+    assert await set_token(acl_client, "acl_token", "") == 200
     async with asyncio.timeout(10):
         assert b" 403 " in await reader.readline()
 
 
 async def test_other_kinds_and_bad_requests(start):
-    ruled = await start_with_acls(start)
-    assert await set_token(ruled, "agent", "x") == 200
-    assert await set_token(ruled, "defualt", "x") == 404
-    assert await set_token(ruled, "dns", "x" * 2000) == 400
-    assert (await ruled.ask("PUT", "/v1/agent/token/dns", b'{"Tokne": "x"}')).status == 400
-    assert (await ruled.ask("GET", "/v1/acl/list")).status == 404, "ACLs are not disabled"
+    acl_client = await start_with_acls(start)
+    assert await set_token(acl_client, "agent", "x") == 200
+    assert await set_token(acl_client, "defualt", "x") == 404
+    assert await set_token(acl_client, "dns", "x" * 2000) == 400
+    assert (await acl_client.request("PUT", "/v1/agent/token/dns", b'{"Tokne": "x"}')).status == 400
+    assert (await acl_client.request("GET", "/v1/acl/list")).status == 404, "ACLs are not disabled"
 
 
 async def test_persisted_token_overrides_the_settings_until_it_is_unset(tmp_path):

@@ -26,8 +26,8 @@ def txn(*keys: str) -> bytes:
 
 @pytest.mark.parametrize("fast_path", [True, False])
 async def test_writes_and_denials_are_logged_once(start, fast_path) -> None:
-    ruled = await start_with_acls(start, acl_audit="writes", fast_path=fast_path)
-    token = await ruled.token('key_prefix "a/" { policy = "write" }')
+    acl_client = await start_with_acls(start, acl_audit="writes", fast_path=fast_path)
+    token = await acl_client.token('key_prefix "a/" { policy = "write" }')
     with capture_logs() as lines:
         for request in [
             ("PUT", "/v1/kv/a/1", b""),
@@ -39,7 +39,7 @@ async def test_writes_and_denials_are_logged_once(start, fast_path) -> None:
             ("GET", "/v1/watch/b/", b""),
             ("GET", "/v1/snapshot", b""),
         ]:
-            await ruled.ask(*request, token["SecretID"])
+            await acl_client.request(*request, token["SecretID"])
     assert audited(lines) == [
         ("access_granted", "PUT /v1/kv/", "key:write on a/1"),
         ("access_granted", "PUT /v1/txn", "key:write on a/1"),
@@ -56,7 +56,7 @@ async def test_writes_and_denials_are_logged_once(start, fast_path) -> None:
 
 
 async def test_logins_rejected_jwts_and_logouts_are_logged(start) -> None:
-    ruled = await start_with_acls(start)
+    acl_client = await start_with_acls(start)
     trusted, foreign = (ec.generate_private_key(ec.SECP256R1()) for _ in range(2))
     public = trusted.public_key().public_bytes(
         serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
@@ -66,8 +66,8 @@ async def test_logins_rejected_jwts_and_logouts_are_logged(start) -> None:
         "JWTSupportedAlgs": ["ES256"],
         "ClaimMappings": {"sub": "name"},
     }
-    await ruled.make("auth-method", Name="ci", Type="jwt", Config=config)
-    await ruled.make("binding-rule", AuthMethod="ci", BindType="service", BindName="web")
+    await acl_client.make("auth-method", Name="ci", Type="jwt", Config=config)
+    await acl_client.make("binding-rule", AuthMethod="ci", BindType="service", BindName="web")
     bearers = [
         jwt.encode({"sub": "job", "exp": time.time() + 100}, key, "ES256")
         for key in (foreign, trusted)
@@ -75,9 +75,9 @@ async def test_logins_rejected_jwts_and_logouts_are_logged(start) -> None:
     with capture_logs() as lines:
         for bearer in bearers:
             body = json.dumps({"AuthMethod": "ci", "BearerToken": bearer}).encode()
-            response = await ruled.ask("POST", "/v1/acl/login", body, "")
+            response = await acl_client.request("POST", "/v1/acl/login", body, "")
         assert response.status == 200, response.body
-        await ruled.ask("POST", "/v1/acl/logout", b"", response.json["SecretID"])
+        await acl_client.request("POST", "/v1/acl/logout", b"", response.json["SecretID"])
     assert audited(lines) == [
         ("access_refused", "POST /v1/acl/login", "a valid bearer token"),
         ("access_granted", "POST /v1/acl/login", "login"),

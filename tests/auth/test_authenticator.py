@@ -43,9 +43,9 @@ async def tls_issuer(tmp_path):
     await runner.cleanup()
 
 
-async def test_certificate_is_verified_however_the_scheme_is_written(ruled, tls_issuer):
+async def test_certificate_is_verified_however_the_scheme_is_written(acl_client, tls_issuer):
     port, ca = tls_issuer
-    await prepare(ruled, CONFIG)
+    await prepare(acl_client, CONFIG)
     other_ca = make_ca().cert.decode()
     for scheme, trusted in [
         ("HTTPS", ""),
@@ -54,37 +54,37 @@ async def test_certificate_is_verified_however_the_scheme_is_written(ruled, tls_
         ("HTTPS", ca),
     ]:
         config = WITHOUT_KEYS | {"JWKSURL": f"{scheme}://127.0.0.1:{port}", "JWKSCACert": trusted}
-        await ruled.make("auth-method/m", Config=config)
-        response = await login(ruled, signed())
+        await acl_client.make("auth-method/m", Config=config)
+        response = await login(acl_client, signed())
         if trusted == ca:
             assert response.status == 200
         else:
             assert "certificate is not trusted" in response.text
 
 
-async def test_api_server_is_verified_however_its_host_is_written(ruled, tls_issuer):
+async def test_api_server_is_verified_however_its_host_is_written(acl_client, tls_issuer):
     config = {"CACert": make_ca().cert.decode(), "ServiceAccountJWT": "mine"}
     for scheme in ("HTTPS://", ""):
         config["Host"] = f"{scheme}127.0.0.1:{tls_issuer[0]}"
-        await ruled.make("auth-method", Name="m", Type="kubernetes", Config=config)
-        assert "certificate is not trusted" in (await login(ruled, "pod")).text
+        await acl_client.make("auth-method", Name="m", Type="kubernetes", Config=config)
+        assert "certificate is not trusted" in (await login(acl_client, "pod")).text
 
 
-async def test_credentials_in_a_url_reach_only_tokens_that_may_write_acls(ruled, serve):
+async def test_credentials_in_a_url_reach_only_tokens_that_may_write_acls(acl_client, serve):
     url, _ = await serve({"/broken": []})
-    reader = (await ruled.token('acl = "read"'))["SecretID"]
+    reader = (await acl_client.token('acl = "read"'))["SecretID"]
     for host in (url.removeprefix("http://"), f"127.0.0.1:{free_ports(1)[0]}"):
         config = WITHOUT_KEYS | {"JWKSURL": f"http://user:hunter2@{host}/broken?key=hunter2"}
-        await ruled.make("auth-method", Name="m", Type="jwt", Config=config)
+        await acl_client.make("auth-method", Name="m", Type="jwt", Config=config)
         with capture_logs() as logged:
-            response = await login(ruled, signed())
+            response = await login(acl_client, signed())
         assert (response.status, "127.0.0.1" in response.text) == (500, False)
         assert f"http://<hidden>@{host}/broken?<hidden>" in str(logged)
         assert "access_refused" in str(logged)
-        shown = await ruled.ask("GET", "/v1/acl/auth-method/m", secret=reader)
+        shown = await acl_client.request("GET", "/v1/acl/auth-method/m", secret=reader)
         assert shown.status == 200
         assert "hunter2" not in response.text + str(logged) + shown.text
-        assert (await ruled.ask("GET", "/v1/acl/auth-method/m")).json["Config"] == config
+        assert (await acl_client.request("GET", "/v1/acl/auth-method/m")).json["Config"] == config
 
 
 @pytest.mark.parametrize(
@@ -95,11 +95,11 @@ def test_malformed_url_is_redacted_too(url):
     assert "et" not in redacted(url)
 
 
-async def test_malformed_token_review_fails_the_login_with_a_reason(ruled, serve):
+async def test_malformed_token_review_fails_the_login_with_a_reason(acl_client, serve):
     documents = {}
     url, _ = await serve(documents)
     config = {"Host": url, "CACert": make_ca().cert.decode(), "ServiceAccountJWT": "mine\n"}
-    await prepare(ruled, config, "", "team-red", Type="kubernetes")
+    await prepare(acl_client, config, "", "team-red", Type="kubernetes")
     for status in [
         "yes",
         {"authenticated": "false", "user": USER},
@@ -109,57 +109,57 @@ async def test_malformed_token_review_fails_the_login_with_a_reason(ruled, serve
         {"authenticated": True, "user": USER | {"uid": "\ud800"}},
     ]:
         documents[REVIEWS] = {"status": status}
-        response = await login(ruled, "pod")
+        response = await login(acl_client, "pod")
         assert (response.status, "TokenReview is malformed" in response.text) == (500, True)
     for status, expected in [(None, 403), ({"authenticated": True, "user": USER}, 200)]:
         documents[REVIEWS] = {"status": status}
-        assert (await login(ruled, "pod")).status == expected
+        assert (await login(acl_client, "pod")).status == expected
 
 
-async def test_malformed_jwt_fails_the_login_with_a_reason(ruled):
-    await prepare(ruled, CONFIG, selector="value.team matches red")
+async def test_malformed_jwt_fails_the_login_with_a_reason(acl_client):
+    await prepare(acl_client, CONFIG, selector="value.team matches red")
     nested = jwt.utils.base64url_encode(b'{"a":' + b"[" * 20_000).decode()
     for bearer in [
         *("a.b.c", "\ud800", f"{nested}.e30.e30", "eyJhbGciOlsxXX0.e30.e30"),
         *(signed(exp=float("inf")), signed(exp=10**400, iat=None, nbf=None), signed(iat=[1])),
         *(signed(team=float("nan")), signed(team="red\ud800"), signed(groups=[None])),
     ]:
-        response = await login(ruled, bearer)
+        response = await login(acl_client, bearer)
         assert response.status in (400, 500)
         assert "internal error" not in response.text, bearer[:80]
 
 
-async def test_jwt_without_a_kid_is_not_tried_against_every_key(ruled, serve, monkeypatch):
+async def test_jwt_without_a_kid_is_not_tried_against_every_key(acl_client, serve, monkeypatch):
     keys = [JWK | {"kid": str(number)} for number in range(limits.JWT_KEYS.maximum + 1)]
     url, _ = await serve({"/": {"keys": keys}})
-    await prepare(ruled, WITHOUT_KEYS | {"JWKSURL": url})
+    await prepare(acl_client, WITHOUT_KEYS | {"JWKSURL": url})
     monkeypatch.delattr(jwts, "_has_signed")
-    assert "needs a kid" in (await login(ruled, jwt.encode({}, KEY, "ES256"))).text
+    assert "needs a kid" in (await login(acl_client, jwt.encode({}, KEY, "ES256"))).text
 
 
-async def test_concurrent_logins_do_not_invalidate_each_others_proposals(ruled):
-    await prepare(ruled, CONFIG)
+async def test_concurrent_logins_do_not_invalidate_each_others_proposals(acl_client):
+    await prepare(acl_client, CONFIG)
     body = json.dumps({"AuthMethod": "m", "BearerToken": signed()}).encode()
 
     async def log_in() -> bytes:
-        reader, writer = await ruled.node.connect()
+        reader, writer = await acl_client.node.connect()
         head = b"POST /v1/acl/login HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % len(body)
         writer.write(head + body)
         return await reader.readline()
 
-    before = len(ruled.node.replica.commands)
+    before = len(acl_client.node.replica.commands)
     assert set(await asyncio.gather(*[log_in() for _ in range(20)])) == {b"HTTP/1.1 200 OK\r\n"}
-    assert len(ruled.node.replica.commands) - before <= 20
+    assert len(acl_client.node.replica.commands) - before <= 20
 
 
-async def test_key_of_another_type_is_skipped(ruled):
+async def test_key_of_another_type_is_skipped(acl_client):
     keys = [rsa.generate_private_key(65537, 2048), ed25519.Ed25519PrivateKey.generate(), KEY]
     encoding = serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
     pems = [key.public_key().public_bytes(*encoding).decode() for key in keys]
     for order in (pems, pems[::-1]):
-        await ruled.make(
+        await acl_client.make(
             "auth-method", Name="m", Type="jwt", Config=CONFIG | {"JWTValidationPubKeys": order}
         )
-        await ruled.make("binding-rule", AuthMethod="m", BindType="service", BindName="web")
+        await acl_client.make("binding-rule", AuthMethod="m", BindType="service", BindName="web")
         for key, algorithm in zip(keys, ("RS256", "EdDSA", "ES256"), strict=True):
-            assert (await login(ruled, signed(key, algorithm))).status == 200
+            assert (await login(acl_client, signed(key, algorithm))).status == 200

@@ -108,10 +108,10 @@ async def check_tables(wire) -> None:
             assert expected in link.values()
 
 
-async def test_selectors_and_bind_names(ruled):
-    await check_tables(ruled.node.wire)
+async def test_selectors_and_bind_names(acl_client):
+    await check_tables(acl_client.node.wire)
     for selector, expected in STRICTER_THAN_CONSUL.items():
-        assert await selected(ruled.node.wire, selector) == expected
+        assert await selected(acl_client.node.wire, selector) == expected
 
 
 @pytest.mark.chaos
@@ -126,61 +126,63 @@ async def test_consul_agrees_with_the_tables(consul):
     await consul.close()
 
 
-async def test_standard_binding_rules_of_nomad(ruled):
+async def test_standard_binding_rules_of_nomad(acl_client):
     names = ("nomad_namespace", "nomad_job_id", "nomad_task", "nomad_service")
     config = CONFIG | {"ClaimMappings": {name: name for name in names}}
-    await ruled.make("auth-method", Name="m", Type="jwt", Config=config, TokenLocality="local")
-    await ruled.make("role", Name="nomad-default-tasks")
+    await acl_client.make("auth-method", Name="m", Type="jwt", Config=config, TokenLocality="local")
+    await acl_client.make("role", Name="nomad-default-tasks")
     for selector, kind, name in (
         ('"nomad_service" in value', "service", "${value.nomad_service}"),
         ('"nomad_service" not in value', "role", "nomad-${value.nomad_namespace}-tasks"),
     ):
-        await ruled.make(
+        await acl_client.make(
             "binding-rule", AuthMethod="m", Selector=selector, BindType=kind, BindName=name
         )
-    task = (await login(ruled, signed(nomad_namespace="default", nomad_task="t"))).json
+    task = (await login(acl_client, signed(nomad_namespace="default", nomad_task="t"))).json
     assert [role["Name"] for role in task["Roles"]] == ["nomad-default-tasks"]
     assert "ServiceIdentities" not in task
-    service = (await login(ruled, signed(nomad_namespace="default", nomad_service="web"))).json
+    service = (await login(acl_client, signed(nomad_namespace="default", nomad_service="web"))).json
     assert service["ServiceIdentities"] == [{"ServiceName": "web"}]
     assert "Roles" not in service
 
 
-def apply(ruled, command) -> None:
-    replica = ruled.node.replica
+def apply(acl_client, command) -> None:
+    replica = acl_client.node.replica
     replica.store.apply_batch([(replica.next_index, command)])
     replica.next_index += 1
 
 
-async def test_rule_binds_a_policy_once_the_cluster_is_upgraded(ruled):
+async def test_rule_binds_a_policy_once_the_cluster_is_upgraded(acl_client):
     config = CONFIG | {"ClaimMappings": {"/a~1b/1": "x"}}
-    await ruled.make("auth-method", Name="m", Type="jwt", Config=config, TokenLocality="global")
-    await ruled.make("policy", Name="shop", Rules='key_prefix "" { policy = "write" }')
+    await acl_client.make(
+        "auth-method", Name="m", Type="jwt", Config=config, TokenLocality="global"
+    )
+    await acl_client.make("policy", Name="shop", Rules='key_prefix "" { policy = "write" }')
     rule = {"AuthMethod": "m", "BindType": "policy", "BindName": "${value.x}"}
-    early = await ruled.ask("PUT", "/v1/acl/binding-rule", json.dumps(rule).encode())
+    early = await acl_client.request("PUT", "/v1/acl/binding-rule", json.dumps(rule).encode())
     assert (early.status, "0.3.0" in early.text) == (400, True)
-    apply(ruled, RaiseLevel(2))
-    await ruled.make("binding-rule", **rule)
-    token = (await login(ruled, signed(**{"a/b": ["bank", "shop"]}))).json
+    apply(acl_client, RaiseLevel(2))
+    await acl_client.make("binding-rule", **rule)
+    token = (await login(acl_client, signed(**{"a/b": ["bank", "shop"]}))).json
     assert token["Local"] is False
-    assert (await ruled.ask("PUT", "/v1/kv/a", b"1", token["SecretID"])).status == 200
+    assert (await acl_client.request("PUT", "/v1/kv/a", b"1", token["SecretID"])).status == 200
 
 
-async def test_stored_rule_of_an_unknown_type_is_skipped(ruled):
-    await ruled.make("auth-method", Name="m", Type="jwt", Config=CONFIG)
-    apply(ruled, AclWrite(2**40, (put(BindingRule("r", "m", "future", "x")),)))
-    assert (await login(ruled, signed())).status == 403
-    await ruled.make("binding-rule", AuthMethod="m", BindType="service", BindName="web")
-    assert (await login(ruled, signed())).status == 200
+async def test_stored_rule_of_an_unknown_type_is_skipped(acl_client):
+    await acl_client.make("auth-method", Name="m", Type="jwt", Config=CONFIG)
+    apply(acl_client, AclWrite(2**40, (put(BindingRule("r", "m", "future", "x")),)))
+    assert (await login(acl_client, signed())).status == 403
+    await acl_client.make("binding-rule", AuthMethod="m", BindType="service", BindName="web")
+    assert (await login(acl_client, signed())).status == 200
 
 
-async def test_stored_selector_above_the_regex_limits_still_selects(ruled):
+async def test_stored_selector_above_the_regex_limits_still_selects(acl_client):
     """Version 0.2.0 accepted such a rule, and it must not fail the logins of its auth method."""
     selector = "value.team matches `^.{1,1000}$`"
-    await ruled.make("auth-method", Name="m", Type="jwt", Config=CONFIG)
+    await acl_client.make("auth-method", Name="m", Type="jwt", Config=CONFIG)
     rule = {"AuthMethod": "m", "BindType": "service", "BindName": "web", "Selector": selector}
-    rejected = await ruled.ask("PUT", "/v1/acl/binding-rule", json.dumps(rule).encode())
+    rejected = await acl_client.request("PUT", "/v1/acl/binding-rule", json.dumps(rule).encode())
     assert "exceeds the limit" in rejected.text
     stored = BindingRule("r", "m", "service", "web", selector=selector)
-    apply(ruled, AclWrite(2**40, (put(stored),)))
-    assert (await login(ruled, signed())).status == 200
+    apply(acl_client, AclWrite(2**40, (put(stored),)))
+    assert (await login(acl_client, signed())).status == 200

@@ -60,7 +60,7 @@ async def api(tmp_path):
 
 
 @pytest.fixture
-async def ruled(start, api, tmp_path):
+async def acl_client(start, api, tmp_path):
     return await start_with_acls(
         start, kubernetes_api=api.urls[0], kubernetes_credentials=str(tmp_path)
     )
@@ -69,28 +69,34 @@ async def ruled(start, api, tmp_path):
 @pytest.mark.parametrize(
     ("field", "path"), [("OIDCDiscoveryURL", "/"), ("JWKSURL", "/openid/v1/jwks")]
 )
-async def test_keys_are_read_from_the_own_api_server_with_the_pods_token(ruled, api, field, path):
-    await prepare(ruled, WITHOUT_KEYS | {field: api.urls[0] + path})
-    assert (await login(ruled, signed())).status == 200
+async def test_keys_are_read_from_the_own_api_server_with_the_pods_token(
+    acl_client, api, field, path
+):
+    await prepare(acl_client, WITHOUT_KEYS | {field: api.urls[0] + path})
+    assert (await login(acl_client, signed())).status == 200
     assert all(url.startswith(api.urls[0] + "/") for url in api.authenticated)
 
 
 @pytest.mark.parametrize(("server", "path"), [(1, "/openid/v1/jwks"), (0, "/api/v1/secrets")])
-async def test_pods_token_is_not_sent_to_another_server_or_path(ruled, api, server, path):
-    await prepare(ruled, WITHOUT_KEYS | {"JWKSURL": api.urls[server] + path, "JWKSCACert": api.ca})
-    assert "status 403" in (await login(ruled, signed())).text
+async def test_pods_token_is_not_sent_to_another_server_or_path(acl_client, api, server, path):
+    await prepare(
+        acl_client, WITHOUT_KEYS | {"JWKSURL": api.urls[server] + path, "JWKSCACert": api.ca}
+    )
+    assert "status 403" in (await login(acl_client, signed())).text
     assert api.authenticated == []
 
 
-async def test_token_review_accepts_only_the_intended_audiences(ruled, api):
+async def test_token_review_accepts_only_the_intended_audiences(acl_client, api):
     async def accepted():
         names = ("api", "kvnode", "vault")
-        return [name for name in names if (await login(ruled, signed(aud=[name]))).status == 200]
+        return [
+            name for name in names if (await login(acl_client, signed(aud=[name]))).status == 200
+        ]
 
     host = api.urls[0].removeprefix("https://")
     config = {"Host": host, "CACert": api.ca, "ServiceAccountJWT": "reviewer"}
-    await prepare(ruled, config, selector="", name="team-red", Type="kubernetes")
+    await prepare(acl_client, config, selector="", name="team-red", Type="kubernetes")
     assert await accepted() == ["api", "kvnode"]
-    await finalize_upgrade(ruled)
-    await ruled.make("auth-method/m", Config=config | {"BoundAudiences": ["vault"]})
+    await finalize_upgrade(acl_client)
+    await acl_client.make("auth-method/m", Config=config | {"BoundAudiences": ["vault"]})
     assert await accepted() == ["vault"]

@@ -12,18 +12,18 @@ PATHS = ("/v1/kv/a/x?stale", "/v1/kv/a/?stale&recurse", "/v1/catalog/nodes?stale
 
 
 async def test_node_without_a_leader_accepts_tokens_for_a_limited_time(
-    ruled: AclClient, monkeypatch: pytest.MonkeyPatch
+    acl_client: AclClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The limit is documented in docs/operations/acls.md."""
-    await ruled.ask("PUT", "/v1/kv/a/x", b"1")
+    await acl_client.request("PUT", "/v1/kv/a/x", b"1")
     rules = [f'{kind}_prefix "" {{ policy = "read" }}' for kind in ("key", "node", "agent")]
-    secret = (await ruled.token("\n".join([*rules, 'acl = "write"'])))["SecretID"]
+    secret = (await acl_client.token("\n".join([*rules, 'acl = "write"'])))["SecretID"]
 
     async def send(path: str, secret: str = secret) -> int:
-        return int((await ruled.ask("GET", path, secret=secret)).status)
+        return int((await acl_client.request("GET", path, secret=secret)).status)
 
-    manager = (await ruled.make("token", Policies=[{"Name": "global-management"}]))["SecretID"]
-    ruled.node.replica.read_error = NoLeader()  # before the node has served any stale read
+    manager = (await acl_client.make("token", Policies=[{"Name": "global-management"}]))["SecretID"]
+    acl_client.node.replica.read_error = NoLeader()  # before the node has served any stale read
     assert [await send(path) for path in PATHS] == [200] * 3
     monkeypatch.setattr(freshness, "OUTAGE_S", -freshness.REFRESH_S)
     assert [await send(path) for path in (*PATHS, "/v1/snapshot?stale")] == [500] * 4
@@ -33,9 +33,9 @@ async def test_node_without_a_leader_accepts_tokens_for_a_limited_time(
     assert await send("/v1/snapshot?stale", MANAGEMENT) == 200, "the last way to save the data"
     assert await send("/v1/snapshot?stale", manager) == 200
     assert await send(PATHS[0], manager) == 500, "only the snapshot is exempt"
-    rejected = await ruled.ask("GET", "/v1/snapshot?stale", secret=secret)
+    rejected = await acl_client.request("GET", "/v1/snapshot?stale", secret=secret)
     assert rejected.body.startswith(b"No cluster leader")
     assert b"global-management" in rejected.body
     monkeypatch.setattr(freshness, "OUTAGE_S", 30.0)
-    ruled.node.replica.read_error = None
+    acl_client.node.replica.read_error = None
     assert [await send(path) for path in PATHS] == [200] * 3

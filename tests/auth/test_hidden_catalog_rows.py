@@ -92,8 +92,8 @@ async def check_steps(wire) -> None:
         assert part in response.body.decode(), (request, response.body)
 
 
-async def test_agent_routes_authorize_and_then_use_all_rows(ruled) -> None:
-    await check_steps(ruled.node.wire)
+async def test_agent_routes_authorize_and_then_use_all_rows(acl_client) -> None:
+    await check_steps(acl_client.node.wire)
 
 
 @pytest.mark.chaos
@@ -104,55 +104,64 @@ async def test_consul_gives_the_same_responses(consul) -> None:
         await consul.close()
 
 
-async def register(ruled, **service: object) -> None:
+async def register(acl_client, **service: object) -> None:
     body = json.dumps(service).encode()
-    assert (await ruled.ask("PUT", "/v1/agent/service/register", body)).status == 200
+    assert (await acl_client.request("PUT", "/v1/agent/service/register", body)).status == 200
 
 
 async def test_check_under_a_former_service_name_still_counts(start) -> None:
-    ruled = await start_with_acls(start)
-    await register(ruled, ID="one", Name="old", Check={"TTL": "1h"})
-    await register(ruled, ID="one", Name="web")
+    acl_client = await start_with_acls(start)
+    await register(acl_client, ID="one", Name="old", Check={"TTL": "1h"})
+    await register(acl_client, ID="one", Name="web")
     query = json.dumps({"Name": "q", "Service": {"Service": "web"}}).encode()
-    await ruled.ask("POST", "/v1/query", query)
-    secret = await secret_for(ruled, READER)
-    assert len((await ruled.ask("GET", "/v1/health/service/web", secret=secret)).json) == 1
-    assert (await ruled.ask("GET", "/v1/health/service/web?passing", secret=secret)).json == []
-    assert (await ruled.ask("GET", "/v1/query/q/execute", secret=secret)).json["Nodes"] == []
+    await acl_client.request("POST", "/v1/query", query)
+    secret = await secret_for(acl_client, READER)
+    assert len((await acl_client.request("GET", "/v1/health/service/web", secret=secret)).json) == 1
+    assert (
+        await acl_client.request("GET", "/v1/health/service/web?passing", secret=secret)
+    ).json == []
+    assert (await acl_client.request("GET", "/v1/query/q/execute", secret=secret)).json[
+        "Nodes"
+    ] == []
 
 
 async def test_deregistering_an_absent_service_succeeds_without_a_log_entry(start) -> None:
-    ruled = await start_with_acls(start)
-    writer, reader = await secret_for(ruled, WRITER), await secret_for(ruled, READER)
-    ruled.node.replica.commands.clear()
+    acl_client = await start_with_acls(start)
+    writer, reader = await secret_for(acl_client, WRITER), await secret_for(acl_client, READER)
+    acl_client.node.replica.commands.clear()
     for kind in ("service", "check"):
         path = f"/v1/agent/{kind}/deregister/absent"
-        statuses = [(await ruled.ask("PUT", path, secret=each)).status for each in (writer, reader)]
+        statuses = [
+            (await acl_client.request("PUT", path, secret=each)).status for each in (writer, reader)
+        ]
         assert statuses == [200, 403]
     node = json.dumps({"Node": "kvnode-0"}).encode()
-    assert (await ruled.ask("PUT", "/v1/catalog/deregister", node, writer)).status == 403
-    assert ruled.node.replica.commands == []
+    assert (await acl_client.request("PUT", "/v1/catalog/deregister", node, writer)).status == 403
+    assert acl_client.node.replica.commands == []
 
 
 async def test_hidden_rows_change_neither_usage_nor_filters_on_services(start) -> None:
-    ruled = await start_with_acls(start)
-    await register(ruled, Name="web")
-    secret = await secret_for(ruled, f'{WRITER}\noperator = "read"')
+    acl_client = await start_with_acls(start)
+    await register(acl_client, Name="web")
+    secret = await secret_for(acl_client, f'{WRITER}\noperator = "read"')
     usage = [
-        await ruled.ask("GET", "/v1/operator/usage", secret=each) for each in (secret, MANAGEMENT)
+        await acl_client.request("GET", "/v1/operator/usage", secret=each)
+        for each in (secret, MANAGEMENT)
     ]
     assert usage[0].json["Usage"] == usage[1].json["Usage"]
     path = "/v1/catalog/services?filter="
-    assert (await ruled.ask("GET", path + "ServiceName==web", secret=secret)).json == {"web": []}
-    assert (await ruled.ask("GET", path + 'Node=="kvnode-0"', secret=secret)).json == {}
+    assert (await acl_client.request("GET", path + "ServiceName==web", secret=secret)).json == {
+        "web": []
+    }
+    assert (await acl_client.request("GET", path + 'Node=="kvnode-0"', secret=secret)).json == {}
 
 
 async def test_writing_a_prepared_query_is_not_an_acl_change(start) -> None:
-    ruled = await start_with_acls(start)
-    get = ruled.node.replica.store.engine.get
+    acl_client = await start_with_acls(start)
+    get = acl_client.node.replica.store.engine.get
 
     async def send(method: str, path: str, body: bytes = b""):
-        wire = Wire("127.0.0.1", ruled.node.server.port)
+        wire = Wire("127.0.0.1", acl_client.node.server.port)
         try:
             return await wire(method, path, body, headers={"X-Consul-Token": MANAGEMENT})
         finally:
@@ -165,9 +174,9 @@ async def test_writing_a_prepared_query_is_not_an_acl_change(start) -> None:
     assert await create("before") == 200
     index = read_acl_index(get)
     assert index, "entries below level 2 apply as they always did"
-    await finalize_upgrade(ruled)
+    await finalize_upgrade(acl_client)
     waiting = asyncio.create_task(send("GET", f"/v1/query?index={index}"))
-    while not ruled.node.server.admission_control.parked:  # noqa: ASYNC110
+    while not acl_client.node.server.admission_control.parked:  # noqa: ASYNC110
         await asyncio.sleep(0.001)
     assert sorted(await asyncio.gather(create("after"), create("after"))) == [200, 500]
     listed = await waiting
@@ -177,11 +186,11 @@ async def test_writing_a_prepared_query_is_not_an_acl_change(start) -> None:
 
 
 async def test_renewal_is_authorized_on_a_node_that_does_not_know_the_session_yet(start) -> None:
-    ruled = await start_with_acls(start)
-    secret, replica = await secret_for(ruled, WRITER), ruled.node.replica
+    acl_client = await start_with_acls(start)
+    secret, replica = await secret_for(acl_client, WRITER), acl_client.node.replica
     session = "33333333-3333-4333-8333-333333333333"
     path = f"/v1/session/renew/{session}"
-    assert (await ruled.ask("PUT", path, secret=secret)).status == 404
+    assert (await acl_client.request("PUT", path, secret=secret)).status == 404
     read = replica.read
 
     def catch_up(consistency, done) -> None:
@@ -191,5 +200,5 @@ async def test_renewal_is_authorized_on_a_node_that_does_not_know_the_session_ye
         read(consistency, done)
 
     replica.read = catch_up
-    assert (await ruled.ask("PUT", path, secret=secret)).status == 403
-    assert (await ruled.ask("PUT", path)).status == 200
+    assert (await acl_client.request("PUT", path, secret=secret)).status == 403
+    assert (await acl_client.request("PUT", path)).status == 200

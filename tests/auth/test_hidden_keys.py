@@ -31,39 +31,48 @@ def keys_of(response) -> list[str]:
 
 @pytest.mark.parametrize("headers", [{}, {"Idempotency-Key": "k"}], ids=["plain", "idempotent"])
 async def test_hidden_keys_do_not_count_toward_the_read_budget(start, headers) -> None:
-    ruled = await start_with_acls(start, txn_read_bytes_max=1024)
-    await finalize_upgrade(ruled)
-    secret = await secret_for(ruled, SHOP)
+    acl_client = await start_with_acls(start, txn_read_bytes_max=1024)
+    await finalize_upgrade(acl_client)
+    secret = await secret_for(acl_client, SHOP)
     for key in ("bank/a", "shop/secret/a", "zoo"):
-        await ruled.ask("PUT", f"/v1/kv/{key}", b"x" * 2000)
-    await ruled.ask("PUT", "/v1/kv/shop/z", b"1")
+        await acl_client.request("PUT", f"/v1/kv/{key}", b"x" * 2000)
+    await acl_client.request("PUT", "/v1/kv/shop/z", b"1")
     trees = [("get-tree", prefix) for prefix in ("b", "s", "shop/secret/", "z")]
     body = txn(("set", "shop/a"), *trees)
-    written = await ruled.node.wire(
+    written = await acl_client.node.wire(
         "PUT", "/v1/txn", body, headers={"X-Consul-Token": secret} | headers
     )
     assert written.status == 200, written.body
     assert keys_of(written) == ["shop/a", "shop/a", "shop/z"]
-    assert keys_of(await ruled.ask("PUT", "/v1/txn", txn(*trees), secret)) == ["shop/a", "shop/z"]
-    await ruled.ask("PUT", "/v1/kv/shop/z", b"x" * 2000)
-    assert (await ruled.ask("PUT", "/v1/txn", body, secret)).status == 409, "visible keys count"
+    assert keys_of(await acl_client.request("PUT", "/v1/txn", txn(*trees), secret)) == [
+        "shop/a",
+        "shop/z",
+    ]
+    await acl_client.request("PUT", "/v1/kv/shop/z", b"x" * 2000)
+    assert (await acl_client.request("PUT", "/v1/txn", body, secret)).status == 409, (
+        "visible keys count"
+    )
 
 
-async def test_transactions_keep_their_old_format_until_the_upgrade_is_finalized(ruled) -> None:
-    secret = await secret_for(ruled, SHOP)
-    await ruled.ask("PUT", "/v1/kv/shop/secret/a", b"1")
-    written = await ruled.ask("PUT", "/v1/txn", txn(("set", "shop/a"), ("get-tree", "s")), secret)
+async def test_transactions_keep_their_old_format_until_the_upgrade_is_finalized(
+    acl_client,
+) -> None:
+    secret = await secret_for(acl_client, SHOP)
+    await acl_client.request("PUT", "/v1/kv/shop/secret/a", b"1")
+    written = await acl_client.request(
+        "PUT", "/v1/txn", txn(("set", "shop/a"), ("get-tree", "s")), secret
+    )
     assert keys_of(written) == ["shop/a", "shop/a"]
-    assert ruled.node.replica.commands[-1].command.hidden == ()
+    assert acl_client.node.replica.commands[-1].command.hidden == ()
 
 
 async def test_too_many_hidden_ranges_are_rejected(start) -> None:
-    ruled = await start_with_acls(start)
-    await finalize_upgrade(ruled)
+    acl_client = await start_with_acls(start)
+    await finalize_upgrade(acl_client)
     rules = [f'key "a/{number}" {{ policy = "write" }}' for number in range(100)]
-    secret = await secret_for(ruled, "\n".join(rules))
+    secret = await secret_for(acl_client, "\n".join(rules))
     trees = [("get-tree", "a/")] * (HIDDEN_RANGES.maximum // 100 + 1)
-    response = await ruled.ask("PUT", "/v1/txn", txn(("set", "a/1"), *trees), secret)
+    response = await acl_client.request("PUT", "/v1/txn", txn(("set", "a/1"), *trees), secret)
     assert (response.status, b"read longer prefixes" in response.body) == (400, True)
 
 
@@ -91,9 +100,9 @@ def test_ranges_agree_with_the_rules_for_every_key() -> None:
 
 
 async def test_key_list_policy_covers_every_way_to_enumerate_keys(start) -> None:
-    ruled = await start_with_acls(start, acl_enable_key_list_policy=True)
-    session = (await ruled.ask("PUT", "/v1/session/create")).json["ID"]
-    await ruled.ask("PUT", f"/v1/kv/a/name?acquire={session}", b"1")
+    acl_client = await start_with_acls(start, acl_enable_key_list_policy=True)
+    session = (await acl_client.request("PUT", "/v1/session/create")).json["ID"]
+    await acl_client.request("PUT", f"/v1/kv/a/name?acquire={session}", b"1")
     requests = [
         ("GET", "/v1/kv/a/?keys", b""),
         ("PUT", "/v1/txn", txn(("get-tree", "a/"))),
@@ -102,32 +111,34 @@ async def test_key_list_policy_covers_every_way_to_enumerate_keys(start) -> None
     ]
     rules = 'key_prefix "mine/" { policy = "write" }\nkey_prefix "a/" { policy = "%s" }'
     reader, lister = (
-        await secret_for(ruled, rules % "read"),
-        await secret_for(ruled, rules % "list"),
+        await secret_for(acl_client, rules % "read"),
+        await secret_for(acl_client, rules % "list"),
     )
     feeds = [("GET", f"/v1/watch/a/{query}", b"") for query in ("", "?initial", "?index=10")]
     for request in requests + feeds:
-        assert b"Permission denied" in (await ruled.ask(*request, reader)).body, request
+        assert b"Permission denied" in (await acl_client.request(*request, reader)).body, request
     for request in requests:
-        assert (await ruled.ask(*request, lister)).status == 200, request
-    assert (await ruled.ask("GET", "/v1/session/locks", secret=reader)).json == []
-    assert len((await ruled.ask("GET", "/v1/session/locks", secret=lister)).json) == 1
-    assert (await ruled.ask("GET", "/v1/kv/a/name", secret=reader)).status == 200
+        assert (await acl_client.request(*request, lister)).status == 200, request
+    assert (await acl_client.request("GET", "/v1/session/locks", secret=reader)).json == []
+    assert len((await acl_client.request("GET", "/v1/session/locks", secret=lister)).json) == 1
+    assert (await acl_client.request("GET", "/v1/kv/a/name", secret=reader)).status == 200
 
 
-async def test_unreadable_prefix_is_marked_by_the_rules_and_not_by_the_data(ruled) -> None:
-    secret = await secret_for(ruled, SHOP)
+async def test_unreadable_prefix_is_marked_by_the_rules_and_not_by_the_data(acl_client) -> None:
+    secret = await secret_for(acl_client, SHOP)
 
     async def observe() -> list[tuple[int, bool]]:
         paths = ["bank/?recurse", "bank/?keys", "bank/?keys&count", "shop/secret/?recurse&limit=5"]
         paths += ["shop/?recurse", "s?keys"]
-        responses = [await ruled.ask("GET", f"/v1/kv/{path}", secret=secret) for path in paths]
+        responses = [
+            await acl_client.request("GET", f"/v1/kv/{path}", secret=secret) for path in paths
+        ]
         return [(each.status, "x-kvnode-denied" in each.headers) for each in responses]
 
     expected = [(404, True), (404, True), (200, True), (200, True), (404, False), (404, False)]
     assert await observe() == expected
     for key in ("bank/a", "shop/secret/a"):
-        await ruled.ask("PUT", f"/v1/kv/{key}", b"1")
+        await acl_client.request("PUT", f"/v1/kv/{key}", b"1")
     assert await observe() == expected
     for path in ("/kv/bank/?keys", "/v1/watch/bank/", "/v1/watch/bank/?initial"):
-        assert (await ruled.ask("GET", path, secret=secret)).status == 403, path
+        assert (await acl_client.request("GET", path, secret=secret)).status == 403, path

@@ -42,31 +42,31 @@ class Tenant:
             acl_initial_management=MANAGEMENT,
             feed_heartbeat_s=0.02,
         )
-        ruled = self.ruled = AclClient(node)
-        self.policy = await ruled.make("policy", Name="p", Rules=RULES)
-        self.role = await ruled.make("role", Name="r", Policies=[{"Name": "p"}])
-        self.token = await ruled.make("token", Roles=[{"Name": "r"}], ExpirationTTL="1h")
+        acl_client = self.acl_client = AclClient(node)
+        self.policy = await acl_client.make("policy", Name="p", Rules=RULES)
+        self.role = await acl_client.make("role", Name="r", Policies=[{"Name": "p"}])
+        self.token = await acl_client.make("token", Roles=[{"Name": "r"}], ExpirationTTL="1h")
 
     async def get(self, path: str) -> asyncio.StreamReader:
-        reader, writer = await self.ruled.node.connect()
+        reader, writer = await self.acl_client.node.connect()
         secret = self.token["SecretID"]
         writer.write(f"GET {path} HTTP/1.1\r\nHost: x\r\nX-Consul-Token: {secret}\r\n\r\n".encode())
         return reader
 
     async def parked_query(self) -> asyncio.StreamReader:
-        index = (await self.ruled.ask("PUT", "/v1/kv/a", b"1")).headers["x-kvnode-index"]
+        index = (await self.acl_client.request("PUT", "/v1/kv/a", b"1")).headers["x-kvnode-index"]
         reader = await self.get(f"/v1/kv/a?index={index}")
-        while not self.ruled.node.replica.watches.count:  # noqa: ASYNC110
+        while not self.acl_client.node.replica.watches.count:  # noqa: ASYNC110
             await asyncio.sleep(0.001)
         return reader
 
     async def revoke(self, how: str, monkeypatch) -> None:
         if how == "token":
-            await self.ruled.ask("DELETE", f"/v1/acl/token/{self.token['AccessorID']}")
+            await self.acl_client.request("DELETE", f"/v1/acl/token/{self.token['AccessorID']}")
         elif how == "role":
-            await self.ruled.ask("DELETE", f"/v1/acl/role/{self.role['ID']}")
+            await self.acl_client.request("DELETE", f"/v1/acl/role/{self.role['ID']}")
         elif how == "policy":
-            await self.ruled.make(f"policy/{self.policy['ID']}", Name="p")
+            await self.acl_client.make(f"policy/{self.policy['ID']}", Name="p")
         else:
             has_expired, later = Token.has_expired, datetime.now(UTC) + timedelta(hours=2)
             monkeypatch.setattr(Token, "has_expired", lambda token, _: has_expired(token, later))
@@ -116,9 +116,9 @@ async def test_changes_of_other_tokens_do_not_end_a_request(tenant, monkeypatch)
         query, monitor = await tenant.parked_query(), await tenant.get("/v1/agent/monitor")
         await monitor.readuntil(b"first\n")
         monkeypatch.setattr(revocation, "_version", noting)
-        await tenant.ruled.make("token")
+        await tenant.acl_client.make("token")
         await checked.wait()
-        await tenant.ruled.ask("PUT", "/v1/kv/a", b"2")
+        await tenant.acl_client.request("PUT", "/v1/kv/a", b"2")
         assert b'"Value":"Mg=="' in await query.readuntil(b"}]")
         tenant.log.lines.put_nowait(b"second\n")
         await monitor.readuntil(b"second\n")

@@ -17,31 +17,33 @@ from tests.auth.conftest import finalize_upgrade, secret_for
 RULES = 'session_prefix "" { policy = "write" }\nkey_prefix "" { policy = "write" }'
 
 
-async def send(ruled, secret: str, path: str, key: str = "1"):
+async def send(acl_client, secret: str, path: str, key: str = "1"):
     headers = {"X-Consul-Token": secret, "Idempotency-Key": key}
-    return await ruled.node.wire("PUT", path, b"", headers=headers)
+    return await acl_client.node.wire("PUT", path, b"", headers=headers)
 
 
-async def test_tokens_do_not_share_idempotency_keys(ruled) -> None:
-    await finalize_upgrade(ruled)
-    one, other = await secret_for(ruled, RULES), await secret_for(ruled, RULES)
-    ids = [(await send(ruled, each, "/v1/session/create")).json["ID"] for each in (one, other) * 2]
+async def test_tokens_do_not_share_idempotency_keys(acl_client) -> None:
+    await finalize_upgrade(acl_client)
+    one, other = await secret_for(acl_client, RULES), await secret_for(acl_client, RULES)
+    ids = [
+        (await send(acl_client, each, "/v1/session/create")).json["ID"] for each in (one, other) * 2
+    ]
     assert ids[0] != ids[1]
     assert ids[:2] == ids[2:], "each retry returns its own session"
-    assert (await send(ruled, one, "/v1/kv/a?add=1", "k" * 255)).body == b"1"
-    assert (await send(ruled, other, "/v1/kv/b?add=1", "k" * 255)).body == b"1"
-    assert (await send(ruled, one, "/v1/kv/b?add=1", "k" * 255)).status == 422
+    assert (await send(acl_client, one, "/v1/kv/a?add=1", "k" * 255)).body == b"1"
+    assert (await send(acl_client, other, "/v1/kv/b?add=1", "k" * 255)).body == b"1"
+    assert (await send(acl_client, one, "/v1/kv/b?add=1", "k" * 255)).status == 422
 
 
-async def test_retry_after_the_upgrade_is_not_executed_again(ruled) -> None:
-    one, other = await secret_for(ruled, RULES), await secret_for(ruled, RULES)
-    ruled.node.replica.reads.clear()
-    assert (await send(ruled, one, "/v1/kv/a?add=1")).body == b"1"
-    assert Consistency.CONSISTENT in ruled.node.replica.reads, "the level may have been raised"
-    assert level_of(ruled.node.replica.commands[-1]) == 1
-    await finalize_upgrade(ruled)
-    assert (await send(ruled, one, "/v1/kv/a?add=1")).body == b"1"
-    assert (await send(ruled, other, "/v1/kv/b?add=1")).status == 200
+async def test_retry_after_the_upgrade_is_not_executed_again(acl_client) -> None:
+    one, other = await secret_for(acl_client, RULES), await secret_for(acl_client, RULES)
+    acl_client.node.replica.reads.clear()
+    assert (await send(acl_client, one, "/v1/kv/a?add=1")).body == b"1"
+    assert Consistency.CONSISTENT in acl_client.node.replica.reads, "the level may have been raised"
+    assert level_of(acl_client.node.replica.commands[-1]) == 1
+    await finalize_upgrade(acl_client)
+    assert (await send(acl_client, one, "/v1/kv/a?add=1")).body == b"1"
+    assert (await send(acl_client, other, "/v1/kv/b?add=1")).status == 200
 
 
 def test_logins_with_the_same_permissions_share_a_scope() -> None:

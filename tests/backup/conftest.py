@@ -11,10 +11,10 @@ import pytest
 from kvnode.store.commands.catalog import Register
 from kvnode.store.commands.cluster import RaiseLevel
 from tests.acl.conftest import MANAGEMENT, AclClient
-from tests.http.conftest import Start, hurried, start
+from tests.http.conftest import Start, short_linger, start
 from tests.http.fake_replica import REGISTERED
 
-__all__ = ["hurried", "start"]
+__all__ = ["short_linger", "start"]
 
 PATH = "/v1/snapshot"
 ANOTHER_ID = "33333333-3333-4333-8333-333333333333"
@@ -29,15 +29,17 @@ class Site(AclClient):
         replica.next_index += 1
 
     async def send(self, method: str, path: str, body: object = None) -> Any:
-        response = await self.ask(method, path, b"" if body is None else json.dumps(body).encode())
+        response = await self.request(
+            method, path, b"" if body is None else json.dumps(body).encode()
+        )
         assert response.status == 200, (path, response.body)
         return response.json if response.body else None
 
     async def save(self) -> bytes:
-        return (await self.ask("GET", PATH)).body
+        return (await self.request("GET", PATH)).body
 
     async def restore(self, archive: bytes, query: str = "") -> Any:
-        response = await self.ask("PUT", f"{PATH}?report{query}", archive)
+        response = await self.request("PUT", f"{PATH}?report{query}", archive)
         assert response.status == 200, response.body
         return response.json
 
@@ -54,7 +56,7 @@ class Site(AclClient):
     async def data(self) -> dict[str, Any]:
         """Return all records that a restore replaces by default, with their indexes."""
         paths = ("kv/?recurse", "session/list", "catalog/nodes", "catalog/services", "query")
-        found = {path: (await self.ask("GET", f"/v1/{path}")).body for path in paths}
+        found = {path: (await self.request("GET", f"/v1/{path}")).body for path in paths}
         found["checks"] = await self.send("GET", "/v1/health/state/any")
         return found
 

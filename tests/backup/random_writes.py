@@ -52,9 +52,11 @@ class RandomWrites:
         accepted: The number of accepted requests by method and OpenAPI path.
     """
 
-    def __init__(self, ask: SendRequest, seed: int, member: str, *, probes: bool = True) -> None:
+    def __init__(
+        self, send_request: SendRequest, seed: int, member: str, *, probes: bool = True
+    ) -> None:
         """``member`` is the node's name. ``probes=False`` avoids checks that a real node would execute."""
-        self._send_request = ask
+        self._send_request = send_request
         self._rng = Random(seed)
         self._member = member
         self._probes = probes
@@ -377,14 +379,14 @@ def _url(text: str) -> str:
     return quote(text[:2000], errors="surrogatepass")
 
 
-async def dump(ask: SendRequest) -> dict[str, Any]:
+async def dump(send_request: SendRequest) -> dict[str, Any]:
     """Return every record that the API shows, by kind and ID.
 
     The records that a member registers for itself are left out, because they belong to the new cluster.
     """
 
     async def listed(path: str) -> Any:
-        response = await ask("GET", path)
+        response = await send_request("GET", path)
         assert response.status in (200, 404), (path, response.body)
         return response.json if response.status == 200 else []
 

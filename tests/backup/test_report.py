@@ -73,7 +73,7 @@ async def test_every_unsupported_record_is_named(site: Site) -> None:
     services = (await site.send("GET", "/v1/catalog/node/db"))["Services"]
     assert {name: one["Port"] for name, one in services.items()} == {"many": 2, "one": 1}
     assert [one["ID"] for one in await site.send("GET", "/v1/acl/binding-rules")] == ["good"]
-    response = await site.ask("PUT", PATH, archive(state([(12, {}), (12, {})])))
+    response = await site.request("PUT", PATH, archive(state([(12, {}), (12, {})])))
     assert (response.body, response.headers["x-kvnode-skipped"]) == (b"", "2")
 
 
@@ -89,7 +89,7 @@ async def test_a_policy_with_a_mistake_still_denies(site: Site) -> None:
     assert skipped(report) == {"policy": ["syntax"]}
     assert ["'word'" in warning for warning in report["Warnings"]] == [True]
     for secret, path, status in (("w", "a", 403), ("w", "b", 404), ("s", "a", 403)):
-        assert (await site.ask("GET", f"/v1/kv/{path}", secret=secret)).status == status
+        assert (await site.request("GET", f"/v1/kv/{path}", secret=secret)).status == status
 
 
 @pytest.mark.parametrize("level", [1, 2])
@@ -102,7 +102,7 @@ async def test_large_records_are_restored(new_site: NewSite, level: int) -> None
     report = await site.restore(archive(state(records)))
     assert (report["ACLs"], report["Skipped"]) == ("restored", [])
     for number in range(20):
-        assert (await site.ask("GET", "/v1/kv/a", secret=f"{number}-")).status == 404
+        assert (await site.request("GET", "/v1/kv/a", secret=f"{number}-")).status == 404
     assert len((await site.send("GET", f"/v1/session/info/{ID}"))[0]["Name"]) == 66_000
     assert max(len(repr(one)) for one in site.node.replica.commands) < 8 << 20
 
@@ -112,7 +112,7 @@ async def test_a_lower_feature_level_states_its_weaker_guarantee(
 ) -> None:
     await site.fill("old")
     saved, target = await site.save(), await new_site(1)
-    assert (await target.ask("PUT", PATH + "?acls=replace", saved)).status == 400
+    assert (await target.request("PUT", PATH + "?acls=replace", saved)).status == 400
     report = await target.restore(saved)
     assert (report["Atomic"], report["ACLs"]) == (False, "restored")
     assert "below feature level 2" in report["Warnings"][0]
@@ -135,7 +135,7 @@ async def test_a_lower_feature_level_admits_a_partial_restore(
         write(command, done)
 
     target.node.replica.write = intruding  # type: ignore[method-assign]
-    response = await target.ask("PUT", PATH + "?once=a", await site.save())
+    response = await target.request("PUT", PATH + "?once=a", await site.save())
     assert (response.status, "may have been added" in response.text) == (409, True)
 
 

@@ -59,7 +59,7 @@ async def test_a_restore_proposes_nothing_but_pieces_and_one_final_entry(
     assert (await target.restore(await site.save()))["ACLs"] == "restored"
     assert [type(one) for one in target.node.replica.commands] == [RestorePiece, RestoreFinish]
     assert (await target.data(), await target.acls()) == (await site.data(), await site.acls())
-    assert (await target.ask("GET", "/v1/kv/old", secret=token["SecretID"])).status == 200
+    assert (await target.request("GET", "/v1/kv/old", secret=token["SecretID"])).status == 200
 
 
 async def test_acls_are_replaced_on_request(site: Site) -> None:
@@ -67,11 +67,13 @@ async def test_acls_are_replaced_on_request(site: Site) -> None:
     saved, acls = await site.save(), await site.acls()
     new = await site.fill("new")
     await site.send("DELETE", f"/v1/acl/token/{old['AccessorID']}")
-    assert (await site.ask("GET", "/v1/kv/new", secret=new["SecretID"])).status == 200
+    assert (await site.request("GET", "/v1/kv/new", secret=new["SecretID"])).status == 200
     assert (await site.restore(saved, "&acls=replace"))["ACLs"] == "replaced"
     assert await site.acls() == acls
-    assert (await site.ask("GET", "/v1/kv/old", secret=old["SecretID"])).status == 200
-    assert (await site.ask("GET", "/v1/kv/new", secret=new["SecretID"])).body == b"ACL not found"
+    assert (await site.request("GET", "/v1/kv/old", secret=old["SecretID"])).status == 200
+    assert (
+        await site.request("GET", "/v1/kv/new", secret=new["SecretID"])
+    ).body == b"ACL not found"
 
 
 async def test_replacing_acls_does_not_allow_a_second_bootstrap(
@@ -79,16 +81,16 @@ async def test_replacing_acls_does_not_allow_a_second_bootstrap(
 ) -> None:
     await site.fill("old")
     target = await new_site(acl_initial_management="")
-    secret = (await target.ask("PUT", "/v1/acl/bootstrap", secret="")).json["SecretID"]
+    secret = (await target.request("PUT", "/v1/acl/bootstrap", secret="")).json["SecretID"]
     path = PATH + "?acls=replace"
-    assert (await target.ask("PUT", path, await site.save(), secret)).status == 200
-    assert (await target.ask("PUT", "/v1/acl/bootstrap", secret="")).status == 403
+    assert (await target.request("PUT", path, await site.save(), secret)).status == 200
+    assert (await target.request("PUT", "/v1/acl/bootstrap", secret="")).status == 403
 
 
 @pytest.mark.parametrize("query", ["acls=replace", "acls=merge", f"bump-index={1 << 41}"])
 async def test_an_option_that_cannot_be_used_is_rejected(site: Site, query: str) -> None:
     """The archive has no tokens, so replacing the ACLs would lock every client out."""
-    assert (await site.ask("PUT", f"{PATH}?{query}", archive())).status == 400
+    assert (await site.request("PUT", f"{PATH}?{query}", archive())).status == 400
     assert site.node.replica.commands == []
 
 
@@ -100,7 +102,7 @@ async def test_acls_that_appear_before_the_final_entry_are_kept(
     before_finish(target, AclWrite(0, (put(Policy("p", "own")),)))
     assert (await target.restore(await site.save()))["ACLs"] == "kept"
     assert await target.data() == await site.data()
-    assert (await target.ask("GET", "/v1/kv/old", secret=token["SecretID"])).status == 403
+    assert (await target.request("GET", "/v1/kv/old", secret=token["SecretID"])).status == 403
 
 
 async def test_once_restores_nothing_if_a_key_is_written_at_the_last_moment(
@@ -110,7 +112,7 @@ async def test_once_restores_nothing_if_a_key_is_written_at_the_last_moment(
     target = await new_site()
     data, acls = await target.data(), await target.acls()
     before_finish(target, KvSet(b"late", b"1"))
-    response = await target.ask("PUT", PATH + "?once=a", await site.save())
+    response = await target.request("PUT", PATH + "?once=a", await site.save())
     assert (response.status, response.text.endswith("nothing was restored")) == (409, True)
     await target.send("DELETE", "/v1/kv/late")
     assert (await target.data(), await target.acls()) == (data, acls)
@@ -119,7 +121,7 @@ async def test_once_restores_nothing_if_a_key_is_written_at_the_last_moment(
 
 @pytest.mark.parametrize("step", range(5))
 async def test_a_cancelled_restore_leaves_the_old_state_or_the_new_one(
-    site: Site, new_site: NewSite, step: int, hurried: None
+    site: Site, new_site: NewSite, step: int, short_linger: None
 ) -> None:
     """The client hangs up while the restore waits for its first, second, … request to the replica."""
     await site.fill("old")
@@ -139,7 +141,7 @@ async def test_a_cancelled_restore_leaves_the_old_state_or_the_new_one(
 
     for name in ("write", "read", "await_restore_prepared"):
         setattr(replica, name, holding(getattr(replica, name)))
-    restoring = asyncio.create_task(target.ask("PUT", PATH, saved))
+    restoring = asyncio.create_task(target.request("PUT", PATH, saved))
     await reached.wait()
     restoring.cancel()
     await target.node.wire.close()
@@ -161,12 +163,12 @@ async def test_every_index_continues_above_the_archive(site: Site) -> None:
     )
     for path in paths.split():
         join = "&" if "?" in path else "?"
-        response = await site.ask("GET", f"/v1/{path}{join}index={HIGH}&wait=10m")
+        response = await site.request("GET", f"/v1/{path}{join}index={HIGH}&wait=10m")
         assert response.index == HIGH + 1, path
     await site.send("PUT", "/v1/kv/a?cas=11", "changed")
     (pair,) = await site.send("GET", "/v1/kv/a")
     assert (pair["CreateIndex"], pair["ModifyIndex"]) == (11, HIGH + 2)
-    assert (await site.ask("GET", PATH)).index == HIGH + 2
+    assert (await site.request("GET", PATH)).index == HIGH + 2
 
 
 async def test_the_index_never_falls_and_can_be_bumped(site: Site) -> None:
@@ -224,7 +226,7 @@ async def test_an_unconfirmed_final_entry_is_reported_as_unknown(
             write(command, done)
 
     site.node.replica.write = failing  # type: ignore[method-assign]
-    response = await site.ask("PUT", PATH, archive())
+    response = await site.request("PUT", PATH, archive())
     assert (response.status, "unknown" in response.text) == (500, True)
 
 

@@ -18,7 +18,7 @@ from kvnode.store.encoding.records import ACL, DELAYS, decode_delay
 from kvnode.store.store import Store
 from tests.acl.conftest import MANAGEMENT, AclClient
 from tests.backup.random_writes import RandomWrites, SendRequest, dump, jwt_config
-from tests.chaos.processes import Cluster, cluster
+from tests.chaos.processes import Cluster, running_cluster
 from tests.conformance.conftest import consul, consul_settings
 from tests.conformance.wire import Wire, WireResponse
 from tests.http.conftest import Start, start
@@ -74,24 +74,24 @@ def assert_same(restored: dict[str, Any], original: dict[str, Any]) -> None:
         assert restored.get(name) == original.get(name), name[:200]
 
 
-async def save(ask: SendRequest) -> bytes:
-    saved = await ask("GET", SNAPSHOT)
+async def save(send_request: SendRequest) -> bytes:
+    saved = await send_request("GET", SNAPSHOT)
     assert saved.status == 200, saved.body
     return saved.body
 
 
-async def restore(ask: SendRequest, archive: bytes) -> None:
-    restored = await ask("PUT", SNAPSHOT + "?report", archive)
+async def restore(send_request: SendRequest, archive: bytes) -> None:
+    restored = await send_request("PUT", SNAPSHOT + "?report", archive)
     assert restored.status == 200, restored.body
     assert restored.json["Skipped"] == []
 
 
 async def round_trip(start: Start, seed: int, count: int) -> RandomWrites:
     old, new = await empty_node(start), await empty_node(start)
-    writes = RandomWrites(old.ask, seed, "kvnode-0")
+    writes = RandomWrites(old.request, seed, "kvnode-0")
     await writes.run(count)
-    await restore(new.ask, await save(old.ask))
-    assert_same(await dump(new.ask), await dump(old.ask))
+    await restore(new.request, await save(old.request))
+    assert_same(await dump(new.request), await dump(old.request))
     assert_same(hidden_state(new.node.replica.store), hidden_state(old.node.replica.store))
     return writes
 
@@ -103,7 +103,7 @@ def test_random_writes_cover_every_route_that_stores_data() -> None:
         for method in methods.keys() & {"put", "post", "delete"}
         if not path.startswith(NOT_IN_ARCHIVES + TESTED_ELSEWHERE)
     }
-    assert set(RandomWrites(AclClient.ask, 0, "").routes) == declared
+    assert set(RandomWrites(AclClient.request, 0, "").routes) == declared
 
 
 async def test_random_writes_survive_a_save_and_a_restore(start: Start) -> None:
@@ -123,25 +123,25 @@ async def test_accepted_writes_of_every_route_survive_a_save_and_a_restore(start
 async def test_consul_restores_an_archive_of_random_writes(start: Start, consul: Wire) -> None:
     """Consul panics on a record that it finds invalid, such as service metadata that only kvnode accepts."""
     node = await empty_node(start)
-    await RandomWrites(node.ask, 1, "kvnode-0").run(400)
+    await RandomWrites(node.request, 1, "kvnode-0").run(400)
     meta = {"valid": "1", "not valid": "2", "consul-x": "3"}
     body = {"Node": "db", "Address": "db.invalid", "Service": {"Service": "odd", "Meta": meta}}
-    assert (await node.ask("PUT", "/v1/catalog/register", json.dumps(body))).status == 200
+    assert (await node.request("PUT", "/v1/catalog/register", json.dumps(body))).status == 200
     try:
-        assert (await consul("PUT", SNAPSHOT, await save(node.ask))).status == 200
+        assert (await consul("PUT", SNAPSHOT, await save(node.request))).status == 200
         (instance,) = (await consul("GET", "/v1/catalog/service/odd")).json
         assert instance["ServiceMeta"] == {"valid": "1"}
-        keys = [(await send("GET", "/v1/kv/k/?keys")).json for send in (consul, node.ask)]
+        keys = [(await send("GET", "/v1/kv/k/?keys")).json for send in (consul, node.request)]
         assert keys[0] == keys[1]
     finally:
         await consul.close()
 
 
-def request_sender(made: Cluster) -> SendRequest:
+def request_sender(cluster: Cluster) -> SendRequest:
     async def send(
         method: str, path: str, body: bytes = b"", secret: str = MANAGEMENT
     ) -> WireResponse:
-        wire = Wire("127.0.0.1", made.nodes[0].http_port)
+        wire = Wire("127.0.0.1", cluster.nodes[0].http_port)
         try:
             return await wire(method, path, body, {"X-Consul-Token": secret})
         finally:
@@ -166,8 +166,8 @@ async def test_records_that_only_0_2_0_accepted_can_be_saved_and_restored(tmp_pa
     ]  # fmt: skip
     environment = released.environment("0.2.0")
     async with (
-        cluster(tmp_path / "old", 1, flags=flags, environment=environment) as old,
-        cluster(tmp_path / "new", 1, flags=flags) as new,
+        running_cluster(tmp_path / "old", 1, flags=flags, environment=environment) as old,
+        running_cluster(tmp_path / "new", 1, flags=flags) as new,
     ):
         await old.ready()
         send_to_old, send_to_new = request_sender(old), request_sender(new)

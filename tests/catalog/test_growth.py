@@ -157,7 +157,8 @@ def test_leader_rejects_growth_that_a_follower_forwards() -> None:
     follower = next(machine for machine in cluster.machines if machine is not leader)
     node = Node("", "n", "a")
     writes = [
-        follower.ask(Register("n", node, service(), checks(FULL // 2, prefix))) for prefix in "abc"
+        follower.submit(Register("n", node, service(), checks(FULL // 2, prefix)))
+        for prefix in "abc"
     ]
     cluster.until(lambda: all(write.calls for write in writes))
     assert [type(write.error) for write in writes] == [type(None), type(None), BadRequest]

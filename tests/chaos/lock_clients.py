@@ -23,8 +23,8 @@ _REQUEST_TIMEOUT_S = 15.0
 class FailoverClient:
     """Sends one request at a time to a running node, and switches nodes if there is no response."""
 
-    def __init__(self, made: Cluster, rng: random.Random) -> None:
-        self._made = made
+    def __init__(self, cluster: Cluster, rng: random.Random) -> None:
+        self._made = cluster
         self._rng = rng
         self._connection: Connection | None = None
 
@@ -92,10 +92,15 @@ class Locker:
     """Acquires locks until stopped. It releases each lock, or destroys or abandons the session."""
 
     def __init__(
-        self, made: Cluster, number: int, keys: list[str], notes: LockHistory, stop: asyncio.Event
+        self,
+        cluster: Cluster,
+        number: int,
+        keys: list[str],
+        notes: LockHistory,
+        stop: asyncio.Event,
     ) -> None:
         self._rng = random.Random(f"locker {number}")
-        self._client = FailoverClient(made, self._rng)
+        self._client = FailoverClient(cluster, self._rng)
         self._number = number
         self._keys = keys
         self._notes = notes
@@ -110,10 +115,12 @@ class Locker:
         """Create a session, try to acquire one lock with it, and hold the lock for a while."""
         renewed_at = time.monotonic()
         body = {"TTL": f"{TTL_S:g}s", "LockDelay": f"{LOCK_DELAY_S:g}s", "Name": f"c{self._number}"}
-        made = await self._client.try_once("PUT", "/v1/session/create", json.dumps(body).encode())
-        if made is None:
+        created = await self._client.try_once(
+            "PUT", "/v1/session/create", json.dumps(body).encode()
+        )
+        if created is None:
             return
-        session = json.loads(made.body)["ID"]
+        session = json.loads(created.body)["ID"]
         self._notes.sessions += 1
         key = self._rng.choice(self._keys)
         for _ in range(self._rng.randint(1, 60)):
@@ -205,8 +212,8 @@ def check_holds(notes: LockHistory) -> None:
 class Watcher:
     """Watches a prefix with blocking queries on any node, and keeps the latest result."""
 
-    def __init__(self, made: Cluster, number: int, prefix: str) -> None:
-        self._client = FailoverClient(made, random.Random(f"watcher {number}"))
+    def __init__(self, cluster: Cluster, number: int, prefix: str) -> None:
+        self._client = FailoverClient(cluster, random.Random(f"watcher {number}"))
         self.prefix = prefix
         self.index = 0
         self.state: dict[str, tuple[str, int]] = {}
@@ -240,11 +247,11 @@ def pairs(response: Response) -> dict[str, tuple[str, int]]:
 
 
 async def write_under(
-    made: Cluster, number: int, prefix: str, stop: asyncio.Event, counts: dict[str, int]
+    cluster: Cluster, number: int, prefix: str, stop: asyncio.Event, counts: dict[str, int]
 ) -> None:
     """Put and delete random keys under a prefix until ``stop`` is set."""
     rng = random.Random(f"writer {number}")
-    send = FailoverClient(made, rng)
+    send = FailoverClient(cluster, rng)
     sequence = 0
     while not stop.is_set():
         sequence += 1

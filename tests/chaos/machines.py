@@ -204,14 +204,14 @@ class Machine:
         try:
             enter_network(f"/proc/{self.pid}/ns/net")
             try:
-                made = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
+                sock = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
             finally:
                 enter_network(f"/proc/thread-self/fd/{home}")
         finally:
             os.close(home)
-        made.setblocking(False)
-        made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        return made
+        sock.setblocking(False)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        return sock
 
     def close(self) -> None:
         """Destroy the machine. Its processes must have exited. Idempotent."""
@@ -370,27 +370,27 @@ class Network:
 
 
 @contextmanager
-def laboratory(directory: Path, count: int, *, seed: int = 0) -> Iterator[Laboratory]:
+def open_sandbox(directory: Path, count: int, *, seed: int = 0) -> Iterator[Sandbox]:
     """Create and connect ``count`` node machines and one client machine. Destroy them on exit.
 
     The caller must first stop all processes that it started on the machines.
     """
-    made: list[Machine] = []
+    created: list[Machine] = []
     network: Network | None = None
     try:
         for number in range(1, count + 2):
             machine = Machine(number, directory / f"machine-{number}")
-            made.append(machine)  # one at a time, so that a failure closes the earlier ones
-        network = Network(made, seed=seed)
-        yield Laboratory(made[:count], made[count], network)
+            created.append(machine)  # one at a time, so that a failure closes the earlier ones
+        network = Network(created, seed=seed)
+        yield Sandbox(created[:count], created[count], network)
     finally:
         if network is not None:
             network.close()
-        for machine in made:
+        for machine in created:
             machine.close()
 
 
-class Laboratory:
+class Sandbox:
     """The node machines, the client machine and the network between them."""
 
     def __init__(self, machines: list[Machine], clients: Machine, network: Network) -> None:

@@ -19,9 +19,9 @@ from signal import SIGCONT, SIGSTOP
 import aiohttp
 
 from tests.chaos.guarantees import healthy
-from tests.chaos.lab import LabCluster, LabNode
 from tests.chaos.machines import lacks_faketime, lacks_strace
 from tests.chaos.netswitch import Link
+from tests.chaos.sandbox_cluster import SandboxCluster, SandboxNode
 from tests.chaos.workload import Workload
 
 RECOVERY_S_MAX = 20.0
@@ -58,7 +58,7 @@ def kinds(*, volumes: bool) -> dict[str, str]:
 class Nemesis:
     """Injects faults into a cluster, one step at a time."""
 
-    cluster: LabCluster
+    cluster: SandboxCluster
     load: Workload
     rng: random.Random
     volumes: bool
@@ -109,7 +109,7 @@ class Nemesis:
     async def _hold(self, least: float = 1.0, most: float = 5.0) -> None:
         await asyncio.sleep(self.rng.uniform(least, most))
 
-    async def _leader(self) -> LabNode:
+    async def _leader(self) -> SandboxNode:
         """Return the current leader, or a random node if none reports leadership promptly."""
         for node in self.cluster.lab_nodes:
             if node.is_running:
@@ -122,7 +122,7 @@ class Nemesis:
                     return node
         return self.rng.choice(self.cluster.lab_nodes)
 
-    async def _victim(self) -> tuple[LabNode, str]:
+    async def _victim(self) -> tuple[SandboxNode, str]:
         """Pick a node, the leader half of the time, and return it with a description."""
         leader = await self._leader()
         if self.rng.random() < 0.5:
@@ -133,7 +133,12 @@ class Nemesis:
     # -- network -----------------------------------------------------------------------------------
 
     async def _cut(
-        self, side: list[LabNode], other: list[LabNode], description: str, *, both: bool = True
+        self,
+        side: list[SandboxNode],
+        other: list[SandboxNode],
+        description: str,
+        *,
+        both: bool = True,
     ) -> str:
         machines = self.cluster.machines
         self.cluster.network.cut(machines(side), machines(other), both=both)
@@ -142,7 +147,7 @@ class Nemesis:
         return description
 
     async def _everywhere(self, link: Link, description: str) -> str:
-        self.cluster.network.everywhere(self.cluster.lab.machines, link)
+        self.cluster.network.everywhere(self.cluster.sandbox.machines, link)
         await self._hold(3.0, 7.0)
         self.cluster.network.heal()
         return description
@@ -162,7 +167,7 @@ class Nemesis:
         return await self._cut([follower], self.cluster.followers(follower), follower.name)
 
     async def all_isolated(self) -> str:
-        self.cluster.network.everywhere(self.cluster.lab.machines, Link(cut=True))
+        self.cluster.network.everywhere(self.cluster.sandbox.machines, Link(cut=True))
         await self._hold(1.0, 4.0)
         self.cluster.network.heal()
         return "all links cut"
@@ -233,17 +238,17 @@ class Nemesis:
 
     async def clients_cut_from_leader(self) -> str:
         leader = await self._leader()
-        self.cluster.network.cut([self.cluster.lab.clients], [leader.machine])
+        self.cluster.network.cut([self.cluster.sandbox.clients], [leader.machine])
         await self._hold(2.0, 5.0)
         self.cluster.network.heal()
         return leader.name
 
     async def clients_lossy(self) -> str:
         link = Link(loss=0.2, jitter_ms=20)
-        clients = self.cluster.lab.clients
+        clients = self.cluster.sandbox.clients
         self.cluster.network.set(
-            {(clients, m): link for m in self.cluster.lab.machines}
-            | {(m, clients): link for m in self.cluster.lab.machines}
+            {(clients, m): link for m in self.cluster.sandbox.machines}
+            | {(m, clients): link for m in self.cluster.sandbox.machines}
         )
         await self._hold(2.0, 5.0)
         self.cluster.network.heal()
@@ -251,7 +256,7 @@ class Nemesis:
 
     # -- processes ---------------------------------------------------------------------------------
 
-    async def _pause(self, nodes: list[LabNode], description: str) -> str:
+    async def _pause(self, nodes: list[SandboxNode], description: str) -> str:
         for node in nodes:
             node.signal(SIGSTOP)
         await self._hold(0.5, 6.0)
@@ -279,7 +284,7 @@ class Nemesis:
         leader = await self._leader()
         return await self._stutter(leader, leader.name)
 
-    async def _stutter(self, victim: LabNode, description: str) -> str:
+    async def _stutter(self, victim: SandboxNode, description: str) -> str:
         until = time.monotonic() + self.rng.uniform(2.0, 6.0)
         while time.monotonic() < until:
             victim.signal(SIGSTOP)
@@ -288,7 +293,7 @@ class Nemesis:
             await self._hold(0.01, 0.06)
         return description
 
-    async def _kill(self, nodes: list[LabNode], description: str) -> str:
+    async def _kill(self, nodes: list[SandboxNode], description: str) -> str:
         for node in nodes:
             node.kill()
         if self.rng.random() < 0.5:
@@ -314,7 +319,7 @@ class Nemesis:
         nodes = self.cluster.lab_nodes
         return await self._kill(self.rng.sample(nodes, len(nodes)), "all nodes")
 
-    async def _stop(self, node: LabNode) -> None:
+    async def _stop(self, node: SandboxNode) -> None:
         await node.started()
         code = await asyncio.to_thread(node.stop)
         assert code == 0, f"{node.name} exited with {code}\n{self.cluster.tails()}"
@@ -369,7 +374,7 @@ class Nemesis:
 
     # -- system calls ------------------------------------------------------------------------------
 
-    async def _wait_for_exit(self, node: LabNode) -> int | None:
+    async def _wait_for_exit(self, node: SandboxNode) -> int | None:
         """Return the node's exit code, or None if it is still running after ``EXIT_S_MAX``."""
         assert node.process is not None
         deadline = time.monotonic() + EXIT_S_MAX
@@ -435,7 +440,7 @@ class Nemesis:
         await asyncio.to_thread(volume.relieve)
         return f"{description}: {leave >> 20} MiB left"
 
-    async def _lose_power(self, nodes: list[LabNode]) -> None:
+    async def _lose_power(self, nodes: list[SandboxNode]) -> None:
         for node in nodes:
             assert node.volume is not None
             node.volume.cut_power()
@@ -460,7 +465,7 @@ class Nemesis:
 
     # -- clocks ------------------------------------------------------------------------------------
 
-    def _jump(self, nodes: list[LabNode]) -> str:
+    def _jump(self, nodes: list[SandboxNode]) -> str:
         jumps = []
         for node in nodes:
             seconds = self.rng.choice((-1, 1)) * 10 ** self.rng.uniform(0, 7)
@@ -480,5 +485,5 @@ class Nemesis:
         return description
 
 
-def _names(nodes: list[LabNode]) -> str:
+def _names(nodes: list[SandboxNode]) -> str:
     return " ".join(node.name for node in nodes)

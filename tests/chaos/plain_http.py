@@ -78,12 +78,12 @@ class Connection:
         return response
 
     async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        made = self._make_socket()
+        sock = self._make_socket()
         try:
-            await asyncio.get_running_loop().sock_connect(made, (self._host, self._port))
-            return await asyncio.open_connection(sock=made, limit=16 << 20)
+            await asyncio.get_running_loop().sock_connect(sock, (self._host, self._port))
+            return await asyncio.open_connection(sock=sock, limit=16 << 20)
         except BaseException:
-            made.close()
+            sock.close()
             raise
 
     def close(self) -> None:

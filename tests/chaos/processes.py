@@ -150,9 +150,9 @@ class Cluster:
 
     def socket(self) -> socket.socket:
         """Create an unconnected client socket that can reach the nodes."""
-        made = socket.socket()
-        made.setblocking(False)
-        return made
+        sock = socket.socket()
+        sock.setblocking(False)
+        return sock
 
     async def status(self, node: Node) -> dict[str, Any] | None:
         """Return a node's Raft statistics from ``/v1/agent/self``, or None if it does not respond."""
@@ -285,7 +285,7 @@ class Cluster:
 
 
 @asynccontextmanager
-async def cluster(
+async def running_cluster(
     directory: Path,
     count: int = 3,
     *,
@@ -306,8 +306,8 @@ async def cluster(
         )
         for number in range(count)
     ]
-    async with running(nodes) as made:
-        yield made
+    async with running(nodes) as cluster:
+        yield cluster
 
 
 @asynccontextmanager
@@ -330,8 +330,8 @@ async def running(nodes: list[Node], tls: ssl.SSLContext | None = None) -> Async
 class Writers:
     """Concurrent clients that each write a sequence of new keys and record every outcome."""
 
-    def __init__(self, made: Cluster, count: int, prefix: str) -> None:
-        self._cluster = made
+    def __init__(self, cluster: Cluster, count: int, prefix: str) -> None:
+        self._cluster = cluster
         self._count = count
         self._prefix = prefix
         self.acknowledged: dict[str, str] = {}
@@ -393,7 +393,7 @@ class Writers:
         return max(later - at for at, later in pairwise(times))
 
 
-async def in_one_of_three(scenario: Callable[[], Awaitable[list[str]]]) -> None:
+async def retry_scenario(scenario: Callable[[], Awaitable[list[str]]]) -> None:
     """Run a scenario up to three times, until it returns no problems.
 
     The retries keep a stall of the test host from failing a timing-sensitive test.
@@ -405,7 +405,7 @@ async def in_one_of_three(scenario: Callable[[], Awaitable[list[str]]]) -> None:
     raise AssertionError(problems)
 
 
-def check_kept(writers: Writers, found: dict[str, bytes]) -> None:
+def check_no_write_lost(writers: Writers, found: dict[str, bytes]) -> None:
     """Check that every acknowledged write is present and that no other value appeared unwritten."""
     missing = [key for key in writers.acknowledged if key not in found]
     assert not missing, f"{len(missing)} acknowledged writes are lost: {missing[:5]}"

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.guarantees import digests_equal
-from tests.chaos.processes import Cluster, Node, Writers, check_kept, cluster
+from tests.chaos.processes import Cluster, Node, Writers, check_no_write_lost, running_cluster
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(240)]
 
@@ -21,60 +21,64 @@ operator = "read"
 """
 
 
-def use_token(made: Cluster, secret: str) -> None:
-    made.session.headers["X-Consul-Token"] = secret  # type: ignore[index]  # the pool's own
+def use_token(cluster: Cluster, secret: str) -> None:
+    cluster.session.headers["X-Consul-Token"] = secret  # type: ignore[index]  # the pool's own
 
 
 async def create_acl_object(
-    made: Cluster, node: Node, what: str, **members: object
+    cluster: Cluster, node: Node, what: str, **members: object
 ) -> dict[str, object]:
     url = f"{node.url}/v1/acl/{what}"
     headers = {"X-Consul-Token": MANAGEMENT}
-    async with made.session.put(url, json=members, headers=headers) as response:
+    async with cluster.session.put(url, json=members, headers=headers) as response:
         assert response.status == 200, await response.text()
         found: dict[str, object] = await response.json()
         return found
 
 
-async def restart_all(made: Cluster, writers: Writers, policy: str) -> None:
+async def restart_all(cluster: Cluster, writers: Writers, policy: str) -> None:
     """Restart the nodes one at a time with ACLs enabled and the given default policy."""
-    for node in made.nodes:
+    for node in cluster.nodes:
         node.flags = [flag for flag in node.flags if not flag.startswith("--acl")]
         node.flags += [
             "--acl-enabled", f"--acl-default-policy={policy}", f"--acl-initial-management={MANAGEMENT}",
         ]  # fmt: skip
         assert node.stop() == 0
         node.start()
-        await made.ready()
+        await cluster.ready()
         await writers.first_after(time.monotonic(), 10.0)
 
 
 async def test_acls_are_enabled_without_denying_a_write(tmp_path: Path) -> None:
-    async with cluster(tmp_path) as made:
-        await made.leader()
-        await made.ready()
-        async with Writers(made, 4, "rules") as writers:
+    async with running_cluster(tmp_path) as cluster:
+        await cluster.leader()
+        await cluster.ready()
+        async with Writers(cluster, 4, "rules") as writers:
             await writers.first_after(0.0, 30.0)
-            await restart_all(made, writers, "warn")
-            warned = made.events("access_would_be_refused")
+            await restart_all(cluster, writers, "warn")
+            warned = cluster.events("access_would_be_refused")
             assert any("key:write on rules/" in event["lacks"] for event in warned)
             policy = await create_acl_object(
-                made, made.nodes[0], "policy", Name="writers", Rules=RULES
+                cluster, cluster.nodes[0], "policy", Name="writers", Rules=RULES
             )
             for _ in range(2):  # the second iteration rotates the token
                 token = await create_acl_object(
-                    made, made.nodes[1], "token", Policies=[{"ID": policy["ID"]}]
+                    cluster, cluster.nodes[1], "token", Policies=[{"ID": policy["ID"]}]
                 )
-                use_token(made, str(token["SecretID"]))
+                use_token(cluster, str(token["SecretID"]))
                 await writers.first_after(time.monotonic(), 10.0)
-            before = len(made.events("access_would_be_refused"))
-            await restart_all(made, writers, "deny")
-            assert len(made.events("access_would_be_refused")) == before, "new ACL warnings"
-        rejected = [event for event in made.events("access_refused") if "rules/" in event["lacks"]]
+            before = len(cluster.events("access_would_be_refused"))
+            await restart_all(cluster, writers, "deny")
+            assert len(cluster.events("access_would_be_refused")) == before, "new ACL warnings"
+        rejected = [
+            event for event in cluster.events("access_refused") if "rules/" in event["lacks"]
+        ]
         assert not rejected, "an authorized write was denied"
-        await digests_equal(made, no_stale_addresses=True)
-        check_kept(writers, await made.dump(await made.leader(), "rules/"))
-        use_token(made, "")
-        async with made.session.put(f"{made.nodes[2].url}/v1/kv/rules/x", data=b"1") as response:
+        await digests_equal(cluster, no_stale_addresses=True)
+        check_no_write_lost(writers, await cluster.dump(await cluster.leader(), "rules/"))
+        use_token(cluster, "")
+        async with cluster.session.put(
+            f"{cluster.nodes[2].url}/v1/kv/rules/x", data=b"1"
+        ) as response:
             assert response.status == 403
     print(json.dumps({"acknowledged": len(writers.acknowledged), "lost": 0}))

@@ -9,17 +9,17 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.processes import cluster
+from tests.chaos.processes import running_cluster
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(120)]
 
 
 async def test_bench_verifies_all_writes_after_the_leader_is_killed(tmp_path: Path) -> None:
     """No acknowledged write is lost, and the outage lasts less than five seconds."""
-    async with cluster(tmp_path) as made:
-        leader = await made.leader()
-        await made.ready()
-        addresses = ",".join(node.url for node in made.nodes)
+    async with running_cluster(tmp_path) as cluster:
+        leader = await cluster.leader()
+        await cluster.ready()
+        addresses = ",".join(node.url for node in cluster.nodes)
         process = await asyncio.create_subprocess_exec(
             sys.executable, "-m", "kvnode", "bench", "--mix", "put=3,get=1", "-d", "6", "-c", "16",
             "--keys", "200", "--verify", "-o", "json", "--http-addr", addresses,

@@ -14,7 +14,7 @@ import pytest
 
 from kvnode.client import Change, KvnodeClient
 from kvnode.errors import Compacted
-from tests.chaos.processes import Cluster, cluster
+from tests.chaos.processes import Cluster, running_cluster
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(600)]
 
@@ -26,14 +26,14 @@ class Reader:
 
     def __init__(
         self,
-        made: Cluster,
+        cluster: Cluster,
         prefix: str,
         rng: random.Random,
         *,
         hangs_up: bool,
         since: int | None = 0,
     ) -> None:
-        self._made = made
+        self._made = cluster
         self._rng = rng
         self._hangs_up = hangs_up
         self.prefix = prefix
@@ -82,8 +82,8 @@ class Reader:
 class Writers:
     """Runs sets, deletes, recursive deletes and transactions on a few keys, so each changes often."""
 
-    def __init__(self, made: Cluster, seed: int) -> None:
-        self._made = made
+    def __init__(self, cluster: Cluster, seed: int) -> None:
+        self._made = cluster
         self._seed = seed
         self.acknowledged: list[tuple[int, str, str]] = []
         """Index, key and value of each acknowledged set."""
@@ -121,28 +121,28 @@ class Writers:
             await session.put(f"{url}/v1/txn", data=json.dumps(ops))
 
 
-async def storm(made: Cluster, rng: random.Random) -> None:
+async def storm(cluster: Cluster, rng: random.Random) -> None:
     """Alternately kill and restart the leader and a follower, which then needs a snapshot."""
     for number in range(ROUNDS):
-        leader = await made.leader()
-        await made.ready()
+        leader = await cluster.leader()
+        await cluster.ready()
         victim = leader
         if number % 2:
-            victim = rng.choice([node for node in made.nodes if node is not leader])
+            victim = rng.choice([node for node in cluster.nodes if node is not leader])
         victim.kill()
         await asyncio.sleep(rng.uniform(3.0, 4.0) if number % 2 else rng.uniform(0.3, 1.0))
         victim.start()
         await asyncio.sleep(rng.uniform(0.5, 1.5))
-    await made.leader()
-    await made.ready()
+    await cluster.leader()
+    await cluster.ready()
 
 
-async def caught_up(readers: Sequence[Reader], made: Cluster) -> None:
+async def caught_up(readers: Sequence[Reader], cluster: Cluster) -> None:
     """Write a final change and wait until every reader has received it."""
-    leader = await made.leader()
+    leader = await cluster.leader()
     for key in ("a/0", "b/0"):
-        await made.until(
-            lambda key=key: made.put(leader, key, "the end"), "the final write succeeds"
+        await cluster.until(
+            lambda key=key: cluster.put(leader, key, "the end"), "the final write succeeds"
         )
 
     async def done() -> bool:
@@ -153,30 +153,30 @@ async def caught_up(readers: Sequence[Reader], made: Cluster) -> None:
             for reader in readers
         )  # fmt: skip
 
-    await made.until(done, "every reader has the final change", 30.0)
+    await cluster.until(done, "every reader has the final change", 30.0)
 
 
 async def test_readers_see_every_change_once_and_in_order(tmp_path: Path) -> None:
     """Covers RC-65 and the delivery guarantees of the change feed."""
     rng = random.Random(61)
     flags = ["--log-entries-max", "100"]
-    async with cluster(tmp_path, flags=flags) as made, asyncio.TaskGroup() as group:
-        await made.leader()
+    async with running_cluster(tmp_path, flags=flags) as cluster, asyncio.TaskGroup() as group:
+        await cluster.leader()
         readers = [
-            Reader(made, prefix, random.Random(number), hangs_up=number % 2 == 1)
+            Reader(cluster, prefix, random.Random(number), hangs_up=number % 2 == 1)
             for number, prefix in enumerate(("", "", "a/", "a/", "b/", "b/"))
         ]
         following = [group.create_task(reader.run()) for reader in readers]
-        writers = Writers(made, 7)
+        writers = Writers(cluster, 7)
         writing = [group.create_task(writers.run(number)) for number in range(4)]
-        await storm(made, rng)
+        await storm(cluster, rng)
         writers.stopped = True
         await asyncio.gather(*writing)
-        await caught_up(readers, made)
+        await caught_up(readers, cluster)
         for task in following:
             task.cancel()
 
-        kept = await made.dump(await made.leader())
+        kept = await cluster.dump(await cluster.leader())
         for reader in readers:
             state = reader.check_chain()
             assert state == {k: v for k, v in kept.items() if k.startswith(reader.prefix)}
@@ -189,8 +189,8 @@ async def test_readers_see_every_change_once_and_in_order(tmp_path: Path) -> Non
             new = sets[index, key]
             assert new is not None
             assert new.value == value.encode(), "the feed has a different value"
-        assert any(node.events("snapshot_loaded") for node in made.nodes)
-        assert any(node.events("log_compacted") for node in made.nodes)
+        assert any(node.events("snapshot_loaded") for node in cluster.nodes)
+        assert any(node.events("log_compacted") for node in cluster.nodes)
     changes = sum(len(reader.received) for reader in readers)
     hung_up = sum(reader.hung_up + reader.reconnects for reader in readers)
     assert changes > 2000
@@ -202,9 +202,9 @@ async def test_reader_behind_the_history_gets_compacted_and_can_start_over(
 ) -> None:
     """Changes that have left the history window cause an error instead of being skipped."""
     flags = ["--history-entries-max", "200", "--log-entries-max", "100"]
-    async with cluster(tmp_path, flags=flags) as made, asyncio.TaskGroup() as group:
-        leader = await made.leader()
-        writers = Writers(made, 8)
+    async with running_cluster(tmp_path, flags=flags) as cluster, asyncio.TaskGroup() as group:
+        leader = await cluster.leader()
+        writers = Writers(cluster, 8)
         writing = [group.create_task(writers.run(number)) for number in range(4)]
         async with KvnodeClient(leader.url) as client, client.changes(since=0) as feed:
             away = (await anext(feed)).event_id
@@ -212,8 +212,8 @@ async def test_reader_behind_the_history_gets_compacted_and_can_start_over(
         leader.kill()
         await asyncio.sleep(2.0)
         leader.start()
-        await made.ready()
-        urls = [node.url for node in made.nodes]
+        await cluster.ready()
+        urls = [node.url for node in cluster.nodes]
         async with KvnodeClient(urls) as client:
             with pytest.raises(Compacted) as caught:
                 await anext(client.changes(since=away))
@@ -228,9 +228,9 @@ async def test_reader_behind_the_history_gets_compacted_and_can_start_over(
                     if feed.ready and not writers.stopped:
                         writers.stopped = True
                         await asyncio.gather(*writing)
-                        await made.until(
-                            lambda: made.put(leader, "a/0", "the end"), "the final write"
+                        await cluster.until(
+                            lambda: cluster.put(leader, "a/0", "the end"), "the final write"
                         )
                     if state.get("a/0") == b"the end":
                         break
-        assert state == await made.dump(leader)
+        assert state == await cluster.dump(leader)

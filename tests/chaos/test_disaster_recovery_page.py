@@ -64,11 +64,11 @@ def machines(directory: Path) -> list[Node]:
 class Operator:
     """Runs the page's commands and sends client requests."""
 
-    def __init__(self, made: Cluster, directory: Path) -> None:
-        self.made = made
+    def __init__(self, cluster: Cluster, directory: Path) -> None:
+        self.cluster = cluster
         self.directory = directory
-        self.nodes = {node.name: node for node in made.nodes}
-        made.session.headers["X-Consul-Token"] = MANAGEMENT
+        self.nodes = {node.name: node for node in cluster.nodes}
+        cluster.session.headers["X-Consul-Token"] = MANAGEMENT
 
     async def follow(self, commands: list[tuple[str, str, str]]) -> None:
         assert commands
@@ -107,15 +107,15 @@ class Operator:
                 return False
             servers = health["Servers"]
             listed = await self.call("n1", "GET", "/v1/catalog/nodes")
-            members = await self.made.members(self.nodes["n1"])
+            members = await self.cluster.members(self.nodes["n1"])
             return (
                 sum(server["Voter"] for server in servers) == 3
                 and len(members) == 4
                 and {node["ID"] for node in listed} == {member["ID"] for member in members}
             )
 
-        await self.made.ready()
-        await self.made.until(is_complete, "the cluster is complete")
+        await self.cluster.ready()
+        await self.cluster.until(is_complete, "the cluster is complete")
 
     async def call(
         self, name: str, method: str, path: str, body: Any = None, token: str = ""
@@ -123,7 +123,9 @@ class Operator:
         """Return the response's JSON, or its status if that is not 200."""
         headers = {"X-Consul-Token": token or MANAGEMENT}
         url = self.nodes[name].url + path
-        async with self.made.session.request(method, url, json=body, headers=headers) as response:
+        async with self.cluster.session.request(
+            method, url, json=body, headers=headers
+        ) as response:
             return await response.json() if response.status == 200 else response.status
 
     async def fencing_token(self, name: str, key: str) -> int:
@@ -145,28 +147,28 @@ class Operator:
 
 async def test_page_recovers_from_a_survivor_and_from_a_backup(tmp_path: Path) -> None:
     nodes = n1, n2, n3, a1 = machines(tmp_path)
-    async with running(nodes, ssl.create_default_context(cafile=tmp_path / "ca.crt")) as made:
-        operator = Operator(made, tmp_path)
+    async with running(nodes, ssl.create_default_context(cafile=tmp_path / "ca.crt")) as cluster:
+        operator = Operator(cluster, tmp_path)
         call = operator.call
         await operator.complete()
         policy = {"Name": "read", "Rules": 'key_prefix "app/" { policy = "read" }'}
         await call("n1", "PUT", "/v1/acl/policy", policy)
         token = await call("n1", "PUT", "/v1/acl/token", {"Policies": [{"Name": "read"}]})
         await call("n1", "PUT", "/v1/kv/app/kept", 1)
-        async with made.session.put(f"{a1.url}/v1/agent/service/register", json={"Name": "web"}):
+        async with cluster.session.put(f"{a1.url}/v1/agent/service/register", json={"Name": "web"}):
             await operator.fencing_token("n1", "lock")
 
         # The majority continues without n1 and is then lost. Later, n3 returns with its old data.
         n1.kill()
         for number in range(20):
-            await made.write(n2, "app/lost", str(number))
+            await cluster.write(n2, "app/lost", str(number))
         lost_token = await operator.fencing_token("n2", "other-lock")
         n2.kill()
         n3.kill()
         n2.wipe()
         old_data = n3.data.rename(tmp_path / "n3-old")
         n1.start()
-        await made.until(lambda: made.status(n1), "n1 runs")
+        await cluster.until(lambda: cluster.status(n1), "n1 runs")
 
         await operator.follow(steps("Recover from a survivor"))
         await operator.check_data(token["SecretID"])
@@ -189,7 +191,7 @@ async def test_page_recovers_from_a_survivor_and_from_a_backup(tmp_path: Path) -
         save, *restore = steps("Restore a backup")
         await operator.follow([save])
         for number in range(20):
-            await made.write(n1, "app/lost", str(number))
+            await cluster.write(n1, "app/lost", str(number))
         lost_token = await operator.fencing_token("n1", "other-lock")
         for node in (n1, n2, n3):
             node.kill()
@@ -199,7 +201,7 @@ async def test_page_recovers_from_a_survivor_and_from_a_backup(tmp_path: Path) -
             return bool(a1.events("other_cluster_found"))
 
         await operator.follow(restore[:3])
-        await made.until(agent_explains, "the agent logs why it does not join")
+        await cluster.until(agent_explains, "the agent logs why it does not join")
         await operator.follow(restore[3:])
         await operator.check_data(token["SecretID"])
         assert await operator.fencing_token("a1", "other-lock") > lost_token

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.guarantees import check_logs, digests_equal, healthy
-from tests.chaos.lab import LabCluster, LabNode, lab_cluster
 from tests.chaos.machines import lacks_machines, lacks_strace
-from tests.chaos.processes import Writers, check_kept
+from tests.chaos.processes import Writers, check_no_write_lost
+from tests.chaos.sandbox_cluster import SandboxCluster, SandboxNode, sandbox_cluster
 
 WHY = lacks_machines() or lacks_strace()
 pytestmark = [
@@ -25,7 +25,7 @@ KILL_AT = "inject=fdatasync,fsync:signal=KILL:when={}"
 ROUNDS = 2
 
 
-async def wait_for_exit(node: LabNode, timeout_s: float = 20.0) -> int:
+async def wait_for_exit(node: SandboxNode, timeout_s: float = 20.0) -> int:
     """Wait until the node exits and return its exit code."""
     assert node.process is not None
     deadline = time.monotonic() + timeout_s
@@ -35,26 +35,26 @@ async def wait_for_exit(node: LabNode, timeout_s: float = 20.0) -> int:
     return code
 
 
-async def check_everything(made: LabCluster, writers: Writers, prefix: str) -> None:
-    await healthy(made)
-    for node in made.lab_nodes:
-        check_kept(writers, await made.dump(node, prefix))
-    await digests_equal(made)
-    check_logs(made)
+async def check_everything(cluster: SandboxCluster, writers: Writers, prefix: str) -> None:
+    await healthy(cluster)
+    for node in cluster.lab_nodes:
+        check_no_write_lost(writers, await cluster.dump(node, prefix))
+    await digests_equal(cluster)
+    check_logs(cluster)
 
 
 async def test_failed_sync_stops_the_node_and_is_never_retried(tmp_path: Path) -> None:
     """The node logs the cause and exits with 1, and no acknowledged write is lost (RC-8)."""
-    async with lab_cluster(tmp_path) as made:
+    async with sandbox_cluster(tmp_path) as cluster:
         for role in ("follower", "leader"):
-            await healthy(made)
-            leader = await made.lab_leader()
-            victim = leader if role == "leader" else made.followers(leader)[0]
-            async with Writers(made, 4, role) as writers:
+            await healthy(cluster)
+            leader = await cluster.lab_leader()
+            victim = leader if role == "leader" else cluster.followers(leader)[0]
+            async with Writers(cluster, 4, role) as writers:
                 await writers.first_after(0.0, 10.0)
                 inject = "inject=fdatasync:error=EIO:when=3"
                 with victim.traced("-e", "trace=fdatasync,fsync", "-e", inject):
-                    assert await wait_for_exit(victim) == 1, made.tails()
+                    assert await wait_for_exit(victim) == 1, cluster.tails()
                 # The other nodes keep accepting writes.
                 await writers.first_after(time.monotonic(), 10.0)
             last = victim.events("node_must_stop")[-1]
@@ -67,7 +67,7 @@ async def test_failed_sync_stops_the_node_and_is_never_retried(tmp_path: Path) -
             path, after = re.split(r"\(\d+<([^>]*)>\)\s*= -1 EIO", trace, maxsplit=1)[1:]
             assert f"<{path}>) = 0" not in re.sub(r"\s+=", " =", after), "the sync was retried"
             victim.start()
-            await check_everything(made, writers, f"{role}/")
+            await check_everything(cluster, writers, f"{role}/")
 
 
 @pytest.mark.parametrize("number", [1, 6, 13, 20])
@@ -75,41 +75,41 @@ async def test_node_killed_at_a_sync_during_first_start_recovers(
     tmp_path: Path, number: int
 ) -> None:
     """Interrupts writing the identity, journal, bootstrap state or first entries (RC-9, RC-50)."""
-    async with lab_cluster(tmp_path, start=False) as made:
-        victim, *others = made.lab_nodes  # the first node by name bootstraps the cluster
+    async with sandbox_cluster(tmp_path, start=False) as cluster:
+        victim, *others = cluster.lab_nodes  # the first node by name bootstraps the cluster
         victim.start("-e", "trace=fdatasync,fsync", "-e", KILL_AT.format(number))
         for node in others:
             node.start()
-        async with Writers(made, 2, "w") as writers:
-            assert await wait_for_exit(victim, 40.0) == -9, made.tails()
+        async with Writers(cluster, 2, "w") as writers:
+            assert await wait_for_exit(victim, 40.0) == -9, cluster.tails()
         victim.start()
-        await healthy(made)
-        async with Writers(made, 2, "v") as more:
+        await healthy(cluster)
+        async with Writers(cluster, 2, "v") as more:
             await more.first_after(0.0, 20.0)
-        for node in made.lab_nodes:
-            check_kept(writers, await made.dump(node, "w/"))
-            check_kept(more, await made.dump(node, "v/"))
-        check_logs(made)
+        for node in cluster.lab_nodes:
+            check_no_write_lost(writers, await cluster.dump(node, "w/"))
+            check_no_write_lost(more, await cluster.dump(node, "v/"))
+        check_logs(cluster)
 
 
 async def test_killing_all_nodes_at_random_syncs_loses_nothing(tmp_path: Path) -> None:
     """Each node is killed at a different sync while writes are in flight (RC-1)."""
     rng = random.Random(5)
-    async with lab_cluster(tmp_path, flags=["--log-entries-max=100"]) as made:
+    async with sandbox_cluster(tmp_path, flags=["--log-entries-max=100"]) as cluster:
         for iteration in range(ROUNDS):
-            await healthy(made)
-            for node in made.lab_nodes:
+            await healthy(cluster)
+            for node in cluster.lab_nodes:
                 node.kill()
-            numbers = [rng.randrange(2, 60) for _ in made.lab_nodes]
-            for node, number in zip(made.lab_nodes, numbers, strict=True):
+            numbers = [rng.randrange(2, 60) for _ in cluster.lab_nodes]
+            for node, number in zip(cluster.lab_nodes, numbers, strict=True):
                 node.start("-e", "trace=fdatasync,fsync", "-e", KILL_AT.format(number))
-            async with Writers(made, 4, f"turn{iteration}") as writers:
+            async with Writers(cluster, 4, f"turn{iteration}") as writers:
                 # After the quorum is lost, the last node may never sync again.
                 deadline = time.monotonic() + 25
-                while sum(node.is_running for node in made.lab_nodes) > 1:
-                    assert time.monotonic() < deadline, (numbers, made.tails())
+                while sum(node.is_running for node in cluster.lab_nodes) > 1:
+                    assert time.monotonic() < deadline, (numbers, cluster.tails())
                     await asyncio.sleep(0.02)
-            for node in made.lab_nodes:
+            for node in cluster.lab_nodes:
                 node.kill()
                 node.start()
-            await check_everything(made, writers, f"turn{iteration}/")
+            await check_everything(cluster, writers, f"turn{iteration}/")

@@ -18,7 +18,7 @@ import pytest
 from kvnode.client import KvnodeClient
 from kvnode.errors import NotNow
 from tests.chaos.guarantees import digests_equal
-from tests.chaos.processes import Cluster, cluster
+from tests.chaos.processes import Cluster, running_cluster
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(600)]
 
@@ -27,14 +27,14 @@ WRITERS = 8
 TTL_S = 4.0
 
 
-async def kill_leaders(made: Cluster, count: int, rng: random.Random) -> None:
+async def kill_leaders(cluster: Cluster, count: int, rng: random.Random) -> None:
     for _ in range(count):
         await asyncio.sleep(rng.uniform(0.3, 1.5))
-        leader = await made.leader()
+        leader = await cluster.leader()
         leader.kill()
         await asyncio.sleep(rng.uniform(0.0, 1.0))
         leader.start()
-    await made.ready()
+    await cluster.ready()
 
 
 class Counting(KvnodeClient):
@@ -58,13 +58,13 @@ async def test_counter_is_exact_while_leaders_are_killed(tmp_path: Path) -> None
     rng = random.Random(30)
     Counting.uncertain_retries = 0
     returned: list[int] = []
-    async with cluster(tmp_path) as made:
-        await made.ready()
-        await made.leader()
+    async with running_cluster(tmp_path) as cluster:
+        await cluster.ready()
+        await cluster.leader()
         over = asyncio.Event()
 
         async def count(number: int) -> None:
-            urls = [node.url for node in made.nodes]
+            urls = [node.url for node in cluster.nodes]
             urls = urls[number % 3 :] + urls[: number % 3]
             async with Counting(urls, timeout_s=60) as client:
                 while not over.is_set():
@@ -73,16 +73,16 @@ async def test_counter_is_exact_while_leaders_are_killed(tmp_path: Path) -> None
                     returned.append(found)
 
         writers = [asyncio.create_task(count(number)) for number in range(WRITERS)]
-        await kill_leaders(made, KILLS, rng)
+        await kill_leaders(cluster, KILLS, rng)
         over.set()
         await asyncio.gather(*writers)
-        async with KvnodeClient((await made.leader()).url) as client:
+        async with KvnodeClient((await cluster.leader()).url) as client:
             total = await client.add("n", 0)
-        for node in made.nodes:
+        for node in cluster.nodes:
             node.kill()
-        for node in made.nodes:
+        for node in cluster.nodes:
             node.start()
-        leader = await made.leader()
+        leader = await cluster.leader()
         async with KvnodeClient(leader.url) as client:
             again = await client.add("n", 0)
     print(
@@ -101,10 +101,10 @@ async def test_no_key_expires_early_while_leaders_are_killed(tmp_path: Path) -> 
     written: dict[str, float] = {}
     early: list[tuple[str, float]] = []
     gone = 0
-    async with cluster(tmp_path) as made:
-        await made.ready()
-        await made.leader()
-        urls = [node.url for node in made.nodes]
+    async with running_cluster(tmp_path) as cluster:
+        await cluster.ready()
+        await cluster.leader()
+        urls = [node.url for node in cluster.nodes]
         over = asyncio.Event()
         async with KvnodeClient(urls, timeout_s=60) as client:
 
@@ -139,20 +139,20 @@ async def test_no_key_expires_early_while_leaders_are_killed(tmp_path: Path) -> 
                     await asyncio.sleep(0.05)
 
             jobs = [asyncio.create_task(job()) for job in (write, poll_keys)]
-            await kill_leaders(made, KILLS, rng)
+            await kill_leaders(cluster, KILLS, rng)
             left = dict(written)
 
             async def all_seen() -> bool:
                 # Include the keys that the last leader inherited, since it could shorten their TTL.
                 return gone > 50 and all(written.get(key) != at for key, at in left.items())
 
-            await made.until(all_seen, "the tracked keys have expired", 2 * TTL_S + 10)
+            await cluster.until(all_seen, "the tracked keys have expired", 2 * TTL_S + 10)
             over.set()
             await asyncio.gather(*jobs)
             deadline = time.monotonic() + 2 * TTL_S + 10
             while await client.keys("ttl/"):
                 assert time.monotonic() < deadline, "some keys did not expire"
                 await asyncio.sleep(0.2)
-        await digests_equal(made)
+        await digests_equal(cluster)
     print(json.dumps({"kills": KILLS, "seen_gone": gone, "early": len(early)}))
     assert early == []

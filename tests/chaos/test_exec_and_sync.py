@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.client import KvnodeClient
-from tests.chaos.processes import Cluster, cluster
+from tests.chaos.processes import Cluster, running_cluster
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(300)]
 
@@ -27,10 +27,10 @@ PROGRAM = "echo $FIRST = $SECOND; trap 'exit 0' TERM; while :; do sleep 0.1; don
 async def test_configuration_updates_are_atomic_while_nodes_are_killed(tmp_path: Path) -> None:
     """Two keys are always written together, so no reader may see them with different values."""
     folder, out = tmp_path / "folder", tmp_path / "out"
-    async with cluster(tmp_path / "nodes") as made:
-        await made.leader()
-        await made.ready()
-        addresses = [node.url for node in made.nodes]
+    async with running_cluster(tmp_path / "nodes") as cluster:
+        await cluster.leader()
+        await cluster.ready()
+        addresses = [node.url for node in cluster.nodes]
         async with KvnodeClient(addresses) as kv:
             await write(kv, "begin")
             with (
@@ -46,15 +46,15 @@ async def test_configuration_updates_are_atomic_while_nodes_are_killed(tmp_path:
                 async with asyncio.TaskGroup() as group:
                     group.create_task(read_folder(folder, stop, seen))
                     group.create_task(keep_writing(kv, stop))
-                    await kill_leaders(made)
-                    await made.until(has_followed, "the folder has been updated several times")
+                    await kill_leaders(cluster)
+                    await cluster.until(has_followed, "the folder has been updated several times")
                     stop.set()
                 await write(kv, FINAL)
 
                 async def arrived() -> bool:
                     return has_arrived(folder, out)
 
-                await made.until(arrived, "both commands have the final state")
+                await cluster.until(arrived, "both commands have the final state")
     started = [line for line in out.read_text().splitlines() if " = " in line]
     assert len(started) > 1
     assert [line for line in started if len(set(line.split(" = "))) != 1] == []
@@ -73,13 +73,13 @@ async def keep_writing(kv: KvnodeClient, stop: asyncio.Event) -> None:
             await asyncio.wait_for(stop.wait(), 1.5)
 
 
-async def kill_leaders(made: Cluster) -> None:
+async def kill_leaders(cluster: Cluster) -> None:
     for _ in range(KILLS):
-        leader = await made.leader()
+        leader = await cluster.leader()
         leader.kill()
-        await made.leader()
+        await cluster.leader()
         leader.start()
-        await made.ready()
+        await cluster.ready()
 
 
 async def read_folder(folder: Path, stop: asyncio.Event, seen: set[str]) -> None:

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.guarantees import digests_equal
-from tests.chaos.processes import Cluster, Node, cluster, running
+from tests.chaos.processes import Cluster, Node, running, running_cluster
 from tests.ports import free_ports
 from tests.upgrades.released import environment
 
@@ -20,13 +20,13 @@ pytestmark = [pytest.mark.chaos, pytest.mark.timeout(300)]
 CLIENTS = 64
 
 
-async def write_short_keys(made: Cluster, node: Node, prefix: str, count: int) -> None:
+async def write_short_keys(cluster: Cluster, node: Node, prefix: str, count: int) -> None:
     """Write ``count`` one-byte values, each as a separate log entry."""
     numbers = iter(range(count))
 
     async def client() -> None:
         for number in numbers:
-            await made.write(node, f"{prefix}{number}", "v")
+            await cluster.write(node, f"{prefix}{number}", "v")
 
     await asyncio.gather(*(client() for _ in range(CLIENTS)))
 
@@ -52,51 +52,51 @@ async def test_node_paused_for_12000_small_writes_catches_up(
     nodes = three_nodes(tmp_path)
     for number in released:
         nodes[number].environment = environment()
-    async with running(nodes) as made:
-        await made.ready()
+    async with running(nodes) as cluster:
+        await cluster.ready()
         stopped = nodes[1]
-        while (leader := await made.leader()) is stopped:
-            await transfer_leadership(made, stopped, nodes[0])
+        while (leader := await cluster.leader()) is stopped:
+            await transfer_leadership(cluster, stopped, nodes[0])
         stopped.signal(signal.SIGSTOP)
         try:
-            await write_short_keys(made, leader, "k", 12_000)
+            await write_short_keys(cluster, leader, "k", 12_000)
         finally:
             stopped.signal(signal.SIGCONT)
 
         async def reads_the_last() -> bool:
-            response = await made.session.get(f"{stopped.url}/v1/kv/k11999?raw")
+            response = await cluster.session.get(f"{stopped.url}/v1/kv/k11999?raw")
             return response.status == 200 and await response.text() == "v"
 
-        await made.until(reads_the_last, "the resumed node serves reads", 30)
-        await made.ready(30)
-        await digests_equal(made)
+        await cluster.until(reads_the_last, "the resumed node serves reads", 30)
+        await cluster.ready(30)
+        await digests_equal(cluster)
 
 
-async def transfer_leadership(made: Cluster, leader: Node, successor: Node) -> None:
-    ids = {member["Node"]: member["ID"] for member in await made.members(leader)}
+async def transfer_leadership(cluster: Cluster, leader: Node, successor: Node) -> None:
+    ids = {member["Node"]: member["ID"] for member in await cluster.members(leader)}
     path = f"/v1/operator/raft/transfer-leader?id={ids[successor.name]}"
-    async with made.session.post(leader.url + path) as response:
+    async with cluster.session.post(leader.url + path) as response:
         await response.read()
 
 
 async def test_new_node_becomes_a_voter_after_9500_small_writes(tmp_path: Path) -> None:
-    async with cluster(tmp_path) as made:
-        await made.ready()
-        await write_short_keys(made, await made.leader(), "k", 9_500)
+    async with running_cluster(tmp_path) as cluster:
+        await cluster.ready()
+        await write_short_keys(cluster, await cluster.leader(), "k", 9_500)
         http_port, peer_port = free_ports(2)
-        joins = [f"--retry-join=127.0.0.1:{node.peer_port}" for node in made.nodes]
+        joins = [f"--retry-join=127.0.0.1:{node.peer_port}" for node in cluster.nodes]
         new = Node("kvnode-3", tmp_path / "kvnode-3", http_port, peer_port, joins)
-        made.nodes.append(new)
+        cluster.nodes.append(new)
         new.start()
 
         async def is_voter() -> bool:
-            members = await made.members(made.nodes[0])
+            members = await cluster.members(cluster.nodes[0])
             return any(m["Node"] == new.name and m["Voter"] for m in members)
 
-        await made.until(is_voter, "the new node is a voter", 60)
-        await made.ready(30)
-        assert await made.get(new, "k9499") == "v"
-        await digests_equal(made)
+        await cluster.until(is_voter, "the new node is a voter", 60)
+        await cluster.ready(30)
+        assert await cluster.get(new, "k9499") == "v"
+        await digests_equal(cluster)
 
 
 @asynccontextmanager
@@ -107,35 +107,35 @@ async def cluster_with_stuck_follower(
     nodes = three_nodes(directory)
     picky = nodes[1]
     picky.module = ("tests.chaos.planted_bugs", bug)
-    async with running(nodes) as made:
-        await made.ready()
-        while (leader := await made.leader()) is picky:
-            await transfer_leadership(made, picky, nodes[0])
-        await made.write(leader, "poison", "v")
-        yield made, leader, picky
+    async with running(nodes) as cluster:
+        await cluster.ready()
+        while (leader := await cluster.leader()) is picky:
+            await transfer_leadership(cluster, picky, nodes[0])
+        await cluster.write(leader, "poison", "v")
+        yield cluster, leader, picky
 
 
 async def test_snapshot_skips_an_entry_that_a_follower_always_rejects(tmp_path: Path) -> None:
-    async with cluster_with_stuck_follower(tmp_path, "refuse_poison") as (made, leader, picky):
+    async with cluster_with_stuck_follower(tmp_path, "refuse_poison") as (cluster, leader, picky):
 
         async def has_it() -> bool:
-            return await made.get(picky, "poison", "&stale") == "v"
+            return await cluster.get(picky, "poison", "&stale") == "v"
 
-        await made.until(has_it, "the follower has the value", 120)
-        await made.write(leader, "after", "v")
-        assert await made.get(picky, "after") == "v"
-        await digests_equal(made)
+        await cluster.until(has_it, "the follower has the value", 120)
+        await cluster.write(leader, "after", "v")
+        assert await cluster.get(picky, "after") == "v"
+        await digests_equal(cluster)
 
 
 async def test_stuck_follower_is_not_ready_and_is_reported(tmp_path: Path) -> None:
     async with cluster_with_stuck_follower(tmp_path, "refuse_poison_and_snapshots") as (
-        made,
+        cluster,
         leader,
         picky,
     ):
 
         async def reports_not_ready() -> bool:
-            async with made.session.get(f"{picky.url}/health/ready") as response:
+            async with cluster.session.get(f"{picky.url}/health/ready") as response:
                 body = await response.text()
                 return (
                     response.status == 503 and "behind the leader, and not catching up for" in body
@@ -144,17 +144,17 @@ async def test_stuck_follower_is_not_ready_and_is_reported(tmp_path: Path) -> No
         async def is_named() -> bool:
             return [event["member"] for event in leader.events("member_stuck")] == [picky.name]
 
-        await made.until(reports_not_ready, "the follower is not ready")
-        await made.until(is_named, "the leader logs the stuck follower")
-        async with made.session.get(f"{leader.url}/metrics") as response:
+        await cluster.until(reports_not_ready, "the follower is not ready")
+        await cluster.until(is_named, "the leader logs the stuck follower")
+        async with cluster.session.get(f"{leader.url}/metrics") as response:
             lines = [line.split() for line in (await response.text()).splitlines()]
         name = "kvnode_raft_follower_stuck_seconds"
         stuck = [line[0] for line in lines if line[0].startswith(name) and float(line[1])]
         assert stuck == [f'{name}{{member="{picky.name}"}}']
-        assert all([await made.is_ready(node) for node in made.nodes if node is not picky])
+        assert all([await cluster.is_ready(node) for node in cluster.nodes if node is not picky])
 
         picky.stop()
         picky.module = ("kvnode",)
         picky.start()
-        await made.ready()
-        assert await made.get(picky, "poison") == "v"
+        await cluster.ready()
+        assert await cluster.get(picky, "poison") == "v"

@@ -9,19 +9,19 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.processes import cluster
+from tests.chaos.processes import running_cluster
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(180)]
 
 
 async def test_many_large_responses_are_forwarded_by_a_follower(tmp_path: Path) -> None:
     """Each transaction writes, and reads close to the limit. Together they exceed the send buffer."""
-    async with cluster(tmp_path) as made:
-        await made.ready()
-        leader = await made.leader()
-        follower = next(node for node in made.nodes if node is not leader)
+    async with running_cluster(tmp_path) as cluster:
+        await cluster.ready()
+        leader = await cluster.leader()
+        follower = next(node for node in cluster.nodes if node is not leader)
         for number in range(8):
-            await made.write(leader, f"large/{number}", "x" * 500_000)
+            await cluster.write(leader, f"large/{number}", "x" * 500_000)
 
         async def transact(number: int) -> int:
             operations = [
@@ -29,27 +29,27 @@ async def test_many_large_responses_are_forwarded_by_a_follower(tmp_path: Path) 
                 {"KV": {"Verb": "get-tree", "Key": "large/"}},
             ]
             url = f"{follower.url}/v1/txn"
-            async with made.session.put(url, data=json.dumps(operations)) as response:
+            async with cluster.session.put(url, data=json.dumps(operations)) as response:
                 assert response.status == 200, await response.text()
                 return len((await response.json())["Results"])
 
         assert await asyncio.gather(*map(transact, range(20))) == [9] * 20
-        assert not made.events("peer_lost", "protocol_violated")
+        assert not cluster.events("peer_lost", "protocol_violated")
 
 
 async def test_write_too_large_for_a_frame_is_rejected_without_a_crash(tmp_path: Path) -> None:
     """Combines the largest value and the longest key that the settings allow."""
     flags = ["--value-bytes-max=8MiB", "--key-bytes-max=64KiB", "--url-bytes-max=128KiB"]
-    async with cluster(tmp_path, flags=flags) as made:
-        await made.ready()
-        for node in made.nodes:
+    async with running_cluster(tmp_path, flags=flags) as cluster:
+        await cluster.ready()
+        for node in cluster.nodes:
             for key, status, text in (
                 ("k" * 65_500, 413, "the limit for a log entry"),
                 ("k", 200, "true"),
             ):
                 body = io.BytesIO(bytes(8 << 20))
-                async with made.session.put(f"{node.url}/v1/kv/{key}", data=body) as response:
+                async with cluster.session.put(f"{node.url}/v1/kv/{key}", data=body) as response:
                     assert response.status == status
                     assert text in await response.text()
-        await made.ready()
-        assert all(node.is_running for node in made.nodes)
+        await cluster.ready()
+        assert all(node.is_running for node in cluster.nodes)

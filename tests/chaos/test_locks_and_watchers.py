@@ -22,7 +22,7 @@ from tests.chaos.lock_clients import (
     pairs,
     write_under,
 )
-from tests.chaos.processes import Cluster, cluster
+from tests.chaos.processes import Cluster, running_cluster
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(900)]
 
@@ -40,31 +40,31 @@ async def test_lock_and_watch_guarantees_hold_while_leaders_are_killed(tmp_path:
     see the final state, and their index never decreases.
     """
     flags = ["--session-ttl-min-s", "1", "--log-entries-max", str(LOG_ENTRIES)]
-    async with cluster(tmp_path, flags=flags) as made:
-        await made.leader()
-        await made.ready()
+    async with running_cluster(tmp_path, flags=flags) as cluster:
+        await cluster.leader()
+        await cluster.ready()
         stop = asyncio.Event()
         notes, counts = LockHistory(), Counter[str]()
         prefixes = [f"watched/{number:02}/" for number in range(PREFIXES)]
-        watchers = [Watcher(made, n, prefix) for n, prefix in enumerate(prefixes * 2)]
+        watchers = [Watcher(cluster, n, prefix) for n, prefix in enumerate(prefixes * 2)]
         keys = [f"locks/{number}" for number in range(8)]
-        lockers = [Locker(made, number, keys, notes, stop) for number in range(LOCKERS)]
+        lockers = [Locker(cluster, number, keys, notes, stop) for number in range(LOCKERS)]
         async with asyncio.TaskGroup() as group:
             watching = [group.create_task(watcher.run()) for watcher in watchers]
             for locker in lockers:
                 group.create_task(locker.run())
             for number, prefix in enumerate(prefixes):
-                group.create_task(write_under(made, number, prefix, stop, counts))
-            kills = await kill_leaders(made, SECONDS)
-            await made.ready()
+                group.create_task(write_under(cluster, number, prefix, stop, counts))
+            kills = await kill_leaders(cluster, SECONDS)
+            await cluster.ready()
             stop.set()
-            await final_states_are_seen(made, watchers)
+            await final_states_are_seen(cluster, watchers)
             for task in watching:
                 task.cancel()
         check_holds(notes)
         fell = [watcher.fell for watcher in watchers if watcher.fell]
         assert not fell, fell
-        installed = sum(len(node.events("snapshot_loaded")) for node in made.nodes)
+        installed = sum(len(node.events("snapshot_loaded")) for node in cluster.nodes)
         figures = {
             "seconds": SECONDS, "kills": kills, "sessions": notes.sessions, "holds": len(notes.holds),
             "refused": notes.refused, "writes": dict(counts), "snapshots_loaded": installed,
@@ -75,17 +75,17 @@ async def test_lock_and_watch_guarantees_hold_while_leaders_are_killed(tmp_path:
         assert kills >= SECONDS / 15, figures
         assert len(notes.holds) >= SECONDS / 4, figures
         assert installed >= 1, figures
-        await digests_equal(made)
+        await digests_equal(cluster)
 
 
-async def kill_leaders(made: Cluster, seconds: float) -> int:
+async def kill_leaders(cluster: Cluster, seconds: float) -> int:
     """Kill and restart the leader every few seconds. Return the number of kills."""
     rng = random.Random(31)
     end = time.monotonic() + seconds
     kills = 0
     while time.monotonic() < end:
-        leader = await made.leader()
-        await made.ready()
+        leader = await cluster.leader()
+        await cluster.ready()
         await asyncio.sleep(rng.uniform(0.5, 3.0))
         leader.kill()
         kills += 1
@@ -94,9 +94,9 @@ async def kill_leaders(made: Cluster, seconds: float) -> int:
     return kills
 
 
-async def final_states_are_seen(made: Cluster, watchers: list[Watcher]) -> None:
+async def final_states_are_seen(cluster: Cluster, watchers: list[Watcher]) -> None:
     """Check that every watcher reaches the final state after the writes stop."""
-    send = FailoverClient(made, random.Random(32))
+    send = FailoverClient(cluster, random.Random(32))
     # let writes with an unknown outcome finish; a node holds them for up to 7 s
     await asyncio.sleep(8.0)
     final = pairs(await send.retry("GET", "/v1/kv/watched/?recurse"))
@@ -104,7 +104,7 @@ async def final_states_are_seen(made: Cluster, watchers: list[Watcher]) -> None:
     async def all_seen() -> bool:
         return all(watcher.state == under(final, watcher.prefix) for watcher in watchers)
 
-    await made.until(all_seen, "every watcher saw the final state", 15.0)
+    await cluster.until(all_seen, "every watcher saw the final state", 15.0)
     assert pairs(await send.retry("GET", "/v1/kv/watched/?recurse")) == final
     send.close()
 

@@ -13,12 +13,12 @@ import pytest
 
 from tests.chaos.machines import (
     ROOT,
-    Laboratory,
     Machine,
+    Sandbox,
     Volume,
-    laboratory,
     lacks_machines,
     lacks_volumes,
+    open_sandbox,
 )
 from tests.chaos.netswitch import Link
 
@@ -72,41 +72,41 @@ def echo(machine: Machine) -> subprocess.Popen[bytes]:
     return process
 
 
-def until_cut(lab: Laboratory, count: int) -> None:
+def until_cut(sandbox: Sandbox, count: int) -> None:
     """Wait until exactly ``count`` packets have been dropped by cut links."""
     deadline = time.monotonic() + PATIENCE_S
-    while lab.network.counts()["cut"] < count:
-        assert time.monotonic() < deadline, lab.network.counts()
+    while sandbox.network.counts()["cut"] < count:
+        assert time.monotonic() < deadline, sandbox.network.counts()
         time.sleep(0.01)
-    assert lab.network.counts()["cut"] == count
+    assert sandbox.network.counts()["cut"] == count
 
 
 def test_network_faults_take_effect(tmp_path: Path) -> None:
-    with laboratory(tmp_path, 2, seed=1) as lab:
-        one, two = lab.machines
+    with open_sandbox(tmp_path, 2, seed=1) as sandbox:
+        one, two = sandbox.machines
         echoes = [echo(one), echo(two)]
         try:
             back, ms = ping(one, two, 20, wait_s=PATIENCE_S)
             assert (back, ms < 50) == (20, True)
-            lab.network.cut([one], [two], both=False)
+            sandbox.network.cut([one], [two], both=False)
             assert ping(one, two)[0] == 0
-            assert ping(one, lab.clients, 1)[0] == 0, "the client machine runs no echo process"
-            assert ping(lab.clients, two, wait_s=PATIENCE_S)[0] == 1, "clients reach both sides"
-            until_cut(lab, 1)
+            assert ping(one, sandbox.clients, 1)[0] == 0, "the client machine runs no echo process"
+            assert ping(sandbox.clients, two, wait_s=PATIENCE_S)[0] == 1, "clients reach both sides"
+            until_cut(sandbox, 1)
             # Only one direction is cut: the request arrives but the response does not.
             assert ping(two, one)[0] == 0
-            until_cut(lab, 2)
-            lab.network.heal()
-            lab.network.set({(one, two): Link(delay_ms=60)})
+            until_cut(sandbox, 2)
+            sandbox.network.heal()
+            sandbox.network.set({(one, two): Link(delay_ms=60)})
             assert 60 <= ping(one, two, 3, wait_s=PATIENCE_S)[1] < 140
-            lab.network.everywhere(lab.machines, Link(loss=0.3))
+            sandbox.network.everywhere(sandbox.machines, Link(loss=0.3))
             assert 5 <= ping(one, two, 40)[0] <= 35
-            lab.network.everywhere(lab.machines, Link(duplicate=1.0))
+            sandbox.network.everywhere(sandbox.machines, Link(duplicate=1.0))
             assert ping(one, two, 3, wait_s=PATIENCE_S)[0] == 3
-            assert lab.network.counts()["duplicated"] >= 6
-            lab.network.heal()
+            assert sandbox.network.counts()["duplicated"] >= 6
+            sandbox.network.heal()
             two.readdress(77)
-            lab.network.announce()
+            sandbox.network.announce()
             assert ping(one, two, wait_s=PATIENCE_S)[0] == 1
         finally:
             for process in echoes:
@@ -118,8 +118,8 @@ def test_network_faults_take_effect(tmp_path: Path) -> None:
 
 @needs_volumes
 def test_power_cut_loses_only_unsynced_data(tmp_path: Path) -> None:
-    with laboratory(tmp_path, 1) as lab:
-        volume = Volume(lab.machines[0], 32)
+    with open_sandbox(tmp_path, 1) as sandbox:
+        volume = Volume(sandbox.machines[0], 32)
         synced, unsynced = volume.seen / "synced", volume.seen / "unsynced"
         for path in (synced, unsynced):
             with path.open("wb") as file:
@@ -145,8 +145,8 @@ def test_power_cut_loses_only_unsynced_data(tmp_path: Path) -> None:
 
 @needs_volumes
 def test_volume_can_be_filled_and_freed(tmp_path: Path) -> None:
-    with laboratory(tmp_path, 1) as lab:
-        volume = Volume(lab.machines[0], 32)
+    with open_sandbox(tmp_path, 1) as sandbox:
+        volume = Volume(sandbox.machines[0], 32)
         empty = volume.free_bytes()
         volume.fill(1 << 20)
         assert volume.free_bytes() < 1.1 * (1 << 20)
@@ -159,10 +159,10 @@ def test_nothing_is_left_when_the_test_itself_is_killed(tmp_path: Path) -> None:
     """Namespaces, mounts and processes all disappear with the test process."""
     script = (
         "import sys, time; from pathlib import Path\n"
-        "from tests.chaos.machines import laboratory, Volume\n"
-        "with laboratory(Path(sys.argv[1]), 2) as lab:\n"
-        "    Volume(lab.machines[0], 16)\n"
-        "    print(*[m.pid for m in (*lab.machines, lab.clients)], flush=True)\n"
+        "from tests.chaos.machines import open_sandbox, Volume\n"
+        "with open_sandbox(Path(sys.argv[1]), 2) as sandbox:\n"
+        "    Volume(sandbox.machines[0], 16)\n"
+        "    print(*[m.pid for m in (*sandbox.machines, sandbox.clients)], flush=True)\n"
         "    time.sleep(60)\n"
     )
     process = subprocess.Popen(

@@ -16,9 +16,9 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.guarantees import check_guarantees, healthy
-from tests.chaos.lab import VOLUME_MIB, lab_cluster
 from tests.chaos.machines import lacks_machines, lacks_volumes
 from tests.chaos.nemesis import Nemesis, kinds
+from tests.chaos.sandbox_cluster import VOLUME_MIB, sandbox_cluster
 from tests.chaos.workload import Workload
 from tests.source import source_base
 
@@ -47,19 +47,19 @@ async def test_random_faults_cause_no_lost_write_or_stale_read(tmp_path: Path) -
     for kind, why in kinds(volumes=volumes).items():
         if why:
             print(f"skipped: {kind}: {why}")
-    async with lab_cluster(
+    async with sandbox_cluster(
         tmp_path, NODES, flags=flags, volume_mib=VOLUME_MIB * volumes, fake_clock=True, seed=SEED
-    ) as made:
-        await healthy(made)
+    ) as cluster:
+        await healthy(cluster)
         began = time.monotonic()
-        async with Workload(made, SEED) as load:
-            nemesis = Nemesis(made, load, rng, volumes)
+        async with Workload(cluster, SEED) as load:
+            nemesis = Nemesis(cluster, load, rng, volumes)
             while _should_continue(time.monotonic() - began, nemesis, load):
                 await nemesis.step()
             lasted = time.monotonic() - began
             await load.stop()
-        figures = await check_guarantees(made, load)
-        packets = made.network.counts()
+        figures = await check_guarantees(cluster, load)
+        packets = cluster.network.counts()
     outcomes = dict(sorted(load.outcomes.items()))
     print("operations", outcomes)
     print("refusals", dict(load.refusals.most_common(8)))

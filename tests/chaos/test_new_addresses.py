@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.guarantees import check_logs, digests_equal, healthy
-from tests.chaos.lab import LabNode, lab_cluster
 from tests.chaos.machines import lacks_machines
-from tests.chaos.processes import Writers, check_kept
+from tests.chaos.processes import Writers, check_no_write_lost
+from tests.chaos.sandbox_cluster import SandboxNode, sandbox_cluster
 
 pytestmark = [
     pytest.mark.chaos,
@@ -20,51 +20,51 @@ pytestmark = [
 
 async def test_two_nodes_that_move_while_disconnected_find_each_other(tmp_path: Path) -> None:
     """Each knows only the other's old address, and learns the new one from the third node."""
-    async with lab_cluster(tmp_path) as made:
-        await healthy(made)
-        one, two, third = made.lab_nodes
+    async with sandbox_cluster(tmp_path) as cluster:
+        await healthy(cluster)
+        one, two, third = cluster.lab_nodes
 
-        def move(node: LabNode, number: int) -> None:
+        def move(node: SandboxNode, number: int) -> None:
             node.machine.readdress(number)
-            made.network.announce()
+            cluster.network.announce()
             node.start()
 
-        async with Writers(made, 2, "w") as writers:
+        async with Writers(cluster, 2, "w") as writers:
             await writers.first_after(0.0, 10.0)
         one.kill()
         two.kill()
         move(two, 102)
-        await made.ready()
-        two_alone = await made.lab_leader()
+        await cluster.ready()
+        two_alone = await cluster.lab_leader()
         assert two_alone in (two, third)
-        made.network.cut([one.machine], [two.machine])
+        cluster.network.cut([one.machine], [two.machine])
         move(one, 101)
 
         async def knows_both() -> bool:
-            addresses = {member["Address"] for member in await made.members(third)}
+            addresses = {member["Address"] for member in await cluster.members(third)}
             return addresses >= {"10.77.0.101:8300", "10.77.0.102:8300"}
 
-        await made.until(knows_both, "the third node knows both new addresses")
-        made.network.heal()
-        await healthy(made)
+        await cluster.until(knows_both, "the third node knows both new addresses")
+        cluster.network.heal()
+        await healthy(cluster)
 
         async def met() -> bool:
             # Each node lists the address of its own connection to the other, which it can only have
             # learned from the third node.
             at_one, at_two = [
-                {member["Node"]: member["Address"] for member in await made.members(node)}
+                {member["Node"]: member["Address"] for member in await cluster.members(node)}
                 for node in (one, two)
             ]
             shown = at_one.get(two.name), at_two.get(one.name)
             return shown == ("10.77.0.102:8300", "10.77.0.101:8300")
 
-        await made.until(met, "the moved nodes are connected")
+        await cluster.until(met, "the moved nodes are connected")
         # The two nodes form a quorum without the third only if they are connected.
         third.kill()
-        await made.write(one, "met", "1", timeout_s=30)
-        assert await made.get(two, "met") == "1"
+        await cluster.write(one, "met", "1", timeout_s=30)
+        assert await cluster.get(two, "met") == "1"
         third.start()
-        await healthy(made)
-        check_kept(writers, await made.dump(one, "w/"))
-        await digests_equal(made)
-        check_logs(made)
+        await healthy(cluster)
+        check_no_write_lost(writers, await cluster.dump(one, "w/"))
+        await digests_equal(cluster)
+        check_logs(cluster)

@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.guarantees import check_logs, digests_equal, healthy
-from tests.chaos.lab import HTTP_PORT, LabCluster, LabNode, lab_cluster
 from tests.chaos.machines import ROOT, lacks_machines
 from tests.chaos.plain_http import Connection, NoResponse, Response
-from tests.chaos.processes import Writers, check_kept, in_one_of_three
+from tests.chaos.processes import Writers, check_no_write_lost, retry_scenario
+from tests.chaos.sandbox_cluster import HTTP_PORT, SandboxCluster, SandboxNode, sandbox_cluster
 
 pytestmark = [
     pytest.mark.chaos,
@@ -24,9 +24,9 @@ pytestmark = [
 ]
 
 
-async def ask(
-    made: LabCluster,
-    node: LabNode,
+async def send_request(
+    cluster: SandboxCluster,
+    node: SandboxNode,
     method: str,
     target: str,
     body: bytes = b"",
@@ -34,7 +34,7 @@ async def ask(
     wait: float = 15,
 ) -> Response | None:
     """Send one request on a new connection. Return None if no response arrives in time."""
-    connection = Connection(made.lab.clients.socket, node.host, HTTP_PORT)
+    connection = Connection(cluster.sandbox.clients.socket, node.host, HTTP_PORT)
     try:
         return await connection.request(method, target, body, timeout_s=wait)
     except NoResponse:
@@ -43,8 +43,8 @@ async def ask(
         connection.close()
 
 
-async def term(made: LabCluster, node: LabNode) -> int:
-    facts = await made.status(node)
+async def term(cluster: SandboxCluster, node: SandboxNode) -> int:
+    facts = await cluster.status(node)
     assert facts is not None
     return int(facts["term"])
 
@@ -54,30 +54,30 @@ async def test_partitioned_leader_serves_no_linearizable_read_and_acknowledges_n
 ) -> None:
     """Requests fail or have an unknown outcome. ``?stale`` reads work and are marked (RC-17, RC-58)."""
     flags = ["--leader-wait-s=3", "--request-timeout-s=6"]
-    async with lab_cluster(tmp_path, flags=flags) as made:
-        await healthy(made)
-        old = await made.lab_leader()
-        others = made.followers(old)
-        await made.write(old, "k", "before")
-        made.network.cut([old.machine], made.machines(others))
+    async with sandbox_cluster(tmp_path, flags=flags) as cluster:
+        await healthy(cluster)
+        old = await cluster.lab_leader()
+        others = cluster.followers(old)
+        await cluster.write(old, "k", "before")
+        cluster.network.cut([old.machine], cluster.machines(others))
         # Send these immediately, while the node still considers itself the leader.
         requests = [
-            ask(made, old, "GET", "/v1/kv/k"),
-            ask(made, old, "GET", "/v1/kv/k?consistent"),
-            ask(made, old, "GET", "/kv/k"),
-            ask(made, old, "GET", "/v1/kv/?recurse"),
-            ask(made, old, "PUT", "/v1/kv/k", b"v1-route"),
-            ask(made, old, "PUT", "/kv/k", b"own-route"),
-            ask(made, old, "DELETE", "/kv/k"),
+            send_request(cluster, old, "GET", "/v1/kv/k"),
+            send_request(cluster, old, "GET", "/v1/kv/k?consistent"),
+            send_request(cluster, old, "GET", "/kv/k"),
+            send_request(cluster, old, "GET", "/v1/kv/?recurse"),
+            send_request(cluster, old, "PUT", "/v1/kv/k", b"v1-route"),
+            send_request(cluster, old, "PUT", "/kv/k", b"own-route"),
+            send_request(cluster, old, "DELETE", "/kv/k"),
         ]
         early = asyncio.gather(*requests)
-        stale = await ask(made, old, "GET", "/v1/kv/k?stale&raw")
+        stale = await send_request(cluster, old, "GET", "/v1/kv/k?stale&raw")
         assert stale is not None
         assert (stale.status, stale.body) == (200, b"before")
-        new = await made.lab_leader()
+        new = await cluster.lab_leader()
         while new is old:
-            new = await made.lab_leader()
-        await made.write(new, "k", "after")
+            new = await cluster.lab_leader()
+        await cluster.write(new, "k", "after")
         for response in await early:
             assert response is None or response.status in {500, 503, 504}, response
             if response is not None and response.status != 504:
@@ -85,63 +85,63 @@ async def test_partitioned_leader_serves_no_linearizable_read_and_acknowledges_n
                 assert rejected or b"timed out" in response.body, response
         # Send these after it has stepped down.
         late = await asyncio.gather(
-            ask(made, old, "GET", "/v1/kv/k"),
-            ask(made, old, "GET", "/kv/k"),
-            ask(made, old, "PUT", "/v1/kv/k", b"late"),
-            ask(made, old, "PUT", "/kv/k", b"late"),
+            send_request(cluster, old, "GET", "/v1/kv/k"),
+            send_request(cluster, old, "GET", "/kv/k"),
+            send_request(cluster, old, "PUT", "/v1/kv/k", b"late"),
+            send_request(cluster, old, "PUT", "/kv/k", b"late"),
         )
         for response, status in zip(late, (500, 503, 500, 503), strict=True):
             assert response is not None
             assert (response.status, response.body.strip()) == (status, b"No cluster leader")
             assert "retry-after" in response.headers
-        stale = await ask(made, old, "GET", "/v1/kv/k?stale&raw")
+        stale = await send_request(cluster, old, "GET", "/v1/kv/k?stale&raw")
         assert stale is not None
         assert (stale.status, stale.body) == (200, b"before")
         assert stale.headers["x-consul-knownleader"] == "false"
         assert int(stale.headers["x-consul-lastcontact"]) > 1000
-        made.network.heal()
-        await healthy(made)
-        assert [await made.get(node, "k") for node in made.nodes] == ["after"] * 3
-        stale = await ask(made, old, "GET", "/v1/kv/k?stale&raw")
+        cluster.network.heal()
+        await healthy(cluster)
+        assert [await cluster.get(node, "k") for node in cluster.nodes] == ["after"] * 3
+        stale = await send_request(cluster, old, "GET", "/v1/kv/k?stale&raw")
         assert stale is not None
         assert stale.headers["x-consul-knownleader"] == "true"
-        await digests_equal(made)
-        check_logs(made)
+        await digests_equal(cluster)
+        check_logs(cluster)
 
 
 async def test_returning_follower_does_not_raise_the_term(tmp_path: Path) -> None:
     """A partitioned follower's pre-votes go unanswered, so its term does not change (RC-15)."""
-    async with lab_cluster(tmp_path) as made:
-        await healthy(made)
-        async with Writers(made, 2, "w") as writers:
-            await in_one_of_three(partial(partition_and_heal_follower, made))
-        for node in made.lab_nodes:
-            check_kept(writers, await made.dump(node, "w/"))
-        check_logs(made)
+    async with sandbox_cluster(tmp_path) as cluster:
+        await healthy(cluster)
+        async with Writers(cluster, 2, "w") as writers:
+            await retry_scenario(partial(partition_and_heal_follower, cluster))
+        for node in cluster.lab_nodes:
+            check_no_write_lost(writers, await cluster.dump(node, "w/"))
+        check_logs(cluster)
 
 
-async def partition_and_heal_follower(made: LabCluster) -> list[str]:
+async def partition_and_heal_follower(cluster: SandboxCluster) -> list[str]:
     """Partition a follower, heal the network, and return any disruption that this caused."""
-    away = made.followers(await made.lab_leader())[0]
-    made.network.cut([away.machine], made.machines(made.followers(away)))
-    before, cut_at = await term(made, away), away.log_end
+    away = cluster.followers(await cluster.lab_leader())[0]
+    cluster.network.cut([away.machine], cluster.machines(cluster.followers(away)))
+    before, cut_at = await term(cluster, away), away.log_end
 
     async def started_pre_vote() -> bool:
         return bool(away.events("became_pre_candidate", since=cut_at))
 
-    await made.until(started_pre_vote, "the follower starts a pre-vote", 20.0)
+    await cluster.until(started_pre_vote, "the follower starts a pre-vote", 20.0)
     await asyncio.sleep(4.0)  # several election timeouts, each with a new pre-vote
     assert not away.events("became_candidate", since=cut_at)
-    assert await term(made, away) == before
-    leader, latest = await made.lab_leader(), await made.highest_term()
-    made.network.heal()
-    await healthy(made)
+    assert await term(cluster, away) == before
+    leader, latest = await cluster.lab_leader(), await cluster.highest_term()
+    cluster.network.heal()
+    await healthy(cluster)
     await asyncio.sleep(2.5)  # long enough for any disruption to appear
     trouble = []
-    terms = [await term(made, node) for node in made.lab_nodes]
+    terms = [await term(cluster, node) for node in cluster.lab_nodes]
     if terms != [latest] * 3:
         trouble.append(f"the terms are {terms} instead of {latest}")
-    if await made.lab_leader() is not leader:
+    if await cluster.lab_leader() is not leader:
         trouble.append(f"{leader.name} is no longer the leader")
     return trouble
 
@@ -149,47 +149,47 @@ async def partition_and_heal_follower(made: LabCluster) -> list[str]:
 @pytest.mark.parametrize("heard", [True, False])
 async def test_leader_behind_a_one_way_partition_is_replaced(tmp_path: Path, heard: bool) -> None:
     """A leader that cannot receive steps down, and one that cannot send is deposed (RC-17)."""
-    async with lab_cluster(tmp_path) as made:
-        await healthy(made)
-        leader = await made.lab_leader()
-        others = made.followers(leader)
-        async with Writers(made, 3, "w") as writers:
+    async with sandbox_cluster(tmp_path) as cluster:
+        await healthy(cluster)
+        leader = await cluster.lab_leader()
+        others = cluster.followers(leader)
+        async with Writers(cluster, 3, "w") as writers:
             await writers.first_after(0.0, 10.0)
-            sides = (made.machines(others), [leader.machine])
-            made.network.cut(*(sides if heard else sides[::-1]), both=False)
+            sides = (cluster.machines(others), [leader.machine])
+            cluster.network.cut(*(sides if heard else sides[::-1]), both=False)
             deadline = time.monotonic() + 20
-            while (now := await made.lab_leader()) is leader:
-                assert time.monotonic() < deadline, made.tails()
+            while (now := await cluster.lab_leader()) is leader:
+                assert time.monotonic() < deadline, cluster.tails()
                 await asyncio.sleep(0.1)
-            await made.write(now, "after", "1")
+            await cluster.write(now, "after", "1")
             await writers.first_after(time.monotonic(), 10.0)
-        made.network.heal()
-        await healthy(made)
-        check_kept(writers, await made.dump(leader, "w/"))
-        await digests_equal(made)
-        check_logs(made)
+        cluster.network.heal()
+        await healthy(cluster)
+        check_no_write_lost(writers, await cluster.dump(leader, "w/"))
+        await digests_equal(cluster)
+        check_logs(cluster)
 
 
 async def test_partial_partition_causes_no_repeated_elections(tmp_path: Path) -> None:
     """The leader and one follower cannot reach each other, but the third node reaches both (RC-18)."""
-    async with lab_cluster(tmp_path) as made:
-        await healthy(made)
-        leader = await made.lab_leader()
-        far, middle = made.followers(leader)
-        before = await term(made, leader)
-        made.network.cut([leader.machine], [far.machine])
-        async with Writers(made, 3, "w") as writers:
+    async with sandbox_cluster(tmp_path) as cluster:
+        await healthy(cluster)
+        leader = await cluster.lab_leader()
+        far, middle = cluster.followers(leader)
+        before = await term(cluster, leader)
+        cluster.network.cut([leader.machine], [far.machine])
+        async with Writers(cluster, 3, "w") as writers:
             await writers.first_after(time.monotonic(), 10.0)
             await asyncio.sleep(8.0)
             gaps = [b - a for a, b in zip(writers.times, writers.times[1:], strict=False)]
-        after = await term(made, middle)
+        after = await term(cluster, middle)
         assert after - before <= 1, f"{after - before} elections"
         assert max(gaps) < 5.0, max(gaps)
-        made.network.heal()
-        await healthy(made)
-        check_kept(writers, await made.dump(far, "w/"))
-        await digests_equal(made)
-        check_logs(made)
+        cluster.network.heal()
+        await healthy(cluster)
+        check_no_write_lost(writers, await cluster.dump(far, "w/"))
+        await digests_equal(cluster)
+        check_logs(cluster)
 
 
 CLIENT = """
@@ -214,17 +214,17 @@ asyncio.run(main())
 
 async def test_client_fails_over_when_its_node_becomes_unreachable(tmp_path: Path) -> None:
     """The keep-alive connection is never closed, but a write must not spend its whole timeout on it."""
-    async with lab_cluster(tmp_path) as made:
-        await healthy(made)
-        away, *others = made.followers(await made.lab_leader())
+    async with sandbox_cluster(tmp_path) as cluster:
+        await healthy(cluster)
+        away, *others = cluster.followers(await cluster.lab_leader())
         addresses = [f"http://{node.host}:{HTTP_PORT}" for node in (away, *others)]
         client = await asyncio.create_subprocess_exec(
-            *made.lab.clients.wrapper(), sys.executable, "-c", CLIENT, *addresses,
+            *cluster.sandbox.clients.wrapper(), sys.executable, "-c", CLIENT, *addresses,
             stdout=asyncio.subprocess.PIPE, env={**os.environ, "PYTHONPATH": str(ROOT)},
         )  # fmt: skip
         assert client.stdout is not None
         assert await client.stdout.readline() == b"connected\n"
-        rest = [node.machine for node in made.lab_nodes if node is not away]
-        made.network.cut([away.machine], [*rest, made.lab.clients])
+        rest = [node.machine for node in cluster.lab_nodes if node is not away]
+        cluster.network.cut([away.machine], [*rest, cluster.sandbox.clients])
         assert float(await client.stdout.readline()) < 20
         assert await client.wait() == 0

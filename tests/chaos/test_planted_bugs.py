@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.guarantees import check_guarantees, healthy
-from tests.chaos.lab import VOLUME_MIB, lab_cluster
 from tests.chaos.machines import lacks_machines, lacks_strace, lacks_volumes
 from tests.chaos.nemesis import RECOVERY_S_MAX, Nemesis
+from tests.chaos.sandbox_cluster import VOLUME_MIB, sandbox_cluster
 from tests.chaos.workload import Workload
 
 pytestmark = [
@@ -58,13 +58,13 @@ async def run_faults(
 ) -> None:
     """Inject the given faults under heavy load, because the bugs only affect in-flight requests."""
     mib = VOLUME_MIB * volumes
-    async with lab_cluster(directory, volume_mib=mib, module=module) as made:
-        await healthy(made)
-        async with Workload(made, seed=7, clients=12, think_s=0.004) as load:
-            nemesis = Nemesis(made, load, random.Random(7), volumes)
+    async with sandbox_cluster(directory, volume_mib=mib, module=module) as cluster:
+        await healthy(cluster)
+        async with Workload(cluster, seed=7, clients=12, think_s=0.004) as load:
+            nemesis = Nemesis(cluster, load, random.Random(7), volumes)
             for _ in range(ROUNDS):
                 await asyncio.gather(*(getattr(nemesis, fault)() for fault in faults))
-                silent = [node.name for node in made.lab_nodes if not node.is_running]
-                assert not silent, f"{silent} exited unexpectedly\n{made.tails()}"
+                silent = [node.name for node in cluster.lab_nodes if not node.is_running]
+                assert not silent, f"{silent} exited unexpectedly\n{cluster.tails()}"
                 await load.first_after(time.monotonic(), RECOVERY_S_MAX)
-        await check_guarantees(made, load)
+        await check_guarantees(cluster, load)

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.guarantees import check_logs, digests_equal, healthy
-from tests.chaos.lab import LabNode, lab_cluster
 from tests.chaos.machines import lacks_machines, lacks_volumes
-from tests.chaos.processes import Writers, check_kept
+from tests.chaos.processes import Writers, check_no_write_lost
+from tests.chaos.sandbox_cluster import SandboxNode, sandbox_cluster
 
 WHY = lacks_machines() or lacks_volumes()
 pytestmark = [
@@ -23,7 +23,7 @@ pytestmark = [
 ROUNDS = 4
 
 
-def cut_power(nodes: list[LabNode]) -> None:
+def cut_power(nodes: list[SandboxNode]) -> None:
     """Cut the volumes before killing the processes, so that no later write reaches a disk."""
     for node in nodes:
         assert node.volume is not None
@@ -41,35 +41,35 @@ async def test_a_power_cut_of_all_nodes_loses_nothing_acknowledged(tmp_path: Pat
     rng = random.Random(9)
     total = 0
     # Snapshot and compact often, so that some power cuts interrupt these operations.
-    async with lab_cluster(tmp_path, volume_mib=64, flags=["--log-entries-max=100"]) as made:
+    async with sandbox_cluster(tmp_path, volume_mib=64, flags=["--log-entries-max=100"]) as cluster:
         for iteration in range(ROUNDS):
-            await healthy(made)
-            async with Writers(made, 6, f"turn{iteration}") as writers:
+            await healthy(cluster)
+            async with Writers(cluster, 6, f"turn{iteration}") as writers:
                 await writers.first_after(0.0, 20.0)
                 await asyncio.sleep(rng.uniform(0.2, 2.0))
-                await asyncio.to_thread(cut_power, made.lab_nodes)
-            for node in made.lab_nodes:
+                await asyncio.to_thread(cut_power, cluster.lab_nodes)
+            for node in cluster.lab_nodes:
                 node.start()
-            await healthy(made)
-            for node in made.lab_nodes:
-                check_kept(writers, await made.dump(node, f"turn{iteration}/"))
+            await healthy(cluster)
+            for node in cluster.lab_nodes:
+                check_no_write_lost(writers, await cluster.dump(node, f"turn{iteration}/"))
             total += len(writers.acknowledged)
-        await digests_equal(made)
-        check_logs(made)
+        await digests_equal(cluster)
+        check_logs(cluster)
     print(json.dumps({"rounds": ROUNDS, "acknowledged": total, "lost": 0}))
 
 
 async def test_power_cut_of_the_leader_loses_nothing_acknowledged(tmp_path: Path) -> None:
-    async with lab_cluster(tmp_path, volume_mib=64) as made:
-        await healthy(made)
-        leader = await made.lab_leader()
-        async with Writers(made, 4, "w") as writers:
+    async with sandbox_cluster(tmp_path, volume_mib=64) as cluster:
+        await healthy(cluster)
+        leader = await cluster.lab_leader()
+        async with Writers(cluster, 4, "w") as writers:
             await writers.first_after(0.0, 20.0)
             await asyncio.to_thread(cut_power, [leader])
-            await made.lab_leader()
+            await cluster.lab_leader()
             leader.start()
-            await healthy(made)
-        for node in made.lab_nodes:
-            check_kept(writers, await made.dump(node, "w/"))
-        await digests_equal(made)
-        check_logs(made)
+            await healthy(cluster)
+        for node in cluster.lab_nodes:
+            check_no_write_lost(writers, await cluster.dump(node, "w/"))
+        await digests_equal(cluster)
+        check_logs(cluster)

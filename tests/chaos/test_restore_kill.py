@@ -15,7 +15,7 @@ import pytest
 
 from tests.backup.archive.archives import ID, archive, key, state, take_apart
 from tests.chaos.guarantees import digests_equal
-from tests.chaos.processes import Cluster, Node, cluster
+from tests.chaos.processes import Cluster, Node, running_cluster
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(600)]
 
@@ -61,19 +61,19 @@ async def restore(node: Node, data: bytes) -> bool | None:
             return None
 
 
-async def stored_generation(made: Cluster, node: Node) -> int:
+async def stored_generation(cluster: Cluster, node: Node) -> int:
     """Return the generation that a node holds. Fail unless all kinds of records are from that one."""
     saved: list[bytes] = []
 
     async def is_saved() -> bool:
         """Try to save a snapshot, which fails if a restore completes in the meantime."""
         with suppress(aiohttp.ClientError):
-            async with made.session.get(f"{node.url}/v1/snapshot?stale") as response:
+            async with cluster.session.get(f"{node.url}/v1/snapshot?stale") as response:
                 saved[:] = [await response.read()]
                 return response.status == 200
         return False
 
-    await made.until(is_saved, f"{node.name} saves its state")
+    await cluster.until(is_saved, f"{node.name} saves its state")
     _, header, records = take_apart(saved[0])
     counts: Counter[tuple[int, int]] = Counter()
     for kind, fields in records:
@@ -89,23 +89,23 @@ async def stored_generation(made: Cluster, node: Node) -> int:
     return number
 
 
-async def is_idle(made: Cluster, node: Node) -> bool:
+async def is_idle(cluster: Cluster, node: Node) -> bool:
     """Return whether no restore is running. A node takes a moment to notice a disconnect."""
-    async with made.session.put(f"{node.url}/v1/snapshot", data=b"?") as response:
+    async with cluster.session.put(f"{node.url}/v1/snapshot", data=b"?") as response:
         return "failed to decompress" in await response.text()
 
 
 async def test_restore_is_atomic_when_nodes_are_killed(tmp_path: Path) -> None:
     rng = random.Random(9)
     done = undone = 0
-    async with cluster(tmp_path) as made:
-        await made.ready()
-        assert await restore(made.nodes[0], generation(0))
+    async with running_cluster(tmp_path) as cluster:
+        await cluster.ready()
+        assert await restore(cluster.nodes[0], generation(0))
         before = 0
         for number in range(1, ROUNDS + 1):
-            leader = await made.leader()
-            target = rng.choice(made.nodes)
-            victims = rng.choice(([leader], [target], [leader], made.nodes, []))
+            leader = await cluster.leader()
+            target = rng.choice(cluster.nodes)
+            victims = rng.choice(([leader], [target], [leader], cluster.nodes, []))
             task = asyncio.create_task(restore(target, generation(number)))
             await asyncio.sleep(rng.uniform(0.02, 0.7))
             if not victims:
@@ -117,13 +117,13 @@ async def test_restore_is_atomic_when_nodes_are_killed(tmp_path: Path) -> None:
                 victim.start()
             await asyncio.wait([task])
             response = None if task.cancelled() else task.result()
-            await made.ready()
-            await made.until(partial(is_idle, made, target), "the restore has ended")
+            await cluster.ready()
+            await cluster.until(partial(is_idle, cluster, target), "the restore has ended")
             # a barrier, in case the restore's final entry is still in flight
-            for node in made.nodes:
-                await made.until(partial(made.put, node, "barrier", ""), "a write succeeds")
-                await made.get(node, "barrier")
-            states = {await stored_generation(made, node) for node in made.nodes}
+            for node in cluster.nodes:
+                await cluster.until(partial(cluster.put, node, "barrier", ""), "a write succeeds")
+                await cluster.get(node, "barrier")
+            states = {await stored_generation(cluster, node) for node in cluster.nodes}
             assert len(states) == 1, states
             after = states.pop()
             assert after in {before, number}
@@ -132,7 +132,7 @@ async def test_restore_is_atomic_when_nodes_are_killed(tmp_path: Path) -> None:
             done += after == number
             undone += after == before
             before = after
-        assert await restore(made.nodes[1], generation(0))
-        await digests_equal(made)
+        assert await restore(cluster.nodes[1], generation(0))
+        await digests_equal(cluster)
     print(json.dumps({"rounds": ROUNDS, "new": done, "old": undone}))
     assert done

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.guarantees import digests_equal
-from tests.chaos.processes import Cluster, Node, Writers, check_kept, running
+from tests.chaos.processes import Cluster, Node, Writers, check_no_write_lost, running
 from tests.ports import free_ports
 from tests.tls.conftest import Files, ca
 
@@ -63,12 +63,12 @@ def make(directory: Path, scheme: str) -> tuple[list[Node], list[Material]]:
 
 
 async def wait_for_reload(
-    made: Cluster, node: Node, event: str, count: int, timeout_s: float
+    cluster: Cluster, node: Node, event: str, count: int, timeout_s: float
 ) -> None:
     async def done() -> bool:
         return len(node.events(event)) >= count
 
-    await made.until(done, f"{node.name}: {count} times {event}", timeout_s)
+    await cluster.until(done, f"{node.name}: {count} times {event}", timeout_s)
 
 
 async def test_credentials_are_rotated_without_a_failed_write(tmp_path: Path) -> None:
@@ -83,14 +83,14 @@ async def test_credentials_are_rotated_without_a_failed_write(tmp_path: Path) ->
         (lambda m: m.tls.issue("second", trust=both), (TWO, ONE)),
         (lambda m: m.tls.trust("second"), (TWO,)),
     ]
-    async with running(nodes, trusting) as made:
-        await made.leader()
-        await made.ready()
+    async with running(nodes, trusting) as cluster:
+        await cluster.leader()
+        await cluster.ready()
         # Otherwise aiohttp would retry and hide a broken connection.
-        made.session._retry_connection = False
-        async with Writers(made, 6, "rotation") as writers:
+        cluster.session._retry_connection = False
+        async with Writers(cluster, 6, "rotation") as writers:
             await writers.first_after(0.0, 30.0)
-            term = await made.highest_term()
+            term = await cluster.highest_term()
             for number, (change, secrets) in enumerate(steps, 1):
                 for node, material in zip(nodes, materials, strict=True):
                     change(material)
@@ -98,29 +98,31 @@ async def test_credentials_are_rotated_without_a_failed_write(tmp_path: Path) ->
                     if node is not nodes[0]:
                         node.signal(signal.SIGHUP)  # the first node detects the change itself
                     for event in ("certificate_reloaded", "peer_secret_reloaded"):
-                        await wait_for_reload(made, node, event, number, 20.0)
+                        await wait_for_reload(cluster, node, event, number, 20.0)
             assert not writers.broken, "an open connection was broken"
             # Unknown outcomes are acceptable only if a stalled leader was deposed.
-            assert not writers.unknown or await made.highest_term() > term
-            made.session._retry_connection = True
+            assert not writers.unknown or await cluster.highest_term() > term
+            cluster.session._retry_connection = True
             # Only new connections use the new credentials, so restart each node.
             for node in nodes:
                 node.stop()
                 node.start()
-                await made.ready()
+                await cluster.ready()
                 await writers.first_after(time.monotonic(), 10.0)
-        await digests_equal(made, no_stale_addresses=True)
-        check_kept(writers, await made.dump(await made.leader(), "rotation/"))
+        await digests_equal(cluster, no_stale_addresses=True)
+        check_no_write_lost(writers, await cluster.dump(await cluster.leader(), "rotation/"))
         for node in nodes:
             assert not node.events("peer_secret_refused")
             assert not node.events("peer_tls_refused")
-        await check_old_credentials_are_rejected(made, nodes[2], materials[2])
+        await check_old_credentials_are_rejected(cluster, nodes[2], materials[2])
     print(json.dumps({"acknowledged": len(writers.acknowledged), "lost": 0}))
 
 
-async def check_old_credentials_are_rejected(made: Cluster, node: Node, material: Material) -> None:
+async def check_old_credentials_are_rejected(
+    cluster: Cluster, node: Node, material: Material
+) -> None:
     """Restart a node with its old certificate, then with its old secret. Peers must reject both."""
-    others = [other for other in made.nodes if other is not node]
+    others = [other for other in cluster.nodes if other is not node]
     node.stop()
     material.tls.issue("first", trust=("first", "second"))
     node.start()
@@ -128,8 +130,8 @@ async def check_old_credentials_are_rejected(made: Cluster, node: Node, material
     async def certificate_refused() -> bool:
         return all(other.events("peer_tls_refused") for other in others)
 
-    await made.until(certificate_refused, "the old certificate is rejected")
-    assert not await made.is_ready(node)
+    await cluster.until(certificate_refused, "the old certificate is rejected")
+    assert not await cluster.is_ready(node)
     node.stop()
     material.tls.issue("second")
     material.secrets(ONE)
@@ -138,21 +140,21 @@ async def check_old_credentials_are_rejected(made: Cluster, node: Node, material
     async def secret_refused() -> bool:
         return any(other.events("peer_secret_refused") for other in others)
 
-    await made.until(secret_refused, "the old secret is rejected")
-    assert not await made.is_ready(node)
-    assert ONE not in "".join(other.log.read_text() for other in made.nodes)
+    await cluster.until(secret_refused, "the old secret is rejected")
+    assert not await cluster.is_ready(node)
+    assert ONE not in "".join(other.log.read_text() for other in cluster.nodes)
     material.secrets(TWO)
     node.signal(signal.SIGHUP)
-    await made.ready()
+    await cluster.ready()
 
 
 async def test_tls_and_peer_secret_are_enabled_by_rolling_restart(tmp_path: Path) -> None:
     """There is no outage, because two nodes can communicate at every step."""
     nodes, materials = make(tmp_path, "http")
-    async with running(nodes) as made:
-        await made.leader()
-        await made.ready()
-        async with Writers(made, 4, "introduction") as writers:
+    async with running(nodes) as cluster:
+        await cluster.leader()
+        await cluster.ready()
+        async with Writers(cluster, 4, "introduction") as writers:
             await writers.first_after(0.0, 30.0)
             for tls_peers, secrets in (
                 ("prefer", ("allow-none", ONE)), ("require", (ONE, "allow-none")), ("", (ONE,)),
@@ -161,7 +163,7 @@ async def test_tls_and_peer_secret_are_enabled_by_rolling_restart(tmp_path: Path
                     material.secrets(*secrets)
                     if not tls_peers:  # the secret's last step needs no restart
                         node.signal(signal.SIGHUP)
-                        await wait_for_reload(made, node, "peer_secret_reloaded", 1, 20.0)
+                        await wait_for_reload(cluster, node, "peer_secret_reloaded", 1, 20.0)
                         continue
                     flags = [flag for flag in node.flags if "--tls" not in flag]
                     flags = [flag for flag in flags if "secret" not in flag]
@@ -170,9 +172,9 @@ async def test_tls_and_peer_secret_are_enabled_by_rolling_restart(tmp_path: Path
                     ]  # fmt: skip
                     assert node.stop() == 0
                     node.start()
-                    await made.ready()
+                    await cluster.ready()
                     await writers.first_after(time.monotonic(), 10.0)
             await asyncio.sleep(0)
-        await digests_equal(made, no_stale_addresses=True)
-        check_kept(writers, await made.dump(await made.leader(), "introduction/"))
+        await digests_equal(cluster, no_stale_addresses=True)
+        check_no_write_lost(writers, await cluster.dump(await cluster.leader(), "introduction/"))
     print(json.dumps({"acknowledged": len(writers.acknowledged), "lost": 0}))

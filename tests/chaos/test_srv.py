@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.guarantees import digests_equal
-from tests.chaos.processes import Node, Writers, check_kept, running
+from tests.chaos.processes import Node, Writers, check_no_write_lost, running
 from tests.ports import free_ports
 from tests.tls.conftest import Files
 
@@ -78,24 +78,26 @@ async def test_nodes_that_know_only_the_services_name_form_one_cluster(
 
     nodes, hosts = at(21)
     with dns_server(dns_port, hosts, peer_port):
-        async with running(nodes) as made:
-            leader = await made.leader()
-            await made.ready()
-            members = await made.members(leader)
+        async with running(nodes) as cluster:
+            leader = await cluster.leader()
+            await cluster.ready()
+            members = await cluster.members(leader)
             assert sorted(m["Node"] for m in members) == ["kvnode-0", "kvnode-1", "kvnode-2"]
-            async with Writers(made, 4, "w") as writers:
+            async with Writers(cluster, 4, "w") as writers:
                 await writers.first_after(0.0, 10.0)
                 await asyncio.sleep(0.3)
     nodes, hosts = at(31)
     with dns_server(dns_port, hosts, peer_port):
-        async with running(nodes) as made:
-            leader = await made.leader()
-            await made.ready()
-            await made.write(leader, "moved", "1")
+        async with running(nodes) as cluster:
+            leader = await cluster.leader()
+            await cluster.ready()
+            await cluster.write(leader, "moved", "1")
             for node in nodes:
-                check_kept(writers, await made.dump(node, "w/"))
-                assert await made.get(node, "moved") == "1"
-            addresses = {member["Address"].split(":")[0] for member in await made.members(leader)}
+                check_no_write_lost(writers, await cluster.dump(node, "w/"))
+                assert await cluster.get(node, "moved") == "1"
+            addresses = {
+                member["Address"].split(":")[0] for member in await cluster.members(leader)
+            }
             assert addresses == {"127.0.0.31", "127.0.0.32", "127.0.0.33"}, addresses
 
 
@@ -122,12 +124,12 @@ async def test_one_certificate_for_the_services_names_is_enough(tmp_path: Path) 
             for number, (name, address) in enumerate(hosts.items())
         ]  # fmt: skip
         with dns_server(dns_port, hosts, peer_port):
-            async with running(nodes) as made:
-                leader = await made.leader()
-                await made.ready()
-                await made.write(leader, f"from/{first}", "1")
-                await digests_equal(made, no_stale_addresses=True)
-                assert "from/41" in await made.dump(leader, "from/")
+            async with running(nodes) as cluster:
+                leader = await cluster.leader()
+                await cluster.ready()
+                await cluster.write(leader, f"from/{first}", "1")
+                await digests_equal(cluster, no_stale_addresses=True)
+                assert "from/41" in await cluster.dump(leader, "from/")
                 for node in nodes:
-                    assert not node.events("peer_tls_refused"), made.tails()
-                    assert not node.events("peer_secret_refused"), made.tails()
+                    assert not node.events("peer_tls_refused"), cluster.tails()
+                    assert not node.events("peer_secret_refused"), cluster.tails()

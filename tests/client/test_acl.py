@@ -8,18 +8,18 @@ import pytest
 
 from kvnode.client import KvnodeClient
 from kvnode.errors import PermissionDenied
-from tests.acl.conftest import MANAGEMENT, AclClient, ruled, start
+from tests.acl.conftest import MANAGEMENT, AclClient, acl_client, start
 from tests.acl.test_login import CONFIG, signed
 
-__all__ = ["ruled", "start"]
-pytestmark = pytest.mark.parametrize("ruled", [True], ids=["fast"], indirect=True)
+__all__ = ["acl_client", "start"]
+pytestmark = pytest.mark.parametrize("acl_client", [True], ids=["fast"], indirect=True)
 
 
-def client(ruled: AclClient, token: str = MANAGEMENT) -> KvnodeClient:
-    return KvnodeClient(f"127.0.0.1:{ruled.node.server.port}", token=token)
+def client(acl_client: AclClient, token: str = MANAGEMENT) -> KvnodeClient:
+    return KvnodeClient(f"127.0.0.1:{acl_client.node.server.port}", token=token)
 
 
-async def test_every_kind_is_created_updated_and_deleted(ruled: AclClient) -> None:
+async def test_every_kind_is_created_updated_and_deleted(acl_client: AclClient) -> None:
     objects = {
         "policy": ("ID", {"Name": "p"}),
         "role": ("ID", {"Name": "r"}),
@@ -28,7 +28,7 @@ async def test_every_kind_is_created_updated_and_deleted(ruled: AclClient) -> No
         "binding-rule": ("ID", {"AuthMethod": "m", "BindType": "role", "BindName": "r"}),
     }
     ids = {}
-    async with client(ruled) as kv:
+    async with client(acl_client) as kv:
         for kind, (id_field, fields) in objects.items():
             ids[kind] = (await kv.acl_create(kind, fields))[id_field]
             await kv.acl_update(kind, ids[kind], fields | {"Description": "new"})
@@ -40,7 +40,7 @@ async def test_every_kind_is_created_updated_and_deleted(ruled: AclClient) -> No
         assert (await kv.acl_clone_token(ids["token"]))["AccessorID"] != ids["token"]
 
         token = await kv.login("m", signed() + "\n")
-        async with client(ruled, token["SecretID"]) as user:
+        async with client(acl_client, token["SecretID"]) as user:
             assert (await user.acl_self())["Roles"][0]["Name"] == "r"
             await user.logout()
         assert await kv.acl_list("token", authmethod="m") == ()
@@ -50,7 +50,7 @@ async def test_every_kind_is_created_updated_and_deleted(ruled: AclClient) -> No
             assert await kv.acl_get(kind, ids[kind]) is None
 
 
-async def test_unknown_caller_is_denied_instead_of_finding_nothing(ruled: AclClient) -> None:
-    async with client(ruled, str(uuid4())) as kv:
+async def test_unknown_caller_is_denied_instead_of_finding_nothing(acl_client: AclClient) -> None:
+    async with client(acl_client, str(uuid4())) as kv:
         with pytest.raises(PermissionDenied):
             await kv.acl_get("token", str(uuid4()))

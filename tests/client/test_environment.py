@@ -8,22 +8,31 @@ import pytest
 
 from kvnode.client import KvnodeClient
 from kvnode.errors import BadRequest, PermissionDenied
-from tests.acl.conftest import MANAGEMENT, AclClient, ruled, start
+from tests.acl.conftest import MANAGEMENT, AclClient, acl_client, start
 
-__all__ = ["ruled", "start"]
+__all__ = ["acl_client", "start"]
 
 
-@pytest.mark.parametrize("ruled", [True], ids=["fast"], indirect=True)
+@pytest.mark.parametrize("acl_client", [True], ids=["fast"], indirect=True)
 @pytest.mark.parametrize("prefix", ["KVNODE", "CONSUL"])
 async def test_omitted_arguments_come_from_the_environment(
-    ruled: AclClient, prefix: str, refusing: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    acl_client: AclClient,
+    prefix: str,
+    refusing: str,
+    monkeypatch: pytest.MonkeyPatch,
+    tmp_path: Path,
 ) -> None:
     (tmp_path / "token").write_text(MANAGEMENT + "\r\n", encoding="utf-8-sig")
-    monkeypatch.setenv(f"{prefix}_HTTP_ADDR", f"{refusing}, 127.0.0.1:{ruled.node.server.port}")
+    monkeypatch.setenv(
+        f"{prefix}_HTTP_ADDR", f"{refusing}, 127.0.0.1:{acl_client.node.server.port}"
+    )
     monkeypatch.setenv(f"{prefix}_HTTP_TOKEN_FILE", str(tmp_path / "token"))
     async with KvnodeClient() as kv:
         assert await kv.put("a", "1")
-    for anonymous in (KvnodeClient(token=""), KvnodeClient(f"127.0.0.1:{ruled.node.server.port}")):
+    for anonymous in (
+        KvnodeClient(token=""),
+        KvnodeClient(f"127.0.0.1:{acl_client.node.server.port}"),
+    ):
         async with anonymous:
             with pytest.raises(PermissionDenied):
                 await anonymous.put("a", "2")

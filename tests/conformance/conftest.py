@@ -46,7 +46,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Targ
     """Start three processes that all tests share. Each test uses its own key prefix."""
     with asyncio.Runner() as runner:
         flags = [f"--session-ttl-min-s={TTL_MIN_MS / 1000}"]
-        context = processes.cluster(tmp_path_factory.mktemp("conformance"), flags=flags)
+        context = processes.running_cluster(tmp_path_factory.mktemp("conformance"), flags=flags)
         made = runner.run(context.__aenter__())
         try:
             runner.run(made.ready())

@@ -51,7 +51,7 @@ class Side:
         for index in [index for index, name in self.names.items() if name > count]:
             del self.names[index]
 
-    async def ask(self, method: str, target: str, body: bytes) -> tuple[WireResponse, object]:
+    async def request(self, method: str, target: str, body: bytes) -> tuple[WireResponse, object]:
         # "@key" stands for the index that this system has given to the key.
         concrete = re.sub(r"@(\w+)", lambda match: str(self.current.get(match[1], 1)), target)
         response = await self.wire(method, concrete, body)
@@ -189,7 +189,7 @@ async def test_random_requests_get_the_same_responses(consul: Wire, ours: Wire, 
     trees: list[str] = []
     for method, target, body in requests(seed, 3000):
         known = [len(side.names) for side in sides]
-        (theirs, a), (mine, b) = [await side.ask(method, target, body) for side in sides]
+        (theirs, a), (mine, b) = [await side.request(method, target, body) for side in sides]
         if a != b and wanted_difference(method, target, theirs, mine, trees):
             for side, count in zip(sides, known, strict=True):
                 side.forget_names_above(count)

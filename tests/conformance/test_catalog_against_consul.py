@@ -33,7 +33,7 @@ ADDRESS = re.compile(rb'"(Address|lan|lan_ipv4|wan|wan_ipv4)":"(127\.0\.0\.1|10\
 class CatalogSide(Side):
     """One of the compared systems, without the data that identifies its server."""
 
-    async def ask(self, method: str, target: str, body: bytes) -> tuple[WireResponse, object]:
+    async def request(self, method: str, target: str, body: bytes) -> tuple[WireResponse, object]:
         response = await self.wire(method, target, body)
         headers = {n: v for n, v in response.headers.items() if n in COMPARED}
         text = response.body
@@ -337,7 +337,9 @@ async def compare(consul: Wire, ours: Wire, asked: Iterator[tuple[str, str, str]
     sides = [CatalogSide(Wire(consul.host, consul.port)), CatalogSide(ours)]
     differences = []
     for method, target, body in asked:
-        (theirs, a), (mine, b) = [await side.ask(method, target, body.encode()) for side in sides]
+        (theirs, a), (mine, b) = [
+            await side.request(method, target, body.encode()) for side in sides
+        ]
         if a != b and not wanted_difference(target, body, theirs, mine):
             differences.append(f"{method} {target} {body}\n  consul {a}\n  kvnode {b}")
     await sides[0].wire.close()

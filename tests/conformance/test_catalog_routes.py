@@ -154,10 +154,10 @@ async def test_session_is_invalidated_when_its_check_fails(agent: Agent, wire: W
     await agent.register("bound", ID="b1", Check={"TTL": LONG, "Status": "passing"})
     checks = {"NodeChecks": ["serfHealth"], "ServiceChecks": [{"ID": "service:b1"}]}
     body = json.dumps(checks | {"LockDelay": 0})
-    made = (await agent.put("/v1/session/create", body)).json["ID"]
-    assert (await wire("PUT", f"/v1/kv/bound/lock?acquire={made}", b"v")).text == "true"
+    created = (await agent.put("/v1/session/create", body)).json["ID"]
+    assert (await wire("PUT", f"/v1/kv/bound/lock?acquire={created}", b"v")).text == "true"
     await agent.put("/v1/agent/check/fail/service:b1")
-    assert await agent.get(f"/v1/session/info/{made}") == []
+    assert await agent.get(f"/v1/session/info/{created}") == []
     [check] = await agent.get("/v1/health/checks/bound")
     [pair] = await agent.get("/v1/kv/bound/lock")
     assert "Session" not in pair

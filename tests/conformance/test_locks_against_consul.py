@@ -61,7 +61,7 @@ class LockSide(Side):
     def session(self, number: int) -> str:
         return self.sessions[number] if number < len(self.sessions) else NOBODY
 
-    async def ask(self, method: str, target: str, body: bytes) -> tuple[WireResponse, object]:
+    async def request(self, method: str, target: str, body: bytes) -> tuple[WireResponse, object]:
         response = await self.wire(
             method, self.concrete(target), self.concrete(body.decode()).encode()
         )
@@ -178,7 +178,9 @@ async def test_random_locks_and_transactions_get_the_same_responses(
         await side.wire("PUT", "/v1/kv/start", b"1")
     differences = []
     for method, target, body in requests(seed, 1000):
-        (theirs, a), (mine, b) = [await side.ask(method, target, body.encode()) for side in sides]
+        (theirs, a), (mine, b) = [
+            await side.request(method, target, body.encode()) for side in sides
+        ]
         if a != b and not wanted_difference(target, body, theirs, mine):
             differences.append(f"{method} {target} {body}\n  consul {a}\n  kvnode {b}")
         for side in sides:

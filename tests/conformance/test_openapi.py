@@ -86,16 +86,16 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """Start one real node."""
     http, peer = free_ports(2)
     directory = tmp_path_factory.mktemp("described")
-    made = Node("solo", directory, http, peer, ["--bootstrap-expect=1"])
-    made.start()
+    new_node = Node("solo", directory, http, peer, ["--bootstrap-expect=1"])
+    new_node.start()
     try:
-        _ready(made.url)
-        yield made.url
-        assert made.is_running, made.log.read_text()[-2000:]
-        for event in made.events():
+        _ready(new_node.url)
+        yield new_node.url
+        assert new_node.is_running, new_node.log.read_text()[-2000:]
+        for event in new_node.events():
             assert event.get("event") not in {"http_request_failed", "callback_failed"}, event
     finally:
-        made.kill()
+        new_node.kill()
 
 
 def _ready(url: str) -> None:

@@ -70,7 +70,7 @@ class Side:
         self.wire = wire
         self.ids: list[str] = []
 
-    async def ask(self, method: str, target: str, body: str) -> tuple[int, object]:
+    async def request(self, method: str, target: str, body: str) -> tuple[int, object]:
         for number, known in enumerate(self.ids):
             target = target.replace(f"#{number}#", known)
         response = await self.wire(method, target, body)
@@ -151,7 +151,7 @@ async def test_random_queries_get_the_same_responses(consul: Wire, ours: Wire) -
     differing = []
     for _ in range(STEPS):
         sent = request(rng, len(sides[0].ids))
-        theirs, mine = [await side.ask(*sent) for side in sides]
+        theirs, mine = [await side.request(*sent) for side in sides]
         if theirs != mine:
             differing.append(json.dumps((sent, theirs, mine)))
         assert len(sides[0].ids) == len(sides[1].ids), (seed, differing[-1])

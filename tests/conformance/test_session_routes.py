@@ -308,13 +308,13 @@ async def test_renew_returns_the_session(sessions: Sessions) -> None:
 
 
 async def test_lists_are_ordered_by_id(wire: Wire, sessions: Sessions) -> None:
-    made = [await sessions.create(Name=str(number)) for number in range(5)]
+    created = [await sessions.create(Name=str(number)) for number in range(5)]
     node = (await wire("GET", "/v1/agent/self")).json["Config"]["NodeName"]
     for path in ("/v1/session/list", f"/v1/session/node/{node}"):
         response = await wire("GET", path)
         assert response.status == 200
         listed = [found["ID"] for found in response.json]
-        assert [who for who in listed if who in made] == sorted(made)
+        assert [who for who in listed if who in created] == sorted(created)
         assert listed == sorted(listed)
     nobody = await wire("GET", "/v1/session/node/nobody")
     assert (nobody.status, nobody.text) == (200, "[]")
@@ -324,17 +324,17 @@ async def test_lists_are_ordered_by_id(wire: Wire, sessions: Sessions) -> None:
 
 async def test_reads_carry_the_sessions_index(kv: Kv, sessions: Sessions) -> None:
     session = await sessions.create()
-    made = (await sessions.info(session)).json[0]["CreateIndex"]
+    created = (await sessions.info(session)).json[0]["CreateIndex"]
     await kv.put("a", "1")
     for path in (f"info/{session}", f"info/{NOBODY}", "list", "node/nobody"):
         for query in ("", "?consistent", "?stale"):
             response = await kv.wire("GET", f"/v1/session/{path}{query}")
-            assert response.index == made
+            assert response.index == created
             assert response.headers["x-consul-knownleader"] == "true"
             assert int(response.headers["x-consul-lastcontact"]) >= 0
             assert response.headers["x-consul-effective-consistency"] == (query[1:] or "leader")
     await sessions.destroy(session)
-    assert (await sessions.info(session)).index > made
+    assert (await sessions.info(session)).index > created
 
 
 async def test_the_index_is_never_0(wire: Wire, fake: FakeReplica) -> None:

@@ -13,12 +13,12 @@ from tests.consul_clients.programs import Program, Trio, find_consul
 @pytest.fixture(scope="module")
 def trio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Trio]:
     """A cluster shared by a module's tests, each of which uses its own key prefix."""
-    made = Trio(tmp_path_factory.mktemp("trio"), flags=("--session-ttl-min-s=1",))
+    nodes = Trio(tmp_path_factory.mktemp("trio"), flags=("--session-ttl-min-s=1",))
     try:
-        made.start()
-        yield made
+        nodes.start()
+        yield nodes
     finally:
-        made.stop()
+        nodes.stop()
 
 
 @pytest.fixture

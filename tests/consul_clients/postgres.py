@@ -183,7 +183,7 @@ class Server:
         async with session.get(f"http://127.0.0.1:{self.api_port}/cluster") as response:
             return dict(await response.json())
 
-    def ask(self, statement: str, arguments: tuple[object, ...] = ()) -> list[tuple[Any, ...]]:
+    def query(self, statement: str, arguments: tuple[object, ...] = ()) -> list[tuple[Any, ...]]:
         """Run one SQL statement and return its rows."""
         import psycopg
 

@@ -64,7 +64,7 @@ class Trio:
 
     def _is_ready(self, node: Node) -> bool:
         try:
-            return self.ask(node, "GET", "/health/ready")[0] == 200
+            return self.request(node, "GET", "/health/ready")[0] == 200
         except OSError:
             return False
 
@@ -73,7 +73,7 @@ class Trio:
             if node.is_running:
                 node.kill()
 
-    def ask(
+    def request(
         self, node: Node, method: str, path: str, body: bytes | None = None
     ) -> tuple[int, bytes]:
         """Send a request and return the response's status and body."""
@@ -86,7 +86,7 @@ class Trio:
                 return error.code, error.read()
 
     def json(self, node: Node, path: str) -> Any:
-        status, body = self.ask(node, "GET", path)
+        status, body = self.request(node, "GET", path)
         assert status == 200, body
         return json.loads(body)
 

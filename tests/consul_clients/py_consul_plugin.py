@@ -144,9 +144,9 @@ class Server:
 
 @pytest.fixture(scope="session")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    made = Server(tmp_path_factory.mktemp("node"), int(os.environ.get("KVNODE_TEST_NODES", "1")))
-    yield made
-    made.stop()
+    server = Server(tmp_path_factory.mktemp("node"), int(os.environ.get("KVNODE_TEST_NODES", "1")))
+    yield server
+    server.stop()
 
 
 @pytest.fixture
@@ -181,10 +181,10 @@ def _leader(port: int) -> str:
 def acl_consul_instance(tmp_path: Path) -> Iterator[tuple[Instance, str]]:
     """A new node with ACLs. It is not shared, because the tests count tokens."""
     token = uuid.uuid4().hex
-    made = Server(tmp_path, 1, token)
-    made.start()
-    yield Instance(None, made.port, made.version), token
-    made.stop()
+    server = Server(tmp_path, 1, token)
+    server.start()
+    yield Instance(None, server.port, server.version), token
+    server.stop()
 
 
 @pytest.fixture

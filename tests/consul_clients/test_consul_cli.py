@@ -94,7 +94,7 @@ def test_kv_export_and_import(consul: Program) -> None:
 
 def test_kv_acquire_and_release(consul: Program, trio: Trio) -> None:
     body = b'{"TTL":"60s","LockDelay":"0s"}'
-    session = json.loads(trio.ask(consul.node, "PUT", "/v1/session/create", body)[1])["ID"]
+    session = json.loads(trio.request(consul.node, "PUT", "/v1/session/create", body)[1])["ID"]
     assert "Success! Lock acquired on: acq/a" in consul(
         "kv", "put", "-acquire", f"-session={session}", "acq/a", "1"
     )
@@ -154,7 +154,7 @@ def test_lock_survives_a_change_of_leader(consul: Program, trio: Trio, tmp_path:
         consul, "lock", "lock/kept", f"sleep 4; touch {done}", output=tmp_path / "holder"
     ) as holder:
         wait_for(lambda: "lock/kept/.lock" in consul("kv", "get", "-keys", "lock/kept/"), "held")
-        status, body = trio.ask(trio.leader, "POST", "/v1/operator/raft/transfer-leader")
+        status, body = trio.request(trio.leader, "POST", "/v1/operator/raft/transfer-leader")
         assert status == 200, body
         assert holder.wait(30) == 0
     assert done.exists()
@@ -169,7 +169,7 @@ def test_child_is_terminated_when_the_lock_is_lost(
     ) as holder:
         wait_for(lambda: "lock/lost/.lock" in consul("kv", "get", "-keys", "lock/lost/"), "held")
         pair = trio.json(consul.node, "/v1/kv/lock/lost/.lock")[0]
-        trio.ask(consul.node, "PUT", f"/v1/session/destroy/{pair['Session']}")
+        trio.request(consul.node, "PUT", f"/v1/session/destroy/{pair['Session']}")
         holder.wait(30)
     assert "signal: terminated" in text_of(tmp_path / "holder")
     assert not done.exists()

@@ -26,7 +26,7 @@ def test_node_consul_calls_succeed(trio: Trio, place: str) -> None:
     if not MODULES.is_dir():
         pytest.skip("npm's consul is not installed: run scripts/fetch_clients.py")
     target = trio.leader if place == "leader" else trio.followers[0]
-    trio.ask(target, "DELETE", "/v1/kv/npm/?recurse")
+    trio.request(target, "DELETE", "/v1/kv/npm/?recurse")
     done = subprocess.run(
         [node, str(SCRIPT), target.host, str(target.http_port)],
         env={**os.environ, "NODE_PATH": str(MODULES)}, capture_output=True, text=True,

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.processes import Cluster, Node, cluster
+from tests.chaos.processes import Cluster, Node, running_cluster
 from tests.consul_clients.postgres import TTL_S, Server, find_programs
 from tests.ports import free_ports
 
@@ -33,18 +33,18 @@ def directory() -> Iterator[Path]:
 class Pair:
     """Two PostgreSQL servers whose Patroni processes each use a different kvnode node."""
 
-    def __init__(self, made: Cluster, directory: Path) -> None:
+    def __init__(self, cluster: Cluster, directory: Path) -> None:
         programs = find_programs()
         ports = free_ports(4)
-        self.made = made
+        self.cluster = cluster
         self.servers = [
-            Server(f"pg-{n}", directory / f"pg-{n}", programs, made.nodes[n].url,
+            Server(f"pg-{n}", directory / f"pg-{n}", programs, cluster.nodes[n].url,
                    (ports[2 * n], ports[2 * n + 1]))
             for n in range(2)
         ]  # fmt: skip
 
     def node_of(self, server: Server) -> Node:
-        return self.made.nodes[self.servers.index(server)]
+        return self.cluster.nodes[self.servers.index(server)]
 
     def other(self, server: Server) -> Server:
         return next(one for one in self.servers if one is not server)
@@ -54,18 +54,20 @@ class Pair:
         began = time.monotonic()
         role = ""
         while time.monotonic() - began < timeout_s:
-            role = await server.role(self.made.session)
+            role = await server.role(self.cluster.session)
             if role.startswith(wanted):
                 return time.monotonic() - began
             await asyncio.sleep(0.2)
         tails = "\n".join(one.tail() for one in self.servers)
-        raise AssertionError(f"{server.name} is {role}, not {wanted}\n{tails}\n{self.made.tails()}")
+        raise AssertionError(
+            f"{server.name} is {role}, not {wanted}\n{tails}\n{self.cluster.tails()}"
+        )
 
     async def synchronous(self, primary: Server) -> None:
         """Wait until the standby is synchronous, so that a failover must not lose any commit."""
         deadline = time.monotonic() + 60
         while time.monotonic() < deadline:
-            facts = await primary.cluster(self.made.session)
+            facts = await primary.cluster(self.cluster.session)
             roles = {one["name"]: (one["role"], one["state"]) for one in facts["members"]}
             if roles.get(self.other(primary).name) == ("sync_standby", "streaming"):
                 return
@@ -73,26 +75,26 @@ class Pair:
         raise AssertionError(f"no synchronous standby\n{primary.tail()}")
 
 
-async def lead(made: Cluster, node: Node) -> None:
+async def lead(cluster: Cluster, node: Node) -> None:
     """Transfer leadership to ``node``."""
 
     async def leads() -> bool:
-        for member in await made.members(node):
+        for member in await cluster.members(node):
             if member["Node"] == node.name and not member["Leader"]:
                 route = f"{node.url}/v1/operator/raft/transfer-leader?id={member['ID']}"
-                async with made.session.post(route) as response:
+                async with cluster.session.post(route) as response:
                     await response.read()  # may be rejected while the node lags; it is retried
-        return await made.leader() is node
+        return await cluster.leader() is node
 
-    await made.until(leads, f"{node.name} leads")
+    await cluster.until(leads, f"{node.name} leads")
 
 
 async def test_a_postgres_pair_fails_over(directory: Path) -> None:
     """Kill the PostgreSQL primary, then kill its successor together with the kvnode leader."""
     find_programs()
-    async with cluster(directory / "kvnode") as made:
-        await made.ready()
-        pair = Pair(made, directory)
+    async with running_cluster(directory / "kvnode") as cluster:
+        await cluster.ready()
+        pair = Pair(cluster, directory)
         try:
             await fail_over_twice(pair)
         finally:
@@ -101,14 +103,14 @@ async def test_a_postgres_pair_fails_over(directory: Path) -> None:
 
 
 async def fail_over_twice(pair: Pair) -> None:
-    made, (first, second) = pair.made, pair.servers
+    made, (first, second) = pair.cluster, pair.servers
     first.start()
     await pair.until(first, "primary", 90)
     second.start()
     await pair.until(second, "replica", 90)
     await pair.synchronous(first)
-    first.ask("create table kept (n int)")
-    first.ask("insert into kept values (1)")
+    first.query("create table kept (n int)")
+    first.query("insert into kept values (1)")
     leader_key = await made.get(made.nodes[2], "service/pair/leader")
     assert leader_key == first.name
 
@@ -116,15 +118,15 @@ async def fail_over_twice(pair: Pair) -> None:
     first.kill()
     took = await pair.until(second, "primary", FAILOVER_S)
     print(f"failed over in {took:.1f} s")
-    assert second.ask("select n from kept") == [(1,)]
-    second.ask("insert into kept values (2)")
+    assert second.query("select n from kept") == [(1,)]
+    second.query("insert into kept values (2)")
 
     # The old primary returns as a replica.
     first.wait_until_gone()
     first.start()
     await pair.until(first, "replica", 90)
     await pair.synchronous(second)
-    second.ask("insert into kept values (3)")
+    second.query("insert into kept values (3)")
 
     # A machine fails that hosts both the PostgreSQL primary and the kvnode leader.
     lost = pair.node_of(second)
@@ -133,5 +135,5 @@ async def fail_over_twice(pair: Pair) -> None:
     second.kill()
     took = await pair.until(first, "primary", FAILOVER_S)
     print(f"failed over in {took:.1f} s, together with kvnode's leader")
-    assert first.ask("select n from kept order by n") == [(1,), (2,), (3,)]
+    assert first.query("select n from kept order by n") == [(1,), (2,), (3,)]
     assert await made.get(made.nodes[2], "service/pair/leader") == first.name

@@ -24,12 +24,12 @@ Connect = Callable[..., Any]
 @pytest.fixture(scope="module")
 def strict(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Trio]:
     """Three nodes with a minimum session TTL of 12 s."""
-    made = Trio(tmp_path_factory.mktemp("strict"), flags=("--session-ttl-min-s=12",))
+    nodes = Trio(tmp_path_factory.mktemp("strict"), flags=("--session-ttl-min-s=12",))
     try:
-        made.start()
-        yield made
+        nodes.start()
+        yield nodes
     finally:
-        made.stop()
+        nodes.stop()
 
 
 @pytest.fixture
@@ -138,7 +138,7 @@ def test_patroni_keeps_its_lock_across_a_leadership_transfer(trio: Trio, connect
     store.touch_member({"state": "running"})
     assert store.attempt_to_acquire_leader()
     leader = store.get_cluster().leader
-    status, body = trio.ask(trio.leader, "POST", "/v1/operator/raft/transfer-leader")
+    status, body = trio.request(trio.leader, "POST", "/v1/operator/raft/transfer-leader")
     assert status == 200, body
     assert store.update_leader(store.get_cluster(), None, None, None) or store._update_leader(
         leader

@@ -11,7 +11,7 @@ import aiohttp
 import pytest
 
 from tests.chaos.guarantees import digests_equal
-from tests.chaos.processes import Cluster, Node, Writers, check_kept, cluster
+from tests.chaos.processes import Cluster, Node, Writers, check_no_write_lost, running_cluster
 from tests.source import source_base
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(240)]
@@ -85,46 +85,46 @@ def corrupt_tables(node: Node) -> None:
         flip(table, 100)
 
 
-async def written(made: Cluster, seconds: float = 1.5, prefix: str = "w") -> Writers:
-    async with Writers(made, 6, prefix) as writers:
+async def written(cluster: Cluster, seconds: float = 1.5, prefix: str = "w") -> Writers:
+    async with Writers(cluster, 6, prefix) as writers:
         await writers.first_after(0.0, 10.0)
         await asyncio.sleep(seconds)
     return writers
 
 
-async def wait_until_replaced(made: Cluster, node: Node, old_id: str) -> None:
+async def wait_until_replaced(cluster: Cluster, node: Node, old_id: str) -> None:
     """Wait until ``node`` is a voter with a new ID and its old ID has been removed."""
 
     async def replaced() -> bool:
         try:
-            members = await made.members(await made.leader())
+            members = await cluster.members(await cluster.leader())
         except AssertionError:
             return False
         voters = {member["ID"] for member in members if member["Voter"]}
         return len(members) == len(voters) == 3 and old_id not in voters
 
-    await made.until(replaced, f"{node.name} votes as a new incarnation")
-    await made.ready()
+    await cluster.until(replaced, f"{node.name} votes as a new incarnation")
+    await cluster.ready()
 
 
-async def settled(made: Cluster) -> None:
+async def settled(cluster: Cluster) -> None:
     """Wait until the three current nodes are the voters, so that one more can be corrupted safely."""
 
     async def current() -> bool:
-        members = await made.members(await made.leader())
-        now = {node_id(node) for node in made.nodes}
+        members = await cluster.members(await cluster.leader())
+        now = {node_id(node) for node in cluster.nodes}
         return {m["ID"] for m in members} == {m["ID"] for m in members if m["Voter"]} == now
 
-    await made.until(current, "the members are the nodes that run")
+    await cluster.until(current, "the members are the nodes that run")
 
 
 async def test_corrupt_node_does_not_start_and_logs_advice(tmp_path: Path) -> None:
     """By default, the node exits without changing its directory, and the others keep serving."""
-    async with cluster(tmp_path, flags=SMALL) as made:
-        leader = await made.leader()
-        await made.ready()
-        await written(made, 0.5)
-        victim = next(node for node in made.nodes if node is not leader)
+    async with running_cluster(tmp_path, flags=SMALL) as cluster:
+        leader = await cluster.leader()
+        await cluster.ready()
+        await written(cluster, 0.5)
+        victim = next(node for node in cluster.nodes if node is not leader)
         victim.kill()
         corrupt_log(victim)
         before = {p: p.read_bytes() for p in victim.data.rglob("*") if p.is_file()}
@@ -141,7 +141,7 @@ async def test_corrupt_node_does_not_start_and_logs_advice(tmp_path: Path) -> No
             "spare.tmp",
         }
         assert not changed, changed
-        await made.write(leader, "on", "1")
+        await cluster.write(leader, "on", "1")
 
 
 @pytest.mark.parametrize(
@@ -158,11 +158,11 @@ async def test_corrupt_node_does_not_start_and_logs_advice(tmp_path: Path) -> No
 )
 async def test_corrupt_node_heals_from_its_peers(tmp_path: Path, damage) -> None:
     """The node quarantines its data, rejoins as a learner, and regains every acknowledged write."""
-    async with cluster(tmp_path, flags=HEAL) as made:
-        leader = await made.leader()
-        await made.ready()
-        writers = await written(made)
-        victim = next(node for node in made.nodes if node is not leader)
+    async with running_cluster(tmp_path, flags=HEAL) as cluster:
+        leader = await cluster.leader()
+        await cluster.ready()
+        writers = await written(cluster)
+        victim = next(node for node in cluster.nodes if node is not leader)
         old_id = node_id(victim)
         if damage is lose_log_end:
             # A clean stop records the synced end of the log.
@@ -171,12 +171,12 @@ async def test_corrupt_node_heals_from_its_peers(tmp_path: Path, damage) -> None
             victim.kill()
         damage(victim)
         victim.start()
-        await wait_until_replaced(made, victim, old_id)
+        await wait_until_replaced(cluster, victim, old_id)
         why = (victim.data / "set-aside-damaged" / "DAMAGED").read_text()
         assert damage is not lose_log_end or "synced data is missing" in why, why
         assert (victim.data / "set-aside-damaged" / "raft").is_dir()
-        check_kept(writers, await made.dump(victim, "w/"))
-        await digests_equal(made, no_stale_addresses=True)
+        check_no_write_lost(writers, await cluster.dump(victim, "w/"))
+        await digests_equal(cluster, no_stale_addresses=True)
 
 
 async def test_corruption_found_by_a_read_stops_the_node_and_is_recorded(tmp_path: Path) -> None:
@@ -184,11 +184,11 @@ async def test_corruption_found_by_a_read_stops_the_node_and_is_recorded(tmp_pat
 
     History is disabled, because its rows would fill the corrupt block instead of keys.
     """
-    async with cluster(tmp_path, flags=[*HEAL, "--history-entries-max", "0"]) as made:
-        leader = await made.leader()
-        await made.ready()
-        writers = await written(made, 2.5)
-        victim = next(node for node in made.nodes if node is not leader)
+    async with running_cluster(tmp_path, flags=[*HEAL, "--history-entries-max", "0"]) as cluster:
+        leader = await cluster.leader()
+        await cluster.ready()
+        writers = await written(cluster, 2.5)
+        victim = next(node for node in cluster.nodes if node is not leader)
         old_id = node_id(victim)
         assert await asyncio.to_thread(victim.stop) == 0
         corrupt_tables(victim)
@@ -196,29 +196,31 @@ async def test_corruption_found_by_a_read_stops_the_node_and_is_recorded(tmp_pat
 
         async def met() -> bool:
             """Read all keys. Each read must return the correct value or an error."""
-            if not victim.is_running or not await made.is_ready(victim):
+            if not victim.is_running or not await cluster.is_ready(victim):
                 return bool(victim.events("damaged_data_set_aside"))
             for key, value in list(writers.acknowledged.items())[:400]:
                 try:
-                    async with made.session.get(f"{victim.url}/v1/kv/{key}?raw&stale") as response:
+                    async with cluster.session.get(
+                        f"{victim.url}/v1/kv/{key}?raw&stale"
+                    ) as response:
                         body = await response.text()
                         assert response.status == 500 or body == value, (key, response.status, body)
                 except (aiohttp.ClientError, OSError):
                     break
             return bool(victim.events("damaged_data_set_aside"))
 
-        await made.until(met, "the damage was met and the data set aside")
-        await wait_until_replaced(made, victim, old_id)
-        check_kept(writers, await made.dump(victim, "w/"))
+        await cluster.until(met, "the damage was met and the data set aside")
+        await wait_until_replaced(cluster, victim, old_id)
+        check_no_write_lost(writers, await cluster.dump(victim, "w/"))
 
 
 async def test_corrupt_majority_is_not_quarantined(tmp_path: Path) -> None:
     """Two of three nodes may hold the only copies, so they keep their data for an operator."""
-    async with cluster(tmp_path, flags=HEAL) as made:
-        leader = await made.leader()
-        await made.ready()
-        await written(made, 0.5)
-        victims = [node for node in made.nodes if node is not leader]
+    async with running_cluster(tmp_path, flags=HEAL) as cluster:
+        leader = await cluster.leader()
+        await cluster.ready()
+        await written(cluster, 0.5)
+        victims = [node for node in cluster.nodes if node is not leader]
         for victim in victims:
             victim.kill()
             corrupt_log(victim)
@@ -228,35 +230,35 @@ async def test_corrupt_majority_is_not_quarantined(tmp_path: Path) -> None:
         for victim in victims:
             assert victim.process is not None
             assert await asyncio.to_thread(victim.process.wait, 90) == 1
-            assert victim.events("healing_refused"), made.tails()
+            assert victim.events("healing_refused"), cluster.tails()
             assert not (victim.data / "set-aside-damaged").exists()
             assert (victim.data / "raft" / "base").exists()
 
 
 async def test_no_new_cluster_is_bootstrapped_when_all_nodes_are_corrupt(tmp_path: Path) -> None:
     """Even with all data quarantined, an empty new cluster would hide the data loss (RC-50)."""
-    async with cluster(tmp_path, flags=HEAL) as made:
-        await made.leader()
-        await made.ready()
-        await written(made, 0.3)
-        for node in made.nodes:
+    async with running_cluster(tmp_path, flags=HEAL) as cluster:
+        await cluster.leader()
+        await cluster.ready()
+        await written(cluster, 0.3)
+        for node in cluster.nodes:
             node.kill()
             (node.data / "set-aside-damaged").mkdir()
             for name in ("raft", "state", "snapshots", "identity.json"):
                 if (node.data / name).exists():
                     (node.data / name).rename(node.data / "set-aside-damaged" / name)
-        for node in made.nodes:
+        for node in cluster.nodes:
             node.start()
 
         async def waiting() -> bool:
-            return all(len(node.events("founding_ruled_out")) == 1 for node in made.nodes)
+            return all(len(node.events("founding_ruled_out")) == 1 for node in cluster.nodes)
 
-        await made.until(waiting, "all of them say that they found nothing")
+        await cluster.until(waiting, "all of them say that they found nothing")
         await asyncio.sleep(4.0)  # Several discovery rounds.
-        for node in made.nodes:
-            facts = await made.status(node)
+        for node in cluster.nodes:
+            facts = await cluster.status(node)
             assert facts is None or facts["state"].lower() != "leader"
-        founded = [e for node in made.nodes for e in node.events("cluster_founded")]
+        founded = [e for node in cluster.nodes for e in node.events("cluster_founded")]
         assert len(founded) == 1, "a second cluster was bootstrapped"
 
 
@@ -274,13 +276,13 @@ async def test_random_corruption_never_returns_a_wrong_value(tmp_path: Path) -> 
     seed = source_base()
     rng = random.Random(seed)
     outcomes = []
-    async with cluster(tmp_path, flags=[*HEAL, "--history-entries-max", "0"]) as made:
-        await made.leader()
-        await made.ready()
-        writers = await written(made)
+    async with running_cluster(tmp_path, flags=[*HEAL, "--history-entries-max", "0"]) as cluster:
+        await cluster.leader()
+        await cluster.ready()
+        writers = await written(cluster)
         for iteration, place in enumerate(rng.sample(PLACES, 5)):
-            leader = await made.leader()
-            victim = rng.choice([node for node in made.nodes if node is not leader])
+            leader = await cluster.leader()
+            victim = rng.choice([node for node in cluster.nodes if node is not leader])
             aside = victim.data / "set-aside-damaged"
             if aside.exists():
                 aside.rename(victim.directory / f"kept-{iteration}")
@@ -290,15 +292,15 @@ async def test_random_corruption_never_returns_a_wrong_value(tmp_path: Path) -> 
                 place, found = "identity.json", [victim.data / "identity.json"]
             what = corrupt_file(rng, rng.choice(found))
             victim.start()
-            await made.ready()
-            await settled(made)
-            check_kept(writers, await read_whole(made, victim))
+            await cluster.ready()
+            await settled(cluster)
+            check_no_write_lost(writers, await read_whole(cluster, victim))
             outcomes.append((f"{place} {what}", "healed" if aside.exists() else "whole"))
-        await digests_equal(made, no_stale_addresses=True)
+        await digests_equal(cluster, no_stale_addresses=True)
     print(json.dumps({"seed": seed, "outcomes": outcomes}))
 
 
-async def read_whole(made: Cluster, node: Node) -> dict[str, bytes]:
+async def read_whole(cluster: Cluster, node: Node) -> dict[str, bytes]:
     """Return the keys of a previously corrupted node, once all of its data is readable.
 
     This triggers any corruption that startup missed now, instead of while another node is healing.
@@ -308,14 +310,14 @@ async def read_whole(made: Cluster, node: Node) -> dict[str, bytes]:
         return (node.data / "set-aside-damaged").exists()
 
     try:
-        async with made.session.get(f"{node.url}/v1/health/state/any?stale") as response:
+        async with cluster.session.get(f"{node.url}/v1/health/state/any?stale") as response:
             assert response.status == 200, await response.text()
-        return await made.dump(node, "w/")
+        return await cluster.dump(node, "w/")
     except (aiohttp.ClientError, AssertionError) as met:
-        await made.until(set_aside, f"healed after {met!r}")
-    await made.ready()
-    await settled(made)
-    return await made.dump(node, "w/")
+        await cluster.until(set_aside, f"healed after {met!r}")
+    await cluster.ready()
+    await settled(cluster)
+    return await cluster.dump(node, "w/")
 
 
 def corrupt_file(rng: random.Random, path: Path) -> str:

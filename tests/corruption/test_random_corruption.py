@@ -66,25 +66,25 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
     async def fill() -> Path:
         module = ("tests.corruption.small_volume_node",)
         node = Node("kvnode-0", root / "kvnode-0", *free_ports(2), [*FLAGS], module=module)
-        async with running([node]) as made:
-            await made.leader()
+        async with running([node]) as cluster:
+            await cluster.leader()
             for iteration in range(0, KEYS, 30):
                 await asyncio.gather(
-                    *(put(made, node, n) for n in range(iteration, iteration + 30))
+                    *(put(cluster, node, n) for n in range(iteration, iteration + 30))
                 )
                 await asyncio.sleep(0.05)
             await asyncio.sleep(1.5)  # Compaction runs once per second.
             for number in range(KEYS, KEYS + 60):
-                await put(made, node, number)
+                await put(cluster, node, number)
             async with asyncio.timeout(30):
                 while not is_at_rest(node.data / "raft"):  # noqa: ASYNC110  # polls a file
                     await asyncio.sleep(0.1)
             node.kill()
             return node.data
 
-    async def put(made, node, number: int) -> None:
+    async def put(cluster, node, number: int) -> None:
         url = f"{node.url}/v1/kv/k{number}"
-        async with made.session.put(url, data=value_of(number)) as response:
+        async with cluster.session.put(url, data=value_of(number)) as response:
             assert await response.text() == "true"
 
     path = asyncio.run(fill())

@@ -218,16 +218,16 @@ class ApiServer:
         denial, _ = await self._admit(request, "create")
         if denial is not None:
             return denial
-        made = json.loads(await request.text())
-        name = made["metadata"]["name"]
+        created = json.loads(await request.text())
+        name = created["metadata"]["name"]
         if ("secrets", name) in self.objects:
             return status(409, f'secrets "{name}" already exists')
-        kept = {"tls.crt", "tls.key"} if made["type"] == "kubernetes.io/tls" else set()
-        if not kept <= made["data"].keys():
+        kept = {"tls.crt", "tls.key"} if created["type"] == "kubernetes.io/tls" else set()
+        if not kept <= created["data"].keys():
             return status(422, f'Secret "{name}" is invalid: data: Required value')
-        made["metadata"]["resourceVersion"] = "1"
-        self.objects["secrets", name] = made
-        return web.json_response(made, status=201)
+        created["metadata"]["resourceVersion"] = "1"
+        self.objects["secrets", name] = created
+        return web.json_response(created, status=201)
 
     async def _patch_secret(self, request: web.Request) -> web.Response:
         denial, found = await self._admit(request, "patch")

@@ -1,6 +1,6 @@
 """A simulated StatefulSet of real nodes, with a real DNS server and a fake API server.
 
-Each pod runs on its own lab machine. This module imitates the Kubernetes controllers: pods start and
+Each pod runs on its own sandbox machine. This module imitates the Kubernetes controllers: pods start and
 stop in parallel, ``spec.replicas`` changes before any pod gets SIGTERM, and DNS lists a pod shortly
 after its process starts. A returning pod has its old volume and, optionally, a new address.
 """
@@ -18,8 +18,8 @@ from typing import Any
 
 import aiohttp
 
-from tests.chaos.lab import HTTP_PORT, PEER_PORT, LabCluster, LabNode, node_on
-from tests.chaos.machines import Laboratory, laboratory, lacks_machines, tool
+from tests.chaos.machines import Sandbox, lacks_machines, open_sandbox, tool
+from tests.chaos.sandbox_cluster import HTTP_PORT, PEER_PORT, SandboxCluster, SandboxNode, node_on
 from tests.deployment.api_server import ApiServer
 
 NAME = "kvnode"
@@ -39,13 +39,13 @@ def lacks_statefulsets() -> str:
 class StatefulSet:
     """The pods ``kvnode-0``, ``kvnode-1`` and so on, each on its own machine."""
 
-    def __init__(self, lab: Laboratory, session: aiohttp.ClientSession, api: ApiServer) -> None:
-        self.lab = lab
+    def __init__(self, sandbox: Sandbox, session: aiohttp.ClientSession, api: ApiServer) -> None:
+        self.sandbox = sandbox
         self.api = api
-        self.cluster = LabCluster(lab, [], session)
-        self.pods: dict[str, LabNode] = {}
+        self.cluster = SandboxCluster(sandbox, [], session)
+        self.pods: dict[str, SandboxNode] = {}
         """The current pods, by name."""
-        self._known: dict[str, LabNode] = {}
+        self._known: dict[str, SandboxNode] = {}
         """All pods that ever existed, so that a returning pod gets its old volume."""
         self._dns: subprocess.Popen[bytes] | None = None
         self._account = api.account(NAME, ROLE)
@@ -55,10 +55,10 @@ class StatefulSet:
 
     # -- pods ---------------------------------------------------------------------------------------
 
-    def pod(self, name: str, *, expect: int = 0, flags: Sequence[str] = ()) -> LabNode:
+    def pod(self, name: str, *, expect: int = 0, flags: Sequence[str] = ()) -> SandboxNode:
         """Prepare a pod as the chart does, on the next free machine."""
         if name not in self._known:
-            machine = self.lab.machines[len(self._known)]
+            machine = self.sandbox.machines[len(self._known)]
             node = node_on(machine, name, [], volume_mib=0, fake_clock=False)
             node.environment |= self.environment
             self._known[name] = node
@@ -66,10 +66,10 @@ class StatefulSet:
         node.flags = [
             f"--advertise={name}.{DOMAIN}",
             f"--join-srv={SERVICE}",
-            f"--dns-servers={self.lab.clients.address}",
+            f"--dns-servers={self.sandbox.clients.address}",
             f"--bootstrap-expect={expect}",
             f"--kubernetes-statefulset={name.rpartition('-')[0]}",
-            f"--kubernetes-api=https://{self.lab.clients.address}:{API_PORT}",
+            f"--kubernetes-api=https://{self.sandbox.clients.address}:{API_PORT}",
             f"--kubernetes-credentials={self._account}",
             *self.flags,
             *flags,
@@ -90,7 +90,7 @@ class StatefulSet:
         self._list()
         self.publish()
 
-    def __getitem__(self, ordinal: int) -> LabNode:
+    def __getitem__(self, ordinal: int) -> SandboxNode:
         return self.pods[f"{NAME}-{ordinal}"]
 
     async def stop(self, *names: str) -> list[int]:
@@ -123,11 +123,11 @@ class StatefulSet:
 
     def move(self, *names: str) -> None:
         """Give stopped pods new addresses."""
-        taken = max(m.number for m in (*self.lab.machines, self.lab.clients))
-        taken = max(taken, *(int(m.address.rpartition(".")[2]) for m in self.lab.machines))
+        taken = max(m.number for m in (*self.sandbox.machines, self.sandbox.clients))
+        taken = max(taken, *(int(m.address.rpartition(".")[2]) for m in self.sandbox.machines))
         for step, name in enumerate(names, 1):
             self._known[name].machine.readdress(taken + step)
-        self.lab.network.announce()
+        self.sandbox.network.announce()
 
     def _list(self) -> None:
         self.cluster.nodes[:] = list(self.pods.values())
@@ -138,7 +138,7 @@ class StatefulSet:
     def publish(self, names: Iterable[str] | None = None, **stale: str) -> None:
         """Publish the named pods (default: all) in DNS. ``stale`` overrides their addresses."""
         self.silence()
-        address = self.lab.clients.address
+        address = self.sandbox.clients.address
         words = [
             str(tool("dnsmasq")), "--keep-in-foreground", "--no-resolv", "--no-hosts", "--no-daemon",
             f"--listen-address={address}", "--bind-interfaces", "--conf-file=/dev/null", "--pid-file=",
@@ -149,7 +149,9 @@ class StatefulSet:
             found = stale.get(name.replace("-", "_"), self._known[name].machine.address)
             words += [f"--host-record={host},{found}", f"--srv-host={SERVICE},{host},{PEER_PORT}"]
         self._dns = subprocess.Popen(
-            self.lab.clients.wrapper(*words), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+            self.sandbox.clients.wrapper(*words),
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
         )
 
     def silence(self) -> None:
@@ -162,9 +164,9 @@ class StatefulSet:
     # -- the API server -----------------------------------------------------------------------------
 
     async def start_api(self) -> None:
-        listening = self.lab.clients.socket()
+        listening = self.sandbox.clients.socket()
         listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        listening.bind((self.lab.clients.address, API_PORT))
+        listening.bind((self.sandbox.clients.address, API_PORT))
         listening.listen(64)
         await self.api.start(listening)
 
@@ -201,7 +203,7 @@ class StatefulSet:
 
         await self.cluster.until(members_match, f"members {wanted}", timeout_s)
 
-    async def says(self, node: LabNode, path: str = "/health/ready") -> tuple[int, str]:
+    async def probe(self, node: SandboxNode, path: str = "/health/ready") -> tuple[int, str]:
         """Return the status and body of a GET, or 0 and the error if there is no response."""
         try:
             async with self.cluster.session.get(f"{node.url}{path}") as response:
@@ -209,13 +211,15 @@ class StatefulSet:
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             return 0, repr(error)
 
-    async def until_says(self, node: LabNode, words: str, timeout_s: float = 30.0) -> str:
+    async def until_readiness_contains(
+        self, node: SandboxNode, words: str, timeout_s: float = 30.0
+    ) -> str:
         """Wait until the readiness response contains ``words``, and return its body."""
         output = ""
 
         async def mentions_words() -> bool:
             nonlocal output
-            output = (await self.says(node))[1]
+            output = (await self.probe(node))[1]
             return words in output
 
         try:
@@ -224,7 +228,7 @@ class StatefulSet:
             raise AssertionError(f"{words!r} is not in {output!r}\n{error}") from error
         return output
 
-    async def run(self, node: LabNode, *words: str) -> tuple[int, str]:
+    async def run(self, node: SandboxNode, *words: str) -> tuple[int, str]:
         """Run the kvnode CLI on a pod's machine, like ``kubectl exec``."""
         import sys
 
@@ -243,30 +247,30 @@ async def statefulset(
     folder: Path, machines: int, *, replicas: int = 0, flags: Sequence[str] = ()
 ) -> AsyncIterator[StatefulSet]:
     """Create ``machines`` machines and bootstrap ``replicas`` pods. All pods get ``flags``."""
-    with laboratory(folder, machines) as lab:
-        connector = aiohttp.TCPConnector(socket_factory=lab.clients.socket)
+    with open_sandbox(folder, machines) as sandbox:
+        connector = aiohttp.TCPConnector(socket_factory=sandbox.clients.socket)
         timeout = aiohttp.ClientTimeout(total=15)
-        api = ApiServer(folder / "kubernetes", names=[lab.clients.address])
+        api = ApiServer(folder / "kubernetes", names=[sandbox.clients.address])
         async with aiohttp.ClientSession(connector=connector, timeout=timeout) as session:
-            made = StatefulSet(lab, session, api)
-            made.flags = list(flags)
+            pods = StatefulSet(sandbox, session, api)
+            pods.flags = list(flags)
             try:
-                await made.start_api()
-                made.publish()
+                await pods.start_api()
+                pods.publish()
                 if replicas:
-                    await made.scale(replicas, expect=replicas)
-                    await made.ready()
-                yield made
+                    await pods.scale(replicas, expect=replicas)
+                    await pods.ready()
+                yield pods
             finally:
-                made.silence()
-                for node in made._known.values():
+                pods.silence()
+                for node in pods._known.values():
                     if node.is_running:
                         node.signal(18)
                         node.kill()
                 await api.stop()
 
 
-def events(node: LabNode, name: str) -> list[dict[str, Any]]:
+def events(node: SandboxNode, name: str) -> list[dict[str, Any]]:
     """Return the log events with this name since the pod last started."""
     return node.events(name, since=node.life_at)
 

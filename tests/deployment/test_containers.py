@@ -88,8 +88,8 @@ class Cluster:
         return {peer["name"]: peer["voter"] for peer in yaml.safe_load(text)}
 
     def leader(self) -> int:
-        requested = next(iter(self.pods.values()))
-        text = requested.execute("kvnode", "operator", "raft", "list-peers", "--output", "json")
+        observer = next(iter(self.pods.values()))
+        text = observer.execute("kvnode", "operator", "raft", "list-peers", "--output", "json")
         name = next(peer["name"] for peer in yaml.safe_load(text) if peer["leader"])
         return int(name.rpartition("-")[2])
 
@@ -97,19 +97,19 @@ class Cluster:
 @contextmanager
 def cluster(world: World, service: str, name: str) -> Iterator[Cluster]:
     with network(service) as net:
-        made = Cluster(world, net, name)
+        cluster = Cluster(world, net, name)
         try:
-            yield made
+            yield cluster
         finally:
-            for pod in made.pods.values():
+            for pod in cluster.pods.values():
                 pod.remove()
 
 
 @pytest.fixture
 def chart(tmp_path: Path) -> Iterator[Cluster]:
     """Provide the chart's default cluster with no pods started."""
-    with cluster(World(render("helm-4"), tmp_path), "kvnode-headless", "kvnode") as made:
-        yield made
+    with cluster(World(render("helm-4"), tmp_path), "kvnode-headless", "kvnode") as deployment:
+        yield deployment
 
 
 def test_image_is_small_and_does_not_run_as_root() -> None:
@@ -146,11 +146,11 @@ def test_image_runs_a_development_node_without_arguments() -> None:
 def test_clusters_of_one_and_five_bootstrap(replicas: int, tmp_path: Path) -> None:
     """There is no init Job, and the pods start before DNS lists any of them."""
     objects = render("helm-4", {"replicas": replicas})
-    with cluster(World(objects, tmp_path), "kvnode-headless", "kvnode") as made:
-        made.start(*range(replicas))
-        made.ready()
-        assert made.members() == {f"kvnode-{n}": True for n in range(replicas)}
-        found = [pod.http("/v1/agent/self")[0] for pod in made.pods.values()]
+    with cluster(World(objects, tmp_path), "kvnode-headless", "kvnode") as deployment:
+        deployment.start(*range(replicas))
+        deployment.ready()
+        assert deployment.members() == {f"kvnode-{n}": True for n in range(replicas)}
+        found = [pod.http("/v1/agent/self")[0] for pod in deployment.pods.values()]
         assert found == [200] * replicas
 
 
@@ -286,24 +286,24 @@ def test_consul_manifest_works_with_only_the_image_changed(
 ) -> None:
     """The pods start one after another, as with OrderedReady."""
     objects = parsed((ROOT / "k8s/examples/consul/consul.yaml").read_text())
-    with cluster(World(objects, tmp_path), "consul", "consul") as made:
+    with cluster(World(objects, tmp_path), "consul", "consul") as deployment:
         for ordinal in range(3):
-            made.start(ordinal)
-        made.ready()
-        assert made.members() == {f"consul-{n}": True for n in range(3)}
-        status, body = made.pods[1].http("/")
+            deployment.start(ordinal)
+        deployment.ready()
+        assert deployment.members() == {f"consul-{n}": True for n in range(3)}
+        status, body = deployment.pods[1].http("/")
         assert (status, body.strip()) == (301, '<a href="/ui/">Moved Permanently</a>.')
-        assert made.pods[2].http("/v1/kv/a", "--request", "PUT", "--data-binary", "b") == (
+        assert deployment.pods[2].http("/v1/kv/a", "--request", "PUT", "--data-binary", "b") == (
             200,
             "true",
         )
-        assert made.pods[0].execute("consul", "kv", "get", "a").strip() == "b"
+        assert deployment.pods[0].execute("consul", "kv", "get", "a").strip() == "b"
         # The pods advertise new addresses after this. The manifest's grace period is 10 s.
         for ordinal in range(3):
-            assert made.pods.pop(ordinal).stop(10) == 0
-        made.start(0, 1, 2)
-        made.ready()
-        assert made.pods[1].http("/kv/a") == (200, "b")
+            assert deployment.pods.pop(ordinal).stop(10) == 0
+        deployment.start(0, 1, 2)
+        deployment.ready()
+        assert deployment.pods[1].http("/kv/a") == (200, "b")
 
 
 def test_unwritable_volume_is_reported(chart: Cluster, tmp_path: Path) -> None:
@@ -379,18 +379,18 @@ def test_cluster_works_with_tls_and_a_peer_secret(tmp_path: Path) -> None:
         body, _, status = done.stdout.rpartition("\n")
         return int(status or 0), body
 
-    with cluster(world, "kvnode-headless", "kvnode") as made:
-        made.start(0, 1, 2)
-        made.ready()
-        assert made.members() == {f"kvnode-{n}": True for n in range(3)}
-        assert request(made.pods[0], "/kv/a", "--data-binary", "b")[0] == 200
-        assert request(made.pods[2], "/kv/a") == (200, "b")
-        assert made.pods[1].http("/kv/a")[0] in (0, 400), "plain HTTP on the TLS port"
-        run_helm_test(made)
+    with cluster(world, "kvnode-headless", "kvnode") as deployment:
+        deployment.start(0, 1, 2)
+        deployment.ready()
+        assert deployment.members() == {f"kvnode-{n}": True for n in range(3)}
+        assert request(deployment.pods[0], "/kv/a", "--data-binary", "b")[0] == 200
+        assert request(deployment.pods[2], "/kv/a") == (200, "b")
+        assert deployment.pods[1].http("/kv/a")[0] in (0, 400), "plain HTTP on the TLS port"
+        run_helm_test(deployment)
 
         job = the(objects, "CronJob", "kvnode-backup")["spec"]["jobTemplate"]["spec"]
         for _ in range(3):
-            done = run_job(world, made.net, "backup", job["template"]["spec"])
+            done = run_job(world, deployment.net, "backup", job["template"]["spec"])
             assert done.returncode == 0, done.stdout + done.stderr
             second = int(time.time())  # snapshot names have a resolution of one second
             until(lambda second=second: time.time() >= second + 1, 5, "another second")
@@ -399,25 +399,25 @@ def test_cluster_works_with_tls_and_a_peer_secret(tmp_path: Path) -> None:
         assert not list(backups.glob("*.part"))
 
         for ordinal in (0, 1, 2):
-            made.pods.pop(ordinal).kill()
-        made.publish()
-        made.start(0, 1, 2)
-        made.ready()
-        assert request(made.pods[1], "/kv/a") == (200, "b")
+            deployment.pods.pop(ordinal).kill()
+        deployment.publish()
+        deployment.start(0, 1, 2)
+        deployment.ready()
+        assert request(deployment.pods[1], "/kv/a") == (200, "b")
 
     # A new, empty release restores the newest snapshot, and does so only once.
     other = World(objects, tmp_path / "other", world.secrets, {"backups": backups})
     restore = the(objects, "Job", "kvnode-restore")["spec"]["template"]["spec"]
-    with cluster(other, "kvnode-headless", "kvnode") as made:
-        made.start(0, 1, 2)
-        made.ready()
-        done = run_job(other, made.net, "restore", restore)
+    with cluster(other, "kvnode-headless", "kvnode") as deployment:
+        deployment.start(0, 1, 2)
+        deployment.ready()
+        done = run_job(other, deployment.net, "restore", restore)
         assert done.returncode == 0, done.stdout + done.stderr
-        assert request(made.pods[2], "/kv/a") == (200, "b")
-        done = run_job(other, made.net, "restore", restore)
+        assert request(deployment.pods[2], "/kv/a") == (200, "b")
+        done = run_job(other, deployment.net, "restore", restore)
         assert (done.returncode, "already restored" in done.stdout) == (0, True), done.stderr
-        assert request(made.pods[2], "/kv/kvnode/restored", "-X", "DELETE")[0] == 200
-        done = run_job(other, made.net, "restore", restore)
+        assert request(deployment.pods[2], "/kv/kvnode/restored", "-X", "DELETE")[0] == 200
+        done = run_job(other, deployment.net, "restore", restore)
         assert done.returncode == 1
         assert "already has keys" in done.stderr
 

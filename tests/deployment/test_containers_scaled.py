@@ -55,27 +55,27 @@ def listening(net: Network) -> socket.socket:
     try:
         enter_network(f"/proc/{net.hub.pid}/ns/net")
         try:
-            made = socket.create_server((f"{SUBNET}.1", PORT))
+            sock = socket.create_server((f"{SUBNET}.1", PORT))
         finally:
             enter_network(f"/proc/thread-self/fd/{home}")
     finally:
         os.close(home)
-    made.setblocking(False)
-    return made
+    sock.setblocking(False)
+    return sock
 
 
 @contextmanager
 def api_server(net: Network, folder: Path) -> Iterator[ApiServer]:
     """Run the fake API server on the bridge, in its own thread."""
-    made = ApiServer(folder, names=[f"{SUBNET}.1"])
+    server = ApiServer(folder, names=[f"{SUBNET}.1"])
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever)
     thread.start()
     try:
-        asyncio.run_coroutine_threadsafe(made.start(listening(net)), loop).result(10)
-        yield made
+        asyncio.run_coroutine_threadsafe(server.start(listening(net)), loop).result(10)
+        yield server
     finally:
-        asyncio.run_coroutine_threadsafe(made.stop(), loop).result(10)
+        asyncio.run_coroutine_threadsafe(server.stop(), loop).result(10)
         loop.call_soon_threadsafe(loop.stop)
         thread.join()
         loop.close()

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.lab import LabNode
 from tests.chaos.machines import lacks_strace
-from tests.chaos.processes import Writers, check_kept, in_one_of_three
+from tests.chaos.processes import Writers, check_no_write_lost, retry_scenario
+from tests.chaos.sandbox_cluster import SandboxNode
 from tests.deployment.statefulset import (
     NAME,
     StatefulSet,
@@ -31,40 +31,40 @@ NAMES = [f"{NAME}-{n}" for n in range(3)]
 LEADER = "the current leader"
 
 
-async def first_boot(made: StatefulSet, replicas: int) -> None:
-    made.api.statefulset(NAME, replicas)
-    made.start(*range(replicas), expect=replicas)
-    await made.ready()
-    await made.become(*range(replicas))
+async def first_boot(pods: StatefulSet, replicas: int) -> None:
+    pods.api.statefulset(NAME, replicas)
+    pods.start(*range(replicas), expect=replicas)
+    await pods.ready()
+    await pods.become(*range(replicas))
 
 
 async def test_rolling_restart_under_load_transfers_leadership_and_loses_no_writes(
     tmp_path: Path,
 ) -> None:
     """Restart from the highest ordinal down, waiting for readiness, and finally the leader."""
-    async with statefulset(tmp_path, 3, replicas=3) as made:
-        async with Writers(made.cluster, 4, "w") as writers:
+    async with statefulset(tmp_path, 3, replicas=3) as pods:
+        async with Writers(pods.cluster, 4, "w") as writers:
             await writers.first_after(0.0, 10.0)
             for name in (*reversed(NAMES), LEADER):
-                await in_one_of_three(partial(restart, made, name, writers))
-        for node in made.pods.values():
-            check_kept(writers, await made.cluster.dump(node, "w/"))
-        await made.become(0, 1, 2)
+                await retry_scenario(partial(restart, pods, name, writers))
+        for node in pods.pods.values():
+            check_no_write_lost(writers, await pods.cluster.dump(node, "w/"))
+        await pods.become(0, 1, 2)
 
 
-async def restart(made: StatefulSet, name: str, writers: Writers) -> list[str]:
+async def restart(pods: StatefulSet, name: str, writers: Writers) -> list[str]:
     """Restart a pod, or the current leader, and return the disruptions that this caused."""
-    leader = await made.cluster.lab_leader()
-    node = leader if name == LEADER else made.pods[name]
+    leader = await pods.cluster.lab_leader()
+    node = leader if name == LEADER else pods.pods[name]
     began = time.monotonic()
-    elections_before = len(made.cluster.events("became_pre_candidate"))
-    assert await made.stop(node.name) == [0]
+    elections_before = len(pods.cluster.events("became_pre_candidate"))
+    assert await pods.stop(node.name) == [0]
     trouble = []
     if node is leader and not events(node, "transfer_started"):
         trouble.append("the leader stopped without transferring leadership")
-    made.start_names([node.name])
-    await made.ready()
-    if len(made.cluster.events("became_pre_candidate")) > elections_before:
+    pods.start_names([node.name])
+    await pods.ready()
+    if len(pods.cluster.events("became_pre_candidate")) > elections_before:
         trouble.append("an election timeout instead of a leadership transfer")
     gap = writers.longest_gap(began)
     if gap >= 2.0:
@@ -74,127 +74,127 @@ async def restart(made: StatefulSet, name: str, writers: Writers) -> list[str]:
 
 async def test_cluster_recovers_when_all_pods_get_new_addresses(tmp_path: Path) -> None:
     """DNS returns the old addresses first, then some of the new ones, then all."""
-    async with statefulset(tmp_path, 3, replicas=3) as made:
-        async with Writers(made.cluster, 4, "w") as writers:
+    async with statefulset(tmp_path, 3, replicas=3) as pods:
+        async with Writers(pods.cluster, 4, "w") as writers:
             await writers.first_after(0.0, 10.0)
             await asyncio.sleep(0.3)
-        old = {n.replace("-", "_"): made.pods[n].machine.address for n in NAMES}
-        made.kill(*NAMES)
-        made.move(*NAMES)
+        old = {n.replace("-", "_"): pods.pods[n].machine.address for n in NAMES}
+        pods.kill(*NAMES)
+        pods.move(*NAMES)
         for name in NAMES:
-            node = made.pod(name)
+            node = pods.pod(name)
             node.start()
-            made.pods[name] = node
-        made._list()
-        made.publish(NAMES, **old)  # stale: these addresses are no longer in use
-        output = await made.until_says(made[0], "not ready: leader")
+            pods.pods[name] = node
+        pods._list()
+        pods.publish(NAMES, **old)  # stale: these addresses are no longer in use
+        output = await pods.until_readiness_contains(pods[0], "not ready: leader")
         assert "no leader" in output
-        made.publish(NAMES[:2])  # partial
-        await made.ready(0, 1)
-        made.publish(NAMES)
-        await made.ready()
-        await made.become(0, 1, 2)
-        for node in made.pods.values():
-            check_kept(writers, await made.cluster.dump(node, "w/"))
+        pods.publish(NAMES[:2])  # partial
+        await pods.ready(0, 1)
+        pods.publish(NAMES)
+        await pods.ready()
+        await pods.become(0, 1, 2)
+        for node in pods.pods.values():
+            check_no_write_lost(writers, await pods.cluster.dump(node, "w/"))
 
 
 async def test_swapped_addresses_do_not_confuse_peers(tmp_path: Path) -> None:
     """DNS maps each pod to another pod's address, but peers identify themselves on connecting."""
-    async with statefulset(tmp_path, 3, replicas=3) as made:
-        await made.cluster.write(made[0], "a", "1")
-        addresses = [made[n].machine.address for n in range(3)]
-        made.kill(*NAMES)
+    async with statefulset(tmp_path, 3, replicas=3) as pods:
+        await pods.cluster.write(pods[0], "a", "1")
+        addresses = [pods[n].machine.address for n in range(3)]
+        pods.kill(*NAMES)
         for name in NAMES:
-            made.pods[name] = made.pod(name)
-            made.pods[name].start()
-        made._list()
+            pods.pods[name] = pods.pod(name)
+            pods.pods[name].start()
+        pods._list()
         rotated = {n.replace("-", "_"): addresses[i - 1] for i, n in enumerate(NAMES)}
-        made.publish(NAMES, **rotated)
+        pods.publish(NAMES, **rotated)
         await asyncio.sleep(3.0)
-        made.publish(NAMES)
-        await made.ready()
-        assert await made.cluster.get(made[2], "a") == "1"
-        assert not [e for n in NAMES for e in made.pods[n].events("cluster_founded")][1:]
+        pods.publish(NAMES)
+        await pods.ready()
+        assert await pods.cluster.get(pods[2], "a") == "1"
+        assert not [e for n in NAMES for e in pods.pods[n].events("cluster_founded")][1:]
 
 
 async def test_bootstrap_waits_while_dns_is_down_empty_or_partial(tmp_path: Path) -> None:
     """The cluster bootstraps only after all three nodes have contacted each other."""
-    async with statefulset(tmp_path, 3) as made:
-        made.api.statefulset(NAME, 3)
-        made.silence()
+    async with statefulset(tmp_path, 3) as pods:
+        pods.api.statefulset(NAME, 3)
+        pods.silence()
         for name in NAMES:
-            made.pods[name] = made.pod(name, expect=3)
-            made.pods[name].start()
-        made._list()
-        output = await made.until_says(made[0], "NetworkPolicy")
+            pods.pods[name] = pods.pod(name, expect=3)
+            pods.pods[name].start()
+        pods._list()
+        output = await pods.until_readiness_contains(pods[0], "NetworkPolicy")
         assert "port 53 over UDP and TCP" in output
-        assert events(made[0], "discovery_found_nobody")
-        assert (await made.says(made[0], "/health/live"))[0] == 200
-        made.publish([])
-        await made.until_says(made[0], "no node is listed yet")
-        made.publish(NAMES[:2])
-        await made.until_says(made[0], "found 2 of 3 expected nodes")
+        assert events(pods[0], "discovery_found_nobody")
+        assert (await pods.probe(pods[0], "/health/live"))[0] == 200
+        pods.publish([])
+        await pods.until_readiness_contains(pods[0], "no node is listed yet")
+        pods.publish(NAMES[:2])
+        await pods.until_readiness_contains(pods[0], "found 2 of 3 expected nodes")
         assert not [
-            event for node in made.pods.values() for event in events(node, "cluster_founded")
+            event for node in pods.pods.values() for event in events(node, "cluster_founded")
         ]
-        made.publish(NAMES)
-        await made.ready()
-        await made.become(0, 1, 2)
+        pods.publish(NAMES)
+        await pods.ready()
+        await pods.become(0, 1, 2)
         founded = [
-            event for node in made.pods.values() for event in events(node, "cluster_founded")
+            event for node in pods.pods.values() for event in events(node, "cluster_founded")
         ]
         assert len(founded) == 1
         # A later DNS outage is reported but does not affect writes.
-        made.silence()
-        await made.stop(NAMES[2])
-        made.silence()
-        made.pods[NAMES[2]] = made.pod(NAMES[2])
-        made.pods[NAMES[2]].start()
-        made._list()
-        await made.until_says(made[2], "note discovery")
-        await made.cluster.write(made[0], "a", "1")
+        pods.silence()
+        await pods.stop(NAMES[2])
+        pods.silence()
+        pods.pods[NAMES[2]] = pods.pod(NAMES[2])
+        pods.pods[NAMES[2]].start()
+        pods._list()
+        await pods.until_readiness_contains(pods[2], "note discovery")
+        await pods.cluster.write(pods[0], "a", "1")
 
 
 async def test_late_pods_with_bootstrap_expect_do_not_create_a_second_cluster(
     tmp_path: Path,
 ) -> None:
     """Consul manifests pass -bootstrap-expect to every pod, including those added later."""
-    async with statefulset(tmp_path, 5) as made:
-        await first_boot(made, 5)
-        await made.cluster.write(made[4], "a", "1")
-        made.kill(*[f"{NAME}-{n}" for n in range(5)])
-    async with statefulset(tmp_path / "one", 3) as made:
-        await first_boot(made, 1)
-        made.kill(NAMES[0])
+    async with statefulset(tmp_path, 5) as pods:
+        await first_boot(pods, 5)
+        await pods.cluster.write(pods[4], "a", "1")
+        pods.kill(*[f"{NAME}-{n}" for n in range(5)])
+    async with statefulset(tmp_path / "one", 3) as pods:
+        await first_boot(pods, 1)
+        pods.kill(NAMES[0])
         # With the whole cluster down, start two empty pods that each expect a cluster of one.
-        made.start(1, 2, expect=1)
-        await made.until_says(made[1], "is not among the 1 pods")
-        assert not made[1].events("cluster_founded")
-        made.start(0, expect=1)
-        await made.become(0, 1, 2)
+        pods.start(1, 2, expect=1)
+        await pods.until_readiness_contains(pods[1], "is not among the 1 pods")
+        assert not pods[1].events("cluster_founded")
+        pods.start(0, expect=1)
+        await pods.become(0, 1, 2)
 
 
 async def test_pod_with_a_wiped_volume_rejoins(tmp_path: Path) -> None:
-    async with statefulset(tmp_path, 3, replicas=3) as made:
-        await made.cluster.write(made[0], "a", "1")
-        made.kill(NAMES[0])  # this pod bootstrapped the cluster and still has bootstrap_expect
-        made._known[NAMES[0]].wipe()
-        made.start(0, expect=3)
-        await made.ready()
-        await made.become(0, 1, 2)
-        assert await made.cluster.get(made[0], "a") == "1"
-        assert len(made._known[NAMES[0]].events("cluster_founded")) <= 1
+    async with statefulset(tmp_path, 3, replicas=3) as pods:
+        await pods.cluster.write(pods[0], "a", "1")
+        pods.kill(NAMES[0])  # this pod bootstrapped the cluster and still has bootstrap_expect
+        pods._known[NAMES[0]].wipe()
+        pods.start(0, expect=3)
+        await pods.ready()
+        await pods.become(0, 1, 2)
+        assert await pods.cluster.get(pods[0], "a") == "1"
+        assert len(pods._known[NAMES[0]].events("cluster_founded")) <= 1
 
 
 async def test_duplicate_pod_cannot_start_until_the_first_exits(
     tmp_path: Path,
 ) -> None:
     """A force-deleted pod is still running, on a file system that both pods can write."""
-    async with statefulset(tmp_path, 4, replicas=3) as made:
-        old = made[2]
-        others = [made[0].machine, made[1].machine, made.lab.clients]
-        made.lab.network.cut([old.machine], others)
-        newcomer = second_pod(made, old)
+    async with statefulset(tmp_path, 4, replicas=3) as pods:
+        old = pods[2]
+        others = [pods[0].machine, pods[1].machine, pods.sandbox.clients]
+        pods.sandbox.network.cut([old.machine], others)
+        newcomer = second_pod(pods, old)
         newcomer.start()
         await eventually(lambda: not newcomer.is_running, "the duplicate pod did not exit")
         assert newcomer.process is not None
@@ -202,50 +202,50 @@ async def test_duplicate_pod_cannot_start_until_the_first_exits(
         output = newcomer.log.read_text()
         assert "is in use by process" in output
         assert "stop the other process" in output
-        made.lab.network.heal()
+        pods.sandbox.network.heal()
         old.kill()
         newcomer.start()
-        made.pods[NAMES[2]] = newcomer
-        made._known[NAMES[2]] = newcomer
-        made._list()
-        made.publish()
-        await made.ready()
-        await made.become(0, 1, 2)
+        pods.pods[NAMES[2]] = newcomer
+        pods._known[NAMES[2]] = newcomer
+        pods._list()
+        pods.publish()
+        await pods.ready()
+        await pods.become(0, 1, 2)
 
 
 @pytest.mark.skipif(bool(lacks_strace()), reason=lacks_strace() or "strace")
 async def test_older_duplicate_pod_exits_when_file_locks_do_not_work(tmp_path: Path) -> None:
     """``flock`` fails with ENOLCK, as on some network file systems, so the epoch on disk decides."""
     no_locks = ["-e", "trace=flock", "-e", "inject=flock:error=ENOLCK"]
-    async with statefulset(tmp_path, 4) as made:
-        made.api.statefulset(NAME, 3)
+    async with statefulset(tmp_path, 4) as pods:
+        pods.api.statefulset(NAME, 3)
         for name in NAMES:
-            made.pods[name] = made.pod(name, expect=3)
-            made.pods[name].start(*(no_locks if name == NAMES[2] else ()))
-        made._list()
-        made.publish()
-        await made.ready()
-        old = made[2]
-        newcomer = second_pod(made, old)
+            pods.pods[name] = pods.pod(name, expect=3)
+            pods.pods[name].start(*(no_locks if name == NAMES[2] else ()))
+        pods._list()
+        pods.publish()
+        await pods.ready()
+        old = pods[2]
+        newcomer = second_pod(pods, old)
         newcomer.start(*no_locks)
 
         async def has_exited() -> bool:
             return not old.is_running
 
-        await made.cluster.until(has_exited, "the older process exits", 30.0)
+        await pods.cluster.until(has_exited, "the older process exits", 30.0)
         assert "took this data directory over" in old.log.read_text()
-        made.pods[NAMES[2]] = made._known[NAMES[2]] = newcomer
-        made._list()
-        made.publish()
-        await made.ready()
-        await made.become(0, 1, 2)
-        await made.cluster.put(made[0], "a", "1")
-        assert await made.cluster.get(newcomer, "a") == "1"
+        pods.pods[NAMES[2]] = pods._known[NAMES[2]] = newcomer
+        pods._list()
+        pods.publish()
+        await pods.ready()
+        await pods.become(0, 1, 2)
+        await pods.cluster.put(pods[0], "a", "1")
+        assert await pods.cluster.get(newcomer, "a") == "1"
 
 
-def second_pod(made: StatefulSet, first: LabNode) -> LabNode:
+def second_pod(pods: StatefulSet, first: SandboxNode) -> SandboxNode:
     """Return a pod with the same name and data directory on another host."""
-    machine = made.lab.machines[3]
+    machine = pods.sandbox.machines[3]
     return replace(
         first, machine=machine, host=machine.address, environment=dict(first.environment),
         directory=first.directory, process=None,

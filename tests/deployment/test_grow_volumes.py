@@ -40,8 +40,8 @@ def run(
              "EXPANDABLE": expandable, "PRESENT": present},
         capture_output=True, text=True, check=False, timeout=30,
     )  # fmt: skip
-    requested = calls.read_text().splitlines() if calls.exists() else []
-    return done.returncode, [call for call in requested if not call.startswith("get ")], done.stderr
+    requests = calls.read_text().splitlines() if calls.exists() else []
+    return done.returncode, [call for call in requests if not call.startswith("get ")], done.stderr
 
 
 def test_claims_are_expanded_before_the_statefulset_is_deleted(kubectl: Path) -> None:

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.lab import LabNode
-from tests.chaos.processes import Writers, check_kept
+from tests.chaos.processes import Writers, check_no_write_lost
+from tests.chaos.sandbox_cluster import SandboxNode
 from tests.deployment.statefulset import (
     NAME,
     StatefulSet,
@@ -26,43 +26,43 @@ pytestmark = [
 ]
 
 
-def node_id(made: StatefulSet, ordinal: int) -> str:
-    record = json.loads((made._known[f"{NAME}-{ordinal}"].data / "identity.json").read_text())
+def node_id(pods: StatefulSet, ordinal: int) -> str:
+    record = json.loads((pods._known[f"{NAME}-{ordinal}"].data / "identity.json").read_text())
     return str(record["identity"]["node_id"])
 
 
 async def test_scaling_from_five_to_one_in_one_step_and_back(tmp_path: Path) -> None:
     """Four pods get SIGTERM concurrently under load, and later return with their old volumes."""
-    async with statefulset(tmp_path, 5, replicas=5) as made:
-        await made.become(0, 1, 2, 3, 4)
-        old = [node_id(made, n) for n in range(5)]
-        async with Writers(made.cluster, 4, "w") as writers:
+    async with statefulset(tmp_path, 5, replicas=5) as pods:
+        await pods.become(0, 1, 2, 3, 4)
+        old = [node_id(pods, n) for n in range(5)]
+        async with Writers(pods.cluster, 4, "w") as writers:
             await writers.first_after(0.0, 10.0)
-            assert await made.scale(1) == [0, 0, 0, 0]
-            await made.become(0)
+            assert await pods.scale(1) == [0, 0, 0, 0]
+            await pods.become(0)
             await asyncio.sleep(0.5)
-        leader = await made.cluster.leader(5.0)
+        leader = await pods.cluster.leader(5.0)
         assert leader.name == f"{NAME}-0"
-        check_kept(writers, await made.cluster.dump(leader, "w/"))
-        await made.scale(5)
-        await made.become(0, 1, 2, 3, 4)
-        await made.ready()
-        assert node_id(made, 0) == old[0]
-        assert not set(old[1:]) & {node_id(made, n) for n in range(1, 5)}
-        assert list(made[3].data.parent.rglob("*aside*")), "the old data was deleted"
-        check_kept(writers, await made.cluster.dump(made[4], "w/"))
+        check_no_write_lost(writers, await pods.cluster.dump(leader, "w/"))
+        await pods.scale(5)
+        await pods.become(0, 1, 2, 3, 4)
+        await pods.ready()
+        assert node_id(pods, 0) == old[0]
+        assert not set(old[1:]) & {node_id(pods, n) for n in range(1, 5)}
+        assert list(pods[3].data.parent.rglob("*aside*")), "the old data was deleted"
+        check_no_write_lost(writers, await pods.cluster.dump(pods[4], "w/"))
 
 
 async def test_scale_down_works_when_the_cluster_ca_lacks_key_usage(tmp_path: Path) -> None:
     """Python 3.13 and later reject such a CA by default, although kubectl accepts it."""
     (tmp_path / "sitecustomize.py").write_text(STRICT)
-    async with statefulset(tmp_path, 3) as made:
-        made.environment["PYTHONPATH"] = str(tmp_path)
-        await made.scale(3, expect=3)
-        await made.become(0, 1, 2)
-        assert await made.scale(1) == [0, 0]
-        await made.become(0)
-        await made.cluster.write(made[0], "a", "1")
+    async with statefulset(tmp_path, 3) as pods:
+        pods.environment["PYTHONPATH"] = str(tmp_path)
+        await pods.scale(3, expect=3)
+        await pods.become(0, 1, 2)
+        assert await pods.scale(1) == [0, 0]
+        await pods.become(0)
+        await pods.cluster.write(pods[0], "a", "1")
 
 
 STRICT = """
@@ -80,54 +80,54 @@ ssl.create_default_context = strict
 
 
 async def test_repeated_scaling_keeps_the_data(tmp_path: Path) -> None:
-    async with statefulset(tmp_path, 5, replicas=3) as made:
-        await made.cluster.write(made[0], "a", "1")
-        await made.scale(5)
-        await made.become(0, 1, 2, 3, 4)
-        assert await made.scale(3) == [0, 0]
-        await made.become(0, 1, 2)
-        await made.cluster.write(made[0], "a", "2")
-        await made.scale(5)
-        await made.become(0, 1, 2, 3, 4)
-        await made.ready()
-        assert await made.cluster.get(made[4], "a") == "2"
+    async with statefulset(tmp_path, 5, replicas=3) as pods:
+        await pods.cluster.write(pods[0], "a", "1")
+        await pods.scale(5)
+        await pods.become(0, 1, 2, 3, 4)
+        assert await pods.scale(3) == [0, 0]
+        await pods.become(0, 1, 2)
+        await pods.cluster.write(pods[0], "a", "2")
+        await pods.scale(5)
+        await pods.become(0, 1, 2, 3, 4)
+        await pods.ready()
+        assert await pods.cluster.get(pods[4], "a") == "2"
         # Step by step down to one, and back to three.
         for replicas in (4, 2, 1):
-            assert set(await made.scale(replicas)) == {0}
-            await made.become(*range(replicas))
-        await made.cluster.write(made[0], "a", "3")
-        await made.scale(3)
-        await made.become(0, 1, 2)
-        assert await made.cluster.get(made[2], "a") == "3"
+            assert set(await pods.scale(replicas)) == {0}
+            await pods.become(*range(replicas))
+        await pods.cluster.write(pods[0], "a", "3")
+        await pods.scale(3)
+        await pods.become(0, 1, 2)
+        assert await pods.cluster.get(pods[2], "a") == "3"
 
 
 async def test_scaling_to_zero_and_back_keeps_all_members(tmp_path: Path) -> None:
-    async with statefulset(tmp_path, 3, replicas=3) as made:
-        await made.cluster.write(made[0], "a", "1")
-        before = [node_id(made, n) for n in range(3)]
-        assert await made.scale(0) == [0, 0, 0]
-        await made.scale(3)
-        await made.become(0, 1, 2)
-        await made.ready()
-        assert [node_id(made, n) for n in range(3)] == before
-        assert await made.cluster.get(made[1], "a") == "1"
+    async with statefulset(tmp_path, 3, replicas=3) as pods:
+        await pods.cluster.write(pods[0], "a", "1")
+        before = [node_id(pods, n) for n in range(3)]
+        assert await pods.scale(0) == [0, 0, 0]
+        await pods.scale(3)
+        await pods.become(0, 1, 2)
+        await pods.ready()
+        assert [node_id(pods, n) for n in range(3)] == before
+        assert await pods.cluster.get(pods[1], "a") == "1"
 
 
-async def until_leader_reports(made: StatefulSet, words: str) -> LabNode:
+async def until_leader_reports(pods: StatefulSet, words: str) -> SandboxNode:
     """Wait until the leader is ready and its readiness response contains ``words``.
 
     Leadership may change meanwhile. A new leader restarts the grace period and queries the API server
     itself.
     """
-    leader = await made.cluster.lab_leader()
+    leader = await pods.cluster.lab_leader()
 
     async def reports_words() -> bool:
         nonlocal leader
-        leader = await made.cluster.lab_leader()
-        output = (await made.says(leader))[1]
+        leader = await pods.cluster.lab_leader()
+        output = (await pods.probe(leader))[1]
         return output.startswith("ready\n") and words in output
 
-    await made.cluster.until(reports_words, words)
+    await pods.cluster.until(reports_words, words)
     return leader
 
 
@@ -135,112 +135,114 @@ async def test_leader_removes_scaled_down_pods_that_died(
     tmp_path: Path,
 ) -> None:
     """Removal waits while the API server is down or denies access, and the node reports why."""
-    async with statefulset(tmp_path, 5, replicas=5) as made:
-        await made.become(0, 1, 2, 3, 4)
-        account = made.api.rights["token-of-kvnode"]
-        made.api.rights["token-of-kvnode"] = set()
-        made.api.statefulset(NAME, 3)
-        made.kill(f"{NAME}-3", f"{NAME}-4")
-        leader = await until_leader_reports(made, "Role with `get` on statefulsets")
+    async with statefulset(tmp_path, 5, replicas=5) as pods:
+        await pods.become(0, 1, 2, 3, 4)
+        account = pods.api.rights["token-of-kvnode"]
+        pods.api.rights["token-of-kvnode"] = set()
+        pods.api.statefulset(NAME, 3)
+        pods.kill(f"{NAME}-3", f"{NAME}-4")
+        leader = await until_leader_reports(pods, "Role with `get` on statefulsets")
         assert "kvnode" in events(leader, "scale_unknown")[0]["reason"]
-        await made.api.stop()
-        await until_leader_reports(made, "cannot be reached")
-        assert len(await made.members()) == 5
-        made.api.rights["token-of-kvnode"] = account
-        await made.start_api()
-        await made.become(0, 1, 2)
-        output = (await made.says(await made.cluster.lab_leader()))[1]
+        await pods.api.stop()
+        await until_leader_reports(pods, "cannot be reached")
+        assert len(await pods.members()) == 5
+        pods.api.rights["token-of-kvnode"] = account
+        await pods.start_api()
+        await pods.become(0, 1, 2)
+        output = (await pods.probe(await pods.cluster.lab_leader()))[1]
         assert "get" not in output
 
 
 async def test_api_server_outage_neither_blocks_a_restart_nor_removes_members(
     tmp_path: Path,
 ) -> None:
-    async with statefulset(tmp_path, 3, replicas=3) as made:
-        await made.api.stop()
-        made.api.statefulset(NAME, 1)
+    async with statefulset(tmp_path, 3, replicas=3) as pods:
+        await pods.api.stop()
+        pods.api.statefulset(NAME, 1)
         began = asyncio.get_running_loop().time()
-        assert await made.stop(f"{NAME}-2") == [0]
+        assert await pods.stop(f"{NAME}-2") == [0]
         assert asyncio.get_running_loop().time() - began < 15.0
-        assert len(await made.members()) == 3
-        made.start(2)
-        await made.ready()
+        assert len(await pods.members()) == 3
+        pods.start(2)
+        await pods.ready()
 
 
 async def test_operator_scale_removes_members_before_their_pods(tmp_path: Path) -> None:
     """This is the pre-upgrade hook's flow. Removed pods cannot rejoin when the kubelet restarts them."""
     no_api = ["--kubernetes-statefulset="]
-    async with statefulset(tmp_path, 3, replicas=3, flags=no_api) as made:
+    async with statefulset(tmp_path, 3, replicas=3, flags=no_api) as pods:
         # Contact a departing pod first, as can happen through a Service.
-        either = ",".join(f"{made[n].machine.address}:8500" for n in (1, 0))
-        code, output = await made.run(
-            made[1], "operator", "scale", "--to", "1", "--timeout", "40", "--http-addr", either
+        either = ",".join(f"{pods[n].machine.address}:8500" for n in (1, 0))
+        code, output = await pods.run(
+            pods[1], "operator", "scale", "--to", "1", "--timeout", "40", "--http-addr", either
         )
         assert code == 0, output
         assert "2 members removed" in output
-        await made.become(0)
+        await pods.become(0)
         for ordinal in (1, 2):
-            node = made[ordinal]
+            node = pods[ordinal]
             await eventually(lambda node=node: not node.is_running, "the pod did not exit")  # type: ignore[misc]
             node.start()
         for ordinal in (1, 2):
-            await made.until_says(made[ordinal], "can rejoin in")
-        assert await made.members() == {f"{NAME}-0": True}
-        assert await made.scale(1) == [0, 0]
-        await made.cluster.write(made[0], "a", "1")
+            await pods.until_readiness_contains(pods[ordinal], "can rejoin in")
+        assert await pods.members() == {f"{NAME}-0": True}
+        assert await pods.scale(1) == [0, 0]
+        await pods.cluster.write(pods[0], "a", "1")
 
 
 async def test_read_replicas_join_and_leave_without_voting(tmp_path: Path) -> None:
-    async with statefulset(tmp_path, 4, replicas=1) as made:
-        made.api.rights["token-of-kvnode"] |= {("get", "statefulsets", f"{NAME}-read")}
-        made.api.statefulset(f"{NAME}-read", 2)
+    async with statefulset(tmp_path, 4, replicas=1) as pods:
+        pods.api.rights["token-of-kvnode"] |= {("get", "statefulsets", f"{NAME}-read")}
+        pods.api.statefulset(f"{NAME}-read", 2)
         names = [f"{NAME}-read-0", f"{NAME}-read-1"]
-        made.start_names(names, flags=["--read-replica"])
-        await made.become(0, kvnode_read_0=False, kvnode_read_1=False)
-        await made.ready()
-        reader = made.pods[names[1]]
-        await made.cluster.write(reader, "a", "1")
-        assert await made.cluster.get(reader, "a") == "1"
+        pods.start_names(names, flags=["--read-replica"])
+        await pods.become(0, kvnode_read_0=False, kvnode_read_1=False)
+        await pods.ready()
+        reader = pods.pods[names[1]]
+        await pods.cluster.write(reader, "a", "1")
+        assert await pods.cluster.get(reader, "a") == "1"
         roles = {f"{NAME}-0": "leader", names[0]: "read-replica", names[1]: "read-replica"}
 
         async def all_are_seen() -> bool:
-            return roles == {row["name"]: row["role"] for row in await made.cluster.pods(made[0])}
+            return roles == {row["name"]: row["role"] for row in await pods.cluster.pods(pods[0])}
 
-        await made.cluster.until(all_are_seen, "every pod in the overview, with its role")
+        await pods.cluster.until(all_are_seen, "every pod in the overview, with its role")
         # Scale down by one read replica. The other serves stale reads while the voter restarts.
-        made.api.statefulset(f"{NAME}-read", 1)
-        assert await made.stop(names[1]) == [0]
-        await made.become(0, kvnode_read_0=False)
-        made.kill(f"{NAME}-0")
-        assert await made.cluster.get(made.pods[names[0]], "a", "&stale") == "1"
-        made.start(0)
-        await made.become(0, kvnode_read_0=False)
+        pods.api.statefulset(f"{NAME}-read", 1)
+        assert await pods.stop(names[1]) == [0]
+        await pods.become(0, kvnode_read_0=False)
+        pods.kill(f"{NAME}-0")
+        assert await pods.cluster.get(pods.pods[names[0]], "a", "&stale") == "1"
+        pods.start(0)
+        await pods.become(0, kvnode_read_0=False)
 
 
 async def test_leader_label_follows_the_leader(tmp_path: Path) -> None:
     """The label, which the leader Service selects, must agree with ``/health/leader``."""
     flags = ["--kubernetes-leader-label"]
-    async with statefulset(tmp_path, 3, flags=flags) as made:
-        made.api.rights["token-of-kvnode"] |= {("patch", "pods", "")}
-        made.api.statefulset(NAME, 3)
+    async with statefulset(tmp_path, 3, flags=flags) as pods:
+        pods.api.rights["token-of-kvnode"] |= {("patch", "pods", "")}
+        pods.api.statefulset(NAME, 3)
         for ordinal in range(3):
-            made.api.pod(f"{NAME}-{ordinal}")
-        made.start(0, 1, 2, expect=3)
-        await made.ready()
+            pods.api.pod(f"{NAME}-{ordinal}")
+        pods.start(0, 1, 2, expect=3)
+        await pods.ready()
 
         def labelled() -> list[str]:
-            labels = {n: made.api.labels(f"{NAME}-{n}").get("kvnode/leader") for n in range(3)}
+            labels = {n: pods.api.labels(f"{NAME}-{n}").get("kvnode/leader") for n in range(3)}
             return [f"{NAME}-{n}" for n, value in labels.items() if value == "true"]
 
         async def label_and_route_show_the_leader() -> bool:
-            leader = await made.cluster.lab_leader()
-            output = {n.name: (await made.says(n, "/health/leader"))[0] for n in made.pods.values()}
+            leader = await pods.cluster.lab_leader()
+            output = {
+                n.name: (await pods.probe(n, "/health/leader"))[0] for n in pods.pods.values()
+            }
             expected = {name: 200 if name == leader.name else 503 for name in output}
             return labelled() == [leader.name] and output == expected
 
-        await made.cluster.until(label_and_route_show_the_leader, "the leader")
+        await pods.cluster.until(label_and_route_show_the_leader, "the leader")
         (first,) = labelled()
-        assert await made.stop(first) == [0]
-        await made.cluster.until(label_and_route_show_the_leader, "its successor")
+        assert await pods.stop(first) == [0]
+        await pods.cluster.until(label_and_route_show_the_leader, "its successor")
         assert labelled() != [first]
-        assert made.api.labels(first)["kvnode/leader"] == "false"
+        assert pods.api.labels(first)["kvnode/leader"] == "false"

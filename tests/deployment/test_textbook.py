@@ -55,7 +55,7 @@ def pods(tmp_path: Path) -> Iterator[list[Node]]:
     http, peer = free_ports(2)
     with DnsServer() as dns:
         dns.pods("kubia", 3, ports={"raft": peer})
-        made = []
+        created = []
         for number in range(3):
             name = f"kubia-{number}"
             flags = [
@@ -64,13 +64,13 @@ def pods(tmp_path: Path) -> Iterator[list[Node]]:
                 if word.partition("=")[0] not in GIVEN
             ]
             flags.append(f"--dns-servers={dns.address}")
-            made.append(
+            created.append(
                 Node(name, tmp_path / name, http, peer, flags, host=f"127.0.0.{number + 1}")
             )
         try:
-            yield made
+            yield created
         finally:
-            for node in made:
+            for node in created:
                 node.kill()
 
 

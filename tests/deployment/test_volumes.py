@@ -30,9 +30,11 @@ NOBODY = [f"--reuid={USER}", f"--regid={USER}", "--clear-groups"]
 
 def node(folder: Path, *, name: str = "kvnode-0", wrapper: Sequence[str] = ()) -> Node:
     http, peer = free_ports(2)
-    made = Node(name, folder, http, peer, ["--bootstrap"], environment={"PYTHONPATH": str(ROOT)})
-    made.wrapper = list(wrapper)
-    return made
+    new_node = Node(
+        name, folder, http, peer, ["--bootstrap"], environment={"PYTHONPATH": str(ROOT)}
+    )
+    new_node.wrapper = list(wrapper)
+    return new_node
 
 
 def as_nobody() -> list[str]:
@@ -57,22 +59,22 @@ def startup_error(started: Node) -> dict[str, Any]:
 @pytest.fixture(scope="module")
 def used(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Provide the data directory of a node that has run."""
-    made = node(tmp_path_factory.mktemp("used"))
-    made.start()
+    new_node = node(tmp_path_factory.mktemp("used"))
+    new_node.start()
     try:
         for _ in range(400):
-            if made.log.exists() and b"became_leader" in made.log.read_bytes():
+            if new_node.log.exists() and b"became_leader" in new_node.log.read_bytes():
                 break
-            assert made.process is not None
+            assert new_node.process is not None
             try:
-                made.process.wait(0.05)
+                new_node.process.wait(0.05)
             except subprocess.TimeoutExpired:
                 continue
-        assert made.stop() == 0
+        assert new_node.stop() == 0
     finally:
-        if made.is_running:
-            made.kill()
-    return made.data
+        if new_node.is_running:
+            new_node.kill()
+    return new_node.data
 
 
 def make_reachable(path: Path) -> None:
@@ -84,10 +86,10 @@ def make_reachable(path: Path) -> None:
 
 def test_directory_of_another_user_is_reported(tmp_path: Path) -> None:
     """This happens with a root-only export or without ``fsGroup``."""
-    made = node(tmp_path, wrapper=as_nobody())
-    made.data.mkdir(mode=0o755)
-    make_reachable(made.data)
-    event = startup_error(made)
+    new_node = node(tmp_path, wrapper=as_nobody())
+    new_node.data.mkdir(mode=0o755)
+    make_reachable(new_node.data)
+    event = startup_error(new_node)
     assert f"this process (user {USER}" in event["error"]
     assert f"give user {USER} and group {USER} read and write" in event["advice"]
     assert "fsGroup" in event["advice"]
@@ -95,49 +97,51 @@ def test_directory_of_another_user_is_reported(tmp_path: Path) -> None:
 
 def test_files_of_another_user_are_reported(tmp_path: Path, used: Path) -> None:
     """This happens after the node has run as root."""
-    made = node(tmp_path, wrapper=as_nobody())
-    shutil.copytree(used, made.data)
-    os.chown(made.data, USER, USER)
-    make_reachable(made.data)
-    event = startup_error(made)
+    new_node = node(tmp_path, wrapper=as_nobody())
+    shutil.copytree(used, new_node.data)
+    os.chown(new_node.data, USER, USER)
+    make_reachable(new_node.data)
+    event = startup_error(new_node)
     assert "Permission denied" in event["error"]
     assert "chown -R" in event["advice"]
 
 
 def test_read_only_volume_is_reported(tmp_path: Path, used: Path) -> None:
-    made = node(tmp_path)
-    shutil.copytree(used, made.data)
-    mount = f"mount --bind {made.data} {made.data} && mount -o remount,ro,bind {made.data}"
-    made.wrapper = [str(tool("unshare")), "--mount", "sh", "-c", f'{mount} && exec "$@"', "sh"]
-    assert "mount it writable" in startup_error(made)["advice"]
+    new_node = node(tmp_path)
+    shutil.copytree(used, new_node.data)
+    mount = (
+        f"mount --bind {new_node.data} {new_node.data} && mount -o remount,ro,bind {new_node.data}"
+    )
+    new_node.wrapper = [str(tool("unshare")), "--mount", "sh", "-c", f'{mount} && exec "$@"', "sh"]
+    assert "mount it writable" in startup_error(new_node)["advice"]
 
 
 def test_volume_of_another_node_is_reported(tmp_path: Path, used: Path) -> None:
-    made = node(tmp_path, name="kvnode-1")
-    shutil.copytree(used, made.data)
-    event = startup_error(made)
+    new_node = node(tmp_path, name="kvnode-1")
+    shutil.copytree(used, new_node.data)
+    event = startup_error(new_node)
     assert "belongs to the node named 'kvnode-0'" in event["error"]
     assert "--node-name" in event["advice"]
-    kept = json.loads((made.data / "identity.json").read_text())
+    kept = json.loads((new_node.data / "identity.json").read_text())
     assert kept == json.loads((used / "identity.json").read_text())
 
 
 @pytest.mark.parametrize("name", ["identity.json", "raft/hard_state"])
 def test_corrupt_volume_is_reported(tmp_path: Path, used: Path, name: str) -> None:
     """A corrupt volume must never be mistaken for an empty one."""
-    made = node(tmp_path)
-    shutil.copytree(used, made.data)
-    (made.data / name).write_bytes(b"\x00" * 9000)
-    event = startup_error(made)
+    new_node = node(tmp_path)
+    shutil.copytree(used, new_node.data)
+    (new_node.data / name).write_bytes(b"\x00" * 9000)
+    event = startup_error(new_node)
     assert name in event["error"]
     assert "--heal-corruption" in event["advice"]
 
 
 def test_full_volume_is_reported(tmp_path: Path) -> None:
-    made = node(tmp_path)
-    made.data.mkdir()
-    mount = f"mount -t tmpfs -o size=64k none {made.data}"
-    made.wrapper = [str(tool("unshare")), "--mount", "sh", "-c", f'{mount} && exec "$@"', "sh"]
-    event = startup_error(made)
+    new_node = node(tmp_path)
+    new_node.data.mkdir()
+    mount = f"mount -t tmpfs -o size=64k none {new_node.data}"
+    new_node.wrapper = [str(tool("unshare")), "--mount", "sh", "-c", f'{mount} && exec "$@"', "sh"]
+    event = startup_error(new_node)
     assert "KiB free" in event["error"]
     assert "or grow it" in event["advice"]

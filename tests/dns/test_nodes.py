@@ -68,7 +68,7 @@ async def test_service_discovery_while_nodes_and_checks_fail(tmp_path: Path) -> 
         "Check": {"TCP": f"127.0.0.1:{watched}", "Interval": "1s", "Status": "critical"},
     }  # fmt: skip
     flags = [f"--dns-port={port}"]
-    async with processes.cluster(tmp_path, flags=flags) as cluster:
+    async with processes.running_cluster(tmp_path, flags=flags) as cluster:
         await cluster.ready()
         # The first node to start gets the port, and the others run without DNS.
         await until(lambda: all('"dns_' in node.log.read_text() for node in cluster.nodes))
@@ -102,7 +102,7 @@ async def test_client_agent_keeps_serving_dns_without_any_server(tmp_path: Path)
         "Name": "web", "Address": "10.1.1.1", "Port": 80,
         "Check": {"TCP": f"127.0.0.1:{watched}", "Interval": "1s", "Status": "critical"},
     }  # fmt: skip
-    async with processes.cluster(tmp_path, flags=["--dns-port=-1"]) as cluster:
+    async with processes.running_cluster(tmp_path, flags=["--dns-port=-1"]) as cluster:
         joins = [f"--retry-join=127.0.0.1:{node.peer_port}" for node in cluster.nodes]
         flags = ["-server=false", f"--dns-port={port}", *joins]
         agent = processes.Node("host-1", tmp_path / "host-1", http, peer, flags)

@@ -78,8 +78,10 @@ COMMANDS = (
 @cache
 def frames() -> tuple[bytes, ...]:
     """Return one valid frame of every kind."""
-    made: list[tuple[Any, ...]] = [(framing.RAFT, encode_message(message)) for message in MESSAGES]
-    made += [
+    created: list[tuple[Any, ...]] = [
+        (framing.RAFT, encode_message(message)) for message in MESSAGES
+    ]
+    created += [
         (framing.RAFT, *(encode_message(message) for message in MESSAGES)),
         hello_frame(HELLO, Lane.FAST, B),
         (framing.REFUSED, RejectReason.REMOVED.value, "gone", "cluster"),
@@ -91,7 +93,7 @@ def frames() -> tuple[bytes, ...]:
         (framing.SNAPSHOT_BEGIN, 4, 7, 3, MEMBERSHIP.encode()),
         (framing.SNAPSHOT_CHUNK, b"c" * 400),
     ]
-    return tuple(pack_frame(frame) for frame in made)
+    return tuple(pack_frame(frame) for frame in created)
 
 
 def bomb(rng: random.Random) -> bytes:

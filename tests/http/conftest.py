@@ -32,14 +32,14 @@ Start = Callable[..., Awaitable[Node]]
 
 
 @pytest.fixture
-def hurried(monkeypatch: pytest.MonkeyPatch) -> None:
+def short_linger(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shorten the linger time after a half-close, for tests that wait until the connection is released."""
     monkeypatch.setattr("kvnode.http.server.fast_path.LINGER_S", 0.1)
     monkeypatch.setattr("kvnode.http.server.fast_path._SWEEP_S", 0.02)
 
 
 @pytest.fixture(params=["alone", "in-batches"])
-def company(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+def io_batching_modes(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """Run a test twice: without I/O batching, and with the batching that many concurrent clients cause."""
     if request.param == "in-batches":
         monkeypatch.setattr("kvnode.http.server.io_batching._FEW", -1)

@@ -74,7 +74,7 @@ class FakeReplica:
         self.store.listeners[EventFired] = lambda index: self.event_watches.changed(
             index, b"", True
         )
-        self.judgement = ClusterHealth(True, 0, (
+        self.cluster_health = ClusterHealth(True, 0, (
             ServerHealth(ME, "kvnode-0", "10.0.0.1:8300", True, True, True, 0, Term(3), Index(42),
                          True, 60_000),
             ServerHealth(OTHER, "kvnode-1", "10.0.0.2:8300", True, False, True, 22, Term(3), Index(40), True,
@@ -263,7 +263,9 @@ class FakeReplica:
         )
 
     def health(self, done: Any) -> None:
-        self._complete(lambda: done(None if self.admin_error else self.judgement, self.admin_error))
+        self._complete(
+            lambda: done(None if self.admin_error else self.cluster_health, self.admin_error)
+        )
 
     def request_upgrade_status(self, done: Any) -> None:
         self._complete(lambda: done(None if self.admin_error else self.upgrade, self.admin_error))

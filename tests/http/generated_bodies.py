@@ -73,11 +73,11 @@ def replaced(body: Any, path: Path, value: Any) -> Any:
     return {**(body or {}), step: replaced((body or {}).get(step), rest, value)}
 
 
-def large_body(operation: Operation, example: Any, chance: random.Random) -> tuple[Any, str]:
+def large_body(operation: Operation, example: Any, rng: random.Random) -> tuple[Any, str]:
     """Return an inflated copy of an example, and a description of it for failure messages."""
     large = [each for each in places(operation.schema) if each[1] in ("string", "array", "object")]
     containers = [each for each in large if each[1] != "string"]
-    chosen = {chance.choice(large), *chance.choices(containers, k=chance.randrange(3))}
+    chosen = {rng.choice(large), *rng.choices(containers, k=rng.randrange(3))}
     body, description = copy.deepcopy(example), []
     # Inner values first, so that the copies of an outer array contain them.
     for left, (path, kind) in zip(
@@ -86,7 +86,7 @@ def large_body(operation: Operation, example: Any, chance: random.Random) -> tup
         strict=True,
     ):
         room = (BODY_BYTES - len(json.dumps(body))) // left
-        value = _inflated(_at(body, path), kind, chance.choice(_COUNTS), room, chance)
+        value = _inflated(_at(body, path), kind, rng.choice(_COUNTS), room, rng)
         body = replaced(body, path, value)
         description.append(f"{'.'.join(map(str, path))} x{len(value)}")
     return body, ", ".join(description)
@@ -100,9 +100,9 @@ def _at(body: Any, path: Path) -> Any:
     return body
 
 
-def _inflated(value: Any, kind: str, count: int, room: int, chance: random.Random) -> Any:
+def _inflated(value: Any, kind: str, count: int, room: int, rng: random.Random) -> Any:
     if kind == "string":
-        text = chance.choice(_TEXTS)
+        text = rng.choice(_TEXTS)
         return text * min(count, room // (len(json.dumps(text)) - 2))
     if kind == "array":
         item = value[0] if value else "t"

@@ -34,10 +34,10 @@ def fake() -> FakeReplica:
 async def server(request: pytest.FixtureRequest, fake: FakeReplica) -> AsyncIterator[HttpServer]:
     # An unlimited budget, so that the number of watchers per iteration does not depend on the machine.
     settings = HttpSettings(node_name="n", fast_path=request.param, list_budget_s=1e9)
-    made = HttpServer(HttpContext(replica=fake, settings=settings))
-    await made.start("127.0.0.1", 0)
-    yield made
-    await made.close()
+    server = HttpServer(HttpContext(replica=fake, settings=settings))
+    await server.start("127.0.0.1", 0)
+    yield server
+    await server.close()
 
 
 async def put(fake: FakeReplica, key: bytes, value: bytes) -> int:
@@ -90,7 +90,7 @@ async def test_a_hundred_watchers_share_one_read_when_they_wake(server, fake):
     await close(streams)
 
 
-@pytest.mark.usefixtures("hurried")
+@pytest.mark.usefixtures("short_linger")
 @pytest.mark.parametrize("how", ["close", "half-close"])
 async def test_disconnected_client_leaves_nothing_behind(server, fake, how):
     index = await put(fake, b"a", b"1")
@@ -162,25 +162,25 @@ async def test_watchers_of_one_list_share_one_response(server, fake, monkeypatch
 
 
 async def test_watchers_of_one_service_share_one_response(server, fake, monkeypatch):
-    made = []
+    created = []
     real = Store.view
-    monkeypatch.setattr(Store, "view", lambda store: made.append(1) or real(store))
+    monkeypatch.setattr(Store, "view", lambda store: created.append(1) or real(store))
     wire = Wire("127.0.0.1", server.port)
     path = "/v1/health/service/consul"
     first = await wire("GET", path)
     assert (await wire("GET", path)).body == first.body
-    assert len(made) == 1
+    assert len(created) == 1
     others = ["?pretty", "?filter=Service.Port==1", "?filter=Service.Port==8300", "?tag=x"]
     bodies = [(await wire("GET", path + other)).body for other in others]
-    assert len(made) == 5, "different queries are built separately"
+    assert len(created) == 5, "different queries are built separately"
     assert bodies[1] == bodies[3] == b"[]"
     assert bodies[2] == first.body
     await put(fake, b"a", b"1")
     await wire("GET", path)
-    assert len(made) == 5, "the services have not changed"
+    assert len(created) == 5, "the services have not changed"
     await register(fake, "web")
     await wire("GET", path)
-    assert len(made) == 6, "a catalog change invalidates the cache"
+    assert len(created) == 6, "a catalog change invalidates the cache"
     await wire.close()
 
 

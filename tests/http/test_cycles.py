@@ -64,10 +64,10 @@ async def node(start: Start, request: pytest.FixtureRequest) -> Node:
 async def test_reads_writes_and_errors_create_no_cycles(node: Node) -> None:
     paths = [*LISTS, "/v1/kv/none", "/v1/health/service/s", "/v1/event/list", "/nothing"]
     paths += ["/v1/agent/services", "/v1/agent/service/s"]
-    requested = [("PUT", path, json.dumps(body).encode()) for path, body in BODIES.items()]
-    requested += [("GET", path, None) for path in paths]
+    requests = [("PUT", path, json.dumps(body).encode()) for path, body in BODIES.items()]
+    requests += [("GET", path, None) for path in paths]
     with no_cycles():
-        for method, path, body in requested:
+        for method, path, body in requests:
             for shown in (SHOWN, b""):
                 await talk(node, request(method, path, body, shown))
         await until(lambda: not node.server.admission_control.connections)
@@ -75,7 +75,7 @@ async def test_reads_writes_and_errors_create_no_cycles(node: Node) -> None:
 
 @pytest.mark.parametrize("path", LISTS)
 @pytest.mark.parametrize("waits_for_majority", [True, False])
-@pytest.mark.usefixtures("hurried")
+@pytest.mark.usefixtures("short_linger")
 async def test_blocking_queries_create_no_cycles(
     node: Node, path: str, waits_for_majority: bool
 ) -> None:
@@ -98,7 +98,7 @@ async def test_blocking_queries_create_no_cycles(
         )
 
 
-@pytest.mark.usefixtures("hurried")
+@pytest.mark.usefixtures("short_linger")
 async def test_change_feed_creates_no_cycles(node: Node) -> None:
     with no_cycles():
         reader, writer = await node.connect()

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from kvnode.http.large_bodies import LARGE_BODY_BYTES
-from tests.acl.conftest import AclClient, ruled
+from tests.acl.conftest import AclClient, acl_client
 
-__all__ = ["ruled"]
+__all__ = ["acl_client"]
 
 MALFORMED = b"{" * (LARGE_BODY_BYTES + 1)
 """Parsing this gives 400, so a 403 shows that it was not parsed."""
@@ -27,10 +27,12 @@ MALFORMED = b"{" * (LARGE_BODY_BYTES + 1)
     ],
 )
 async def test_large_body_needs_a_relevant_permission(
-    ruled: AclClient, method: str, path: str, rule: str
+    acl_client: AclClient, method: str, path: str, rule: str
 ) -> None:
-    unrelated = await ruled.token('event "a" { policy = "write" }')
-    relevant = await ruled.token(rule)
+    unrelated = await acl_client.token('event "a" { policy = "write" }')
+    relevant = await acl_client.token(rule)
     secrets = ("", unrelated["SecretID"], relevant["SecretID"])
-    statuses = [(await ruled.ask(method, path, MALFORMED, secret)).status for secret in secrets]
+    statuses = [
+        (await acl_client.request(method, path, MALFORMED, secret)).status for secret in secrets
+    ]
     assert statuses == [403, 403, 400]

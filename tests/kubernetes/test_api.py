@@ -31,10 +31,10 @@ def pki(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 async def server(pki: Path) -> AsyncIterator[api_server.ApiServer]:
-    async with api_server.ApiServer(pki) as made:
-        made.statefulset("kvnode", 3)
-        made.pod("kvnode-1")
-        yield made
+    async with api_server.ApiServer(pki) as server:
+        server.statefulset("kvnode", 3)
+        server.pod("kvnode-1")
+        yield server
 
 
 def settings_for(server: api_server.ApiServer, *rights: tuple[str, str, str]) -> Config:

@@ -31,8 +31,8 @@ REQUEST = CertificateRequest("kv-tls", "kv-tls-ca", HOSTS, 90)
 
 @pytest.fixture
 async def server(tmp_path: Path) -> AsyncIterator[api_server.ApiServer]:
-    async with api_server.ApiServer(tmp_path) as made:
-        yield made
+    async with api_server.ApiServer(tmp_path) as server:
+        yield server
 
 
 def secrets(server: api_server.ApiServer, *rights: tuple[str, str, str]) -> Secrets:

@@ -56,7 +56,7 @@ class Client(asyncio.Protocol):
             self.load.broken(key)
         self.under_way.clear()
 
-    def ask(self, key: str) -> None:
+    def request(self, key: str) -> None:
         assert self.transport is not None
         self.under_way.append((key, time.monotonic()))
         if key:
@@ -119,7 +119,7 @@ class Load:
                 owed -= 1
                 sequence += 1
                 key = f"{options.prefix}/{sequence}" if sequence % 5 else ""
-                client.ask(key)
+                client.request(key)
             if options.rate:
                 self.counts["turned_away"] += int(owed)
             owed = 0.0

@@ -18,12 +18,12 @@ VALUE = b"x" * 400_000
 
 def silent(node: Node, requests: bytes) -> socket.socket:
     """Open a connection that sends requests and never reads."""
-    made = socket.socket()
-    made.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-    made.connect(("127.0.0.1", node.server.port))
-    made.sendall(requests)
-    made.setblocking(False)
-    return made
+    sock = socket.socket()
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+    sock.connect(("127.0.0.1", node.server.port))
+    sock.sendall(requests)
+    sock.setblocking(False)
+    return sock
 
 
 def get(path: str, extra: str = "") -> bytes:

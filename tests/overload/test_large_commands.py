@@ -11,7 +11,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from tests.chaos.processes import Cluster, Node, cluster
+from tests.chaos.processes import Cluster, Node, running_cluster
 from tests.overload.test_overload import watched
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(240)]
@@ -20,7 +20,7 @@ OPS = 64
 """Maximum number of operations per transaction."""
 
 
-async def fill(made: Cluster, node: Node, prefix: str, count: int, **op: str) -> None:
+async def fill(cluster: Cluster, node: Node, prefix: str, count: int, **op: str) -> None:
     """Write keys of 100 bytes, or lock them."""
     value = base64.b64encode(bytes(100)).decode()
 
@@ -30,40 +30,47 @@ async def fill(made: Cluster, node: Node, prefix: str, count: int, **op: str) ->
                 {"KV": {"Verb": "set", "Key": f"{prefix}{number:06}", "Value": value} | op}
                 for number in range(first, min(first + OPS, count))
             ]
-            assert await ask(made, node, "PUT", "/v1/txn", ops)
+            assert await send_request(cluster, node, "PUT", "/v1/txn", ops)
 
     starts = iter(range(0, count, OPS))
     await asyncio.gather(*[write(starts) for _ in range(8)])
 
 
-async def ask(made: Cluster, node: Node, method: str, path: str, body: Any = None) -> Any:
+async def send_request(
+    cluster: Cluster, node: Node, method: str, path: str, body: Any = None
+) -> Any:
     limit = aiohttp.ClientTimeout(total=60)
-    async with made.session.request(method, node.url + path, json=body, timeout=limit) as response:
+    async with cluster.session.request(
+        method, node.url + path, json=body, timeout=limit
+    ) as response:
         assert response.status == 200, await response.text()
         return await response.json()
 
 
 async def test_deleting_100_000_keys_causes_no_election(tmp_path: Path) -> None:
-    async with cluster(tmp_path) as made:
-        await made.ready()
-        leader = await made.leader()
-        await fill(made, leader, "big/", 100_000)
-        async with watched(made):
-            assert await ask(made, leader, "DELETE", "/v1/kv/big/?recurse") is True
-            await made.write(leader, "after", "1")
-        assert list(await made.dump(leader)) == ["after"]
+    async with running_cluster(tmp_path) as cluster:
+        await cluster.ready()
+        leader = await cluster.leader()
+        await fill(cluster, leader, "big/", 100_000)
+        async with watched(cluster):
+            assert await send_request(cluster, leader, "DELETE", "/v1/kv/big/?recurse") is True
+            await cluster.write(leader, "after", "1")
+        assert list(await cluster.dump(leader)) == ["after"]
 
 
 async def test_destroying_a_session_with_thousands_of_locks_causes_no_election(
     tmp_path: Path,
 ) -> None:
-    async with cluster(tmp_path) as made:
-        await made.ready()
-        leader = await made.leader()
+    async with running_cluster(tmp_path) as cluster:
+        await cluster.ready()
+        leader = await cluster.leader()
         session = {"Behavior": "delete"}
-        found = await ask(made, leader, "PUT", "/v1/session/create", session)
-        await fill(made, leader, "locks/", 20_000, Verb="lock", Session=found["ID"])
-        async with watched(made):
-            assert await ask(made, leader, "PUT", f"/v1/session/destroy/{found['ID']}") is True
-            await made.write(leader, "after", "1")
-        assert list(await made.dump(leader)) == ["after"]
+        found = await send_request(cluster, leader, "PUT", "/v1/session/create", session)
+        await fill(cluster, leader, "locks/", 20_000, Verb="lock", Session=found["ID"])
+        async with watched(cluster):
+            assert (
+                await send_request(cluster, leader, "PUT", f"/v1/session/destroy/{found['ID']}")
+                is True
+            )
+            await cluster.write(leader, "after", "1")
+        assert list(await cluster.dump(leader)) == ["after"]

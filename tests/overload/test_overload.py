@@ -20,7 +20,7 @@ from typing import Any
 
 import pytest
 
-from tests.chaos.processes import Cluster, Node, cluster, running
+from tests.chaos.processes import Cluster, Node, running, running_cluster
 from tests.overload.bystander import StallMonitor
 from tests.ports import free_ports
 
@@ -46,7 +46,7 @@ def rss_mib(node: Node) -> int:
 class Watch:
     """Monitors memory use, health probes and elections during a test."""
 
-    made: Cluster
+    cluster: Cluster
     bystander: StallMonitor
     rss: dict[str, int] = field(default_factory=dict)
     slowest_s: float = 0.0
@@ -57,7 +57,7 @@ class Watch:
 
     async def look(self) -> None:
         """Probe each node over a new connection, as a kubelet does."""
-        for node in self.made.nodes:
+        for node in self.cluster.nodes:
             self.rss[node.name] = max(self.rss.get(node.name, 0), rss_mib(node))
             for path in ("/health/live", "/health/ready"):
                 began = time.monotonic()
@@ -89,8 +89,8 @@ class Watch:
         if self.late and not self.bystander.stalled:
             raise TimeoutError(f"no response in {HEALTH_S_MAX} s: {self.late[:10]}")
         assert max(self.rss.values()) < RSS_MIB_MAX, self.rss
-        led_on = elections(self.made) == elections_before
-        assert led_on or self.bystander.stalled, self.made.tails()
+        led_on = elections(self.cluster) == elections_before
+        assert led_on or self.bystander.stalled, self.cluster.tails()
 
 
 async def probe(node: Node, path: str) -> int:
@@ -102,16 +102,16 @@ async def probe(node: Node, path: str) -> int:
         writer.close()
 
 
-def elections(made: Cluster) -> int:
+def elections(cluster: Cluster) -> int:
     """Return the number of elections won across all nodes."""
-    return len(made.events("became_leader"))
+    return len(cluster.events("became_leader"))
 
 
 @asynccontextmanager
-async def watched(made: Cluster) -> AsyncIterator[Watch]:
-    with StallMonitor(made.nodes[0].directory) as bystander:
-        watch = Watch(made, bystander)
-        before = elections(made)
+async def watched(cluster: Cluster) -> AsyncIterator[Watch]:
+    with StallMonitor(cluster.nodes[0].directory) as bystander:
+        watch = Watch(cluster, bystander)
+        before = elections(cluster)
         task = asyncio.create_task(watch.run())
         try:
             yield watch
@@ -138,47 +138,47 @@ async def generate(
     return json.loads(out), json.loads(keys.read_text())
 
 
-async def names(made: Cluster, node: Node, prefix: str) -> set[str]:
-    async with made.session.get(f"{node.url}/v1/kv/{prefix}/?keys") as response:
+async def names(cluster: Cluster, node: Node, prefix: str) -> set[str]:
+    async with cluster.session.get(f"{node.url}/v1/kv/{prefix}/?keys") as response:
         return set(await response.json()) if response.status == 200 else set()
 
 
-async def back_to_normal(made: Cluster, seconds: float = 10.0) -> float:
+async def back_to_normal(cluster: Cluster, seconds: float = 10.0) -> float:
     """Return the seconds until every node completes three consecutive writes in under 0.5 s each."""
     began = time.monotonic()
     row = 0
     while row < 3:
         assert time.monotonic() - began < seconds, "it did not recover"
         quick = True
-        for node in made.nodes:
+        for node in cluster.nodes:
             sent_at = time.monotonic()
-            quick &= await made.put(node, "recovered", "1") and time.monotonic() - sent_at < 0.5
+            quick &= await cluster.put(node, "recovered", "1") and time.monotonic() - sent_at < 0.5
         row = row + 1 if quick else 0
     return time.monotonic() - began
 
 
 async def test_cluster_survives_tenfold_load_for_a_minute(tmp_path: Path) -> None:
-    async with cluster(tmp_path) as made:
-        await made.leader()
-        await made.ready()
+    async with running_cluster(tmp_path) as cluster:
+        await cluster.leader()
+        await cluster.ready()
         usual, _ = await generate(
-            tmp_path, made.nodes, seconds=5, connections=48, prefix="usual", drain=5
+            tmp_path, cluster.nodes, seconds=5, connections=48, prefix="usual", drain=5
         )
         rate = usual["per_second"]
         assert rate > 100, usual
-        async with watched(made):
+        async with watched(cluster):
             report, (acknowledged, rejected, unknown) = await generate(
-                tmp_path, made.nodes, seconds=60, connections=600, depth=4, rate=10 * rate
+                tmp_path, cluster.nodes, seconds=60, connections=600, depth=4, rate=10 * rate
             )
-        recovered_s = await back_to_normal(made)
+        recovered_s = await back_to_normal(cluster)
         print(json.dumps({"usual": usual, "load": report, "recovered_s": round(recovered_s, 2)}))
         counts = report["counts"]
         assert counts["asked"] + counts.get("turned_away", 0) > 5 * rate * 60, "no overload"
         known = {"200", "404", "500+retry", "500", "turned_away", "asked", "unanswered"}
         assert set(counts) <= known | {"broken"}, counts
         assert report["per_second"] > rate / 3, "throughput collapsed"
-        for node in made.nodes:
-            stored = await names(made, node, "load")
+        for node in cluster.nodes:
+            stored = await names(cluster, node, "load")
             lost = set(acknowledged) - stored
             assert not lost, f"{len(lost)} acknowledged writes are not on {node.name}"
             wrong = set(rejected) & stored
@@ -188,21 +188,21 @@ async def test_cluster_survives_tenfold_load_for_a_minute(tmp_path: Path) -> Non
 
 async def test_idle_and_slow_clients_use_little_memory_and_time_out(tmp_path: Path) -> None:
     """One node gets 2,000 idle connections, 300 with slow headers and 200 that never read."""
-    async with cluster(tmp_path) as made:
-        leader = await made.leader()
-        await made.ready()
+    async with running_cluster(tmp_path) as cluster:
+        leader = await cluster.leader()
+        await cluster.ready()
         for number in range(4):
-            await made.write(leader, f"big/{number}", "x" * 500_000)
+            await cluster.write(leader, f"big/{number}", "x" * 500_000)
         at_rest = rss_mib(leader)
-        async with watched(made):
+        async with watched(cluster):
             idle_sockets = Crowd(leader)
             with closing(idle_sockets):
                 await idle_sockets.gather()
                 began = time.monotonic()
                 done = 0
                 while time.monotonic() - began < 36.0:
-                    for node in made.nodes:
-                        assert await made.put(node, f"k/{done}", "1", timeout_s=HEALTH_S_MAX)
+                    for node in cluster.nodes:
+                        assert await cluster.put(node, f"k/{done}", "1", timeout_s=HEALTH_S_MAX)
                         done += 1
                     idle_sockets.drip()
                     await asyncio.sleep(0.5)
@@ -213,7 +213,7 @@ async def test_idle_and_slow_clients_use_little_memory_and_time_out(tmp_path: Pa
         )
         assert dripping == 0, "slow headers must time out after 30 s"
         assert idle == 2000, "an idle connection may stay for two minutes"
-        await back_to_normal(made)
+        await back_to_normal(cluster)
 
 
 class Crowd:
@@ -240,29 +240,29 @@ class Crowd:
                 await asyncio.sleep(0.01)
 
     def _connect(self, data: bytes, *, small: bool = False) -> socket.socket:
-        made = socket.socket()
+        sock = socket.socket()
         if small:
-            made.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-        made.settimeout(5)
-        made.connect(self._address)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        sock.settimeout(5)
+        sock.connect(self._address)
         if data:
-            made.sendall(data)
-        made.setblocking(False)
-        return made
+            sock.sendall(data)
+        sock.setblocking(False)
+        return sock
 
     def drip(self) -> None:
-        for made in self.dripping:
+        for sock in self.dripping:
             try:
-                made.send(b"X-A: b\r\n")
+                sock.send(b"X-A: b\r\n")
             except OSError:
                 continue
 
     def alive(self, sockets: list[socket.socket]) -> int:
         """Return how many of the sockets the node has not closed."""
         count = 0
-        for made in sockets:
+        for sock in sockets:
             try:
-                while made.recv(65536):
+                while sock.recv(65536):
                     pass
             except BlockingIOError:
                 count += 1
@@ -271,8 +271,8 @@ class Crowd:
         return count
 
     def close(self) -> None:
-        for made in [*self.idle, *self.dripping, *self.silent]:
-            made.close()
+        for sock in [*self.idle, *self.dripping, *self.silent]:
+            sock.close()
 
 
 class Throttle:
@@ -359,8 +359,8 @@ async def cluster_behind_throttles(
         for n in range(3)
     ]  # fmt: skip
     try:
-        async with running(nodes) as made:
-            yield made, throttles
+        async with running(nodes) as cluster:
+            yield cluster, throttles
     finally:
         for throttle in throttles:
             await throttle.close()
@@ -426,15 +426,15 @@ async def test_leader_without_quorum_rejects_writes_before_memory_fills(tmp_path
         "--request-timeout-s",
         "3",
     ]
-    async with cluster(tmp_path, flags=flags) as made:
-        leader = await made.leader()
-        await made.ready()
-        followers = [node for node in made.nodes if node is not leader]
+    async with running_cluster(tmp_path, flags=flags) as cluster:
+        leader = await cluster.leader()
+        await cluster.ready()
+        followers = [node for node in cluster.nodes if node is not leader]
         at_rest = rss_mib(leader)
         for node in followers:
             node.signal(signal.SIGSTOP)
         try:
-            responses = await asyncio.gather(*(burst(made, leader, n) for n in range(400)))
+            responses = await asyncio.gather(*(burst(cluster, leader, n) for n in range(400)))
             health = await probe(leader, "/health/live")
             most = rss_mib(leader)
         finally:
@@ -452,16 +452,16 @@ async def test_leader_without_quorum_rejects_writes_before_memory_fills(tmp_path
         assert all(status == 500 for _, status, _ in responses)
         assert sum(retry for _, _, retry in responses) > 100, "too few immediate rejections"
         assert most < at_rest + 200
-        await made.leader()
-        await back_to_normal(made, 20.0)
-        for node in made.nodes:
-            stored = await names(made, node, "burst")
+        await cluster.leader()
+        await back_to_normal(cluster, 20.0)
+        for node in cluster.nodes:
+            stored = await names(cluster, node, "burst")
             wrong = {key for key, _, retry in responses if retry} & stored
             assert not wrong, f"{len(wrong)} writes were stored although they were rejected"
 
 
-async def burst(made: Cluster, node: Node, number: int) -> tuple[str, int, bool]:
+async def burst(cluster: Cluster, node: Node, number: int) -> tuple[str, int, bool]:
     key = f"burst/{number}"
-    async with made.session.put(f"{node.url}/v1/kv/{key}", data=b"x" * 100_000) as response:
+    async with cluster.session.put(f"{node.url}/v1/kv/{key}", data=b"x" * 100_000) as response:
         await response.read()
         return key, response.status, "Retry-After" in response.headers

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.processes import cluster
+from tests.chaos.processes import running_cluster
 from tests.overload.test_overload import watched
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(240)]
@@ -24,11 +24,11 @@ A_SECOND = 50
 async def test_thousands_of_watchers_see_the_last_change_without_disrupting_the_cluster(
     tmp_path: Path,
 ) -> None:
-    async with cluster(tmp_path) as made:
-        await made.ready()
-        leader = await made.leader()
+    async with running_cluster(tmp_path) as cluster:
+        await cluster.ready()
+        leader = await cluster.leader()
         for number in range(KEYS):
-            assert await made.put(leader, f"w/{number:03}", "v" * 100)
+            assert await cluster.put(leader, f"w/{number:03}", "v" * 100)
         process = await asyncio.create_subprocess_exec(
             sys.executable, "-m", "tests.overload.watchers",
             "--target", f"{leader.host}:{leader.http_port}", "--path", "/v1/kv/w/?recurse",
@@ -38,12 +38,12 @@ async def test_thousands_of_watchers_see_the_last_change_without_disrupting_the_
         assert process.stdout is not None
         assert await process.stdout.readline() == b"watching\n"
         try:
-            async with watched(made):
+            async with watched(cluster):
                 began = time.monotonic()
                 for number in range(WRITES):
-                    assert await made.put(leader, f"w/{number % KEYS:03}", str(number))
+                    assert await cluster.put(leader, f"w/{number % KEYS:03}", str(number))
                     await asyncio.sleep(max(0.0, began + number / A_SECOND - time.monotonic()))
-                async with made.session.get(f"{leader.url}/v1/kv/w/?recurse") as response:
+                async with cluster.session.get(f"{leader.url}/v1/kv/w/?recurse") as response:
                     newest = int(response.headers["X-Consul-Index"])
                 out, _ = await process.communicate(b"%d\n" % newest)
         finally:

@@ -372,9 +372,9 @@ class Machine:
     # -- requests -------------------------------------------------------------------------------
 
     def write(self, key: bytes, value: bytes = b"v") -> Completion:
-        return self.ask(KvSet(key, value))
+        return self.submit(KvSet(key, value))
 
-    def ask(self, command: Command) -> Completion:
+    def submit(self, command: Command) -> Completion:
         completion = Completion()
         self.replica.write(command, completion)
         return completion
@@ -469,14 +469,14 @@ class Cluster:
         leading = [m for m in self.machines if m.replica.is_leader and not m.replica.stopped]
         return max(leading, key=lambda m: m.replica.raft.term) if leading else None
 
-    def ask(self, machine: Machine, command: Command) -> Any:
+    def submit(self, machine: Machine, command: Command) -> Any:
         """Write a command through a machine, and return the value of its result."""
-        completion = machine.ask(command)
+        completion = machine.submit(command)
         self.until(lambda: completion.calls)
         assert completion.error is None, completion.error
         return completion.value.value
 
-    def hand_over(self, number: int) -> Machine:
+    def transfer_leadership_to(self, number: int) -> Machine:
         """Make another machine the leader, and return it."""
         leader, successor = self.leader(), self.machines[number]
         assert leader is not None

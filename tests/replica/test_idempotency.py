@@ -31,27 +31,27 @@ def once(key: bytes, command: Any) -> Idempotent:
 
 
 def test_write_is_executed_once_across_leader_changes_and_restarts(cluster: Cluster) -> None:
-    assert cluster.ask(cluster.machines[2], once(b"k", KvAdd(b"n", 5))) == 5
-    cluster.hand_over(1)
-    assert cluster.ask(cluster.machines[0], once(b"k", KvAdd(b"n", 5))) == 5
+    assert cluster.submit(cluster.machines[2], once(b"k", KvAdd(b"n", 5))) == 5
+    cluster.transfer_leadership_to(1)
+    assert cluster.submit(cluster.machines[0], once(b"k", KvAdd(b"n", 5))) == 5
     for machine in cluster.machines:
         machine.kill()
     for machine in cluster.machines:
         machine.start()
     cluster.until(lambda: cluster.leader() is not None)
-    assert cluster.ask(cluster.machines[2], once(b"k", KvAdd(b"n", 5))) == 5
-    assert cluster.ask(cluster.machines[2], once(b"l", KvAdd(b"n", 5))) == 10
+    assert cluster.submit(cluster.machines[2], once(b"k", KvAdd(b"n", 5))) == 5
+    assert cluster.submit(cluster.machines[2], once(b"l", KvAdd(b"n", 5))) == 10
 
 
 def test_idempotency_keys_expire_after_their_window() -> None:
     cluster = Cluster(1, idempotency_window_s=30.0).found()
     node = cluster.led_by(0)
-    assert cluster.ask(node, once(b"k", KvAdd(b"n", 5))) == 5
+    assert cluster.submit(node, once(b"k", KvAdd(b"n", 5))) == 5
     cluster.run(28)
-    assert cluster.ask(node, once(b"k", KvAdd(b"n", 5))) == 5
+    assert cluster.submit(node, once(b"k", KvAdd(b"n", 5))) == 5
     cluster.run(6)
     assert node.replica.store.idempotency_key_count() == 0
-    assert cluster.ask(node, once(b"k", KvAdd(b"n", 5))) == 10
+    assert cluster.submit(node, once(b"k", KvAdd(b"n", 5))) == 10
 
 
 def test_repeated_lock_returns_its_original_result_despite_a_lock_delay(cluster: Cluster) -> None:
@@ -60,13 +60,13 @@ def test_repeated_lock_returns_its_original_result_despite_a_lock_delay(cluster:
     """
     leader = cluster.machines[0]
     for who in (A, B):
-        cluster.ask(leader, SessionCreate(who, "", "n0", 5 * SECOND, RELEASE, "", 0, (), ()))
+        cluster.submit(leader, SessionCreate(who, "", "n0", 5 * SECOND, RELEASE, "", 0, (), ()))
     lock = once(b"k", KvPut(b"a", b"", 0, None, A, PutMode.LOCK))
-    assert cluster.ask(leader, lock) is True
-    cluster.ask(leader, SessionDestroy(A))
-    assert cluster.ask(leader, lock) is True
+    assert cluster.submit(leader, lock) is True
+    cluster.submit(leader, SessionDestroy(A))
+    assert cluster.submit(leader, lock) is True
     other = KvPut(b"a", b"", 0, None, B, PutMode.LOCK)
-    assert cluster.ask(leader, once(b"l", other)) is False
-    assert cluster.ask(leader, other) is False
+    assert cluster.submit(leader, once(b"l", other)) is False
+    assert cluster.submit(leader, other) is False
     cluster.run(6)
-    assert cluster.ask(leader, once(b"m", other)) is True
+    assert cluster.submit(leader, once(b"m", other)) is True

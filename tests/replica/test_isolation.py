@@ -60,7 +60,7 @@ def test_follower_with_a_hung_disk_is_isolated_and_then_unready() -> None:
     cluster.run(1.0)
     calls = notifications(follower)
     follower.journal.queue.hold = True
-    cluster.ask(leader, KvSet(b"k", b"v"))
+    cluster.submit(leader, KvSet(b"k", b"v"))
 
     cluster.run(follower.settings.disk_stall_s + 0.5)
     view = stale_view(cluster, follower)

@@ -20,7 +20,7 @@ def cluster(level: int = 1, **settings: str) -> Cluster:
     return found
 
 
-def ask(machine: Machine, consistency: Consistency = Consistency.DEFAULT) -> Completion:
+def submit(machine: Machine, consistency: Consistency = Consistency.DEFAULT) -> Completion:
     completion = Completion()
     machine.replica.read(consistency, completion)
     return completion
@@ -28,7 +28,7 @@ def ask(machine: Machine, consistency: Consistency = Consistency.DEFAULT) -> Com
 
 def is_served_locally(found: Cluster, machine: Machine, consistency: Consistency) -> bool:
     """Whether a read completes too quickly to have involved another node."""
-    completion = ask(machine, consistency)
+    completion = submit(machine, consistency)
     found.run(0.0)
     return completion.value is not None
 
@@ -45,7 +45,7 @@ def test_leader_serves_reads_locally_until_its_lease_expires() -> None:
         found.run(0.01)
     assert found.world.now - began < PROMISED_S * 0.9
     assert leader.replica.is_leader, "it has not noticed the partition"
-    late = ask(leader)
+    late = submit(leader)
     found.until(lambda: found.leader() not in (leader, None))
     assert found.world.now - began > PROMISED_S
     assert not late.calls

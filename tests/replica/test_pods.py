@@ -10,7 +10,7 @@ from kvnode.replica.facade import PodStatus
 from tests.replica.harness import Cluster, Completion
 
 
-def ask(cluster: Cluster, number: int, *addresses: str) -> list[PodStatus]:
+def submit(cluster: Cluster, number: int, *addresses: str) -> list[PodStatus]:
     completion = Completion()
     began = cluster.world.now
     cluster.machines[number].replica.pods(addresses, completion)
@@ -33,7 +33,7 @@ def cluster() -> Cluster:
 
 @pytest.mark.parametrize("number", [0, 1])
 def test_every_pod_is_listed_once_with_the_same_digest(cluster: Cluster, number: int) -> None:
-    rows = ask(cluster, number, "n0:1", "n1:1", "n2:1")
+    rows = submit(cluster, number, "n0:1", "n1:1", "n2:1")
     assert sorted(row.name for row in rows) == ["n0", "n1", "n2"]
     assert {row.keys for row in rows} == {10}
     assert len({(row.digest, row.digest_index) for row in rows}) == 1
@@ -47,7 +47,7 @@ def test_digests_are_compared_at_the_index_of_the_slowest_pod(cluster: Cluster) 
     slow.journal.queue.hold = True
     cluster.machines[0].write(b"more")
     cluster.run(0.2)
-    rows = {row.name: row for row in ask(cluster, 0)}
+    rows = {row.name: row for row in submit(cluster, 0)}
     assert rows["n2"].lag == 1
     assert len({row.digest for row in rows.values()}) == 1
     assert {row.digest_index for row in rows.values()} == {rows["n2"].applied_index}
@@ -55,7 +55,7 @@ def test_digests_are_compared_at_the_index_of_the_slowest_pod(cluster: Cluster) 
 
 def test_unreachable_pod_is_listed_with_the_reason(cluster: Cluster) -> None:
     cluster.machines[2].kill()
-    rows = {row.address: row for row in ask(cluster, 0, "nobody:1")}
+    rows = {row.address: row for row in submit(cluster, 0, "nobody:1")}
     assert not rows["n2:1"].reachable
     assert rows["n2:1"].error
     assert (rows["n2:1"].name, rows["nobody:1"].name) == ("n2", "")
@@ -67,7 +67,7 @@ def test_unresponsive_pod_is_listed_as_unreachable_within_the_time_limit(cluster
     cluster.machines[1].clock.pause()
     n1: Any = cluster.machines[1].transport
     n1.receive_request = lambda *_: None
-    rows = {row.address: row for row in ask(cluster, 0)}
+    rows = {row.address: row for row in submit(cluster, 0)}
     assert not rows["n1:1"].reachable
 
 
@@ -75,7 +75,7 @@ def test_pod_outside_the_cluster_is_listed_but_not_compared(cluster: Cluster) ->
     alone = cluster.add("n9")
     alone.seeds = []
     alone.start()
-    rows = {row.name: row for row in ask(cluster, 0, "n9:1")}
+    rows = {row.name: row for row in submit(cluster, 0, "n9:1")}
     assert rows["n9"].cluster_id == ""
     assert rows["n9"].digest == ""
     assert rows["n0"].digest
@@ -95,7 +95,7 @@ def test_malformed_response_marks_the_pod_as_unreachable(cluster: Cluster) -> No
         request(address, method, payload, timeout_s, changed)
 
     cluster.machines[0].transport.request_address = lying  # type: ignore[method-assign]
-    rows = ask(cluster, 0)
+    rows = submit(cluster, 0)
     assert [row.reachable for row in rows if row.address != "n0:1"] == [False, False]
 
 
@@ -103,7 +103,7 @@ def test_node_without_a_cluster_lists_itself() -> None:
     cluster = Cluster(3)
     cluster.machines[0].seeds = []
     cluster.machines[0].start()
-    rows = ask(cluster, 0)
+    rows = submit(cluster, 0)
     assert [(row.name, row.digest) for row in rows] == [("n0", "")]
 
 

@@ -465,7 +465,7 @@ def test_removed_node_persists_its_removal_fails_its_requests_and_stops(cluster:
     cluster.until(lambda: n2.replica.lag.start_index)
     gone = Completion()
     leader.replica.remove_member(NodeId("n2"), gone)
-    waiting = n2.ask(KvDelete(b"k"))
+    waiting = n2.submit(KvDelete(b"k"))
     cluster.until(lambda: n2.fatal)
     assert gone.calls == 1
     assert isinstance(n2.fatal, Removed)

@@ -101,15 +101,15 @@ NAMES = st.text("ab/", max_size=4).map(str.encode)
 def test_exactly_the_affected_watchers_are_called(watched, cancelled, changes):
     """Compare with a simple model, for any mix of keys, prefixes and deleted trees."""
     watches, called = Watches(100, 0), []
-    made = [
+    created = [
         watches.watch(
             key, is_prefix=is_prefix, callback=lambda _index, number=number: called.append(number)
         )
         for number, (key, is_prefix) in enumerate(watched)
     ]
     for number in cancelled:
-        if number < len(made):
-            watches.cancel(made[number])
+        if number < len(created):
+            watches.cancel(created[number])
     for key, tree in changes:
         watches.changed(1, key, tree)
     watches.wake(99)
@@ -126,7 +126,9 @@ def test_exactly_the_affected_watchers_are_called(watched, cancelled, changes):
         if number not in cancelled and any(is_affected(watch, change) for change in changes)
     ]
     assert sorted(called) == expected
-    assert watches.count == len([n for n in range(len(made)) if n not in cancelled]) - len(expected)
+    assert watches.count == len([n for n in range(len(created)) if n not in cancelled]) - len(
+        expected
+    )
 
 
 def test_watcher_receives_the_index_of_the_latest_change():

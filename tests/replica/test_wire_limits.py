@@ -210,7 +210,7 @@ def test_follower_requests_no_more_than_the_send_buffer_holds() -> None:
 
     follower.replica.transport.request = request  # type: ignore[method-assign]
     for _ in range(30):
-        follower.ask(reads)
+        follower.submit(reads)
     cluster.run(0.5)
     unsent_max = 2 * TransportSettings().bulk_bytes_max
     assert (

@@ -164,7 +164,7 @@ class Bench:
 
     # -- requests -----------------------------------------------------------------------------
 
-    def ask(
+    def request(
         self,
         client: Client,
         node: SimNode,
@@ -253,7 +253,7 @@ class Bench:
         def send(replica: Replica, done: Done[Result]) -> None:
             replica.write(command, done)
 
-        self.ask(client, node, text, send, checked)
+        self.request(client, node, text, send, checked)
 
     def read(
         self,
@@ -277,7 +277,7 @@ class Bench:
             else:
                 replica.read(consistency, may_read)
 
-        self.ask(client, node, text, send, on_response)
+        self.request(client, node, text, send, on_response)
 
     def unanswered(self) -> list[str]:
         """Return the pending requests at live processes that were sent before the clients stopped."""

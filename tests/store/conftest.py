@@ -19,19 +19,19 @@ SMALL = Config(write_buffer_bytes=256 * 1024, block_cache_bytes=1024 * 1024)
 @pytest.fixture(params=["memory", pytest.param("rocks", marks=pytest.mark.slow)])
 def new_engine(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Callable[[], Engine]]:
     """A factory for empty engines of one kind, which are closed after the test."""
-    made: list[Engine] = []
+    created: list[Engine] = []
 
     def make() -> Engine:
         engine: Engine
         if request.param == "memory":
             engine = MemoryEngine()
         else:
-            engine = RocksEngine(tmp_path / f"engine-{len(made)}", SMALL, create=True)
-        made.append(engine)
+            engine = RocksEngine(tmp_path / f"engine-{len(created)}", SMALL, create=True)
+        created.append(engine)
         return engine
 
     yield make
-    for engine in made:
+    for engine in created:
         engine.close()
 
 

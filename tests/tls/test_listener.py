@@ -85,14 +85,14 @@ def test_startup_probes_are_served_on_both_families() -> None:
 @pytest.mark.parametrize("waiting_max", [8, 256])
 def test_burst_of_connections_is_accepted_in_few_iterations(waiting_max: int) -> None:
     """A client behind the burst has to wait this long. uvloop alone needs one iteration per connection."""
-    made = []
+    created = []
 
     async def connect() -> int:
-        listener = PlainListener(lambda: made.append(Echo()) or made[-1], waiting_max)
+        listener = PlainListener(lambda: created.append(Echo()) or created[-1], waiting_max)
         await listener.start("127.0.0.1", 0, 256)
         clients = [socket.create_connection(("127.0.0.1", listener.port)) for _ in range(200)]
         iterations = 0
-        while len(made) < len(clients):
+        while len(created) < len(clients):
             await asyncio.sleep(0)
             iterations += 1
             assert len(listener._waiting) <= waiting_max
@@ -103,7 +103,7 @@ def test_burst_of_connections_is_accepted_in_few_iterations(waiting_max: int) ->
             client.send(b"x")
             assert await asyncio.get_running_loop().sock_recv(client, 1) == b"x"
             client.close()
-        for each in made:
+        for each in created:
             each.write.__self__.close()
         return iterations
 

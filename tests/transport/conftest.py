@@ -30,7 +30,7 @@ class Recorder:
         self.unreachable: list[NodeId] = []
         self.removed = 0
         self.accepted: set[str] = set()
-        self.answer: Callable[[str, Any], Any] = lambda method, payload: (method, payload)
+        self.respond: Callable[[str, Any], Any] = lambda method, payload: (method, payload)
         self.held: list[tuple[Callable[[Any], None], Callable[[KvnodeError], None]]] = []
         self.hold = False
         self.chunks: list[bytes] = []
@@ -59,7 +59,7 @@ class Recorder:
             self.held.append((reply, fail))
         else:
             try:
-                reply(self.answer(method, payload))
+                reply(self.respond(method, payload))
             except KvnodeError as error:
                 fail(error)
         self.changed.set()
@@ -144,7 +144,9 @@ async def until(condition: Callable[[], Any], timeout_s: float = 8.0) -> None:
             await asyncio.sleep(0.002)
 
 
-def ask(transport: Any, to: str, method: str = "m", payload: Any = None, timeout_s: float = 5.0):
+def send_request(
+    transport: Any, to: str, method: str = "m", payload: Any = None, timeout_s: float = 5.0
+):
     """Call ``request`` and return a future of ``(value, error)``."""
     future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
     transport.request(
@@ -154,7 +156,7 @@ def ask(transport: Any, to: str, method: str = "m", payload: Any = None, timeout
     return future
 
 
-def ask_address(transport: Any, address: str, payload: Any = None, timeout_s: float = 3.0):
+def request_address(transport: Any, address: str, payload: Any = None, timeout_s: float = 3.0):
     future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
     transport.request_address(
         address, "m", payload, timeout_s, lambda v, e: future.set_result((v, e))
@@ -169,8 +171,8 @@ class Net:
     quick = QUICK
     hello = staticmethod(make_hello)
     until = staticmethod(until)
-    ask = staticmethod(ask)
-    ask_address = staticmethod(ask_address)
+    request = staticmethod(send_request)
+    request_address = staticmethod(request_address)
 
     def __init__(self) -> None:
         self.nodes: list[Node] = []
@@ -212,4 +214,6 @@ async def net() -> AsyncIterator[Net]:
 @pytest.fixture
 def net_tools() -> Any:
     """Provide the helpers without an event loop, for tests that run their own."""
-    return SimpleNamespace(hello=make_hello, until=until, ask=ask, quick=QUICK, Recorder=Recorder)
+    return SimpleNamespace(
+        hello=make_hello, until=until, request=send_request, quick=QUICK, Recorder=Recorder
+    )

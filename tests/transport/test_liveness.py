@@ -100,7 +100,7 @@ async def test_full_lane_drops_messages_and_reports_it_once(net):
         assert a.recorder.unreachable == [], "the callback must not run inside the call"
         await net.until(lambda: a.recorder.unreachable)
         assert a.recorder.unreachable == ["b"]
-        _, error = await net.ask(a, "b")
+        _, error = await net.request(a, "b")
         assert isinstance(error, Overloaded)
         assert error.took_effect == "no"
         a.set_peers({})
@@ -161,7 +161,7 @@ async def test_requests_are_not_read_while_the_peer_does_not_read_responses(net)
     """Backpressure on requests limits the buffered responses."""
     settings = TransportSettings(bulk_bytes_max=MIB, ping_s=60)
     a = await net.start("a", settings=settings)
-    a.recorder.answer = lambda method, payload: bytes(200_000)
+    a.recorder.respond = lambda method, payload: bytes(200_000)
     reader, writer = await asyncio.open_connection("127.0.0.1", a.port, limit=2**16)
     writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
     writer.write(pack_frame(hello_frame(net.hello("b"), Lane.BULK)))
@@ -185,7 +185,7 @@ async def test_requests_resume_once_the_peer_reads_its_responses(net):
     settings = TransportSettings(bulk_bytes_max=MIB, ping_s=60)
     a = await net.start("a", settings=settings)
     served = []
-    a.recorder.answer = lambda method, payload: served.append(payload[0]) or bytes(150_000)
+    a.recorder.respond = lambda method, payload: served.append(payload[0]) or bytes(150_000)
     reader, writer = await asyncio.open_connection("127.0.0.1", a.port, limit=2**16)
     writer.write(pack_frame(hello_frame(net.hello("b"), Lane.BULK)))
     writer.transport.pause_reading()

@@ -112,7 +112,7 @@ class World:
         self.time.run()
         return a, b
 
-    def ask(self, node, to, method="m", payload=None, timeout_s=1.0):
+    def request(self, node, to, method="m", payload=None, timeout_s=1.0):
         got = []
         node.request(to, method, payload, timeout_s, lambda v, e: got.append((v, e)))
         assert got == [], "the callback must not run inside the call"
@@ -139,13 +139,17 @@ def test_messages_arrive_after_the_delay_and_never_inside_the_call(world):
 
 def test_request_yields_a_response_or_an_error(world):
     a, b = world.pair()
-    good, bad, nobody = world.ask(a, "b", "m", [1]), world.ask(a, "b", "fail"), world.ask(a, "x")
+    good, bad, nobody = (
+        world.request(a, "b", "m", [1]),
+        world.request(a, "b", "fail"),
+        world.request(a, "x"),
+    )
     world.time.run(until=0.5)
     assert good == [(("kvnode-a", (1,)), None)]
     assert isinstance(bad[0][1], NotLeader)
     assert nobody[0][1].took_effect == "no"
     b.handler.silent = True
-    late = world.ask(a, "b", timeout_s=0.3)
+    late = world.request(a, "b", timeout_s=0.3)
     world.time.run()
     assert isinstance(late[0][1], Timeout)
     assert late[0][1].took_effect == "unknown"
@@ -155,7 +159,7 @@ def test_payloads_are_copied_as_over_a_wire(world):
     """Two nodes must not share a mutable value."""
     a, _ = world.pair()
     payload = {"list": [1, 2]}
-    got = world.ask(a, "b", "m", payload)
+    got = world.request(a, "b", "m", payload)
     payload["list"].append(3)
     world.time.run()
     assert got[0][0] == ("kvnode-a", {"list": (1, 2)})
@@ -178,7 +182,7 @@ def test_request_to_an_address_returns_the_nodes_hello(world):
 def test_clusters_do_not_mix(world):
     a, b = world.pair("one", "two")
     a.send("b", [Heartbeat("a", "b", 1, 0, 1)])
-    rejected = world.ask(a, "b")
+    rejected = world.request(a, "b")
     world.time.run()
     assert b.handler.events == []
     assert rejected[0][1].took_effect == "no"
@@ -209,7 +213,7 @@ def test_removed_node_is_notified(world):
 
 def test_partition_disconnects_nodes_until_it_is_healed(world):
     a, b = world.pair()
-    waiting = world.ask(a, "b")
+    waiting = world.request(a, "b")
     world.network.cut("a", "b")
     world.time.run()
     assert ("unreachable", "b") in a.handler.events
@@ -226,7 +230,7 @@ def test_partition_disconnects_nodes_until_it_is_healed(world):
 def test_closed_node_is_unreachable_and_fails_pending_requests(world):
     a, b = world.pair()
     b.handler.silent = True
-    waiting = world.ask(a, "b")
+    waiting = world.request(a, "b")
     a.close()
     world.time.run()
     assert waiting[0][1].took_effect == "unknown"

@@ -72,8 +72,8 @@ async def test_messages_and_requests_use_tls(net, node_files):
     a.send("b", [Heartbeat("a", "b", 1, 0, 0), message])
     await net.until(lambda: len(b.recorder.messages) == 2)
     assert message in [m for _, m in b.recorder.messages]
-    assert await net.ask(a, "b", "m", 5) == (("m", 5), None)
-    value, error = await net.ask_address(a, b.address, 7)
+    assert await net.request(a, "b", "m", 5) == (("m", 5), None)
+    value, error = await net.request_address(a, b.address, 7)
     assert error is None
     assert value[1] == ("m", 7)
     connections = list(a._connections)
@@ -235,9 +235,9 @@ async def test_new_certificate_applies_to_new_connections_only(net, node_files):
         for name in "ab":
             current[name] = contexts(step)
             assert standing <= set(a._connections), "existing connections must stay open"
-            _, error = await net.ask_address(a, b.address)
+            _, error = await net.request_address(a, b.address)
             assert error is None, step.directory.name
-            _, error = await net.ask_address(b, a.address)
+            _, error = await net.request_address(b, a.address)
             assert error is None, step.directory.name
 
 
@@ -291,7 +291,7 @@ async def test_tcp_probe_without_data_is_ignored(net, node_files):
             _, writer = await asyncio.open_connection("127.0.0.1", a.port)
             writer.close()
             await writer.wait_closed()
-        _, error = await net.ask_address(a, a.address)
+        _, error = await net.request_address(a, a.address)
         assert error is None
     assert a.metrics.tls_refused == 0
     assert logs == []
@@ -317,7 +317,7 @@ def test_tls_and_secret_on_uvloop(net_tools, node_files):
         a, b = nodes
         a.set_peers({"b": (b.hello.address,)})
         await net_tools.until(lambda: a.connected() == {"b": True})
-        assert await net_tools.ask(a, "b", "m", 5) == (("m", 5), None)
+        assert await net_tools.request(a, "b", "m", 5) == (("m", 5), None)
         before = b.metrics.tls_refused
         _, writer = await asyncio.open_connection("127.0.0.1", b.port)
         writer.write(b"GET / HTTP/1.1\r\n\r\n")

@@ -58,14 +58,14 @@ class RawPeer:
 @pytest.fixture
 async def raw():
     """Provide a function that connects raw peers, and close them after the test."""
-    made = []
+    created = []
 
     async def dial(port):
-        made.append(await RawPeer.dial(port))
-        return made[-1]
+        created.append(await RawPeer.dial(port))
+        return created[-1]
 
     yield dial
-    for peer in made:
+    for peer in created:
         await peer.close()
 
 
@@ -76,7 +76,7 @@ async def test_messages_of_another_cluster_never_arrive(net):
     await net.until(lambda: a.metrics.refused and b.metrics.refused)
     assert not any(a.connected().values())
     assert a.recorder.hellos == b.recorder.hellos == []
-    _, error = await net.ask_address(a, b.address)
+    _, error = await net.request_address(a, b.address)
     assert error.took_effect == "no"
 
 
@@ -99,7 +99,7 @@ async def test_member_ignores_raft_messages_from_a_node_without_a_cluster(net):
     await net.until(lambda: a.connected() == {"b": True})
     a.send("b", [beat()])
     await net.until(lambda: b.metrics.messages_foreign)
-    assert await net.ask(a, "b", "join", 1) == (("join", 1), None)
+    assert await net.request(a, "b", "join", 1) == (("join", 1), None)
 
 
 async def test_new_cluster_id_is_announced_on_open_connections(net):
@@ -190,10 +190,10 @@ async def test_one_identity_at_two_addresses_is_reported(net, raw):
 async def test_own_node_id_at_another_address_is_reported(net):
     a = await net.start("a")
     clone = await net.start(hello=net.hello("a", boot=2))
-    _, error = await net.ask_address(clone, a.address)
+    _, error = await net.request_address(clone, a.address)
     assert error is not None
     assert a.metrics.identity_conflicts == 1
-    _, error = await net.ask_address(a, clone.address)
+    _, error = await net.request_address(a, clone.address)
     assert "this process is boot 2" in str(error)
 
 

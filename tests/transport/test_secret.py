@@ -39,13 +39,13 @@ def frame_of(packed):
 
 def ends(dialer=None, listener=None, channels=(b"", b"")):
     """Return two ends that have exchanged their nonces."""
-    made = (
+    created = (
         Proof(dialer or secret(ONE), dialed=True, channel=channels[0]),
         Proof(listener or secret(ONE), dialed=False, channel=channels[1]),
     )
-    made[0].on_challenge(frame_of(made[1].challenge()))
-    made[1].on_challenge(frame_of(made[0].challenge()))
-    return made
+    created[0].on_challenge(frame_of(created[1].challenge()))
+    created[1].on_challenge(frame_of(created[0].challenge()))
+    return created
 
 
 def test_both_ends_prove_the_secret():
@@ -159,9 +159,9 @@ def both_up(a, b):
 
 async def test_nodes_with_the_same_secret_connect(net):
     a, b = await net.pair(secrets=secret(ONE))
-    assert await net.ask(a, "b", "m", 5) == (("m", 5), None)
-    assert (await net.ask_address(a, b.address))[1] is None
-    assert (await net.ask_address(a, a.address))[1] is None, "a request to itself works too"
+    assert await net.request(a, "b", "m", 5) == (("m", 5), None)
+    assert (await net.request_address(a, b.address))[1] is None
+    assert (await net.request_address(a, a.address))[1] is None, "a request to itself works too"
     a.hello = a.hello._replace(http_address="elsewhere:1")
     await net.until(lambda: any(h.http_address == "elsewhere:1" for h in b.recorder.hellos))
 
@@ -179,7 +179,7 @@ async def test_nodes_with_different_secrets_do_not_connect(net, ours, theirs, hi
         a, b = await net.start("a", secrets=ours), await net.start("b", secrets=theirs)
         a.set_peers({"b": (b.address,)})
         await net.until(lambda: b.metrics.secret_refused)
-        value, error = await net.ask_address(a, b.address)
+        value, error = await net.request_address(a, b.address)
         assert value is None
         assert error.took_effect == "no"
         assert hint in str(error)
@@ -203,8 +203,8 @@ async def test_secret_can_be_enabled_and_rotated_without_downtime(net):
     for step in steps:
         for node in (a, b):
             node.secrets = step
-            assert (await net.ask_address(a, b.address))[1] is None
-            assert (await net.ask_address(b, a.address))[1] is None
+            assert (await net.request_address(a, b.address))[1] is None
+            assert (await net.request_address(b, a.address))[1] is None
     assert a.metrics.secret_refused == b.metrics.secret_refused == 0
 
 

@@ -74,10 +74,10 @@ async def test_message_too_large_for_any_frame_is_reported_as_lost(net):
 async def test_oversized_array_fails_the_request_but_keeps_the_connection(net):
     """This holds for both requests and responses."""
     a, b = await net.pair()
-    _, error = await net.ask(a, "b", "m", [0] * 9000)
+    _, error = await net.request(a, "b", "m", [0] * 9000)
     assert isinstance(error, LocalProtocolError)
-    b.recorder.answer = lambda _method, _payload: [0] * 9000
-    _, error = await net.ask(a, "b")
+    b.recorder.respond = lambda _method, _payload: [0] * 9000
+    _, error = await net.request(a, "b")
     assert isinstance(error, PeerUnreachable)
     assert a.metrics.protocol_errors == b.metrics.protocol_errors == 0
     assert a.connected() == {"b": True}
@@ -94,7 +94,7 @@ async def test_responses_can_arrive_out_of_order(net):
     """Responses are matched by request id, so a slow one delays no other."""
     a, b = await net.pair()
     b.recorder.hold = True
-    first, second = net.ask(a, "b", "x", 1), net.ask(a, "b", "x", 2)
+    first, second = net.request(a, "b", "x", 1), net.request(a, "b", "x", 2)
     await net.until(lambda: len(b.recorder.held) == 2)
     b.recorder.held[1][0]("second")
     assert await second == ("second", None)
@@ -118,7 +118,7 @@ async def test_requests_of_one_iteration_share_one_write(net):
             real(data)
 
     inner, connection._transport = connection._transport, Spy()
-    responses = await asyncio.gather(*(net.ask(a, "b", "m", n) for n in range(100)))
+    responses = await asyncio.gather(*(net.request(a, "b", "m", n) for n in range(100)))
     assert [value for (_, value), _ in responses] == list(range(100))
     assert len([size for size in writes if size > 100]) == 1
 
@@ -142,8 +142,8 @@ async def test_errors_cross_the_wire(net, error):
     def fail(method, payload):
         raise error
 
-    b.recorder.answer = fail
-    value, got = await net.ask(a, "b")
+    b.recorder.respond = fail
+    value, got = await net.request(a, "b")
     assert value is None
     assert type(got) is type(error)
     assert str(got) == str(error)
@@ -154,7 +154,7 @@ async def test_errors_cross_the_wire(net, error):
 async def test_second_response_to_a_request_raises(net):
     a, b = await net.pair()
     b.recorder.hold = True
-    future = net.ask(a, "b")
+    future = net.request(a, "b")
     await net.until(lambda: b.recorder.held)
     reply, fail = b.recorder.held[0]
     reply(1)
@@ -166,8 +166,8 @@ async def test_second_response_to_a_request_raises(net):
 async def test_unencodable_response_becomes_an_error_for_the_caller(net):
     """The caller fails immediately instead of waiting for its deadline."""
     a, b = await net.pair()
-    b.recorder.answer = lambda method, payload: object()
-    _, error = await net.ask(a, "b")
+    b.recorder.respond = lambda method, payload: object()
+    _, error = await net.request(a, "b")
     assert isinstance(error, PeerUnreachable)
     assert error.took_effect == "unknown"
 
@@ -175,17 +175,17 @@ async def test_unencodable_response_becomes_an_error_for_the_caller(net):
 async def test_request_without_a_response_times_out_with_an_unknown_outcome(net):
     a, b = await net.pair()
     b.recorder.hold = True
-    _, error = await net.ask(a, "b", timeout_s=0.1)
+    _, error = await net.request(a, "b", timeout_s=0.1)
     assert isinstance(error, Timeout)
     assert error.took_effect == "unknown"
     b.recorder.held[0][0]("too late")
-    assert await asyncio.gather(net.ask(a, "b", timeout_s=0.1))
+    assert await asyncio.gather(net.request(a, "b", timeout_s=0.1))
     assert a.metrics.requests_timed_out == 2
 
 
 async def test_a_request_without_connection_took_no_effect(net):
     a = await net.start("a")
-    _, error = await net.ask(a, "b")
+    _, error = await net.request(a, "b")
     assert isinstance(error, PeerUnreachable)
     assert error.took_effect == "no"
 
@@ -194,9 +194,9 @@ async def test_written_request_has_an_unknown_outcome_after_a_disconnect(net):
     """RC-58: a request that was written to the socket may have arrived."""
     a, b = await net.pair()
     b.recorder.hold = True
-    written = net.ask(a, "b")
+    written = net.request(a, "b")
     await net.until(lambda: b.recorder.held)
-    queued = net.ask(a, "b")
+    queued = net.request(a, "b")
     a._peers["b"].bulk.connection.abort("cut")
     assert (await written)[1].took_effect == "unknown"
     assert (await queued)[1].took_effect == "no"
@@ -208,7 +208,7 @@ async def test_number_of_pending_requests_is_limited(net):
     settings = net.quick.__class__(requests_max=3, ping_s=0.1)
     a, b = await net.pair(settings=settings)
     b.recorder.hold = True
-    futures = [net.ask(a, "b", timeout_s=0.3) for _ in range(4)]
+    futures = [net.request(a, "b", timeout_s=0.3) for _ in range(4)]
     _, error = await futures[3]
     assert isinstance(error, Overloaded)
     assert error.took_effect == "no"
@@ -218,7 +218,7 @@ async def test_number_of_pending_requests_is_limited(net):
 async def test_request_to_an_address_works_without_a_cluster(net):
     """During bootstrap, nodes without a cluster are contacted by address."""
     a, b = await net.start("a", ""), await net.start("b", "")
-    (hello, value), error = await net.ask_address(a, b.address, {"k": [1, b"x"]})
+    (hello, value), error = await net.request_address(a, b.address, {"k": [1, b"x"]})
     assert error is None
     assert hello == b.hello
     assert value == ("m", {"k": (1, b"x")})
@@ -227,7 +227,7 @@ async def test_request_to_an_address_works_without_a_cluster(net):
 async def test_node_can_send_a_request_to_its_own_address(net):
     """Discovery lists this node's own pod too. The node id in the response identifies it."""
     a = await net.start("a")
-    (hello, _), error = await net.ask_address(a, a.address)
+    (hello, _), error = await net.request_address(a, a.address)
     assert error is None
     assert hello.node_id == "a"
 
@@ -235,7 +235,7 @@ async def test_node_can_send_a_request_to_its_own_address(net):
 @pytest.mark.parametrize("address", [None, "no port", "nowhere.invalid:1"])
 async def test_request_to_an_unreachable_address_takes_no_effect(net, refusing, address):
     a = await net.start("a")
-    _, error = await net.ask_address(a, address or refusing)
+    _, error = await net.request_address(a, address or refusing)
     assert isinstance(error, PeerUnreachable | Timeout)
     assert error.took_effect == "no"
 
@@ -245,7 +245,7 @@ async def test_request_to_a_silent_address_times_out(net):
     a = await net.start("a")
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
-        _, error = await net.ask_address(a, f"127.0.0.1:{port}", timeout_s=0.2)
+        _, error = await net.request_address(a, f"127.0.0.1:{port}", timeout_s=0.2)
     assert isinstance(error, Timeout | PeerUnreachable)
     assert error.took_effect == "no"
 
@@ -296,8 +296,8 @@ async def test_peers_no_longer_listed_are_closed(net):
 async def test_close_fails_all_pending_requests(net):
     a, b = await net.pair()
     b.recorder.hold = True
-    future = net.ask(a, "b")
-    requested = net.ask_address(a, b.address, timeout_s=30)
+    future = net.request(a, "b")
+    requested = net.request_address(a, b.address, timeout_s=30)
     await net.until(lambda: len(b.recorder.held) == 2)
     await a.close()
     for waiting in (future, requested):
@@ -322,9 +322,9 @@ async def test_prev_is_a_log_id_after_the_wire(net):
 
 async def test_unencodable_payload_fails_only_its_own_request(net):
     a, _ = await net.pair()
-    _, error = await net.ask(a, "b", "m", object())
+    _, error = await net.request(a, "b", "m", object())
     assert isinstance(error, LocalProtocolError)
-    assert await net.ask(a, "b", "m", 1) == (("m", 1), None)
+    assert await net.request(a, "b", "m", 1) == (("m", 1), None)
 
 
 async def test_request_to_an_address_returns_the_peers_error(net):
@@ -333,8 +333,8 @@ async def test_request_to_an_address_returns_the_peers_error(net):
     def fail(method, payload):
         raise NotLeader("x")
 
-    b.recorder.answer = fail
-    _, error = await net.ask_address(a, b.address)
+    b.recorder.respond = fail
+    _, error = await net.request_address(a, b.address)
     assert isinstance(error, NotLeader)
     assert error.leader_id == "x"
 
@@ -344,7 +344,7 @@ async def test_number_of_requests_to_addresses_is_limited(net):
     settings = net.quick.__class__(address_requests_max=2)
     a, b = await net.start("a", settings=settings), await net.start("b")
     b.recorder.hold = True
-    futures = [net.ask_address(a, b.address) for _ in range(3)]
+    futures = [net.request_address(a, b.address) for _ in range(3)]
     _, error = await futures[2]
     assert isinstance(error, Overloaded)
     await net.until(lambda: len(b.recorder.held) == 2)
@@ -352,7 +352,7 @@ async def test_number_of_requests_to_addresses_is_limited(net):
         reply(1)
     await asyncio.gather(*futures)
     b.recorder.hold = False
-    assert (await net.ask_address(a, b.address))[1] is None
+    assert (await net.request_address(a, b.address))[1] is None
 
 
 async def test_hanging_lookup_does_not_delay_other_candidates(net):
@@ -376,7 +376,7 @@ async def test_name_resolution_times_out(net):
 
     settings = net.quick.__class__(resolve_timeout_s=0.05)
     a = await net.start("a", resolve=resolve, settings=settings)
-    _, error = await net.ask_address(a, "kvnode-0:1")
+    _, error = await net.request_address(a, "kvnode-0:1")
     assert "name resolution timed out" in str(error)
 
 
@@ -403,7 +403,7 @@ async def test_messages_queue_behind_requests_of_the_same_iteration(net):
     """The order on a connection is preserved, and everything still shares one write."""
     a, b = await net.pair()
     b.recorder.hold = True
-    future = net.ask(a, "b")
+    future = net.request(a, "b")
     a.send("b", [AppendEntries("a", "b", 4, LogId(7, 4), (), 5)])
     await net.until(lambda: b.recorder.held and b.recorder.messages)
     b.recorder.held[0][0](None)

@@ -39,7 +39,7 @@ def test_messages_requests_and_errors_on_uvloop(net_tools):
         a.send("b", [Heartbeat("a", "b", 1, 0, 0), message])
         await net_tools.until(lambda: len(b.handler.messages) == 2)
         assert message in [m for _, m in b.handler.messages]
-        assert await net_tools.ask(a, "b", "m", 5) == (("m", 5), None)
+        assert await net_tools.request(a, "b", "m", 5) == (("m", 5), None)
         await b.close()
         await net_tools.until(lambda: a.connected() == {"b": False})
         await a.close()

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from tests.chaos.processes import Cluster, cluster
+from tests.chaos.processes import Cluster, running_cluster
 from tests.ui.browser import PROGRAM, Browser, Tab, chromium
 
 
@@ -77,9 +77,9 @@ class Site:
 
 @pytest_asyncio.fixture(loop_scope="session", scope="session")
 async def nodes(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Cluster]:
-    async with cluster(tmp_path_factory.mktemp("nodes"), 1) as made:
-        await made.ready()
-        yield made
+    async with running_cluster(tmp_path_factory.mktemp("nodes"), 1) as cluster:
+        await cluster.ready()
+        yield cluster
 
 
 @pytest_asyncio.fixture(loop_scope="session", scope="session")

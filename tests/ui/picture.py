@@ -10,7 +10,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.chaos.processes import Cluster, cluster
+from tests.chaos.processes import Cluster, running_cluster
 from tests.ui.browser import Tab, chromium
 
 CONFIGURATION = {
@@ -102,7 +102,7 @@ async def main() -> bytes:
         directory = Path(made)
         (directory / "browser").mkdir()
         async with (
-            cluster(directory) as nodes,
+            running_cluster(directory) as nodes,
             chromium(directory / "browser") as browser,
             browser.tab() as tab,
         ):

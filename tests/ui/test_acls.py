@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from tests.chaos.processes import Cluster, cluster
+from tests.chaos.processes import Cluster, running_cluster
 from tests.ui.browser import Browser, Tab
 from tests.ui.conftest import Site
 
@@ -20,10 +20,10 @@ MANAGEMENT = "11111111-1111-4111-8111-111111111111"
 @pytest_asyncio.fixture(loop_scope="session", scope="module")
 async def nodes(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Cluster]:
     flags = ["--acl-enabled", "--acl-default-policy=deny", f"--acl-initial-management={MANAGEMENT}"]
-    async with cluster(tmp_path_factory.mktemp("acls"), 1, flags=flags) as made:
-        made.session.headers["X-Consul-Token"] = MANAGEMENT
-        await made.ready()
-        yield made
+    async with running_cluster(tmp_path_factory.mktemp("acls"), 1, flags=flags) as cluster:
+        cluster.session.headers["X-Consul-Token"] = MANAGEMENT
+        await cluster.ready()
+        yield cluster
 
 
 async def call(site: Site, method: str, path: str, body: Any = None) -> Any:

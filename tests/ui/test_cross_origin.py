@@ -14,7 +14,7 @@ import pytest
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from tests.chaos.processes import cluster
+from tests.chaos.processes import running_cluster
 from tests.ports import free_ports
 from tests.ui.browser import Browser
 from tests.ui.conftest import Site
@@ -86,7 +86,7 @@ async def test_allowed_origin_can_use_the_api(browser: Browser, tmp_path: Path) 
             f"--http-response-headers=Access-Control-Allow-Origin:{origin}",
             "--http-response-headers=Access-Control-Allow-Methods:GET, PUT, DELETE",
         ]
-        async with cluster(tmp_path, 1, flags=flags) as nodes, browser.tab() as tab:
+        async with running_cluster(tmp_path, 1, flags=flags) as nodes, browser.tab() as tab:
             await nodes.ready()
             await tab.open(origin)
             put = f"fetch('{nodes.nodes[0].url}/v1/kv/a', {{method: 'PUT', body: 'theirs'}})"

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from aiohttp import web
 
-from tests.chaos.processes import cluster
+from tests.chaos.processes import running_cluster
 from tests.ports import free_ports
 from tests.ui.browser import Browser
 from tests.ui.conftest import Site
@@ -196,37 +196,37 @@ async def test_ui_works_behind_a_proxy_with_a_path_prefix(site: Site) -> None:
 async def test_leadership_transfer_member_failure_and_quorum_loss(
     browser: Browser, tmp_path: Path
 ) -> None:
-    async with cluster(tmp_path, 3) as made, browser.tab() as tab:
-        await made.ready()
-        url = made.nodes[0].url
-        async with made.session.put(f"{url}/v1/kv/x", data=b"known") as response:
+    async with running_cluster(tmp_path, 3) as cluster, browser.tab() as tab:
+        await cluster.ready()
+        url = cluster.nodes[0].url
+        async with cluster.session.put(f"{url}/v1/kv/x", data=b"known") as response:
             assert response.status == 200
         await tab.open(f"{url}/ui/#cluster")
         await tab.wait_for_text("tolerates 1 failure")
-        leader = await made.leader()
-        target = next(node for node in made.nodes[:2] if node is not leader)
+        leader = await cluster.leader()
+        target = next(node for node in cluster.nodes[:2] if node is not leader)
         tab.accepts_dialogs = True
         await tab.click(f"[aria-label='Make leader: {target.name}']")
         await tab.wait_for_text(f"Transferred leadership to {target.name}.")
-        assert await made.leader() is target
+        assert await cluster.leader() is target
 
-        made.nodes[2].kill()
+        cluster.nodes[2].kill()
         await tab.click(".views a[href='#overview']")
         await tab.wait_for_text("Member kvnode-2 is unreachable")
         assert await tab.texts("#health") == ["2 of 3 members reachable"]
 
-        made.nodes[1].kill()
+        cluster.nodes[1].kill()
         await tab.open("about:blank")
         await tab.open(f"{url}/ui/#/x")
         await tab.until("document.getElementById('waiting').checkVisibility()")
         await tab.until("document.body.innerText.includes('has no leader')")
         await tab.until("document.getElementById('health').textContent === 'no leader'")
-        made.nodes[1].start()
-        await made.leader()
+        cluster.nodes[1].start()
+        await cluster.leader()
         await tab.until("document.getElementById('value').value === 'known'")
         assert not await tab.run("document.body.innerText.includes('has no leader')")
 
-        made.nodes[1].kill()
+        cluster.nodes[1].kill()
         await tab.open("about:blank")
         await tab.open(f"{url}/ui/#/x")
         await tab.click("#stale-switch")

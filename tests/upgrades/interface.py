@@ -136,15 +136,15 @@ async def seen(version: str = "", commands: str | None = None) -> dict[str, list
     with tempfile.TemporaryDirectory() as folder:
         unpack(VOLUME, Path(folder))
         environment = released.environment(version) if version else {}
-        async with running(nodes_on(Path(folder), record, environment)) as made:
-            leader = await made.leader()
-            await made.ready()
+        async with running(nodes_on(Path(folder), record, environment)) as cluster:
+            leader = await cluster.leader()
+            await cluster.ready()
             chosen = version if commands is None else commands
             exits = await asyncio.to_thread(_exits, leader.url, Path(folder), chosen)
             targets = [each.target for each in record.exchanges if each.method == "GET"]
             for target in (*targets, *GETS):
-                responses.update(await _response_fields(made, target))
-            metrics.update(await _metrics(made))
+                responses.update(await _response_fields(cluster, target))
+            metrics.update(await _metrics(cluster))
     return {"answers": sorted(responses), "metrics": sorted(metrics), "exits": exits}
 
 
@@ -158,11 +158,11 @@ def _exits(url: str, folder: Path, version: str) -> list[str]:
     return sorted(set(response.stdout.decode().splitlines()))
 
 
-async def _response_fields(made: Cluster, target: str) -> set[str]:
+async def _response_fields(cluster: Cluster, target: str) -> set[str]:
     """Return the JSON response fields seen on any node, such as ``GET /v1/event/list [].ID str``."""
     found = set()
-    for node in made.nodes:
-        async with made.session.get(node.url + target) as response:
+    for node in cluster.nodes:
+        async with cluster.session.get(node.url + target) as response:
             if response.content_type == "application/json":
                 name = re.sub(r"[0-9a-f]{8}-[0-9a-f-]{27}", "ID", target)
                 found |= {f"GET {name} {member}" for member in _members(await response.json())}
@@ -181,11 +181,11 @@ def _members(value: Any) -> Iterator[str]:
         yield f" {'number' if type(value) in (int, float) else type(value).__name__}"
 
 
-async def _metrics(made: Cluster) -> set[str]:
+async def _metrics(cluster: Cluster) -> set[str]:
     """Return the names, types and labels of all metrics."""
     found = set()
-    for node in made.nodes:
-        async with made.session.get(f"{node.url}/metrics") as response:
+    for node in cluster.nodes:
+        async with cluster.session.get(f"{node.url}/metrics") as response:
             for line in (await response.text()).splitlines():
                 if line.startswith("# TYPE"):
                     found.add(line.removeprefix("# TYPE "))

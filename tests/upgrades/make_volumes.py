@@ -18,7 +18,7 @@ from tests.chaos.processes import Node, running
 from tests.upgrades import released
 from tests.upgrades.compare import differences
 from tests.upgrades.level_one import LevelOneAuthor
-from tests.upgrades.volumes import FOLDER, Author, Record, ask, names, nodes_on, unpack
+from tests.upgrades.volumes import FOLDER, Author, Record, names, nodes_on, send_request, unpack
 
 COMPACT = "--log-entries-max=20"
 AUTHORS = {"0.1.0": Author, "0.2.0": LevelOneAuthor}
@@ -40,31 +40,33 @@ async def make(
     )
     environment = released.environment(version)
     with tempfile.TemporaryDirectory() as folder:
-        async with running(nodes_on(Path(folder), record, environment)) as made:
-            leader = await made.leader()
-            await made.ready()
-            absent = [node for node in made.nodes if node is not leader][:1]
+        async with running(nodes_on(Path(folder), record, environment)) as cluster:
+            leader = await cluster.leader()
+            await cluster.ready()
+            absent = [node for node in cluster.nodes if node is not leader][:1]
             for node in absent:
                 node.kill()
-            author = AUTHORS[version](made, leader)
+            author = AUTHORS[version](cluster, leader)
             await author.write()
             if COMPACT in flags:
-                await made.until(lambda: _logged(leader, "log_compacted"), "the log is compacted")
+                await cluster.until(
+                    lambda: _logged(leader, "log_compacted"), "the log is compacted"
+                )
             for node in absent:
                 node.start()
-                await made.until(
+                await cluster.until(
                     lambda node=node: _logged(node, "snapshot_loaded"), "it has a snapshot"
                 )
-            await made.ready()
+            await cluster.ready()
             record.exchanges = author.exchanges
-            for node in made.nodes:
+            for node in cluster.nodes:
                 node.signal(end)
-            for node in made.nodes:
+            for node in cluster.nodes:
                 assert node.process is not None
                 node.process.wait(60)
         if kind == "power-cut":
-            discard_unsynced_data(made.nodes[0])
-        archive(made.nodes, name)
+            discard_unsynced_data(cluster.nodes[0])
+        archive(cluster.nodes, name)
     await drop_unstable_headers(name, record)
     record.save(name)
     print(f"{name}: {(FOLDER / f'{name}.tar.xz').stat().st_size} bytes")
@@ -75,11 +77,11 @@ async def drop_unstable_headers(name: str, record: Record) -> None:
     with tempfile.TemporaryDirectory() as folder:
         unpack(name, Path(folder))
         nodes = nodes_on(Path(folder), record, released.environment(record.version))
-        async with running(nodes) as made:
-            await made.leader()
-            await made.ready()
+        async with running(nodes) as cluster:
+            await cluster.leader()
+            await cluster.ready()
             for exchange in record.exchanges:
-                again = await ask(made, exchange)
+                again = await send_request(cluster, exchange)
                 for header in list(exchange.headers):
                     if exchange.headers[header] != again.headers.get(header):
                         print(f"{name}: {exchange.target}: {header} is not stable")
@@ -95,12 +97,12 @@ async def make_snapshot(version: str) -> None:
     record = Record(version, list(AUTHORS[version].flags), ["kvnode-0"], [])
     environment = released.environment(version)
     with tempfile.TemporaryDirectory() as folder:
-        async with running(nodes_on(Path(folder), record, environment)) as made:
-            leader = await made.leader()
-            await made.ready()
-            author = AUTHORS[version](made, leader)
+        async with running(nodes_on(Path(folder), record, environment)) as cluster:
+            leader = await cluster.leader()
+            await cluster.ready()
+            author = AUTHORS[version](cluster, leader)
             await author.write()
-            async with made.session.get(f"{leader.url}/v1/snapshot") as response:
+            async with cluster.session.get(f"{leader.url}/v1/snapshot") as response:
                 assert response.status == 200
                 (FOLDER / f"{name}.snap").write_bytes(await response.read())
             record.exchanges = [

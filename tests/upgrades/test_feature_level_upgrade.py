@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from kvnode.feature_levels import LEVEL, RELEASES
-from tests.chaos.processes import Cluster, Node, cluster
+from tests.chaos.processes import Cluster, Node, running_cluster
 from tests.upgrades import released
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(300)]
@@ -21,24 +21,24 @@ REJECTIONS = {
 """The error with which each release rejects a data directory of the current feature level."""
 
 
-async def ask(made: Cluster, node: Node, method: str, path: str) -> tuple[int, str]:
-    async with made.session.request(method, node.url + path) as response:
+async def send_request(cluster: Cluster, node: Node, method: str, path: str) -> tuple[int, str]:
+    async with cluster.session.request(method, node.url + path) as response:
         return response.status, await response.text()
 
 
-async def upgrade(made: Cluster, node: Node) -> dict[str, Any]:
-    status, text = await ask(made, node, "GET", "/upgrade")
+async def upgrade(cluster: Cluster, node: Node) -> dict[str, Any]:
+    status, text = await send_request(cluster, node, "GET", "/upgrade")
     assert status == 200, text
     return dict(json.loads(text))
 
 
-async def replace(made: Cluster, node: Node) -> None:
+async def replace(cluster: Cluster, node: Node) -> None:
     """Restart a node with the current version and automatic finalization disabled."""
-    assert node.stop() == 0, made.tails()
+    assert node.stop() == 0, cluster.tails()
     node.environment = {}
     node.flags.append("--finalize-after-s=0")
     node.start()
-    await made.ready()
+    await cluster.ready()
 
 
 @pytest.mark.parametrize("version", released.versions())
@@ -48,39 +48,41 @@ async def test_level_rises_after_the_last_upgrade_and_old_nodes_are_then_rejecte
     old = released.environment(version)
     (old_level,) = (level for level, release in RELEASES.items() if release == version)
     too_old = f"kvnode-0 runs kvnode {version}"
-    async with cluster(tmp_path, environment=old) as made:
-        await made.ready()
-        first, *others = made.nodes
+    async with running_cluster(tmp_path, environment=old) as cluster:
+        await cluster.ready()
+        first, *others = cluster.nodes
         for number, node in enumerate(others, 1):
-            await replace(made, node)
-            await made.write(node, f"during/{number}", "v")
+            await replace(cluster, node)
+            await cluster.write(node, f"during/{number}", "v")
 
             async def is_seen(node: Node = node) -> bool:
-                found = await upgrade(made, node)
+                found = await upgrade(cluster, node)
                 return "is unreachable" not in found["waiting_for"]
 
-            await made.until(is_seen, "all members have reported their version")
-            found = await upgrade(made, node)
+            await cluster.until(is_seen, "all members have reported their version")
+            found = await upgrade(cluster, node)
             assert (found["level"], found["next_level"]) == (old_level, LEVEL)
             assert too_old in found["waiting_for"]
-            status, text = await ask(made, node, "POST", "/upgrade/finalize")
+            status, text = await send_request(cluster, node, "POST", "/upgrade/finalize")
             assert status == 409, text
             assert too_old in text
-        await replace(made, first)
-        assert (await upgrade(made, first))["level"] == old_level, "finalized automatically"
+        await replace(cluster, first)
+        assert (await upgrade(cluster, first))["level"] == old_level, "finalized automatically"
 
         async def is_final() -> bool:
-            return (await ask(made, first, "POST", "/upgrade/finalize"))[0] == 200
+            return (await send_request(cluster, first, "POST", "/upgrade/finalize"))[0] == 200
 
-        await made.until(is_final, "the level is raised")
+        await cluster.until(is_final, "the level is raised")
 
         async def all_use_it() -> bool:
-            marks = [json.loads((node.data / "identity.json").read_text()) for node in made.nodes]
+            marks = [
+                json.loads((node.data / "identity.json").read_text()) for node in cluster.nodes
+            ]
             return all(mark["identity"]["level"] == LEVEL for mark in marks)
 
-        await made.until(all_use_it, "every data directory has the new level")
+        await cluster.until(all_use_it, "every data directory has the new level")
 
-        await made.write(first, "after", "v")
+        await cluster.write(first, "after", "v")
         assert first.stop() == 0
         before = (first.data / "identity.json").read_bytes()
         flags, first.flags = first.flags, first.flags[:-1]
@@ -97,7 +99,7 @@ async def test_level_rises_after_the_last_upgrade_and_old_nodes_are_then_rejecte
         first.start()
 
         async def is_rejected() -> bool:
-            _, text = await ask(made, first, "GET", "/health/ready")
+            _, text = await send_request(cluster, first, "GET", "/health/ready")
             return f"does not let this node in yet: {too_old}" in text  # the old node's wording
 
         async def is_up_and_rejected() -> bool:
@@ -106,14 +108,14 @@ async def test_level_rises_after_the_last_upgrade_and_old_nodes_are_then_rejecte
             except OSError:
                 return False
 
-        await made.until(is_up_and_rejected, "the old node reports why it cannot join")
-        assert len(await made.members(others[0])) == 3
+        await cluster.until(is_up_and_rejected, "the old node reports why it cannot join")
+        assert len(await cluster.members(others[0])) == 3
         first.kill()
 
         first.wipe()
         (first.directory / "kept").rename(first.data)
         first.environment, first.flags = {}, flags
         first.start()
-        await made.ready()
-        assert await made.get(first, "after") == "v"
-        assert await made.get(first, "during/1") == "v"
+        await cluster.ready()
+        assert await cluster.get(first, "after") == "v"
+        assert await cluster.get(first, "during/1") == "v"

@@ -13,7 +13,7 @@ import pytest
 
 from tests.chaos.guarantees import check_guarantees
 from tests.chaos.lock_clients import Locker, LockHistory, Watcher, check_holds, write_under
-from tests.chaos.processes import Cluster, Node, cluster
+from tests.chaos.processes import Cluster, Node, running_cluster
 from tests.chaos.test_change_feed import Reader
 from tests.chaos.test_change_feed import Writers as Changers
 from tests.chaos.test_locks_and_watchers import final_states_are_seen
@@ -38,43 +38,45 @@ async def test_upgrade_and_rollback_do_not_disturb_clients(before: str, tmp_path
         flags += ACL_FLAGS
     stop = asyncio.Event()
     notes, counts, led = LockHistory(), Counter[str](), Counter[str]()
-    async with cluster(tmp_path, flags=flags, environment=released.environment(before)) as made:
-        await made.leader()
-        await made.ready()
+    async with running_cluster(
+        tmp_path, flags=flags, environment=released.environment(before)
+    ) as cluster:
+        await cluster.leader()
+        await cluster.ready()
         keys = [f"locks/{number}" for number in range(4)]
-        watchers = [Watcher(made, number, f"watched/{number}/") for number in range(4)]
+        watchers = [Watcher(cluster, number, f"watched/{number}/") for number in range(4)]
         readers = [
-            Reader(made, prefix, random.Random(number), hangs_up=number == 1)
+            Reader(cluster, prefix, random.Random(number), hangs_up=number == 1)
             for number, prefix in enumerate(("a/", "a/", "b/"))
         ]
-        changers = Changers(made, 7)
-        everything = [AllWritesClient(made, number) for number in range(2)]
-        insistent = RetryingClient(made)
-        async with Workload(made, 13, clients=4) as load, asyncio.TaskGroup() as group:
+        changers = Changers(cluster, 7)
+        everything = [AllWritesClient(cluster, number) for number in range(2)]
+        insistent = RetryingClient(cluster)
+        async with Workload(cluster, 13, clients=4) as load, asyncio.TaskGroup() as group:
             following = [group.create_task(each.run()) for each in (*watchers, *readers)]
-            lockers = [Locker(made, number, keys, notes, stop) for number in range(8)]
+            lockers = [Locker(cluster, number, keys, notes, stop) for number in range(8)]
             for locker in lockers:
                 group.create_task(locker.run())
             for number, watcher in enumerate(watchers):
-                group.create_task(write_under(made, number, watcher.prefix, stop, counts))
+                group.create_task(write_under(cluster, number, watcher.prefix, stop, counts))
             for client in (*everything, insistent):
                 group.create_task(client.run(stop))
             changing = group.create_task(changers.run(0))
             if before != released.FIRST:
-                await create_policy(made)
+                await create_policy(cluster)
             for version in (CURRENT, before, CURRENT):
-                for node in reversed(made.nodes):  # as a StatefulSet does
-                    await replace(made, node, version)
-                    await lead_in_turns(made, rng, led, before)
+                for node in reversed(cluster.nodes):  # as a StatefulSet does
+                    await replace(cluster, node, version)
+                    await lead_in_turns(cluster, rng, led, before)
             stop.set()
             changers.stopped = True
             await changing
             await load.stop()
-            await final_states_are_seen(made, watchers)
-            await feeds_are_complete(made, readers)
+            await final_states_are_seen(cluster, watchers)
+            await feeds_are_complete(cluster, readers)
             for task in following:
                 task.cancel()
-        figures = await check_guarantees(made, load)
+        figures = await check_guarantees(cluster, load)
     check_holds(notes)
     assert not insistent.refused_by_all, insistent.refused_by_all[:5]
     assert not [watcher.fell for watcher in watchers if watcher.fell]
@@ -90,52 +92,56 @@ async def test_upgrade_and_rollback_do_not_disturb_clients(before: str, tmp_path
     assert min(figures["everything"].values()) >= 5, f"inconclusive: {figures}"
 
 
-async def create_policy(made: Cluster) -> None:
+async def create_policy(cluster: Cluster) -> None:
     """Store an ACL record, so that each later write is logged with the ACL index that authorized it."""
     policy = {"Name": "readers", "Rules": 'key_prefix "" { policy = "read" }'}
-    async with made.session.put(f"{made.nodes[0].url}/v1/acl/policy", json=policy) as response:
+    async with cluster.session.put(
+        f"{cluster.nodes[0].url}/v1/acl/policy", json=policy
+    ) as response:
         assert response.status == 200, await response.text()
 
 
-async def replace(made: Cluster, node: Node, version: str) -> None:
+async def replace(cluster: Cluster, node: Node, version: str) -> None:
     """Restart a node with another version and wait until it is ready, like a StatefulSet."""
-    assert all(other.is_running for other in made.nodes), made.tails()
-    assert node.stop() == 0, made.tails()
+    assert all(other.is_running for other in cluster.nodes), cluster.tails()
+    assert node.stop() == 0, cluster.tails()
     node.environment = released.environment(version) if version else {}
     node.start()
-    await made.ready()
+    await cluster.ready()
 
 
-async def lead_in_turns(made: Cluster, rng: random.Random, led: Counter[str], before: str) -> None:
+async def lead_in_turns(
+    cluster: Cluster, rng: random.Random, led: Counter[str], before: str
+) -> None:
     """Let one node of each version lead for a while."""
-    old = [node for node in made.nodes if node.environment]
-    new = [node for node in made.nodes if not node.environment]
+    old = [node for node in cluster.nodes if node.environment]
+    new = [node for node in cluster.nodes if not node.environment]
     for nodes in filter(None, (old, new)):
-        await transfer(made, rng.choice(nodes))
+        await transfer(cluster, rng.choice(nodes))
         await asyncio.sleep(MIXED_S)
-        leader = await made.leader()
+        leader = await cluster.leader()
         led[before if leader.environment else CURRENT] += 1
 
 
-async def transfer(made: Cluster, target: Node) -> None:
+async def transfer(cluster: Cluster, target: Node) -> None:
     """Transfer leadership to ``target``, retrying until it succeeds."""
 
     async def leads() -> bool:
-        leader = await made.leader()
+        leader = await cluster.leader()
         if leader is target:
             return True
-        ids = {member["Node"]: member["ID"] for member in await made.members(leader)}
+        ids = {member["Node"]: member["ID"] for member in await cluster.members(leader)}
         route = f"{leader.url}/v1/operator/raft/transfer-leader?id={ids.get(target.name, '')}"
-        async with made.session.post(route) as response:
+        async with cluster.session.post(route) as response:
             await response.read()
         return False
 
-    await made.until(leads, f"{target.name} leads", 30.0)
+    await cluster.until(leads, f"{target.name} leads", 30.0)
 
 
-async def feeds_are_complete(made: Cluster, readers: list[Reader]) -> None:
+async def feeds_are_complete(cluster: Cluster, readers: list[Reader]) -> None:
     """Check that each reader got every change once and in order, and ends at the stored state."""
-    kept = await made.dump(await made.leader())
+    kept = await cluster.dump(await cluster.leader())
 
     def under(prefix: str) -> dict[str, bytes]:
         return {key: value for key, value in kept.items() if key.startswith(prefix)}
@@ -143,39 +149,39 @@ async def feeds_are_complete(made: Cluster, readers: list[Reader]) -> None:
     async def up_to_date() -> bool:
         return all(reader.check_chain() == under(reader.prefix) for reader in readers)
 
-    await made.until(up_to_date, "every reader has all changes")
+    await cluster.until(up_to_date, "every reader has all changes")
 
 
 async def test_new_feature_is_enabled_automatically_after_the_last_upgrade(tmp_path: Path) -> None:
     """Until then, each upgraded node rejects the request, names the old members and stores nothing."""
     old = released.environment()
-    async with cluster(tmp_path, environment=old) as made:
-        await made.leader()
-        await made.ready()
+    async with running_cluster(tmp_path, environment=old) as cluster:
+        await cluster.leader()
+        await cluster.ready()
 
         async def register(node: Node) -> tuple[int, str]:
             itself = {"HTTP": f"{node.url}/health/live", "Interval": "1h"}
             check = {"Name": "itself", **itself, "FailuresBeforeCritical": 3}
             url = f"{node.url}/v1/agent/check/register"
-            async with made.session.put(url, data=json.dumps(check)) as response:
+            async with cluster.session.put(url, data=json.dumps(check)) as response:
                 return response.status, await response.text()
 
-        first, *others = made.nodes
+        first, *others = cluster.nodes
         for node in others:
             node.flags.append("--finalize-after-s=3")
-            await replace(made, node, CURRENT)
-        for leader in made.nodes:
-            await transfer(made, leader)
+            await replace(cluster, node, CURRENT)
+        for leader in cluster.nodes:
+            await transfer(cluster, leader)
             for node in others:
                 status, text = await register(node)
                 assert status == 400, text
                 assert "kvnode-0 runs kvnode 0.1.0" in text
-                async with made.session.get(f"{node.url}/v1/agent/checks") as response:
+                async with cluster.session.get(f"{node.url}/v1/agent/checks") as response:
                     assert await response.json() == {}
         first.flags.append("--finalize-after-s=3")
-        await replace(made, first, CURRENT)
+        await replace(cluster, first, CURRENT)
 
         async def works() -> bool:
-            return all([(await register(node))[0] == 200 for node in made.nodes])
+            return all([(await register(node))[0] == 200 for node in cluster.nodes])
 
-        await made.until(works, "every node accepts the check")
+        await cluster.until(works, "every node accepts the check")

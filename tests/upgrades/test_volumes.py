@@ -11,7 +11,7 @@ import pytest
 from tests.chaos.processes import Cluster, running
 from tests.upgrades import released
 from tests.upgrades.compare import differences
-from tests.upgrades.volumes import FOLDER, Record, ask, names, nodes_on, unpack
+from tests.upgrades.volumes import FOLDER, Record, names, nodes_on, send_request, unpack
 
 VOLUMES = [name for name in names() if not name.endswith("-snapshot")]
 ARCHIVES = [name for name in names() if name.endswith("-snapshot")]
@@ -25,24 +25,24 @@ def opened(
     return running(nodes_on(place, record, environment))
 
 
-async def check_responses(made: Cluster, record: Record) -> None:
+async def check_responses(cluster: Cluster, record: Record) -> None:
     """Replay the requests recorded with the volume, and compare the responses."""
-    await made.leader()
-    await made.ready()
+    await cluster.leader()
+    await cluster.ready()
     found = []
     for exchange in record.exchanges:
-        found += differences(exchange, await ask(made, exchange))
+        found += differences(exchange, await send_request(cluster, exchange))
     assert not found, "\n".join(found)
 
 
-async def check_locks(made: Cluster, record: Record) -> None:
+async def check_locks(cluster: Cluster, record: Record) -> None:
     """Check that sessions still hold their locks and can release them."""
-    node = made.nodes[0]
+    node = cluster.nodes[0]
     (listed,) = (item for item in record.exchanges if item.target == "/v1/session/list")
     sessions = {session["Name"]: session["ID"] for session in listed.body}
 
     async def put(target: str) -> object:
-        async with made.session.put(node.url + target) as response:
+        async with cluster.session.put(node.url + target) as response:
             assert response.status == 200, (target, await response.text())
             return await response.json()
 
@@ -52,7 +52,7 @@ async def check_locks(made: Cluster, record: Record) -> None:
     assert await put(f"/v1/kv/locks/ttl?release={with_ttl}&keep") is True
     assert await put(f"/v1/kv/locks/ttl?acquire={for_ever}&keep") is True
     assert await put(f"/v1/session/destroy/{for_ever}") is True
-    assert await made.get(node, "locks/ever") is None, "the key outlived its session"
+    assert await cluster.get(node, "locks/ever") is None, "the key outlived its session"
 
 
 @pytest.mark.parametrize(
@@ -65,9 +65,9 @@ async def check_locks(made: Cluster, record: Record) -> None:
 async def test_volume_of_a_released_version_is_read_completely(name: str, tmp_path: Path) -> None:
     record = Record.load(name)
     unpack(name, tmp_path)
-    async with opened(tmp_path, record) as made:
-        await check_responses(made, record)
-        await check_locks(made, record)
+    async with opened(tmp_path, record) as cluster:
+        await check_responses(cluster, record)
+        await check_locks(cluster, record)
 
 
 @pytest.mark.slow
@@ -79,28 +79,28 @@ async def test_rollback_reads_a_volume_used_by_the_current_version(
     record = Record.load(name)
     unpack(name, tmp_path)
     for version in (None, record.version):
-        async with opened(tmp_path, record, version) as made:
-            await check_responses(made, record)
+        async with opened(tmp_path, record, version) as cluster:
+            await check_responses(cluster, record)
     written: dict[str, bytes] = {}
     for iteration, version in enumerate((None, record.version, None, record.version, None)):
-        async with opened(tmp_path, record, version) as made:
-            leader = await made.leader()
-            await made.ready()
-            assert await made.dump(leader, "later/") == written
+        async with opened(tmp_path, record, version) as cluster:
+            leader = await cluster.leader()
+            await cluster.ready()
+            assert await cluster.dump(leader, "later/") == written
             for number in range(40):
                 key, value = f"later/{iteration}/{number:02}", f"{version} {number}"
-                await made.write(made.nodes[number % len(made.nodes)], key, value)
+                await cluster.write(cluster.nodes[number % len(cluster.nodes)], key, value)
                 written[key] = value.encode()
             if iteration % 2:
-                for node in made.nodes:
+                for node in cluster.nodes:
                     node.signal(signal.SIGTERM)
-                for node in made.nodes:
+                for node in cluster.nodes:
                     assert node.process is not None
                     node.process.wait(60)
-    async with opened(tmp_path, record) as made:
-        await made.leader()
-        await made.ready()
-        await check_locks(made, record)
+    async with opened(tmp_path, record) as cluster:
+        await cluster.leader()
+        await cluster.ready()
+        await check_locks(cluster, record)
 
 
 @pytest.mark.slow
@@ -109,10 +109,10 @@ async def test_snapshot_of_a_released_version_is_restored_completely(
     name: str, tmp_path: Path
 ) -> None:
     record = Record.load(name)
-    async with opened(tmp_path, record) as made:
-        leader = await made.leader()
-        await made.ready()
+    async with opened(tmp_path, record) as cluster:
+        leader = await cluster.leader()
+        await cluster.ready()
         archive = (FOLDER / f"{name}.snap").read_bytes()
-        async with made.session.put(f"{leader.url}/v1/snapshot", data=archive) as response:
+        async with cluster.session.put(f"{leader.url}/v1/snapshot", data=archive) as response:
             assert response.status == 200, await response.text()
-        await check_responses(made, record)
+        await check_responses(cluster, record)

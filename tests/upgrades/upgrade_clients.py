@@ -20,9 +20,9 @@ _REQUEST_TIMEOUT_S = 20.0
 class AllWritesClient:
     """Sends every kind of write that 0.1.0 supports in random order, for both versions to apply."""
 
-    def __init__(self, made: Cluster, number: int) -> None:
+    def __init__(self, cluster: Cluster, number: int) -> None:
         self._rng = random.Random(f"everything {number}")
-        self._client = FailoverClient(made, self._rng)
+        self._client = FailoverClient(cluster, self._rng)
         self._session = ""
         self.answered: Counter[str] = Counter()
 
@@ -90,8 +90,8 @@ class AllWritesClient:
 class RetryingClient:
     """Tries each node in turn until one succeeds, like a client that is given all addresses."""
 
-    def __init__(self, made: Cluster) -> None:
-        self._made = made
+    def __init__(self, cluster: Cluster) -> None:
+        self._made = cluster
         self._connections: dict[str, Connection] = {}
         self.answered = 0
         self.refused_by_all: list[str] = []
@@ -131,6 +131,6 @@ class RetryingClient:
 
     def _connection_to(self, node: Node) -> Connection:
         if node.name not in self._connections:
-            made = Connection(self._made.socket, node.host, node.http_port)
-            self._connections[node.name] = made
+            connection = Connection(self._made.socket, node.host, node.http_port)
+            self._connections[node.name] = connection
         return self._connections[node.name]

@@ -113,13 +113,13 @@ def nodes_on(place: Path, record: Record, environment: dict[str, str]) -> list[N
     ]
 
 
-async def ask(made: Cluster, exchange: Exchange) -> Exchange:
+async def send_request(cluster: Cluster, exchange: Exchange) -> Exchange:
     """Send the request of an exchange, and return a copy with the new response."""
-    node = next(node for node in made.nodes if node.name == exchange.node)
+    node = next(node for node in cluster.nodes if node.name == exchange.node)
     headers = {"Idempotency-Key": exchange.idempotency_key} if exchange.idempotency_key else {}
     if exchange.token:
         headers["X-Consul-Token"] = exchange.token
-    async with made.session.request(
+    async with cluster.session.request(
         exchange.method, node.url + exchange.target, data=exchange.sent.encode(), headers=headers
     ) as response:
         body = await response.read()
@@ -145,8 +145,8 @@ class Author:
     archived: tuple[str, ...] = ("/v1/kv/?recurse", "/kv/ttl/years?ttl", "/v1/session/list")
     """The reads whose responses a restored snapshot archive must reproduce."""
 
-    def __init__(self, made: Cluster, node: Node) -> None:
-        self._made = made
+    def __init__(self, cluster: Cluster, node: Node) -> None:
+        self._made = cluster
         self._node = node
         self.exchanges: list[Exchange] = []
         """The idempotent writes followed by all reads, each with its response."""
@@ -156,7 +156,7 @@ class Author:
     ) -> Any:
         text = sent if isinstance(sent, str) else json.dumps(sent)
         question = Exchange(method, target, sent=text, idempotency_key=key, node=self._node.name)
-        responded = await ask(self._made, question)
+        responded = await send_request(self._made, question)
         assert responded.status == status, responded
         if key:
             self.exchanges.append(responded)
@@ -213,14 +213,14 @@ class Author:
             {"Name": "for ever", "NodeChecks": [], "Behavior": "delete"},
             {"Name": "ended", "TTL": "86400s", "LockDelay": "60s"},
         )
-        made = [(await send("PUT", "/v1/session/create", body))["ID"] for body in bodies]
-        assert await send("PUT", f"/v1/kv/locks/ttl?acquire={made[0]}&flags=3", "first") is True
-        assert await send("PUT", f"/v1/kv/locks/ever?acquire={made[1]}", "second") is True
-        assert await send("PUT", f"/v1/kv/locks/free?acquire={made[0]}", "third") is True
-        assert await send("PUT", f"/v1/kv/locks/free?release={made[0]}", "free") is True
-        assert await send("PUT", f"/v1/kv/locks/delayed?acquire={made[2]}", "fourth") is True
-        assert await send("PUT", f"/v1/session/destroy/{made[2]}") is True
-        return made
+        created = [(await send("PUT", "/v1/session/create", body))["ID"] for body in bodies]
+        assert await send("PUT", f"/v1/kv/locks/ttl?acquire={created[0]}&flags=3", "first") is True
+        assert await send("PUT", f"/v1/kv/locks/ever?acquire={created[1]}", "second") is True
+        assert await send("PUT", f"/v1/kv/locks/free?acquire={created[0]}", "third") is True
+        assert await send("PUT", f"/v1/kv/locks/free?release={created[0]}", "free") is True
+        assert await send("PUT", f"/v1/kv/locks/delayed?acquire={created[2]}", "fourth") is True
+        assert await send("PUT", f"/v1/session/destroy/{created[2]}") is True
+        return created
 
     async def _catalog_entries(self) -> None:
         send = self._send
@@ -291,6 +291,6 @@ class Author:
     ) -> None:
         """Send a GET request and keep its response."""
         request = Exchange("GET", target, node=self._node.name, token=token)
-        exchange = await ask(self._made, request)
+        exchange = await send_request(self._made, request)
         assert exchange.status in statuses, exchange
         self.exchanges.append(exchange)

@@ -34,7 +34,7 @@ def bootstrap(
         fail(f"{file} is empty; it must contain a UUID", code=2)
     body = {"BootstrapSecret": secret} if secret else None
     try:
-        reply = cluster.ask(lambda kv: kv.request("PUT", "/v1/acl/bootstrap", json=body))
+        reply = cluster.call(lambda kv: kv.request("PUT", "/v1/acl/bootstrap", json=body))
     except PermissionDenied as error:
         if "reset index" not in str(error):
             raise
@@ -59,5 +59,5 @@ def set_agent_token(
     Examples: kvnode acl set-agent-token dns @dns-token
     """
     path, body = f"/v1/agent/token/{path_segment(kind, 'kind')}", {"Token": argument_text(secret)}
-    cluster.ask(lambda kv: kv.request("PUT", path, json=body))
+    cluster.call(lambda kv: kv.request("PUT", path, json=body))
     confirm(output, f'ACL token "{kind}" set successfully')

@@ -61,7 +61,7 @@ def apply(
 
     success = False
     try:
-        cluster.ask(apply_all)
+        cluster.call(apply_all)
         success = True
     finally:
         # After a failure too, because a generated secret cannot be read again.

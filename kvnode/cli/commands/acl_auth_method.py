@@ -86,7 +86,7 @@ def create(
         MaxTokenTTL=go_duration(max_token_ttl), TokenLocality=locality,
         Config=_config({}, config, host, ca_cert, jwt),
     )  # fmt: skip
-    created = cluster.ask(lambda kv: kv.acl_create("auth-method", fields))
+    created = cluster.call(lambda kv: kv.acl_create("auth-method", fields))
     objects.show("auth-method", created, output, meta=meta)
 
 
@@ -95,7 +95,7 @@ def read(
     cluster: Cluster, name: Name, meta: Meta = False, output: FormatOption = Format.text
 ) -> None:
     """Print an auth method with its configuration."""
-    found = cluster.ask(lambda kv: objects.find(kv, "auth-method", name=name))
+    found = cluster.call(lambda kv: objects.find(kv, "auth-method", name=name))
     objects.show("auth-method", found, output, meta=meta)
 
 

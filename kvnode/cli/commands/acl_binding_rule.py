@@ -53,7 +53,7 @@ def create(
         AuthMethod=method, BindType=bind_type, BindName=bind_name, Selector=selector,
         BindVars=key_values("--bind-vars", bind_vars) or None, Description=description,
     )  # fmt: skip
-    created = cluster.ask(lambda kv: kv.acl_create("binding-rule", fields))
+    created = cluster.call(lambda kv: kv.acl_create("binding-rule", fields))
     objects.show("binding-rule", created, output, meta=meta)
 
 
@@ -62,7 +62,7 @@ def read(
     cluster: Cluster, rule_id: Id, meta: Meta = False, output: FormatOption = Format.text
 ) -> None:
     """Print a binding rule."""
-    found = cluster.ask(lambda kv: objects.find(kv, "binding-rule", rule_id))
+    found = cluster.call(lambda kv: objects.find(kv, "binding-rule", rule_id))
     objects.show("binding-rule", found, output, meta=meta)
 
 

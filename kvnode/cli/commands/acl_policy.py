@@ -52,7 +52,7 @@ def create(
     kvnode acl policy create --name shop --rules @shop.hcl
     """
     fields = _fields(name, description, rules, datacenters)
-    created = cluster.ask(lambda kv: kv.acl_create("policy", fields))
+    created = cluster.call(lambda kv: kv.acl_create("policy", fields))
     objects.show("policy", created, output, meta=meta)
 
 
@@ -65,7 +65,7 @@ def read(
     output: FormatOption = Format.text,
 ) -> None:
     """Print a policy with its rules."""
-    found = cluster.ask(lambda kv: objects.find(kv, "policy", policy_id, name))
+    found = cluster.call(lambda kv: objects.find(kv, "policy", policy_id, name))
     objects.show("policy", found, output, meta=meta)
 
 

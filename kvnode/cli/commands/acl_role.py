@@ -41,7 +41,7 @@ def create(
         fields = objects.given(Name=name, Description=description) | await links.fields(kv)
         return await kv.acl_create("role", fields)
 
-    objects.show("role", cluster.ask(run), output, meta=meta)
+    objects.show("role", cluster.call(run), output, meta=meta)
 
 
 @app.command("read")
@@ -53,7 +53,7 @@ def read(
     output: FormatOption = Format.text,
 ) -> None:
     """Print a role."""
-    found = cluster.ask(lambda kv: objects.find(kv, "role", role_id, name))
+    found = cluster.call(lambda kv: objects.find(kv, "role", role_id, name))
     objects.show("role", found, output, meta=meta)
 
 

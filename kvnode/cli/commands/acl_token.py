@@ -84,7 +84,7 @@ def create(
             )
         return await kv.acl_create("token", fields | granted)
 
-    objects.show("token", cluster.ask(run), output, meta=meta)
+    objects.show("token", cluster.call(run), output, meta=meta)
 
 
 @app.command("read")
@@ -110,7 +110,7 @@ def read(
         reply = await kv.request("GET", f"/v1/acl/token/{token['AccessorID']}?expanded=true")
         return dict(reply.json()) | token
 
-    found = cluster.ask(run)
+    found = cluster.call(run)
     objects.show("token", found, output, meta=meta)
     if output is not Format.json:
         for role in found.get("ExpandedRoles") or ():
@@ -205,7 +205,7 @@ def clone(
         original = await objects.find(kv, "token", accessor)
         return await kv.acl_clone_token(original["AccessorID"], description=description or "")
 
-    objects.show("token", cluster.ask(run), output, meta=meta)
+    objects.show("token", cluster.call(run), output, meta=meta)
 
 
 @app.command("delete")

@@ -36,7 +36,7 @@ def get_config(
 
     Examples: kvnode operator autopilot get-config
     """
-    found = cluster.ask(lambda kv: request_object(kv, _CONFIGURATION))
+    found = cluster.call(lambda kv: request_object(kv, _CONFIGURATION))
     if output is Output.json:
         emit_json(found)
     else:
@@ -101,7 +101,7 @@ def set_config(
         return reply.body.strip() == b"true"
 
     failure = "the parameters were changed concurrently; check them and try again"
-    finish(output, "the parameters were changed", "" if cluster.ask(change) else failure)
+    finish(output, "the parameters were changed", "" if cluster.call(change) else failure)
 
 
 @app.command("health")
@@ -113,7 +113,7 @@ def health(
 
     Examples: kvnode operator autopilot health · kvnode operator autopilot health -o json
     """
-    found = cluster.ask(lambda kv: request_object(kv, "/v1/operator/autopilot/state"))
+    found = cluster.call(lambda kv: request_object(kv, "/v1/operator/autopilot/state"))
     if output is Output.json:
         emit_json(found)
     else:

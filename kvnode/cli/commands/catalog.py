@@ -110,7 +110,7 @@ def _get(
     query += [(name, value) for name, value in options.items() if value]
     query += [("node-meta", f"{k}:{v}") for k, v in key_values("--node-meta", node_meta).items()]
     path = f"/v1/catalog/{route}"
-    return cluster.ask(lambda kv: kv.requester.request("GET", path, query, safe=True)).json()
+    return cluster.call(lambda kv: kv.requester.request("GET", path, query, safe=True)).json()
 
 
 def _pairs(values: Mapping[str, str] | None) -> str:

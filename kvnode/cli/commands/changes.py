@@ -47,7 +47,7 @@ def history(
 
     Examples: kvnode kv history app/db · kvnode kv history -n 1000 -o json app/db
     """
-    found = cluster.ask(lambda kv: kv.history(key, limit=limit))
+    found = cluster.call(lambda kv: kv.history(key, limit=limit))
     if output is Output.json:
         emit_json([
             {
@@ -100,12 +100,12 @@ def diff(
     Examples: kvnode kv diff app/db · kvnode kv diff app/db 4711 · kvnode kv diff app/db 4711 4800
     """
     if old is None:
-        revisions = cluster.ask(lambda kv: kv.history(key, limit=1)).revisions
+        revisions = cluster.call(lambda kv: kv.history(key, limit=1)).revisions
         if not revisions or not revisions[0].by:
             fail(f"the history has no change of {key}")
         old, new = revisions[0].index - 1, revisions[0].index
-    before = cluster.ask(lambda kv: kv.get_as_of(key, old))
-    after = cluster.ask(lambda kv: kv.get(key) if new is None else kv.get_as_of(key, new))
+    before = cluster.call(lambda kv: kv.get_as_of(key, old))
+    after = cluster.call(lambda kv: kv.get(key) if new is None else kv.get_as_of(key, new))
     if before is None and after is None:
         fail(f"{key} did not exist at either index")
     text = "".join(_diff_lines(before, after))
@@ -160,7 +160,7 @@ def purge(
 
     Examples: kvnode kv purge app/password · kvnode kv purge --recurse app/secrets/
     """
-    count = cluster.ask(lambda kv: kv.purge_history(key, recurse=recurse))
+    count = cluster.call(lambda kv: kv.purge_history(key, recurse=recurse))
     erased = f"{count} earlier value{'' if count == 1 else 's'}"
     finish(output, f"purged {erased} of {key or 'all keys'}; current values stay", purged=count)
 
@@ -180,7 +180,7 @@ def rollback(
 
     Examples: kvnode kv rollback app/db 4711
     """
-    done = cluster.ask(lambda kv: kv.roll_back(key, index))
+    done = cluster.call(lambda kv: kv.roll_back(key, index))
     failure = "" if done else f"{key} was changed concurrently"
     finish(output, f"rolled back {key} to index {index}", failure)
 
@@ -233,7 +233,7 @@ def changes(
                     return
 
     exit_on_sigterm()
-    cluster.ask(follow)
+    cluster.call(follow)
 
 
 def _show(change: Change, output: Output) -> None:

@@ -28,5 +28,5 @@ def event(
     """
     path = f"/v1/event/fire/{path_segment(name, 'event name')}"
     filters = {"node": node or None, "service": service or None, "tag": tag or None}
-    fired = cluster.ask(lambda kv: kv.request("PUT", path, params=filters, body=payload)).json()
+    fired = cluster.call(lambda kv: kv.request("PUT", path, params=filters, body=payload)).json()
     confirm(output, f"Event ID: {fired['ID']}", id=fired["ID"])

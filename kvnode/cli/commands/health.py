@@ -51,10 +51,10 @@ def health(
     if watch and not service:
         fail("--watch requires a service", code=2)
     if watch:
-        cluster.ask(lambda kv: _watch(kv, service, consistency, output))
+        cluster.call(lambda kv: _watch(kv, service, consistency, output))
         return
     if service:
-        found = cluster.ask(
+        found = cluster.call(
             lambda kv: kv.instances(service, passing=False, consistency=consistency)
         )
         if not found:
@@ -64,7 +64,7 @@ def health(
         else:
             _print_instances(found)
         raise typer.Exit(int(any(instance.status == "critical" for instance in found)))
-    counts = cluster.ask(lambda kv: _count(kv, consistency))
+    counts = cluster.call(lambda kv: _count(kv, consistency))
     if not counts:  # the cluster itself is a service, so ACLs filtered the list
         fail("no service is visible to this token, which needs service:read and node:read")
     names = sorted(counts, key=lambda name: (_STATUSES.index(_worst(counts[name])), name))

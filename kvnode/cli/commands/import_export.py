@@ -61,9 +61,9 @@ def export(
         fail("--typed requires --format json, yaml or toml", code=2)
     mode = consistency(stale)
     if form is FileFormat.consul:
-        _export_pairs(prefix, cluster.ask(lambda kv: read_all(kv, prefix, mode)))
+        _export_pairs(prefix, cluster.call(lambda kv: read_all(kv, prefix, mode)))
         return
-    items = cluster.ask(lambda kv: _read_relative(kv, prefix, mode))
+    items = cluster.call(lambda kv: _read_relative(kv, prefix, mode))
     if not items:
         fail(f"no keys under {prefix!r}")
     try:
@@ -175,17 +175,17 @@ def store(
                 code=2,
             )
     if not (dry_run or prune):
-        cluster.ask(lambda kv: write_all(kv, items))
+        cluster.call(lambda kv: write_all(kv, items))
         finish(output, f"imported {len(items)} keys", written=len(items))
         return
     below = prefix if prune else _common_prefix([item.key for item in items])
-    present = cluster.ask(lambda kv: read_all(kv, below, "default"))
+    present = cluster.call(lambda kv: read_all(kv, below, "default"))
     planned = plan(items, present, prune=prefix if prune else None)
     if dry_run:
         _show(planned, output)
         return
     print_message(f"removing {len(planned.removed)} keys under {prefix}")
-    cluster.ask(lambda kv: write_all(kv, planned.written, planned.removed))
+    cluster.call(lambda kv: write_all(kv, planned.written, planned.removed))
     finish(
         output,
         f"imported {len(planned.written)} keys; {planned.same} unchanged",

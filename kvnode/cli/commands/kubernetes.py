@@ -183,7 +183,7 @@ def scale_down_command(
     elif now.replicas <= to:
         shown = f"nothing to do: {statefulset} has {now.replicas} pods"
     else:
-        removed = cluster.ask(
+        removed = cluster.call(
             lambda kv: scale_down(kv, to, statefulset, now.first_ordinal, readmit_after, timeout)
         )
         shown = f"{len(removed)} members removed" if removed else "nothing to do"

@@ -84,12 +84,12 @@ def get(
         if as_of is not None:
             fail("--recurse and --as-of are mutually exclusive", code=2)
         _print_tree(
-            key, cluster.ask(lambda kv: kv.list(key, consistency=consistency(stale))), output
+            key, cluster.call(lambda kv: kv.list(key, consistency=consistency(stale))), output
         )
         return
     if not key:
         fail("missing key; use --recurse to print all keys", code=2)
-    pair = cluster.ask(
+    pair = cluster.call(
         lambda kv: (
             kv.get(key, consistency=consistency(stale), ttl=detailed or output is Output.json)
             if as_of is None
@@ -162,11 +162,11 @@ def put(
     if add is not None:
         if value or flags:
             fail("--add cannot be combined with a value or --flags", code=2)
-        number = cluster.ask(lambda kv: kv.add(key, add, cas=cas, ttl_s=ttl))
+        number = cluster.call(lambda kv: kv.add(key, add, cas=cas, ttl_s=ttl))
         _print_number(number, f"not changed: {key} has a different modify index", output)
         return
     data = argument_bytes(value)
-    written = cluster.ask(lambda kv: kv.put(key, data, flags=flags, cas=cas, ttl_s=ttl))
+    written = cluster.call(lambda kv: kv.put(key, data, flags=flags, cas=cas, ttl_s=ttl))
     failure = "" if written else f"not stored: {key} has a different modify index"
     finish(output, f"stored {key}", failure)
 
@@ -195,20 +195,20 @@ def delete(
     if cas is not None and (recurse or dry_run):
         fail(f"--{'recurse' if recurse else 'dry-run'} and --cas are mutually exclusive", code=2)
     if dry_run:
-        keys = cluster.ask(lambda kv: matching_keys(kv, key, recurse=recurse))
+        keys = cluster.call(lambda kv: matching_keys(kv, key, recurse=recurse))
         if output is Output.json:
             emit_json({"remove": keys})
         else:
             emit("".join(f"{name}\n" for name in keys).encode(errors="surrogateescape"))
             print_message(f"would delete {counted_keys(len(keys))}")
     elif recurse:
-        count = cluster.ask(lambda kv: count_keys(kv, key))
+        count = cluster.call(lambda kv: count_keys(kv, key))
         if count != 0 and not yes and is_interactive():
             confirm_deletion(key, count)
-        cluster.ask(lambda kv: delete_keys(kv, key, recurse=True, cas=None))
+        cluster.call(lambda kv: delete_keys(kv, key, recurse=True, cas=None))
         finish(output, deleted_prefix(key, count), keys=count)
     else:
-        written = cluster.ask(lambda kv: delete_keys(kv, key, recurse=False, cas=cas))
+        written = cluster.call(lambda kv: delete_keys(kv, key, recurse=False, cas=cas))
         failure = "" if written else f"not deleted: {key} has a different modify index"
         finish(output, deleted(key), failure)
 
@@ -251,7 +251,7 @@ def list_(
     """
     mode = consistency(stale)
     if count:
-        number = cluster.ask(lambda kv: kv.count(prefix, separator=separator, consistency=mode))
+        number = cluster.call(lambda kv: kv.count(prefix, separator=separator, consistency=mode))
         _print_number(number, "", output)
         return
     only_keys = bool(separator) or not (detailed or output is Output.json)
@@ -274,7 +274,7 @@ def list_(
             print_message(f"more keys follow: --after {shlex.quote(page.next_after)}")
         return page.items
 
-    found = cluster.ask(read)
+    found = cluster.call(read)
     if output is Output.json:
         emit_json(found if only_keys else [document(pair) for pair in found])
     elif only_keys:
@@ -312,7 +312,7 @@ def copy(
 
     Examples: kvnode kv cp app/db app/db.bak · kvnode kv cp --recurse live/ staging/
     """
-    count = cluster.ask(lambda kv: kv.copy(source, target, recurse=recurse, overwrite=overwrite))
+    count = cluster.call(lambda kv: kv.copy(source, target, recurse=recurse, overwrite=overwrite))
     finish(output, f"copied {counted_keys(count)}", keys=count)
 
 
@@ -329,7 +329,7 @@ def move(
 
     Examples: kvnode kv mv app/db app/database · kvnode kv mv --recurse live/ old/
     """
-    count = cluster.ask(lambda kv: kv.move(source, target, recurse=recurse, overwrite=overwrite))
+    count = cluster.call(lambda kv: kv.move(source, target, recurse=recurse, overwrite=overwrite))
     finish(output, f"moved {counted_keys(count)}", keys=count)
 
 

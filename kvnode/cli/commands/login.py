@@ -53,7 +53,7 @@ def login(
     try:
         with os.fdopen(descriptor, "w") as file:
             anonymous = replace(cluster, token="", auth_method="")  # an old token may have expired
-            token = anonymous.ask(lambda kv: kv.login(method, bearer, meta=metadata))
+            token = anonymous.call(lambda kv: kv.login(method, bearer, meta=metadata))
             file.write(token["SecretID"])
         Path(temporary).replace(token_sink_file)
     finally:
@@ -69,6 +69,6 @@ def logout(cluster: Cluster, output: OutputOption = Output.text) -> None:
     """
     if not cluster.token:
         fail("there is no token to revoke; pass --token-file or set KVNODE_HTTP_TOKEN", code=2)
-    cluster.ask(lambda kv: kv.logout())
+    cluster.call(lambda kv: kv.logout())
     if output is Output.json:
         emit_json({"success": True})

@@ -27,7 +27,7 @@ from kvnode.errors import KvnodeError
 
 def info(cluster: Cluster, output: OutputOption = Output.text) -> None:
     """Print one node's Raft and runtime statistics."""
-    stats = cluster.ask(lambda kv: request_object(kv, "/v1/agent/self"))["Stats"]
+    stats = cluster.call(lambda kv: request_object(kv, "/v1/agent/self"))["Stats"]
     if output is Output.json:
         emit_json(stats)
         return
@@ -49,14 +49,14 @@ def monitor(
         async for chunk in follow_log(kv, log_level, as_json=log_json or output is Output.json):
             emit(chunk)
 
-    cluster.ask(run)
+    cluster.call(run)
     fail("the node closed the log stream")
 
 
 def reload(cluster: Cluster, output: OutputOption = Output.text) -> None:
     """Reload one node's certificates, secrets, log level and service definitions, like SIGHUP."""
     _require_one_address(cluster)
-    cluster.ask(lambda kv: kv.request("PUT", "/v1/agent/reload"))
+    cluster.call(lambda kv: kv.request("PUT", "/v1/agent/reload"))
     confirm(output, "Configuration reload triggered")
 
 
@@ -78,7 +78,7 @@ def join(
                 print_message(f"kvnode: {address}: {error}")
         return joined
 
-    count = cluster.ask(run)
+    count = cluster.call(run)
     if not count:
         raise typer.Exit(1)
     confirm(output, f"Successfully joined cluster by contacting {count} nodes.", contacted=count)
@@ -87,7 +87,7 @@ def join(
 def leave(cluster: Cluster, output: OutputOption = Output.text) -> None:
     """Remove one node from the cluster and shut it down."""
     _require_one_address(cluster)
-    cluster.ask(lambda kv: kv.request("PUT", "/v1/agent/leave"))
+    cluster.call(lambda kv: kv.request("PUT", "/v1/agent/leave"))
     confirm(output, "Graceful leave complete")
 
 
@@ -99,8 +99,8 @@ def force_leave(
 ) -> None:
     """Remove a member from the cluster, but only if it is unreachable."""
     path = f"/v1/agent/force-leave/{path_segment(name, 'name')}"
-    cluster.ask(lambda kv: kv.request("PUT", path, params={"prune": prune}))
-    members = cluster.ask(lambda kv: kv.members())
+    cluster.call(lambda kv: kv.request("PUT", path, params={"prune": prune}))
+    members = cluster.call(lambda kv: kv.members())
     if any(member.name == name and member.status == "alive" for member in members):
         fail(f"{name} is alive and was not removed; use kvnode operator raft remove-peer")
     if output is Output.json:

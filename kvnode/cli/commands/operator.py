@@ -39,7 +39,7 @@ def members(
 
     Examples: kvnode members · kvnode members --output json --http-addr localhost:8501
     """
-    found, leader = cluster.ask(_members)
+    found, leader = cluster.call(_members)
     emit(format_members(found, leader, in_json=output is Output.json))
 
 
@@ -57,7 +57,7 @@ def list_peers(
 
     Examples: kvnode operator raft list-peers · kvnode operator raft list-peers --stale
     """
-    peers = cluster.ask(lambda kv: kv.raft_peers(stale=stale))
+    peers = cluster.call(lambda kv: kv.raft_peers(stale=stale))
     if output is Output.json:
         emit_json([dataclasses.asdict(peer) for peer in peers])
         return
@@ -93,7 +93,7 @@ def transfer_leader(
         await kv.transfer_leadership(target.node_id if target else None)
         return target.name if target else None
 
-    name = cluster.ask(transfer)
+    name = cluster.call(transfer)
     shown = name or "the most up-to-date voter"
     finish(output, f"transferred leadership to {shown}", to=name)
 
@@ -124,7 +124,7 @@ def remove_peer(
         await kv.remove_peer(node_id=peer.node_id)
         return peer
 
-    peer = cluster.ask(remove)
+    peer = cluster.call(remove)
     shown = f"removed {peer.name} ({peer.node_id})"
     finish(output, shown, name=peer.name, node_id=peer.node_id)
 
@@ -171,7 +171,7 @@ def scale(
     # Imported here, because it loads the store, which would slow down `kvnode members`.
     from kvnode.cli.commands.scale import scale_down
 
-    removed = cluster.ask(
+    removed = cluster.call(
         lambda kv: scale_down(kv, to, statefulset, first_ordinal, readmit_after, timeout)
     )
     shown = f"{len(removed)} members removed" if removed else "nothing to do"

@@ -87,7 +87,7 @@ def register(
             if output is Output.text:
                 emit_text(f"Registered {each.kind}: {each.field('name')}\n")
 
-    cluster.ask(run)
+    cluster.call(run)
     if output is Output.json:
         emit_json({"success": True, "ids": [d.field("id") or d.field("name") for d in definitions]})
 
@@ -122,7 +122,7 @@ def deregister(
             if output is Output.text:
                 emit_text(f"Deregistered {kind}: {target}\n")
 
-    cluster.ask(run)
+    cluster.call(run)
     if output is Output.json:
         emit_json({"success": True, "ids": [target for _, target in targets]})
 
@@ -146,11 +146,11 @@ def maint(
     if (reason and not enable) or (service is not None and not (enable or disable)):
         fail("--reason requires --enable, and --service requires --enable or --disable", code=2)
     if enable or disable:
-        cluster.ask(lambda kv: kv.set_maintenance(enable, service_id=service, reason=reason))
+        cluster.call(lambda kv: kv.set_maintenance(enable, service_id=service, reason=reason))
         state = f"maintenance is now {'enabled' if enable else 'disabled'}"
         confirm(output, f'Service {state} for "{service}"' if service else f"Node {state}")
         return
-    checks = cluster.ask(lambda kv: request_object(kv, "/v1/agent/checks"))
+    checks = cluster.call(lambda kv: request_object(kv, "/v1/agent/checks"))
     found = [
         {"node": check["Node"], "service_id": check["ServiceID"], "reason": check["Notes"]}
         for name, check in sorted(checks.items())

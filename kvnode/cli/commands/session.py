@@ -23,7 +23,7 @@ def list_(
     output: OutputOption = Output.text,
 ) -> None:
     """List the sessions. kvnode kv get --detailed shows the session that holds a key."""
-    found = cluster.ask(lambda kv: kv.sessions(node=node))
+    found = cluster.call(lambda kv: kv.sessions(node=node))
     if output is Output.json:
         emit_json([dataclasses.asdict(session) for session in found])
         return
@@ -57,5 +57,5 @@ def destroy(
         await kv.destroy_session(ids[0])
         return ids[0]
 
-    destroyed = cluster.ask(run)
+    destroyed = cluster.call(run)
     finish(output, f"destroyed {destroyed}", session_id=destroyed)

@@ -148,7 +148,7 @@ def save(
                 part.write(piece)
                 advance(len(piece))
 
-            cluster.ask(
+            cluster.call(
                 lambda kv: kv.save_snapshot(sink, stale=stale, unconfirmed=True, timeout_s=timeout)
             )
         part.flush()
@@ -180,7 +180,7 @@ def save(
 def _confirm(cluster: Cluster) -> None:
     """Report the stored backup to the cluster. A failure is only a warning, because the backup exists."""
     try:
-        replace(cluster, timeout_s=_CONFIRM_S).ask(lambda kv: kv.confirm_snapshot())
+        replace(cluster, timeout_s=_CONFIRM_S).call(lambda kv: kv.confirm_snapshot())
     except KvnodeError as error:
         if type(error) is BadRequest:
             return  # Consul and older releases do not have the route
@@ -299,7 +299,7 @@ def restore(
         loaded = _summarize_or_exit(archive, file).loaded
         size = archive.seek(0, os.SEEK_END)
         with progress("restoring", size, in_bytes=True) as advance:
-            cluster.ask(
+            cluster.call(
                 lambda kv: kv.restore_snapshot(
                     archive,
                     size,

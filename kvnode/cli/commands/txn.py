@@ -73,7 +73,7 @@ def txn(
     except ValueError as error:
         fail(str(error), code=2)
     try:
-        reply = cluster.ask(
+        reply = cluster.call(
             lambda kv: kv.requester.request("PUT", "/v1/txn", body=operations, once=True)
         )
     except TransactionFailed as error:

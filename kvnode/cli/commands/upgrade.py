@@ -34,7 +34,7 @@ def status(
 
     Examples: kvnode operator upgrade status · kvnode operator upgrade status -o json
     """
-    found = cluster.ask(lambda kv: _request(kv, "/upgrade"))
+    found = cluster.call(lambda kv: _request(kv, "/upgrade"))
     if output is Output.json:
         emit_json(found)
         return
@@ -74,7 +74,7 @@ def finalize(cluster: Cluster, output: OutputOption = Output.text) -> None:
 
     Examples: kvnode operator upgrade finalize
     """
-    found = cluster.ask(lambda kv: _request(kv, "/upgrade/finalize", "POST"))
+    found = cluster.call(lambda kv: _request(kv, "/upgrade/finalize", "POST"))
     level = found["level"]
     finish(output, f"the cluster's feature level is {level}", level=level)
 

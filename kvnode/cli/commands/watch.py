@@ -69,7 +69,7 @@ def watch(
             # If the index decreased, the state was restored from a snapshot, so start over.
             index = result.index if index is None or result.index >= index else None
 
-    cluster.ask(follow)
+    cluster.call(follow)
 
 
 async def _show(
@@ -167,7 +167,7 @@ def exec_(
             for given, literal in resolved.items()
         }
 
-    items = cluster.ask(read)
+    items = cluster.call(read)
     try:
         found = variables(items, upper=upper)
     except ValueError as error:

@@ -222,9 +222,11 @@ class Feeds:
     @property
     def heartbeat_s(self) -> float:
         """Seconds until a quiet feed's next heartbeat."""
-        usual_s = self.settings.feed_heartbeat_s
+        default_s = self.settings.feed_heartbeat_s
         return (
-            min(usual_s, _ISOLATED_HEARTBEAT_S) if self.replica.isolation.is_isolated else usual_s
+            min(default_s, _ISOLATED_HEARTBEAT_S)
+            if self.replica.isolation.is_isolated
+            else default_s
         )
 
     def _isolated(self) -> None:

@@ -19,8 +19,8 @@ pytestmark = pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl
 
 @pytest.fixture
 async def server(tmp_path: Path) -> AsyncIterator[api_server.ApiServer]:
-    async with api_server.ApiServer(tmp_path) as made:
-        yield made
+    async with api_server.ApiServer(tmp_path) as server:
+        yield server
 
 
 async def scaled_down(server: api_server.ApiServer, to: int) -> tuple[int, str]:

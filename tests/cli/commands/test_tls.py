@@ -31,10 +31,10 @@ def run(*words: str, code: int = 0, **env: str) -> str:
 
 def test_created_ca_and_certificate_are_valid_for_a_node(tmp_path: Path) -> None:
     where = str(tmp_path / "tls")
-    made = run(
+    created = run(
         "tls", "ca", "create", "--dir", where, "--name", "mine", "--days", "20", "-o", "json"
     )
-    assert json.loads(made) == {"success": True, "files": [f"{where}/ca.crt", f"{where}/ca.key"]}
+    assert json.loads(created) == {"success": True, "files": [f"{where}/ca.crt", f"{where}/ca.key"]}
     run("tls", "cert", "create", "--dir", where, "--host", "*.kv.svc", "--host", "10.0.0.1")
     found = {p.name: stat.S_IMODE(p.stat().st_mode) for p in (tmp_path / "tls").iterdir()}
     assert found == MODES
@@ -83,8 +83,8 @@ def test_missing_ca_and_invalid_arguments_are_reported(tmp_path: Path) -> None:
 
 def test_secret_prints_one_valid_secret() -> None:
     assert len(parse_secrets(run("tls", "secret"), "x").accepted) == 1
-    made = json.loads(run("tls", "secret", "--output", "json"))["secret"]
-    assert len(parse_secrets(made, "x").accepted) == 1
+    created = json.loads(run("tls", "secret", "--output", "json"))["secret"]
+    assert len(parse_secrets(created, "x").accepted) == 1
 
 
 @pytest.mark.parametrize("words", [("kv", "get"), ("members",), ("operator", "raft", "list-peers")])
@@ -116,8 +116,8 @@ def test_missing_ca_file_exits_with_2(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("part", ["ca", "cert", "key"])
 def test_utf16_pem_file_is_named_in_the_error(part: str, tmp_path: Path) -> None:
-    made = make_certificate(ca(), "n", ("h",))
-    files = {"ca": ca().cert, "cert": made.cert, "key": made.key}
+    certificate = make_certificate(ca(), "n", ("h",))
+    files = {"ca": ca().cert, "cert": certificate.cert, "key": certificate.key}
     files[part] = files[part].decode().encode("utf-16")
     paths = {f"{name}_file": str(tmp_path / name) for name in files}
     for name, content in files.items():

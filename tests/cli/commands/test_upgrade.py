@@ -31,8 +31,8 @@ def test_new_cluster_has_no_pending_upgrade(cluster_of_one: str) -> None:
     found = run(cluster_of_one, "operator", "upgrade", "status", "-o", "json")
     assert json.loads(found.stdout)["level"] == LEVEL
     assert str(LEVEL) in run(cluster_of_one, "operator", "upgrade", "finalize").stderr
-    reported = run(cluster_of_one, "operator", "upgrade", "finalize", "-o", "json")
-    assert json.loads(reported.stdout) == {"success": True, "level": LEVEL}
+    result = run(cluster_of_one, "operator", "upgrade", "finalize", "-o", "json")
+    assert json.loads(result.stdout) == {"success": True, "level": LEVEL}
 
 
 def test_members_show_the_version_of_kvnode(cluster_of_one: str) -> None:

@@ -113,14 +113,16 @@ async def test_cached_response_follows_the_token_its_policy_and_the_catalog(
     other = await client.token('node "n1" { policy = "read" }')
 
     async def sees_service(token: dict[str, Any]) -> bool:
-        response = await client.ask("GET", path, secret=token["SecretID"])
+        response = await client.request("GET", path, secret=token["SecretID"])
         assert response.status == 200
         return "web" in response.text
 
     assert [await sees_service(token) for token in (reader, other) * 2] == [True, False] * 2
     for token, source in ((reader, other), (other, reader)):
         body = json.dumps({"Policies": source["Policies"]})
-        assert (await client.ask("PUT", f"/v1/acl/token/{token['AccessorID']}", body)).status == 200
+        assert (
+            await client.request("PUT", f"/v1/acl/token/{token['AccessorID']}", body)
+        ).status == 200
     assert [await sees_service(token) for token in (reader, other)] == [False, True]
-    assert (await client.ask("PUT", "/v1/catalog/deregister", b'{"Node": "n1"}')).status == 200
+    assert (await client.request("PUT", "/v1/catalog/deregister", b'{"Node": "n1"}')).status == 200
     assert not await sees_service(other)

@@ -11,15 +11,15 @@ from kvnode.acl.lookup import find
 from kvnode.acl.models import MANAGEMENT_ID, BindingRule, Token, hashed, put, token_rows
 from kvnode.store.commands.acl import AclWrite
 from kvnode.tls.authority import make_ca
-from tests.acl.conftest import MANAGEMENT, AclClient, ruled
+from tests.acl.conftest import MANAGEMENT, AclClient, acl_client
 from tests.acl.test_login import CONFIG, login, prepare, signed
 from tests.auth.test_bindings import apply
 
-__all__ = ["ruled"]
+__all__ = ["acl_client"]
 
 
-async def send(ruled, path, body, method="PUT"):
-    return await ruled.ask(method, f"/v1/acl/{path}", json.dumps(body).encode())
+async def send(acl_client, path, body, method="PUT"):
+    return await acl_client.request(method, f"/v1/acl/{path}", json.dumps(body).encode())
 
 
 def jwt_method(**config):
@@ -34,9 +34,9 @@ def over(limit: limits.Limit, unit="x"):
     return unit * (limit.maximum + 1)
 
 
-async def test_invalid_field_is_rejected_by_name_and_nothing_is_written(ruled):
-    await prepare(ruled, CONFIG)
-    token = (await ruled.make("token"))["AccessorID"]
+async def test_invalid_field_is_rejected_by_name_and_nothing_is_written(acl_client):
+    await prepare(acl_client, CONFIG)
+    token = (await acl_client.make("token"))["AccessorID"]
     soon = (datetime.now(UTC) + timedelta(hours=1)).isoformat()
     ca = make_ca().cert.decode()
     remote = {"JWTValidationPubKeys": None, "JWKSURL": "http://issuer.invalid"}
@@ -106,119 +106,123 @@ async def test_invalid_field_is_rejected_by_name_and_nothing_is_written(ruled):
         ("login", {"Meta": {"a": over(limits.LOGIN_BODY)}}, "the body of a login"),
         ("login", {"Meta": {"a": [1]}}, "must be strings"),
     ]
-    written = len(ruled.node.replica.commands)
+    written = len(acl_client.node.replica.commands)
     for path, body, why in cases:
-        response = await send(ruled, path, body, "POST" if path == "login" else "PUT")
+        response = await send(acl_client, path, body, "POST" if path == "login" else "PUT")
         assert response.status in (400, 500), (why, response.text)
         assert why in response.text, response.text
-    assert len(ruled.node.replica.commands) == written
+    assert len(acl_client.node.replica.commands) == written
 
 
-async def test_responses_can_be_sent_back_unchanged(ruled):
-    await prepare(ruled, CONFIG, MaxTokenTTL="1h", DisplayName="Pods")
-    method = (await ruled.ask("GET", "/v1/acl/auth-method/m")).json
-    assert (await ruled.make("auth-method/m", **method))["DisplayName"] == "Pods"
-    token = (await login(ruled, signed())).json
+async def test_responses_can_be_sent_back_unchanged(acl_client):
+    await prepare(acl_client, CONFIG, MaxTokenTTL="1h", DisplayName="Pods")
+    method = (await acl_client.request("GET", "/v1/acl/auth-method/m")).json
+    assert (await acl_client.make("auth-method/m", **method))["DisplayName"] == "Pods"
+    token = (await login(acl_client, signed())).json
     for body in (token, {"Local": True}):
-        updated = await ruled.make(f"token/{token['AccessorID']}", **body)
+        updated = await acl_client.make(f"token/{token['AccessorID']}", **body)
         assert updated["ExpirationTime"] == token["ExpirationTime"]
 
 
-async def test_expired_token_cannot_be_read_listed_updated_or_cloned(ruled):
+async def test_expired_token_cannot_be_read_listed_updated_or_cloned(acl_client):
     accessor = str(uuid.uuid4())
     expired = Token(accessor, hashed("s"), expires="2020-01-01T00:00:00Z")
-    apply(ruled, AclWrite(2**40, tuple(token_rows(expired))))
-    assert accessor not in (await ruled.ask("GET", "/v1/acl/tokens")).text
-    assert (await ruled.ask("GET", f"/v1/acl/token/{accessor}")).status == 403
-    assert (await send(ruled, f"token/{accessor}", {})).status == 500
-    assert (await send(ruled, f"token/{accessor}/clone", {})).status == 403
+    apply(acl_client, AclWrite(2**40, tuple(token_rows(expired))))
+    assert accessor not in (await acl_client.request("GET", "/v1/acl/tokens")).text
+    assert (await acl_client.request("GET", f"/v1/acl/token/{accessor}")).status == 403
+    assert (await send(acl_client, f"token/{accessor}", {})).status == 500
+    assert (await send(acl_client, f"token/{accessor}/clone", {})).status == 403
 
 
-async def test_deleting_a_configured_management_token_is_an_error(ruled):
+async def test_deleting_a_configured_management_token_is_an_error(acl_client):
     """The secret would stay valid: without a row, with an updated row, and with a restored one."""
 
     async def check(accessor):
-        response = await ruled.ask("DELETE", f"/v1/acl/token/{accessor}")
+        response = await acl_client.request("DELETE", f"/v1/acl/token/{accessor}")
         assert (response.status, "acl_initial_management" in response.text) == (500, True)
 
     await check(MANAGEMENT_ID)
-    await ruled.make(f"token/{MANAGEMENT_ID}", Policies=[{"ID": MANAGEMENT_ID}])
+    await acl_client.make(f"token/{MANAGEMENT_ID}", Policies=[{"ID": MANAGEMENT_ID}])
     await check(MANAGEMENT_ID)
-    row = find(ruled.node.replica.store.engine, Token, MANAGEMENT_ID)
+    row = find(acl_client.node.replica.store.engine, Token, MANAGEMENT_ID)
     restored = row._replace(row_id=str(uuid.uuid4()))
-    apply(ruled, AclWrite(2**40, tuple(token_rows(restored))))
+    apply(acl_client, AclWrite(2**40, tuple(token_rows(restored))))
     await check(restored.row_id)
 
 
 async def test_bootstrap_uses_the_given_secret_and_is_not_used_up_by_a_bad_request(start):
-    ruled = AclClient(await start(acl_enabled=True, acl_default_policy="deny"))
+    acl_client = AclClient(await start(acl_enabled=True, acl_default_policy="deny"))
     secret = str(uuid.uuid4())
     for query, body in [("", {"BootstrapSecret": "x"}), ("", {"Secret": secret}), ("?dc=b", {})]:
-        response = await ruled.ask(
+        response = await acl_client.request(
             "PUT", f"/v1/acl/bootstrap{query}", json.dumps(body).encode(), ""
         )
         assert response.status in (400, 500)
     body = json.dumps({"BootstrapSecret": secret}).encode()
-    assert (await ruled.ask("PUT", "/v1/acl/bootstrap", body, "")).json["SecretID"] == secret
-    assert (await ruled.ask("GET", "/v1/acl/tokens", secret=secret)).status == 200
+    assert (await acl_client.request("PUT", "/v1/acl/bootstrap", body, "")).json[
+        "SecretID"
+    ] == secret
+    assert (await acl_client.request("GET", "/v1/acl/tokens", secret=secret)).status == 200
 
 
-async def test_lists_are_filtered(ruled):
-    await prepare(ruled, CONFIG)
-    await ruled.make("role", Name="other")
-    policy = (await ruled.ask("GET", "/v1/acl/policy/name/shop")).json["ID"]
-    logged_in = (await login(ruled, signed())).json["AccessorID"]
-    web = (await ruled.make("token", ServiceIdentities=[{"ServiceName": "web"}]))["AccessorID"]
+async def test_lists_are_filtered(acl_client):
+    await prepare(acl_client, CONFIG)
+    await acl_client.make("role", Name="other")
+    policy = (await acl_client.request("GET", "/v1/acl/policy/name/shop")).json["ID"]
+    logged_in = (await login(acl_client, signed())).json["AccessorID"]
+    web = (await acl_client.make("token", ServiceIdentities=[{"ServiceName": "web"}]))["AccessorID"]
     for query, expected in [
         ("authmethod=m", [logged_in]),
         ("authmethod=other", []),
         ("servicename=web", [web]),
         ("servicename=web&authmethod=m", []),
     ]:
-        tokens = (await ruled.ask("GET", f"/v1/acl/tokens?{query}")).json
+        tokens = (await acl_client.request("GET", f"/v1/acl/tokens?{query}")).json
         assert [token["AccessorID"] for token in tokens] == expected
-    roles = (await ruled.ask("GET", f"/v1/acl/roles?policy={policy}")).json
+    roles = (await acl_client.request("GET", f"/v1/acl/roles?policy={policy}")).json
     assert [role["Name"] for role in roles] == ["team-red"]
     for path in ("tokens?authmethod-ns=a", "policies?filter=a", "token/self?expanded"):
-        response = await ruled.ask("GET", f"/v1/acl/{path}")
+        response = await acl_client.request("GET", f"/v1/acl/{path}")
         assert response.status == 400
         assert path.partition("?")[2].partition("=")[0] in response.text
-    assert (await ruled.ask("GET", "/v1/acl/replication")).json["Enabled"] is False
+    assert (await acl_client.request("GET", "/v1/acl/replication")).json["Enabled"] is False
 
 
-async def test_expanded_token_includes_its_policies_and_roles(ruled):
-    await prepare(ruled, CONFIG)
-    made = await ruled.make(
+async def test_expanded_token_includes_its_policies_and_roles(acl_client):
+    await prepare(acl_client, CONFIG)
+    created = await acl_client.make(
         "token", Roles=[{"Name": "team-red"}], ServiceIdentities=[{"ServiceName": "web"}]
     )
-    token = (await ruled.ask("GET", f"/v1/acl/token/{made['AccessorID']}?expanded=true")).json
+    token = (
+        await acl_client.request("GET", f"/v1/acl/token/{created['AccessorID']}?expanded=true")
+    ).json
     assert [role["Name"] for role in token["ExpandedRoles"]] == ["team-red"]
     linked, synthetic = [policy["Rules"] for policy in token["ExpandedPolicies"]]
     assert ('"shop/"' in linked, 'service "web"' in synthetic) == (True, True)
     assert token["AgentACLDefaultPolicy"] == "deny"
 
 
-async def test_rules_of_a_token_are_limited_however_they_grow(ruled):
+async def test_rules_of_a_token_are_limited_however_they_grow(acl_client):
     large = "#" * (limits.TOKEN_RULES.maximum * 2 // 5)
     links = [{"Name": name} for name in "abc"]
-    ids = [(await ruled.make("policy", **link, Rules=large))["ID"] for link in links]
-    small = await ruled.make("policy", Name="small")
-    role = await ruled.make("role", Name="r", Policies=[{"Name": "small"}, links[0]])
-    token = await ruled.make("token", Policies=links[:2], Roles=[{"Name": "r"}])
+    ids = [(await acl_client.make("policy", **link, Rules=large))["ID"] for link in links]
+    small = await acl_client.make("policy", Name="small")
+    role = await acl_client.make("role", Name="r", Policies=[{"Name": "small"}, links[0]])
+    token = await acl_client.make("token", Policies=links[:2], Roles=[{"Name": "r"}])
     for path, body in [
         ("token", {"Policies": links}),
         ("role", {"Name": "all", "Policies": links}),
         (f"role/{role['ID']}", {"Name": "r", "Policies": links[2:]}),
         (f"policy/{small['ID']}", {"Name": "small", "Rules": large}),
     ]:
-        response = await send(ruled, path, body)
+        response = await send(acl_client, path, body)
         assert (response.status, "policies and roles" in response.text) == (400, True)
         assert "/" not in path or token["AccessorID"] in response.text
-    await ruled.make(f"policy/{ids[2]}", Name="c", Rules=large + "#")
+    await acl_client.make(f"policy/{ids[2]}", Name="c", Rules=large + "#")
 
 
-async def test_binding_rules_of_a_method_are_limited(ruled):
-    await prepare(ruled, CONFIG)
+async def test_binding_rules_of_a_method_are_limited(acl_client):
+    await prepare(acl_client, CONFIG)
     rules = [BindingRule(str(n), "m", "role", "a") for n in range(limits.BINDING_RULES.maximum - 1)]
-    apply(ruled, AclWrite(2**40, tuple(map(put, rules))))
-    assert "number of binding rules" in (await send(ruled, "binding-rule", rule())).text
+    apply(acl_client, AclWrite(2**40, tuple(map(put, rules))))
+    assert "number of binding rules" in (await send(acl_client, "binding-rule", rule())).text

@@ -94,7 +94,7 @@ async def test_metrics_are_served_as_json_and_prometheus_text(node: Node) -> Non
 # -- monitor
 
 
-@pytest.mark.usefixtures("hurried")
+@pytest.mark.usefixtures("short_linger")
 async def test_monitor_streams_log_lines_until_the_client_disconnects(start: Start) -> None:
     requested: list[tuple[str, bool]] = []
     lines: asyncio.Queue[bytes] = asyncio.Queue()

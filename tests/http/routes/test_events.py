@@ -230,7 +230,7 @@ async def test_irrelevant_events_do_not_extend_the_timeout(node: Node) -> None:
     await wire.close()
 
 
-@pytest.mark.usefixtures("hurried")
+@pytest.mark.usefixtures("short_linger")
 async def test_disconnect_cancels_a_blocking_list(node: Node) -> None:
     wire, waiting = await parked(node, "index=1&wait=60s")
     waiting.cancel()

@@ -422,7 +422,7 @@ async def test_feeds_on_one_prefix_share_encoded_changes(
     assert encoded == [index]
 
 
-@pytest.mark.usefixtures("hurried")
+@pytest.mark.usefixtures("short_linger")
 async def test_disconnect_releases_the_feed(node: Node) -> None:
     apply(node, KvSet(b"a", b""))
     reader = await feed(node, "/v1/watch/a")

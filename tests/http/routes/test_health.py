@@ -15,7 +15,7 @@ from kvnode.replica.facade import Consistency
 from tests.http.fake_replica import OTHER, FakeReplica
 
 
-async def ask(replica: FakeReplica) -> Response:
+async def send_request(replica: FakeReplica) -> Response:
     context = HttpContext(replica=replica, settings=HttpSettings(node_name="kvnode-0"))  # type: ignore[arg-type]
     request = Request("GET", b"/health/leader", b"", CIMultiDict(), b"")
     return await health.HealthRoutes(context).leader(request)
@@ -23,7 +23,7 @@ async def ask(replica: FakeReplica) -> Response:
 
 async def test_leader_passes_after_a_quorum_confirms_it() -> None:
     replica = FakeReplica()
-    response = await ask(replica)
+    response = await send_request(replica)
     assert (response.status, response.body.splitlines()[0]) == (200, b"leading")
     assert replica.reads == [Consistency.CONSISTENT]
 
@@ -33,7 +33,7 @@ async def test_follower_fails_and_names_the_leader_without_a_read() -> None:
     replica.state = replica.state._replace(
         role=Role.FOLLOWER, leader_id=OTHER, leader_name="kvnode-1"
     )
-    response = await ask(replica)
+    response = await send_request(replica)
     assert response.status == 503
     assert b"kvnode-1 is the leader" in response.body
     assert b"X-Kvnode-Error: unhealthy\r\n" in response.head
@@ -43,7 +43,7 @@ async def test_follower_fails_and_names_the_leader_without_a_read() -> None:
 async def test_partitioned_leader_fails() -> None:
     replica = FakeReplica()
     replica.read_error = NoLeader("No cluster leader")
-    assert (await ask(replica)).status == 503
+    assert (await send_request(replica)).status == 503
 
 
 async def test_leader_fails_if_the_confirmation_times_out(
@@ -52,7 +52,7 @@ async def test_leader_fails_if_the_confirmation_times_out(
     monkeypatch.setattr(health, "CONFIRM_S", 0.02)
     replica = FakeReplica()
     replica.held = []
-    response = await ask(replica)
+    response = await send_request(replica)
     assert response.status == 503
     assert b"no quorum confirmed the leadership within" in response.body
     replica.release()
@@ -61,4 +61,4 @@ async def test_leader_fails_if_the_confirmation_times_out(
 async def test_stopping_leader_fails() -> None:
     replica = FakeReplica()
     replica.state = replica.state._replace(state="stopping", reason="this node is shutting down")
-    assert (await ask(replica)).status == 503
+    assert (await send_request(replica)).status == 503

@@ -164,9 +164,9 @@ async def test_health_has_consuls_fields(node: Node) -> None:
 
 
 async def test_unhealthy_cluster_is_429_with_the_usual_body(node: Node) -> None:
-    good = node.replica.judgement
+    good = node.replica.cluster_health
     sick = good.servers[1]._replace(healthy=False, alive=False)
-    node.replica.judgement = ClusterHealth(False, 0, (good.servers[0], sick))
+    node.replica.cluster_health = ClusterHealth(False, 0, (good.servers[0], sick))
     response = await node.wire("GET", "/v1/operator/autopilot/health")
     assert response.status == 429
     assert response.json["Healthy"] is False

@@ -16,7 +16,7 @@ from tests.http.conftest import Node, Start
 from tests.http.test_sliced_reads import Counted, measure
 
 
-async def ask(node: Node, method: str, path: str, **members: Any) -> Any:
+async def send_request(node: Node, method: str, path: str, **members: Any) -> Any:
     response = await node.wire(method, path, json.dumps(members) if members else "")
     assert response.status == 200, response.text
     return response.json if response.body else None
@@ -25,17 +25,21 @@ async def ask(node: Node, method: str, path: str, **members: Any) -> Any:
 async def register(node: Node, *names: str) -> None:
     for name in names:
         service = {"Service": "web", "Port": 80}
-        await ask(node, "PUT", "/v1/catalog/register", Node=name, Address="a", Service=service)
+        await send_request(
+            node, "PUT", "/v1/catalog/register", Node=name, Address="a", Service=service
+        )
 
 
 async def found(node: Node, asked: str) -> list[str]:
-    response = await ask(node, "GET", f"/v1/query/{asked}")
+    response = await send_request(node, "GET", f"/v1/query/{asked}")
     return [item["Node"]["Node"] for item in response["Nodes"]]
 
 
 async def test_near_node_comes_first_and_the_others_are_shuffled(node: Node) -> None:
     await register(node, "kvnode-0", *[f"n{number}" for number in range(9)])
-    await ask(node, "POST", "/v1/query", Name="q", Service={"Service": "web", "Near": "n3"})
+    await send_request(
+        node, "POST", "/v1/query", Name="q", Service={"Service": "web", "Near": "n3"}
+    )
     orders = {tuple(await found(node, "q/execute")) for _ in range(20)}
     assert {order[0] for order in orders} == {"n3"}
     assert len(orders) > 1
@@ -48,7 +52,7 @@ async def test_shuffling_is_spread_over_loop_iterations(
     node, counted = await start(list_budget_s=0.0), Counted()
     names = [f"n{number:03d}" for number in range(100)]
     await register(node, *names)
-    await ask(node, "POST", "/v1/query", Name="q", Service={"Service": "web"})
+    await send_request(node, "POST", "/v1/query", Name="q", Service={"Service": "web"})
 
     class Chance(random.Random):
         def getrandbits(self, bits: int, /) -> int:
@@ -61,14 +65,14 @@ async def test_shuffling_is_spread_over_loop_iterations(
 
 
 async def test_query_is_deleted_with_its_session(node: Node) -> None:
-    session = (await ask(node, "PUT", "/v1/session/create", TTL="30s"))["ID"]
+    session = (await send_request(node, "PUT", "/v1/session/create", TTL="30s"))["ID"]
     service = {"Service": "web"}
-    await ask(node, "POST", "/v1/query", Name="q", Session=session, Service=service)
+    await send_request(node, "POST", "/v1/query", Name="q", Session=session, Service=service)
     assert await found(node, "q/execute") == []
-    await ask(node, "PUT", f"/v1/session/destroy/{session}")
+    await send_request(node, "PUT", f"/v1/session/destroy/{session}")
     assert (await node.wire("GET", "/v1/query/q/execute")).status == 404
-    assert await ask(node, "GET", "/v1/query") == []
-    await ask(node, "POST", "/v1/query", Name="Q", Service=service)
+    assert await send_request(node, "GET", "/v1/query") == []
+    await send_request(node, "POST", "/v1/query", Name="Q", Service=service)
     engine = node.replica.store.engine
     rows = [len(list(read_acl_rows(engine, kind))) for kind in ("query", "query-name")]
     assert rows == [1, 1], "the first query's rows are deleted"
@@ -77,32 +81,34 @@ async def test_query_is_deleted_with_its_session(node: Node) -> None:
 
 async def test_a_template_may_have_the_longest_name(node: Node) -> None:
     name, template = "n" * NAME_CHARACTERS_MAX, {"Type": TEMPLATE}
-    await ask(node, "POST", "/v1/query", Name=name, Template=template, Service={"Service": "web"})
+    await send_request(
+        node, "POST", "/v1/query", Name=name, Template=template, Service={"Service": "web"}
+    )
     assert await found(node, f"{name}more/execute") == []
 
 
 async def test_a_new_name_replaces_the_old_one(node: Node) -> None:
     service = {"Service": "web"}
-    made = await ask(node, "POST", "/v1/query", Name="old", Service=service)
-    path = f"/v1/query/{made['ID']}"
-    await ask(node, "PUT", path, Name="new", Service=service)
+    created = await send_request(node, "POST", "/v1/query", Name="old", Service=service)
+    path = f"/v1/query/{created['ID']}"
+    await send_request(node, "PUT", path, Name="new", Service=service)
     assert (await node.wire("GET", "/v1/query/old/execute")).status == 404
-    await ask(node, "POST", "/v1/query", Name="old", Service=service)
-    await ask(node, "DELETE", path)
+    await send_request(node, "POST", "/v1/query", Name="old", Service=service)
+    await send_request(node, "DELETE", path)
     assert (await node.wire("GET", "/v1/query/new/execute")).status == 404
     assert await found(node, "old/execute") == []
 
 
 async def test_template_resolves_by_name_only(node: Node) -> None:
     service = {"Service": "db"}
-    made = await ask(
+    created = await send_request(
         node, "POST", "/v1/query", Name="geo-", Template={"Type": TEMPLATE}, Service=service
     )
     for verb in ("execute", "explain"):
-        rejected = await node.wire("GET", f"/v1/query/{made['ID']}/{verb}")
+        rejected = await node.wire("GET", f"/v1/query/{created['ID']}/{verb}")
         assert rejected.status == 500
         assert "only be resolved up by name, not by ID" in rejected.text
-    assert (await node.wire("GET", f"/v1/query/{made['ID']}")).status == 200
+    assert (await node.wire("GET", f"/v1/query/{created['ID']}")).status == 200
 
 
 async def test_errors_do_not_leak_tracebacks(node: Node) -> None:

@@ -415,7 +415,7 @@ def hold_from_first_write(node: Node) -> None:
     node.replica.write = holding  # type: ignore[method-assign]
 
 
-@pytest.mark.usefixtures("hurried")
+@pytest.mark.usefixtures("short_linger")
 async def test_restore_is_dropped_when_the_client_disconnects(node: Node) -> None:
     hold_from_first_write(node)
     _, writer = await node.connect()

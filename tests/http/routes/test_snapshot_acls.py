@@ -18,7 +18,7 @@ RULES = 'key_prefix "shop/" { policy = "write" }'
 
 
 @pytest.fixture
-async def ruled(start: Start) -> AclClient:
+async def acl_client(start: Start) -> AclClient:
     return await cluster(start)
 
 
@@ -27,75 +27,79 @@ async def cluster(start: Start, **settings: str) -> AclClient:
     return AclClient(await start(acl_enabled=True, acl_default_policy="deny", **chosen))
 
 
-async def test_empty_cluster_gets_the_acls_of_the_archive(ruled: AclClient, start: Start) -> None:
+async def test_empty_cluster_gets_the_acls_of_the_archive(
+    acl_client: AclClient, start: Start
+) -> None:
     """The tokens keep their secrets, although only hashes were stored."""
-    token = await ruled.token(RULES)
+    token = await acl_client.token(RULES)
     secret = token["SecretID"]
-    await ruled.make("role", Name="team", Policies=token["Policies"])
+    await acl_client.make("role", Name="team", Policies=token["Policies"])
     template = {"TemplateName": "builtin/service", "TemplateVariables": {"Name": "api"}}
-    limited = await ruled.make(
+    limited = await acl_client.make(
         "token", Roles=[{"Name": "team"}], TemplatedPolicies=[template], ExpirationTTL="1h"
     )
-    assert (await ruled.ask("PUT", KEY, b"1", secret)).status == 200
-    saved = (await ruled.ask("GET", PATH)).body
+    assert (await acl_client.request("PUT", KEY, b"1", secret)).status == 200
+    saved = (await acl_client.request("GET", PATH)).body
 
     other = await cluster(start)
-    assert (await other.ask("GET", KEY, secret=secret)).status == 403
-    assert (await other.ask("PUT", PATH, saved)).status == 200
+    assert (await other.request("GET", KEY, secret=secret)).status == 403
+    assert (await other.request("PUT", PATH, saved)).status == 200
     for shown in (secret, limited["SecretID"]):
-        assert (await other.ask("GET", KEY, secret=shown)).status == 200
-        assert (await other.ask("GET", "/v1/kv/other", secret=shown)).status == 403
+        assert (await other.request("GET", KEY, secret=shown)).status == 200
+        assert (await other.request("GET", "/v1/kv/other", secret=shown)).status == 403
     for kind in ("token", "policy", "role"):
         path = f"/v1/acl/{kind.replace('policy', 'policie')}s"
-        mine, theirs = [(await each.ask("GET", path)).json for each in (ruled, other)]
+        mine, theirs = [(await each.request("GET", path)).json for each in (acl_client, other)]
         for row in (*mine, *theirs):
             del row["CreateIndex"], row["ModifyIndex"]
         assert mine == theirs
-    assert (await other.ask("GET", PATH)).status == 200
+    assert (await other.request("GET", PATH)).status == 200
 
 
 async def test_bootstrap_token_does_not_prevent_restoring_acls(
-    ruled: AclClient, start: Start
+    acl_client: AclClient, start: Start
 ) -> None:
     """An operator who rebuilds a cluster needs that token to request the restore."""
-    secret = (await ruled.token(RULES))["SecretID"]
-    saved = (await ruled.ask("GET", PATH)).body
+    secret = (await acl_client.token(RULES))["SecretID"]
+    saved = (await acl_client.request("GET", PATH)).body
     other = await cluster(start, acl_initial_management="")
-    first = (await other.ask("PUT", "/v1/acl/bootstrap", secret="")).json["SecretID"]
-    assert (await other.ask("PUT", PATH, saved, first)).status == 200
-    assert (await other.ask("GET", KEY, secret=secret)).status == 404
-    assert (await other.ask("GET", "/v1/acl/tokens", secret=first)).status == 200
-    assert (await other.ask("PUT", "/v1/acl/bootstrap", secret="")).status == 403
+    first = (await other.request("PUT", "/v1/acl/bootstrap", secret="")).json["SecretID"]
+    assert (await other.request("PUT", PATH, saved, first)).status == 200
+    assert (await other.request("GET", KEY, secret=secret)).status == 404
+    assert (await other.request("GET", "/v1/acl/tokens", secret=first)).status == 200
+    assert (await other.request("PUT", "/v1/acl/bootstrap", secret="")).status == 403
 
 
-async def test_existing_management_tokens_are_unchanged(ruled: AclClient) -> None:
+async def test_existing_management_tokens_are_unchanged(acl_client: AclClient) -> None:
     """The archive has an older token with the same accessor ID and another secret."""
     accessor = "55555555-5555-4555-8555-555555555555"
     former, secret = [f"{digit * 8}-6666-4666-8666-666666666666" for digit in "67"]
-    await ruled.make("token", AccessorID=accessor, SecretID=former)
-    saved = (await ruled.ask("GET", PATH)).body
-    await ruled.ask("DELETE", f"/v1/acl/token/{accessor}")
+    await acl_client.make("token", AccessorID=accessor, SecretID=former)
+    saved = (await acl_client.request("GET", PATH)).body
+    await acl_client.request("DELETE", f"/v1/acl/token/{accessor}")
     management = [{"Name": "global-management"}]
-    await ruled.make("token", AccessorID=accessor, SecretID=secret, Policies=management)
-    assert (await ruled.ask("PUT", PATH, saved)).status == 200
-    assert (await ruled.ask("GET", "/v1/acl/tokens", secret=secret)).status == 200
-    assert (await ruled.ask("GET", "/v1/acl/tokens", secret=former)).body == b"ACL not found"
+    await acl_client.make("token", AccessorID=accessor, SecretID=secret, Policies=management)
+    assert (await acl_client.request("PUT", PATH, saved)).status == 200
+    assert (await acl_client.request("GET", "/v1/acl/tokens", secret=secret)).status == 200
+    assert (
+        await acl_client.request("GET", "/v1/acl/tokens", secret=former)
+    ).body == b"ACL not found"
 
 
-async def test_old_archive_does_not_revive_a_deleted_token(ruled: AclClient) -> None:
-    kept, gone = await ruled.token(RULES), await ruled.token(RULES)
-    saved = (await ruled.ask("GET", PATH)).body
-    await ruled.ask("DELETE", f"/v1/acl/token/{gone['AccessorID']}")
-    assert (await ruled.ask("PUT", PATH, saved)).status == 200
-    assert (await ruled.ask("GET", KEY, secret=kept["SecretID"])).status == 404
-    assert (await ruled.ask("GET", KEY, secret=gone["SecretID"])).status == 403
+async def test_old_archive_does_not_revive_a_deleted_token(acl_client: AclClient) -> None:
+    kept, gone = await acl_client.token(RULES), await acl_client.token(RULES)
+    saved = (await acl_client.request("GET", PATH)).body
+    await acl_client.request("DELETE", f"/v1/acl/token/{gone['AccessorID']}")
+    assert (await acl_client.request("PUT", PATH, saved)).status == 200
+    assert (await acl_client.request("GET", KEY, secret=kept["SecretID"])).status == 404
+    assert (await acl_client.request("GET", KEY, secret=gone["SecretID"])).status == 403
 
 
-async def test_unusable_acl_records_are_skipped_or_rejected(ruled: AclClient) -> None:
+async def test_unusable_acl_records_are_skipped_or_rejected(acl_client: AclClient) -> None:
     """An unreadable expiration time must not make a token permanent."""
     token = {b"AccessorID": b"a" * 36, b"SecretID": b"s", b"Policies": [{b"ID": MANAGEMENT_ID}]}
     bad = ACL_TOKEN, token | {b"ExpirationTime": b"soon"}
-    response = await ruled.ask("PUT", PATH, archive(state([bad])))
+    response = await acl_client.request("PUT", PATH, archive(state([bad])))
     assert (response.status, "ExpirationTime" in response.text) == (500, True)
     records = [
         (ACL_TOKEN, {b"SecretID": b"old", b"Rules": b"{}"}),
@@ -103,19 +107,19 @@ async def test_unusable_acl_records_are_skipped_or_rejected(ruled: AclClient) ->
         (ACL_AUTH_METHOD, {b"Name": b"m", b"Type": b"oidc"}),
         (ACL_TOKEN, token),
     ]
-    assert (await ruled.ask("PUT", PATH, archive(state(records)))).status == 200
-    assert len((await ruled.ask("GET", "/v1/acl/tokens", secret="s")).json) == 3
-    assert (await ruled.ask("GET", "/v1/acl/auth-methods")).json == []
+    assert (await acl_client.request("PUT", PATH, archive(state(records)))).status == 200
+    assert len((await acl_client.request("GET", "/v1/acl/tokens", secret="s")).json) == 3
+    assert (await acl_client.request("GET", "/v1/acl/auth-methods")).json == []
 
 
 @pytest.mark.parametrize("config", [b"x", {b"a": {1: 2, b"b": [b"c"]}}, "deep"], ids=repr)
 async def test_any_auth_method_config_is_restored_or_rejected_cleanly(
-    ruled: AclClient, config: Any
+    acl_client: AclClient, config: Any
 ) -> None:
     if config == "deep":
         config = {}
         for _ in range(400):
             config = {b"a": config}
     method = {b"Name": b"m", b"Type": b"jwt", b"Config": config}
-    response = await ruled.ask("PUT", PATH, archive(state([(ACL_AUTH_METHOD, method)])))
+    response = await acl_client.request("PUT", PATH, archive(state([(ACL_AUTH_METHOD, method)])))
     assert response.status == 200 or "auth method" in response.text

@@ -5,13 +5,13 @@ from __future__ import annotations
 import json
 from base64 import b64decode
 
-from tests.acl.conftest import ruled
+from tests.acl.conftest import acl_client
 from tests.http.conftest import Start
 
-__all__ = ["ruled"]
+__all__ = ["acl_client"]
 
 
-async def register(ruled, node: str, service: str, status: str, node_status: str = "passing"):
+async def register(acl_client, node: str, service: str, status: str, node_status: str = "passing"):
     body = {
         "Node": node, "Address": "10.0.0.1", "Service": {"Service": service, "Tags": [node]},
         "Checks": [
@@ -19,39 +19,41 @@ async def register(ruled, node: str, service: str, status: str, node_status: str
             {"Name": "ping", "Status": node_status},
         ],
     }  # fmt: skip
-    assert (await ruled.ask("PUT", "/v1/catalog/register", json.dumps(body).encode())).status == 200
+    assert (
+        await acl_client.request("PUT", "/v1/catalog/register", json.dumps(body).encode())
+    ).status == 200
 
 
-async def test_summaries_count_only_visible_instances(ruled):
-    await register(ruled, "a", "web", "passing")
-    await register(ruled, "a", "secret", "critical")
-    await register(ruled, "b", "web", "passing", node_status="warning")
-    await register(ruled, "c", "web", "unheard-of")
-    web = (await ruled.ask("GET", "/ui/api/services")).json[1]
+async def test_summaries_count_only_visible_instances(acl_client):
+    await register(acl_client, "a", "web", "passing")
+    await register(acl_client, "a", "secret", "critical")
+    await register(acl_client, "b", "web", "passing", node_status="warning")
+    await register(acl_client, "c", "web", "unheard-of")
+    web = (await acl_client.request("GET", "/ui/api/services")).json[1]
     assert web["Instances"] == {"passing": 1, "warning": 1, "critical": 1}
-    nodes = (await ruled.ask("GET", "/ui/api/nodes")).json
+    nodes = (await acl_client.request("GET", "/ui/api/nodes")).json
     assert [node["Status"] for node in nodes[:3]] == ["passing", "warning", "passing"]
 
-    token = await ruled.token('service "web" { policy = "read" } node "a" { policy = "read" }')
+    token = await acl_client.token('service "web" { policy = "read" } node "a" { policy = "read" }')
     one = {"passing": 1, "warning": 0, "critical": 0}
     for path, name in (("services", "web"), ("nodes", "a")):
-        found = (await ruled.ask("GET", f"/ui/api/{path}", secret=token["SecretID"])).json
+        found = (await acl_client.request("GET", f"/ui/api/{path}", secret=token["SecretID"])).json
         assert [(each["Name"], each["Instances"]) for each in found] == [(name, one)]
-        assert (await ruled.ask("GET", f"/ui/api/{path}", secret="")).json == []
+        assert (await acl_client.request("GET", f"/ui/api/{path}", secret="")).json == []
 
 
-async def test_previews_are_truncated_and_omit_hidden_keys(ruled):
+async def test_previews_are_truncated_and_omit_hidden_keys(acl_client):
     for key in ("a", "b"):
-        await ruled.ask("PUT", f"/v1/kv/{key}", b"x" * 1000)
+        await acl_client.request("PUT", f"/v1/kv/{key}", b"x" * 1000)
     body = b'["a", "b", "missing"]'
-    assert len((await ruled.ask("POST", "/ui/api/previews", body)).json) == 2
-    token = await ruled.token('key "a" { policy = "read" }')
-    (found,) = (await ruled.ask("POST", "/ui/api/previews", body, token["SecretID"])).json
+    assert len((await acl_client.request("POST", "/ui/api/previews", body)).json) == 2
+    token = await acl_client.token('key "a" { policy = "read" }')
+    (found,) = (await acl_client.request("POST", "/ui/api/previews", body, token["SecretID"])).json
     assert (found["Key"], found["Size"], b64decode(found["Preview"])) == ("a", 1000, b"x" * 120)
 
 
-async def test_permissions_are_checked_for_a_name_or_a_prefix(ruled):
-    token = await ruled.token("""
+async def test_permissions_are_checked_for_a_name_or_a_prefix(acl_client):
+    token = await acl_client.token("""
         key_prefix "a/" { policy = "write" } key "a/b:c" { policy = "read" }
         service_prefix "" { policy = "read" } operator = "read"
     """)
@@ -62,9 +64,9 @@ async def test_permissions_are_checked_for_a_name_or_a_prefix(ruled):
         "operator:read:one:": True, "operator:write:one:": False,
     }  # fmt: skip
     body = json.dumps(list(expected)).encode()
-    response = await ruled.ask("POST", "/ui/api/permissions", body, token["SecretID"])
+    response = await acl_client.request("POST", "/ui/api/permissions", body, token["SecretID"])
     assert response.json == {"ACLs": True, "Allowed": list(expected.values())}
-    assert (await ruled.ask("POST", "/ui/api/permissions", body, "unknown")).status == 403
+    assert (await acl_client.request("POST", "/ui/api/permissions", body, "unknown")).status == 403
 
 
 async def test_invalid_bodies_are_rejected(start: Start):

@@ -14,7 +14,7 @@ from tests.http.conftest import Node
 TOO_OLD = "this needs kvnode 0.2.0 or newer on all members: kvnode-1 runs kvnode 0.1.0"
 
 
-async def ask(node: Node, method: str, path: str) -> tuple[int, Any]:
+async def send_request(node: Node, method: str, path: str) -> tuple[int, Any]:
     response = await node.wire(method, path)
     return response.status, json.loads(response.body)
 
@@ -28,7 +28,7 @@ async def test_status_reports_what_blocks_the_upgrade(node: Node) -> None:
             )
         )
     )
-    status, found = await ask(node, "GET", "/upgrade")
+    status, found = await send_request(node, "GET", "/upgrade")
     assert status == 200
     members = found.pop("members")
     assert found == {
@@ -42,11 +42,11 @@ async def test_status_reports_what_blocks_the_upgrade(node: Node) -> None:
         ("kvnode-1", "0.1.0", 0),
     ]
     node.replica.upgrade = UpgradeStatus(0, 1, "the end of the rollback window", 90)
-    assert (await ask(node, "GET", "/upgrade"))[1]["remaining_s"] == 90
+    assert (await send_request(node, "GET", "/upgrade"))[1]["remaining_s"] == 90
 
 
 async def test_finalize_returns_the_level_or_the_error(node: Node) -> None:
-    assert await ask(node, "POST", "/upgrade/finalize") == (200, {"level": 1})
+    assert await send_request(node, "POST", "/upgrade/finalize") == (200, {"level": 1})
     node.replica.admin_error = LevelTooLow(TOO_OLD)
     response = await node.wire("POST", "/upgrade/finalize")
     assert response.status == 409
@@ -71,7 +71,7 @@ async def test_members_and_metrics_report_versions(node: Node) -> None:
     node.replica.state = node.replica.state._replace(
         members=(first._replace(version="0.2.0", level=1), *others)
     )
-    _, members = await ask(node, "GET", "/v1/agent/members")
+    _, members = await send_request(node, "GET", "/v1/agent/members")
     assert members[0]["Tags"]["kvnode_version"] == "0.2.0"
     assert members[0]["Tags"]["build"] == "1.22.0:", "Consul's clients read this tag"
     assert "kvnode_version" not in members[1]["Tags"]

@@ -83,7 +83,7 @@ async def test_errors_mode_skips_successes_and_missing_keys(serve: Start, logged
 
 @pytest.mark.parametrize(("target", "status"), [("/v1/kv/a?index=1", 499), ("/v1/watch/", 200)])
 async def test_abandoned_request_is_logged_once(
-    serve: Start, logged: Logged, hurried: None, target: str, status: int
+    serve: Start, logged: Logged, short_linger: None, target: str, status: int
 ) -> None:
     node = await serve(access_log="all")
     admission = node.server.admission_control

@@ -19,10 +19,10 @@ def request(method: str, path: str, body: bytes | None = None, extra: bytes = b"
     return line + HOST + length + extra + b"\r\n" + (body or b"")
 
 
-async def talk(node: Node, data: bytes, answers: int = 1) -> list[WireResponse]:
+async def talk(node: Node, data: bytes, responses: int = 1) -> list[WireResponse]:
     reader, writer = await node.connect()
     writer.write(data)
-    read = [await read_wire_response(reader) for _ in range(answers)]
+    read = [await read_wire_response(reader) for _ in range(responses)]
     writer.close()
     return read
 

@@ -24,7 +24,7 @@ BLOCKING = [
 @pytest.mark.parametrize("fast_path", [True, False], ids=["fast", "aiohttp"])
 @pytest.mark.parametrize(("method", "target", "body"), QUICK + BLOCKING)
 @pytest.mark.parametrize("requests", [1, 2])
-@pytest.mark.usefixtures("company")
+@pytest.mark.usefixtures("io_batching_modes")
 async def test_response_is_sent_whenever_the_half_close_arrives(
     start: Start, fast_path: bool, method: str, target: str, body: bytes, requests: int
 ) -> None:

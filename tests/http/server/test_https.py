@@ -81,7 +81,7 @@ class Secure:
         return shown
 
 
-async def ask(secure, method, path, own=None, **more):
+async def send_request(secure, method, path, own=None, **more):
     async with (
         aiohttp.ClientSession() as session,
         session.request(
@@ -171,19 +171,19 @@ async def test_only_probes_work_without_a_client_certificate(files, alice, fast_
     """The kubelet presents no certificate, and its probes must not fail."""
     async with Secure(files, tls_verify_clients=True, fast_path=fast_path) as secure:
         for path in ("/health/live", "/health"):
-            assert (await ask(secure, "GET", path))[0] == 200
+            assert (await send_request(secure, "GET", path))[0] == 200
         for method, path in (
             ("PUT", "/v1/kv/a"), ("GET", "/v1/kv/a"), ("GET", "/kv/a"), ("POST", "/kv/a"),
             ("GET", "/metrics"), ("GET", "/v1/status/leader"), ("GET", "/ui/"), ("GET", "/"),
             ("GET", "/health/../v1/kv/a"), ("GET", "//health/live"),
         ):  # fmt: skip
             body = b"x" if method in ("PUT", "POST") else None
-            status, text = await ask(secure, method, path, data=body)
+            status, text = await send_request(secure, method, path, data=body)
             assert status == 403, path
             assert b"--tls-ca-file" in text
-        assert await ask(secure, "GET", "/v1/kv/a?raw", alice) == (404, b"")
-        assert await ask(secure, "PUT", "/v1/kv/a", alice, data=b"x") == (200, b"true")
-        assert await ask(secure, "GET", "/v1/kv/a?raw", alice) == (200, b"x")
+        assert await send_request(secure, "GET", "/v1/kv/a?raw", alice) == (404, b"")
+        assert await send_request(secure, "PUT", "/v1/kv/a", alice, data=b"x") == (200, b"true")
+        assert await send_request(secure, "GET", "/v1/kv/a?raw", alice) == (200, b"x")
 
 
 async def test_client_certificate_check_cannot_be_bypassed(files, alice):
@@ -199,7 +199,7 @@ async def test_client_certificate_check_cannot_be_bypassed(files, alice):
         writer.write(put % b"/v1/kv/a" + put % b"/v1/kv/a")
         responses = (await reader.read()).split(b"HTTP/1.1 ")[1:]
         assert [response[:3] for response in responses] == [b"200", b"307", b"307", b"307", b"403"]
-        assert await ask(secure, "GET", "/v1/kv/a?raw", alice) == (404, b"")
+        assert await send_request(secure, "GET", "/v1/kv/a?raw", alice) == (404, b"")
         writer.close()
 
 
@@ -208,7 +208,7 @@ async def test_certificate_of_another_ca_is_rejected(files, tmp_path):
     mallory.issue("second", hosts=(), server=False)
     async with Secure(files, tls_verify_clients=True) as secure:
         with pytest.raises((aiohttp.ClientError, OSError)):
-            await ask(secure, "GET", "/health/live", mallory)
+            await send_request(secure, "GET", "/health/live", mallory)
         assert "certificate was rejected" in secure.refused[0].reason
 
 
@@ -251,7 +251,7 @@ async def disconnect_early(files, fast_path):
                 await writer.wait_closed()
 
 
-@pytest.mark.usefixtures("hurried")
+@pytest.mark.usefixtures("short_linger")
 @pytest.mark.parametrize("fast_path", [True, False])
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
 def test_early_disconnect_logs_no_warning(files, fast_path, loop, caplog):
@@ -281,7 +281,7 @@ UNANSWERED = [
 @pytest.mark.parametrize("fast_path", [True, pytest.param(False, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
 @pytest.mark.parametrize("closing", CLOSINGS)
-@pytest.mark.usefixtures("company")
+@pytest.mark.usefixtures("io_batching_modes")
 def test_half_closed_client_gets_its_responses(files, alice, fast_path, loop, closing, monkeypatch):
     """The behavior is the same as without TLS, and all resources are released afterwards."""
     monkeypatch.setattr(fast, "_SWEEP_S", 0.02)
@@ -297,7 +297,7 @@ def test_half_closed_client_gets_its_responses(files, alice, fast_path, loop, cl
             Secure(files, tls_verify_clients=True, fast_path=fast_path) as secure,
             asyncio.timeout(20),
         ):
-            assert (await ask(secure, "PUT", "/v1/kv/a", alice, data=b"x"))[0] == 200
+            assert (await send_request(secure, "PUT", "/v1/kv/a", alice, data=b"x"))[0] == 200
             for text in (*ASKED, "".join(ASKED)):
                 response = await send(secure, text)
                 assert response.count(b"HTTP/1.1 200 OK") == text.count("HTTP/1.1"), text
@@ -320,7 +320,7 @@ async def never_reads(files, fast_path):
     disconnected.
     """
     async with Secure(files, write_timeout_s=0.4, fast_path=fast_path) as secure:
-        assert (await ask(secure, "PUT", "/v1/kv/a", data=b"x" * 500_000))[0] == 200
+        assert (await send_request(secure, "PUT", "/v1/kv/a", data=b"x" * 500_000))[0] == 200
         admission_control = secure.server.admission_control
         most = 0
         _, writer = await asyncio.open_connection(
@@ -361,14 +361,14 @@ def test_client_certificates_work_on_uvloop(files, alice):
 
     async def scenario():
         async with Secure(files, tls_verify_clients=True) as secure:
-            assert await ask(secure, "PUT", "/v1/kv/a", alice, data=b"x" * 300_000) == (
+            assert await send_request(secure, "PUT", "/v1/kv/a", alice, data=b"x" * 300_000) == (
                 200,
                 b"true",
             )
-            assert await ask(secure, "GET", "/v1/kv/a?raw", alice) == (200, b"x" * 300_000)
-            assert (await ask(secure, "GET", "/v1/status/leader", alice))[0] == 200
-            assert (await ask(secure, "GET", "/v1/kv/a"))[0] == 403
-            assert (await ask(secure, "GET", "/health/live"))[0] == 200
+            assert await send_request(secure, "GET", "/v1/kv/a?raw", alice) == (200, b"x" * 300_000)
+            assert (await send_request(secure, "GET", "/v1/status/leader", alice))[0] == 200
+            assert (await send_request(secure, "GET", "/v1/kv/a"))[0] == 403
+            assert (await send_request(secure, "GET", "/health/live"))[0] == 200
 
     uvloop.run(scenario())
 
@@ -454,7 +454,7 @@ async def test_stalled_handshakes_delay_others_by_one_grace_period(files, monkey
             await asyncio.sleep(0)
         listener._grace_s = 600.0  # the test would time out if another grace period began
         await stall(20)
-        assert (await ask(secure, "GET", "/health/live"))[0] == 200
+        assert (await send_request(secure, "GET", "/health/live"))[0] == 200
         assert listener.waiting <= 4
         for _, writer in stalled:
             writer.close()

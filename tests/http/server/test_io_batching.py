@@ -129,7 +129,7 @@ async def test_data_arriving_while_a_request_waits_for_its_batch_is_not_lost(sta
         assert (await read_wire_response(reader)).status == 200
 
 
-@pytest.mark.usefixtures("company")
+@pytest.mark.usefixtures("io_batching_modes")
 async def test_request_is_delegated_only_after_its_client_reads_the_responses(
     start: Start,
 ) -> None:
@@ -142,18 +142,18 @@ async def test_request_is_delegated_only_after_its_client_reads_the_responses(
     transport, recorder = connection._transport, node.server.recorder
     writer.transport.pause_reading()
     get = b"GET /v1/kv/a HTTP/1.1\r\nHost: h\r\n\r\n"
-    requested = 0
+    request_count = 0
     while not transport.get_write_buffer_size():
         before = recorder.fast
         writer.write(get)
-        requested += 1
+        request_count += 1
         await _until(lambda: recorder.fast > before and not connection._outgoing)  # noqa: B023
     transport.set_write_buffer_limits(high=transport.get_write_buffer_size())
     writer.write(get + b"GET /health/leader HTTP/1.1\r\nHost: h\r\n\r\n")
     await _until(lambda: connection._writing_paused)
     writer.transport.resume_reading()
     async with asyncio.timeout(10):
-        for _ in range(requested + 2):
+        for _ in range(request_count + 2):
             assert (await read_wire_response(reader)).status == 200
     writer.close()
     await _until(lambda: node.server.admission_control.connections == 1)
@@ -161,7 +161,7 @@ async def test_request_is_delegated_only_after_its_client_reads_the_responses(
     assert node.server.admission_control.response_bytes == 0
 
 
-@pytest.mark.usefixtures("company")
+@pytest.mark.usefixtures("io_batching_modes")
 async def test_responses_do_not_accumulate_in_the_batch_buffer(start: Start) -> None:
     """Otherwise the transport could not apply backpressure, and each response would be copied
     repeatedly.
@@ -230,7 +230,7 @@ async def test_many_connections_are_closed_a_batch_at_a_time(node: Node, how: st
 
 
 @pytest.mark.parametrize("resets", [False, True], ids=["closed", "reset"])
-@pytest.mark.usefixtures("hurried")
+@pytest.mark.usefixtures("short_linger")
 async def test_delegated_requests_are_canceled_a_batch_at_a_time(
     start: Start, resets: bool
 ) -> None:

@@ -72,12 +72,12 @@ async def test_client_above_its_request_rate_gets_429(start: Start, fast_path: b
 async def test_token_bucket_refills(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
     node = await start(client_requests_mode="enforcing", client_reads_per_s=1.0)
     loop = asyncio.get_running_loop()
-    requested = request("GET", "/kv/a")
-    assert [a.status for a in await talk(node, requested * 11, 11)] == [404] * 10 + [429]
+    raw_request = request("GET", "/kv/a")
+    assert [a.status for a in await talk(node, raw_request * 11, 11)] == [404] * 10 + [429]
     limits = node.server.clients
     assert limits is not None
     monkeypatch.setattr(limits, "_time", lambda: loop.time() + 3)
-    assert [a.status for a in await talk(node, requested * 4, 4)] == [404] * 3 + [429]
+    assert [a.status for a in await talk(node, raw_request * 4, 4)] == [404] * 3 + [429]
 
 
 async def test_a_permissive_limit_only_counts(start: Start) -> None:
@@ -95,10 +95,12 @@ async def test_each_token_has_its_own_limit(start: Start, fast_path: bool) -> No
         client_reads_per_s=0.2,
         fast_path=fast_path,
     )
-    ruled = AclClient(node)
-    other = (await ruled.token(""))["SecretID"]
+    acl_client = AclClient(node)
+    other = (await acl_client.token(""))["SecretID"]
     for secret in (MANAGEMENT, other):
-        responses = [await ruled.ask("GET", "/v1/kv/a", secret=secret) for _ in range(3)]
+        responses = [await acl_client.request("GET", "/v1/kv/a", secret=secret) for _ in range(3)]
         assert [response.status for response in responses] == [404, 404, 429]
-    responses = [await ruled.ask("GET", "/v1/kv/a", secret=f"made-up-{n}") for n in range(3)]
+    responses = [
+        await acl_client.request("GET", "/v1/kv/a", secret=f"made-up-{n}") for n in range(3)
+    ]
     assert [response.status for response in responses] == [403, 403, 429]

@@ -64,7 +64,7 @@ async def until(condition: Any, seconds: float = 5.0) -> None:
 GET = b"GET /flow HTTP/1.1\r\nHost: x\r\n\r\n"
 
 
-async def ask(node: Node) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+async def send_request(node: Node) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     reader, writer = await node.connect()
     writer.write(GET)
     return reader, writer
@@ -73,7 +73,7 @@ async def ask(node: Node) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
 async def test_a_finite_stream_arrives_whole_and_the_connection_is_kept(node: Node) -> None:
     source = Source()
     serve(node, stream_route(source, endless=False))
-    reader, writer = await ask(node)
+    reader, writer = await send_request(node)
     for event in (b"a" * 70_000, b"", b"b", None):
         source.events.put_nowait(event)
     response = await read_wire_response(reader)
@@ -89,18 +89,18 @@ async def test_a_finite_stream_arrives_whole_and_the_connection_is_kept(node: No
 async def test_stream_headers_are_sent_before_the_first_chunk(node: Node) -> None:
     source = Source()
     serve(node, stream_route(source, endless=True))
-    reader, _ = await ask(node)
+    reader, _ = await send_request(node)
     head = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), 5)
     assert head.startswith(b"HTTP/1.1 200 ")
     source.events.put_nowait(b"data: 1\n\n")
     assert await asyncio.wait_for(reader.readuntil(b"data: 1\n\n"), 5)
 
 
-@pytest.mark.usefixtures("hurried")
+@pytest.mark.usefixtures("short_linger")
 async def test_disconnect_ends_the_stream(node: Node) -> None:
     source = Source()
     serve(node, stream_route(source, endless=True))
-    _, writer = await ask(node)
+    _, writer = await send_request(node)
     admission_control = node.server.admission_control
     await until(lambda: admission_control.streams == 1)
     assert admission_control.requests == 0, "an endless stream does not count as a request"
@@ -114,7 +114,7 @@ async def test_failing_stream_aborts_the_connection(node: Node) -> None:
     """The client must not mistake a truncated response for a complete one."""
     source = Source()
     serve(node, stream_route(source, endless=False))
-    reader, _ = await ask(node)
+    reader, _ = await send_request(node)
     source.events.put_nowait(b"half")
     source.events.put_nowait(RuntimeError("broken"))
     received = await asyncio.wait_for(_read_all(reader), 5)
@@ -162,7 +162,7 @@ async def test_number_of_endless_streams_is_limited(start: Start) -> None:
     node = await start(streams_max=1)
     source, second = Source(), Source()
     serve(node, stream_route(source, endless=True))
-    await ask(node)
+    await send_request(node)
     await until(lambda: node.server.admission_control.streams == 1)
     serve(node, stream_route(second, endless=True))
     rejected = await node.wire("GET", "/flow")
@@ -174,7 +174,7 @@ async def test_shutdown_ends_an_endless_stream_cleanly_and_immediately(start: St
     node = await start(shutdown_s=60.0)
     source = Source()
     serve(node, stream_route(source, endless=True))
-    reader, _ = await ask(node)
+    reader, _ = await send_request(node)
     source.events.put_nowait(b"data: 1\n\n")
     await until(lambda: source.made == 1)
     began = asyncio.get_running_loop().time()

@@ -208,7 +208,7 @@ def cluster() -> Cluster:
 
 
 def test_key_written_through_any_node_expires_on_all_nodes(cluster: Cluster) -> None:
-    cluster.ask(cluster.machines[2], put(b"a", 3))
+    cluster.submit(cluster.machines[2], put(b"a", 3))
     cluster.run(2.9)
     assert all(m.replica.store.get(b"a") is not None for m in cluster.machines)
     cluster.run(0.5)
@@ -216,9 +216,9 @@ def test_key_written_through_any_node_expires_on_all_nodes(cluster: Cluster) -> 
 
 
 def test_leader_change_restarts_the_ttl(cluster: Cluster) -> None:
-    cluster.ask(cluster.machines[0], put(b"a", 5))
+    cluster.submit(cluster.machines[0], put(b"a", 5))
     cluster.run(4)
-    successor = cluster.hand_over(1)
+    successor = cluster.transfer_leadership_to(1)
     cluster.run(4.5)
     assert successor.replica.store.get(b"a") is not None
     cluster.run(1)

@@ -32,8 +32,8 @@ def status(machine: Machine, node: str, check_id: str = "serfHealth") -> str:
     return found.status if found is not None else ""
 
 
-def ask(cluster: Cluster, machine: Machine, command: Any) -> Any:
-    completion = machine.ask(command)
+def submit(cluster: Cluster, machine: Machine, command: Any) -> Any:
+    completion = machine.submit(command)
     cluster.until(lambda: completion.calls)
     assert completion.error is None, completion.error
     return completion.value.value
@@ -77,7 +77,7 @@ def test_members_are_registered_as_healthy_immediately() -> None:
     cluster.until(cluster.leader)
     leader = cluster.leader()
     assert leader is not None
-    assert ask(cluster, leader, session(ONE, "n2", "serfHealth")) is True
+    assert submit(cluster, leader, session(ONE, "n2", "serfHealth")) is True
     nodes = catalog(leader).nodes()
     assert [node.name for node in nodes] == ["n0", "n1", "n2"]
     assert len(catalog(leader).instances("consul")) == 3
@@ -86,7 +86,7 @@ def test_members_are_registered_as_healthy_immediately() -> None:
 
 def test_deleted_member_registration_is_restored() -> None:
     cluster, leader = start_cluster()
-    ask(cluster, leader, Deregister("n1"))
+    submit(cluster, leader, Deregister("n1"))
     cluster.until(lambda: status(leader, "n1") == "passing")
 
 
@@ -96,7 +96,7 @@ def test_large_cluster_reconciles_all_members_in_rotation() -> None:
     cluster.run(SETTLED_S + 1.0)
     last = f"n{2 * STABLE_PER_ROUND}"
     for name in ("n1", "n17", last):
-        ask(cluster, leader, Deregister(name))
+        submit(cluster, leader, Deregister(name))
     cluster.until(lambda: all(status(leader, n) for n in ("n1", "n17", last)), 4 * ROUND_S)
     cluster.machines[-1].kill()
     cluster.until(lambda: status(leader, last) == "critical", 2.0 + 1.0 + 3 * ROUND_S)
@@ -108,7 +108,7 @@ def test_node_registered_by_a_client_is_left_alone() -> None:
     outside = Check("n9", "serfHealth", "s", "critical")
     node = catalog(leader).node("n1")
     assert node is not None
-    ask(cluster, leader, Register("n9", node._replace(node_id="", name="n9"), checks=(outside,)))
+    submit(cluster, leader, Register("n9", node._replace(node_id="", name="n9"), checks=(outside,)))
     cluster.run(20.0)
     assert status(leader, "n9") == "critical"
 
@@ -116,9 +116,9 @@ def test_node_registered_by_a_client_is_left_alone() -> None:
 def test_only_a_long_outage_of_a_member_invalidates_its_sessions() -> None:
     """A restart counts as a short outage."""
     cluster, leader = start_cluster(node_failure_s=5.0)
-    ask(cluster, leader, session(ONE, "n2", "serfHealth"))
-    ask(cluster, leader, session(TWO, "n2"))
-    ask(cluster, leader, KvLock(b"k", b"", ONE))
+    submit(cluster, leader, session(ONE, "n2", "serfHealth"))
+    submit(cluster, leader, session(TWO, "n2"))
+    submit(cluster, leader, KvLock(b"k", b"", ONE))
     machine = cluster.machines[2]
     machine.kill()
     cluster.run(4.0)
@@ -133,7 +133,7 @@ def test_only_a_long_outage_of_a_member_invalidates_its_sessions() -> None:
     pair = store.get(b"k")
     assert pair is not None
     assert pair.session == ""
-    rejected = ask(cluster, leader, session(ONE, "n2", "serfHealth"))
+    rejected = submit(cluster, leader, session(ONE, "n2", "serfHealth"))
     assert isinstance(rejected, Refused)
     assert rejected.key == b"Check 'serfHealth' is in critical state"
     machine.start()
@@ -169,13 +169,13 @@ def upgraded_cluster(count: int = 3, **settings: Any) -> tuple[Cluster, Machine]
 
 def test_dead_member_is_unhealthy_within_seconds_and_keeps_its_sessions() -> None:
     cluster, leader = upgraded_cluster()
-    ask(cluster, leader, session(ONE, "n2", "serfHealth"))
+    submit(cluster, leader, session(ONE, "n2", "serfHealth"))
     cluster.machines[2].kill()
     cluster.run(4.0)
     assert not is_unreachable(leader, "n2")
     cluster.until(lambda: is_unreachable(leader, "n2"), 2.0)
     assert leader.replica.store.session(ONE) is not None
-    assert ask(cluster, leader, session(TWO, "n2", "serfHealth")) is True
+    assert submit(cluster, leader, session(TWO, "n2", "serfHealth")) is True
     cluster.machines[2].start()
     cluster.until(lambda: not status(leader, "n2", UNREACHABLE_CHECK), 5.0)
     assert_consistent(cluster)
@@ -196,7 +196,7 @@ def test_new_leader_does_not_revive_a_dead_member() -> None:
     cluster.machines[2].kill()
     cluster.until(lambda: status(leader, "n2") == "critical")
     index = leader.replica.store.catalog().newest_index()
-    leader = cluster.hand_over(1)
+    leader = cluster.transfer_leadership_to(1)
     cluster.run(4.0)
     assert leader.replica.store.catalog().newest_index() == index
 
@@ -226,8 +226,8 @@ def test_unreachable_check_is_not_used_before_the_upgrade_is_finalized() -> None
 def test_removed_member_is_deregistered_and_sessions_without_checks_survive() -> None:
     """A session without checks does not depend on a node."""
     cluster, leader = start_cluster()
-    ask(cluster, leader, session(ONE, "n2", "serfHealth"))
-    ask(cluster, leader, session(TWO, "n2"))
+    submit(cluster, leader, session(ONE, "n2", "serfHealth"))
+    submit(cluster, leader, session(TWO, "n2"))
     leader.replica.remove_member(cluster.machines[2].record.node_id, lambda _value, _error: None)
     cluster.until(lambda: catalog(leader).node("n2") is None)
     store = leader.replica.store
@@ -258,11 +258,11 @@ def test_removed_member_is_deregistered_despite_an_update_in_flight() -> None:
 def test_check_without_updates_expires_after_its_ttl() -> None:
     """RC-61."""
     cluster, leader = start_cluster()
-    ask(cluster, leader, service(ttl_ns=2 * 10**9))
+    submit(cluster, leader, service(ttl_ns=2 * 10**9))
     for _ in range(5):
         cluster.run(1.5)
         assert status(leader, "n0", "c") == "passing"
-        assert ask(cluster, cluster.machines[1], UpdateCheck("n0", "c", "ttl", "passing", "o"))
+        assert submit(cluster, cluster.machines[1], UpdateCheck("n0", "c", "ttl", "passing", "o"))
     cluster.run(1.8)
     assert status(leader, "n0", "c") == "passing"
     cluster.run(0.5)
@@ -280,7 +280,7 @@ def test_check_without_updates_expires_after_its_ttl() -> None:
 def test_new_leader_restarts_the_ttl_of_a_check() -> None:
     """RC-61."""
     cluster, leader = start_cluster()
-    ask(cluster, leader, service(ttl_ns=4 * 10**9))
+    submit(cluster, leader, service(ttl_ns=4 * 10**9))
     cluster.run(3.5)
     leader.kill()
     cluster.until(cluster.leader)
@@ -293,14 +293,14 @@ def test_new_leader_restarts_the_ttl_of_a_check() -> None:
 
 def test_wait_for_the_first_commit_does_not_shorten_the_ttl_of_an_update() -> None:
     cluster, leader = start_cluster()
-    ask(cluster, leader, service(ttl_ns=5 * 10**8))
+    submit(cluster, leader, service(ttl_ns=5 * 10**8))
     leader.kill()
     new, other = cluster.machines[1:]
     new.replica.raft.campaign()
     new.replica.wake()
     cluster.until(lambda: new.replica.is_leader)
     other.journal.queue.hold = True
-    report = new.ask(UpdateCheck("n0", "c", "ttl", "passing", "o"))
+    report = new.submit(UpdateCheck("n0", "c", "ttl", "passing", "o"))
     cluster.run(0.9)
     other.journal.queue.hold = False
     other.journal.queue.release()
@@ -314,11 +314,11 @@ def test_wait_for_the_first_commit_does_not_shorten_the_ttl_of_an_update() -> No
 def test_check_does_not_expire_while_its_update_is_unapplied() -> None:
     """A registration with a longer TTL is waiting for a quorum when the shorter TTL runs out."""
     cluster, leader = start_cluster()
-    ask(cluster, leader, service(ttl_ns=10**9))
+    submit(cluster, leader, service(ttl_ns=10**9))
     others = cluster.machines[1:]
     for machine in others:
         machine.journal.queue.hold = True
-    longer = leader.ask(service(ttl_ns=60 * 10**9))
+    longer = leader.submit(service(ttl_ns=60 * 10**9))
     cluster.run(0.9)
     for machine in others:
         machine.journal.queue.hold = False
@@ -331,13 +331,13 @@ def test_check_does_not_expire_while_its_update_is_unapplied() -> None:
 def test_check_does_not_expire_while_its_update_is_queued() -> None:
     """A few queued writes wait for those in flight, which may be slow if the disks are."""
     cluster, leader = start_cluster()
-    ask(cluster, leader, service(ttl_ns=10**9))
+    submit(cluster, leader, service(ttl_ns=10**9))
     cluster.run(0.9)
     for machine in cluster.machines:
         machine.journal.queue.hold = True
     others = [leader.write(b"other") for _ in range(8)]
     cluster.run(0.01)
-    report = leader.ask(UpdateCheck("n0", "c", "ttl", "passing", "in time"))
+    report = leader.submit(UpdateCheck("n0", "c", "ttl", "passing", "in time"))
     cluster.run(0.5)
     for machine in cluster.machines:
         machine.journal.queue.hold = False
@@ -349,7 +349,7 @@ def test_check_does_not_expire_while_its_update_is_queued() -> None:
 
 def test_a_service_that_stays_critical_is_deregistered() -> None:
     cluster, leader = start_cluster()
-    ask(cluster, leader, service(ttl_ns=10**9, deregister_ns=1))
+    submit(cluster, leader, service(ttl_ns=10**9, deregister_ns=1))
     cluster.until(lambda: status(leader, "n0", "c") == "critical")
     cluster.run(DEREGISTER_MIN_S - 2.0)
     assert catalog(leader).service("n0", "web") is not None
@@ -360,9 +360,9 @@ def test_a_service_that_stays_critical_is_deregistered() -> None:
 @pytest.mark.slow
 def test_recovery_resets_the_deregistration_timer() -> None:
     cluster, leader = start_cluster()
-    ask(cluster, leader, service(ttl_ns=3600 * 10**9, deregister_ns=1))
+    submit(cluster, leader, service(ttl_ns=3600 * 10**9, deregister_ns=1))
     for seen in ("critical", "passing", "critical"):
-        ask(cluster, leader, UpdateCheck("n0", "c", "ttl", seen, ""))
+        submit(cluster, leader, UpdateCheck("n0", "c", "ttl", seen, ""))
         cluster.run(DEREGISTER_MIN_S - 5.0)
         assert catalog(leader).service("n0", "web") is not None
 
@@ -386,7 +386,7 @@ def test_catalog_is_scanned_one_page_per_round(monkeypatch: pytest.MonkeyPatch) 
     cluster, leader = start_cluster()
     for name in ("a", "b", "c", "d", "e", "f", "z"):
         check = Check(name, "serfHealth", "c", "passing", is_local=name in "az")
-        ask(cluster, leader, Register(name, Node("", name, "10.0.0.1"), checks=(check,)))
+        submit(cluster, leader, Register(name, Node("", name, "10.0.0.1"), checks=(check,)))
     leader.replica.registrar.members_changed()
     cluster.until(lambda: catalog(leader).node("a") is None)
     rounds = leader.replica.registrar._rounds

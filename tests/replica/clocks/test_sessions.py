@@ -41,8 +41,8 @@ def done(cluster: Cluster, responses: Completion) -> Any:
     return responses.value
 
 
-def ask(cluster: Cluster, machine: Machine, command: Any) -> Any:
-    return done(cluster, machine.ask(command)).value
+def submit(cluster: Cluster, machine: Machine, command: Any) -> Any:
+    return done(cluster, machine.submit(command)).value
 
 
 def renew(machine: Machine, who: str) -> Completion:
@@ -87,8 +87,8 @@ def test_session_expires_between_its_ttl_and_twice_its_ttl_plus_a_second(
     cluster: Cluster, number: int
 ) -> None:
     machine = cluster.machines[number]
-    assert ask(cluster, machine, create(A)) is True
-    assert ask(cluster, machine, KvLock(b"k", b"v", A)) is True
+    assert submit(cluster, machine, create(A)) is True
+    assert submit(cluster, machine, KvLock(b"k", b"v", A)) is True
     born = cluster.world.now
     cluster.until(lambda: machine.replica.store.session(A) is not None)
     cluster.until(lambda: machine.replica.store.session(A) is None)
@@ -104,7 +104,7 @@ def test_session_created_during_bootstrap_survives() -> None:
     """Its entry may be applied in the same batch as the first membership, which defines its node."""
     cluster = Cluster(3).found()
     machine = cluster.machines[0]
-    completion = machine.ask(create(A))
+    completion = machine.submit(create(A))
     machine.replica.raft.campaign()
     machine.replica.wake()
     cluster.until(lambda: machine.replica.is_leader)
@@ -124,7 +124,7 @@ def test_session_created_during_bootstrap_survives() -> None:
 @pytest.mark.parametrize("number", [0, 1])
 def test_renewals_through_any_node_keep_a_session_alive(cluster: Cluster, number: int) -> None:
     machine = cluster.machines[number]
-    ask(cluster, machine, create(A, node="n1", name="ç", service_checks=(("web", "ns"),)))
+    submit(cluster, machine, create(A, node="n1", name="ç", service_checks=(("web", "ns"),)))
     last = machine.replica.raft.log.last_index
     for _ in range(5):
         cluster.run(9.0)
@@ -152,17 +152,17 @@ def test_new_session_can_be_renewed_through_a_lagging_node(
     cluster: Cluster,
 ) -> None:
     """The leader's response contains the whole session."""
-    ask(cluster, cluster.machines[0], create(A))
+    submit(cluster, cluster.machines[0], create(A))
     late = cluster.machines[2]
     late.journal.queue.hold = True
-    ask(cluster, cluster.machines[0], create(B))
+    submit(cluster, cluster.machines[0], create(B))
     session = done(cluster, renew(late, B))
     assert late.replica.store.session(B) is None
     assert session == cluster.machines[0].replica.store.session(B)
 
 
 def test_new_leader_restarts_every_ttl(cluster: Cluster) -> None:
-    ask(cluster, cluster.machines[0], create(A))
+    submit(cluster, cluster.machines[0], create(A))
     cluster.run(19.0)
     transfer_leadership(cluster, 1)
     elected = cluster.world.now
@@ -174,7 +174,7 @@ def test_new_leader_restarts_every_ttl(cluster: Cluster) -> None:
 
 
 def test_cluster_restart_restarts_every_ttl(cluster: Cluster) -> None:
-    ask(cluster, cluster.machines[0], create(A))
+    submit(cluster, cluster.machines[0], create(A))
     cluster.run(19.0)
     for machine in cluster.machines:
         machine.kill()
@@ -192,7 +192,7 @@ def test_cluster_restart_restarts_every_ttl(cluster: Cluster) -> None:
 def test_partitioned_leader_cannot_expire_a_session(cluster: Cluster) -> None:
     """RC-61: its timers may keep running, but it cannot commit an expiry."""
     old = cluster.machines[0]
-    ask(cluster, old, create(A))
+    submit(cluster, old, create(A))
     cluster.run(15.0)
     cluster.isolate(old)
     cluster.until(lambda: cluster.leader() not in (None, old))
@@ -209,7 +209,7 @@ def test_partitioned_leader_cannot_expire_a_session(cluster: Cluster) -> None:
 def test_expiry_is_not_forwarded_to_the_next_leader(cluster: Cluster) -> None:
     """RC-61: the next leader has just restarted the TTL."""
     old = cluster.machines[0]
-    ask(cluster, old, create(A))
+    submit(cluster, old, create(A))
     cluster.run(0.1)
     old.replica.sessions._end(A)
     old.replica.raft.transfer_leadership(cluster.machines[1].record.node_id)
@@ -221,7 +221,7 @@ def test_expiry_is_not_forwarded_to_the_next_leader(cluster: Cluster) -> None:
 def test_unconfirmed_leader_does_not_renew(cluster: Cluster) -> None:
     """RC-61: another node may be the leader by now."""
     old = cluster.machines[0]
-    ask(cluster, old, create(A))
+    submit(cluster, old, create(A))
     cluster.isolate(old)
     completion = renew(old, A)
     cluster.run(0.5)
@@ -233,7 +233,7 @@ def test_unconfirmed_leader_does_not_renew(cluster: Cluster) -> None:
 
 def test_a_renewal_waits_for_the_next_leader(cluster: Cluster) -> None:
     """It waits for up to seven seconds."""
-    ask(cluster, cluster.machines[0], create(A, node="n1"))
+    submit(cluster, cluster.machines[0], create(A, node="n1"))
     cluster.machines[0].kill()
     waiting = [renew(cluster.machines[number], A) for number in (1, 2)]
     for responses in waiting:
@@ -257,7 +257,7 @@ def test_renewal_at_a_busy_leader_fails_with_timeout(
     cluster: Cluster,
 ) -> None:
     leader = cluster.machines[0]
-    ask(cluster, leader, create(A))
+    submit(cluster, leader, create(A))
     leader.replica.applier.loading = True
     leader.write(b"k")
     cluster.run(0.1)
@@ -273,7 +273,7 @@ def test_many_renewals_share_rounds_and_frames(cluster: Cluster) -> None:
     ids = [f"{number:08d}{A[8:]}" for number in range(RENEWALS_PER_REQUEST_MAX + 40)]
     leader, follower = cluster.machines[:2]
     for who in ids:
-        leader.ask(create(who))
+        leader.submit(create(who))
     cluster.run(0.5)
     requested: list[str] = []
     request = follower.transport.request
@@ -307,7 +307,7 @@ def test_large_sessions_are_split_across_responses(cluster: Cluster) -> None:
     leader, follower = cluster.machines[:2]
     ids = [f"{number:08d}{A[8:]}" for number in range(5)]
     for who in ids:
-        ask(cluster, leader, create(who, name="x" * 500_000))
+        submit(cluster, leader, create(who, name="x" * 500_000))
     cluster.run(0.5)
     whole = Completion()
     leader.replica.renewals.serve_renew(follower.transport.hello, ids, whole)
@@ -374,8 +374,8 @@ def test_invalid_session_in_a_response_fails_only_its_renewal(cluster: Cluster, 
 def test_session_survives_a_short_outage_of_its_node_but_not_its_removal(cluster: Cluster) -> None:
     """The removal comes well before ``node_failure_s``, which would invalidate the session too."""
     leader = cluster.machines[0]
-    ask(cluster, leader, create(A, 0.0, node="n2"))
-    ask(cluster, leader, create(B, 0.0, node="n2", node_checks=()))
+    submit(cluster, leader, create(A, 0.0, node="n2"))
+    submit(cluster, leader, create(B, 0.0, node="n2", node_checks=()))
     cluster.machines[2].kill()
     cluster.run(cluster.settings.node_failure_s / 2)
     assert leader.replica.store.session(A) is not None
@@ -395,11 +395,11 @@ def start_lock_delay(cluster: Cluster, delay_s: float = 15.0, behavior: int = RE
     """Lock ``k`` with session A, create B, and destroy A. Return the time of the destruction."""
     leader = cluster.leader()
     assert leader is not None
-    ask(cluster, leader, create(A, 3600.0, delay_s, behavior=behavior))
-    ask(cluster, leader, create(B, 3600.0))
-    assert ask(cluster, leader, KvLock(b"k", b"a", A)) is True
-    assert ask(cluster, leader, KvLock(b"k", b"b", B)) is False
-    assert ask(cluster, leader, SessionDestroy(A)) is True
+    submit(cluster, leader, create(A, 3600.0, delay_s, behavior=behavior))
+    submit(cluster, leader, create(B, 3600.0))
+    assert submit(cluster, leader, KvLock(b"k", b"a", A)) is True
+    assert submit(cluster, leader, KvLock(b"k", b"b", B)) is False
+    assert submit(cluster, leader, SessionDestroy(A)) is True
     return cluster.world.now
 
 
@@ -412,26 +412,26 @@ def test_key_cannot_be_locked_during_its_lock_delay(
     ended = start_lock_delay(cluster, behavior=behavior)
     machine = cluster.machines[number]
     last = machine.replica.raft.log.last_index
-    assert ask(cluster, machine, KvLock(b"k", b"b", B)) is False
-    outcome = ask(cluster, machine, Txn((TxnOp(Verb.LOCK, b"k", session=B),), 0))
+    assert submit(cluster, machine, KvLock(b"k", b"b", B)) is False
+    outcome = submit(cluster, machine, Txn((TxnOp(Verb.LOCK, b"k", session=B),), 0))
     assert outcome == TxnOutcome((), (TxnError(0, TxnErrorReason.LOCK_DELAY),))
     assert machine.replica.raft.log.last_index == last, "rejected without a log entry"
     cluster.run(ended + 14.9 - cluster.world.now)
-    assert ask(cluster, machine, KvLock(b"k", b"b", B)) is False
+    assert submit(cluster, machine, KvLock(b"k", b"b", B)) is False
     cluster.run(0.2)
-    assert ask(cluster, machine, KvLock(b"k", b"b", B)) is True
+    assert submit(cluster, machine, KvLock(b"k", b"b", B)) is True
     assert_consistent(cluster)
 
 
 def test_plain_write_ignores_the_delay_and_a_release_starts_none(cluster: Cluster) -> None:
     start_lock_delay(cluster)
     machine = cluster.machines[1]
-    assert ask(cluster, machine, KvSet(b"k", b"x")) is True
-    assert ask(cluster, machine, KvDelete(b"k")) is True
-    assert ask(cluster, machine, KvLock(b"other", b"", B)) is True
-    assert ask(cluster, machine, KvUnlock(b"other", b"", B)) is True
-    assert ask(cluster, machine, create(A, 3600.0)) is True
-    assert ask(cluster, machine, KvLock(b"other", b"", A)) is True
+    assert submit(cluster, machine, KvSet(b"k", b"x")) is True
+    assert submit(cluster, machine, KvDelete(b"k")) is True
+    assert submit(cluster, machine, KvLock(b"other", b"", B)) is True
+    assert submit(cluster, machine, KvUnlock(b"other", b"", B)) is True
+    assert submit(cluster, machine, create(A, 3600.0)) is True
+    assert submit(cluster, machine, KvLock(b"other", b"", A)) is True
 
 
 def test_a_lock_delay_survives_leader_changes(cluster: Cluster) -> None:
@@ -439,13 +439,13 @@ def test_a_lock_delay_survives_leader_changes(cluster: Cluster) -> None:
     ended = start_lock_delay(cluster)
     cluster.run(5.0)
     transfer_leadership(cluster, 1)
-    assert ask(cluster, cluster.machines[1], KvLock(b"k", b"b", B)) is False
+    assert submit(cluster, cluster.machines[1], KvLock(b"k", b"b", B)) is False
     cluster.run(4.0)
     transfer_leadership(cluster, 2)
     cluster.run(ended + 14.8 - cluster.world.now)
-    assert ask(cluster, cluster.machines[0], KvLock(b"k", b"b", B)) is False
+    assert submit(cluster, cluster.machines[0], KvLock(b"k", b"b", B)) is False
     cluster.run(0.3)
-    assert ask(cluster, cluster.machines[0], KvLock(b"k", b"b", B)) is True
+    assert submit(cluster, cluster.machines[0], KvLock(b"k", b"b", B)) is True
 
 
 def test_restart_extends_a_lock_delay_and_never_shortens_it(cluster: Cluster) -> None:
@@ -461,9 +461,9 @@ def test_restart_extends_a_lock_delay_and_never_shortens_it(cluster: Cluster) ->
     leader = cluster.leader()
     assert leader is not None
     cluster.run(ended + 15.1 - cluster.world.now)
-    assert ask(cluster, leader, KvLock(b"k", b"b", B)) is False
+    assert submit(cluster, leader, KvLock(b"k", b"b", B)) is False
     cluster.run(began + 15.1 - cluster.world.now)
-    assert ask(cluster, leader, KvLock(b"k", b"b", B)) is True
+    assert submit(cluster, leader, KvLock(b"k", b"b", B)) is True
 
 
 def test_a_lock_delay_survives_a_snapshot() -> None:
@@ -481,22 +481,22 @@ def test_a_lock_delay_survives_a_snapshot() -> None:
     assert "commit" in late.snapshots.log
     cluster.run(0.5)
     transfer_leadership(cluster, 2)
-    assert ask(cluster, late, KvLock(b"k", b"b", B)) is False
+    assert submit(cluster, late, KvLock(b"k", b"b", B)) is False
     cluster.run(ended + 14.9 - cluster.world.now)
-    assert ask(cluster, late, KvLock(b"k", b"b", B)) is False
+    assert submit(cluster, late, KvLock(b"k", b"b", B)) is False
     cluster.run(15.0)
-    assert ask(cluster, late, KvLock(b"k", b"b", B)) is True
+    assert submit(cluster, late, KvLock(b"k", b"b", B)) is True
     assert_consistent(cluster)
 
 
 def test_lock_proposed_right_after_a_session_end_is_rejected(cluster: Cluster) -> None:
     """The leader checks delays when it proposes the lock, while the session's end is still unapplied."""
     leader = cluster.machines[0]
-    ask(cluster, leader, create(A, 3600.0))
-    ask(cluster, leader, create(B, 3600.0))
-    ask(cluster, leader, KvLock(b"k", b"a", A))
-    leader.ask(SessionDestroy(A))
-    lock = leader.ask(KvLock(b"k", b"b", B))
+    submit(cluster, leader, create(A, 3600.0))
+    submit(cluster, leader, create(B, 3600.0))
+    submit(cluster, leader, KvLock(b"k", b"a", A))
+    leader.submit(SessionDestroy(A))
+    lock = leader.submit(KvLock(b"k", b"b", B))
     assert done(cluster, lock).value is False
     pair = leader.replica.store.get(b"k")
     assert pair is not None
@@ -507,9 +507,9 @@ def test_leader_ignores_the_stamp_of_a_forwarded_lock(cluster: Cluster) -> None:
     """The leader that proposes a lock sets ``as_of``, whatever value the follower sent."""
     start_lock_delay(cluster)
     follower = cluster.machines[1]
-    assert ask(cluster, follower, KvLock(b"k", b"b", B, as_of=2**60)) is False
+    assert submit(cluster, follower, KvLock(b"k", b"b", B, as_of=2**60)) is False
     cluster.run(16.0)
-    assert ask(cluster, follower, KvLock(b"k", b"b", B, as_of=0)) is True
+    assert submit(cluster, follower, KvLock(b"k", b"b", B, as_of=0)) is True
     entry = cluster.machines[0].replica.raft.log.last_index
     applied = decode(cluster.machines[2].entries[-1].data)
     assert isinstance(applied, KvLock)
@@ -533,9 +533,9 @@ def test_elapsed_lock_delays_are_reaped(cluster: Cluster) -> None:
 @pytest.mark.parametrize("number", [0, 1])
 def test_transaction_has_the_same_result_through_every_node(cluster: Cluster, number: int) -> None:
     machine = cluster.machines[number]
-    ask(cluster, machine, KvSet(b"a", b"1"))
+    submit(cluster, machine, KvSet(b"a", b"1"))
     ops = (TxnOp(Verb.SET, b"b", b"2"), TxnOp(Verb.GET_TREE, b""))
-    result = done(cluster, machine.ask(Txn(ops, 1000)))
+    result = done(cluster, machine.submit(Txn(ops, 1000)))
     assert isinstance(result, Result)
     assert isinstance(result.value, TxnOutcome)
     assert [(p.key, p.value) for p in result.value.pairs] == [
@@ -543,7 +543,7 @@ def test_transaction_has_the_same_result_through_every_node(cluster: Cluster, nu
         (b"a", b"1"),
         (b"b", b"2"),
     ]
-    failed = ask(cluster, machine, Txn((*ops, TxnOp(Verb.CHECK_NOT_EXISTS, b"a")), 1000))
+    failed = submit(cluster, machine, Txn((*ops, TxnOp(Verb.CHECK_NOT_EXISTS, b"a")), 1000))
     assert failed == TxnOutcome((), (TxnError(2, TxnErrorReason.KEY_EXISTS),))
 
 
@@ -551,9 +551,9 @@ def test_large_results_of_forwarded_transactions_do_not_share_a_frame(cluster: C
     """Each result may fill most of a frame."""
     follower = cluster.machines[1]
     for number in range(8):
-        ask(cluster, follower, KvSet(b"large/%d" % number, bytes(400_000)))
+        submit(cluster, follower, KvSet(b"large/%d" % number, bytes(400_000)))
     txn = Txn((TxnOp(Verb.SET, b"x"), TxnOp(Verb.GET_TREE, b"large/")), 4 << 20)
-    waiting = [follower.ask(txn) for _ in range(5)]
+    waiting = [follower.submit(txn) for _ in range(5)]
     for completion in waiting:
         assert len(done(cluster, completion).value.pairs) == 9
 
@@ -563,19 +563,19 @@ def test_nearly_full_disk_rejects_new_locks_and_sessions_but_releases_them(
 ) -> None:
     """RC-70."""
     leader = cluster.machines[0]
-    ask(cluster, leader, create(A))
-    ask(cluster, leader, KvLock(b"k", b"", A))
+    submit(cluster, leader, create(A))
+    submit(cluster, leader, KvLock(b"k", b"", A))
     leader.replica.write_refusal = "1 MiB is left"
     for command in (
         create(B),
         KvLock(b"k", b"", A),
         Txn((TxnOp(Verb.DELETE, b"k"), TxnOp(Verb.SET, b"k")), 0),
     ):
-        responses = leader.ask(command)
+        responses = leader.submit(command)
         cluster.until(lambda responses=responses: responses.calls)
         assert isinstance(responses.error, DiskNearlyFull)
     assert done(cluster, renew(leader, A)) is not None
-    assert ask(cluster, leader, Txn((TxnOp(Verb.DELETE, b"x"),), 0)) == TxnOutcome((), ())
-    assert ask(cluster, leader, KvUnlock(b"k", b"", A)) is True
+    assert submit(cluster, leader, Txn((TxnOp(Verb.DELETE, b"x"),), 0)) == TxnOutcome((), ())
+    assert submit(cluster, leader, KvUnlock(b"k", b"", A)) is True
     cluster.run(25.0)
     assert leader.replica.store.session(A) is None

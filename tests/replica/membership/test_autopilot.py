@@ -27,7 +27,7 @@ def start(count: int = 3, **settings: float) -> tuple[Cluster, Machine]:
 def apply(cluster: Cluster, machine: Machine, **changes: object) -> None:
     """Change the given autopilot parameters and keep the others."""
     command = AutopilotSet(*machine.replica.autopilot_configuration()[:8])._replace(**changes)
-    completion = machine.ask(command)
+    completion = machine.submit(command)
     cluster.until(lambda: completion.calls)
     assert completion.value.value is True
     cluster.run(1.0)

@@ -20,7 +20,7 @@ class StatefulSet:
         self.request_count = 0
         self.delay_s = 0.01
 
-    def ask(self, done: Done[Scale]) -> None:
+    def request(self, done: Done[Scale]) -> None:
         self.request_count += 1
         clock = self.cluster.machines[0].clock
         clock.call_later(self.delay_s, self._respond, done)
@@ -41,7 +41,7 @@ def start(count: int, **settings: float) -> tuple[Cluster, StatefulSet, Machine]
         machine.address = f"kv-{number}:1"
         machine.wipe()
         machine.record = machine.record._replace(node_id=NodeId(f"n{number}"))
-        machine.scale = statefulset.ask
+        machine.scale = statefulset.request
     cluster.found()
     return cluster, statefulset, cluster.led_by(0)
 

@@ -35,7 +35,7 @@ def write_for(cluster: Cluster, seconds: float, pause_s: float = 0.13) -> None:
     """Send overlapping writes, and check that all of them succeed."""
     writes = []
     for _ in range(round(seconds / pause_s)):
-        writes.append(cluster.machines[0].ask(KvSet(b"k", b"v")))
+        writes.append(cluster.machines[0].submit(KvSet(b"k", b"v")))
         cluster.run(pause_s)
     cluster.until(lambda: all(write.calls for write in writes))
     assert [write.error for write in writes if write.error] == []
@@ -96,7 +96,7 @@ def test_second_transfer_waits_for_the_cooldown() -> None:
     slow = cluster.machines[0]
     set_sync_time(slow, lambda: 0.25)
     write_for(cluster, 10.0)
-    cluster.hand_over(0)
+    cluster.transfer_leadership_to(0)
     write_for(cluster, COOLDOWN_S - 15, 0.5)
     assert cluster.leader() is slow
     write_for(cluster, 20.0, 0.5)

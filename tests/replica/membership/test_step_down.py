@@ -82,12 +82,12 @@ def test_full_leader_stays_if_no_voter_has_free_space() -> None:
         machine.replica.write_refusal = FULL
     cluster.run(5 * POLL_INTERVAL_S)
     assert leader.replica.is_leader
-    deleted = leader.ask(KvDelete(b"k"))
+    deleted = leader.submit(KvDelete(b"k"))
     cluster.until(lambda: deleted.calls)
     assert deleted.error is None
     for machine in cluster.machines:
         fill(machine)
-    rejected = leader.ask(KvDelete(b"k"))
+    rejected = leader.submit(KvDelete(b"k"))
     cluster.run(5 * POLL_INTERVAL_S)
     assert isinstance(rejected.error, DiskNearlyFull)
     assert rejected.effect == "no"
@@ -104,19 +104,19 @@ def test_full_leader_appends_no_entries_of_its_own() -> None:
     cluster = start_cluster()
     leader = cluster.led_by(0)
     check = Check("n", "c", "c", "passing", type="ttl", definition=TTL, is_local=True)
-    cluster.ask(leader, Register("n", Node("", "n", "10.0.0.1"), checks=(check,)))
+    cluster.submit(leader, Register("n", Node("", "n", "10.0.0.1"), checks=(check,)))
     for machine in cluster.machines:
         fill(machine)
     end = leader.replica.raft.log.last_index
     report = UpdateCheck("n", "c", "ttl", "passing", "")
     for _ in range(10):
-        rejected = leader.ask(report)
+        rejected = leader.submit(report)
         cluster.run(0.5)
         assert isinstance(rejected.error, DiskNearlyFull)
     assert leader.replica.raft.log.last_index == end
     for machine in cluster.machines:
         free_space(machine)
-    taken = leader.ask(report)
+    taken = leader.submit(report)
     cluster.until(lambda: taken.calls)
     assert taken.value.index == end + 1
 

@@ -192,8 +192,8 @@ def test_a_restore_leaves_the_level_alone() -> None:
     found = cluster(1, finalize_after_s=1.0)
     found.run(3)
     leader = found.machines[0]
-    leader.ask(RestorePiece(RESTORE, 0, encode_rows([])))
-    done = leader.ask(RestoreFinish(RESTORE, 1))
+    leader.submit(RestorePiece(RESTORE, 0, encode_rows([])))
+    done = leader.submit(RestoreFinish(RESTORE, 1))
     found.until(lambda: done.calls)
     assert done.value.value is True
     assert leader.replica.store.level() == 1
@@ -216,22 +216,22 @@ def test_a_new_field_waits_for_its_level_and_then_works() -> None:
     leader, follower, old = found.machines
     for machine in (leader, follower):
         before = appended(found)
-        rejected = machine.ask(KvDelete(b"k", 7))
+        rejected = machine.submit(KvDelete(b"k", 7))
         found.run(1)
         assert isinstance(rejected.error, LevelTooLow)
         assert "n2 runs kvnode 0.1.0" in str(rejected.error)
         assert appended(found) == before
-        plain = machine.ask(KvDelete(b"k"))
+        plain = machine.submit(KvDelete(b"k"))
         found.run(1)
         assert plain.value.value is True, "the command works without the new field"
     replace(old, 1)
     found.run(5)
-    early = follower.ask(KvDelete(b"k", 7))
+    early = follower.submit(KvDelete(b"k", 7))
     found.run(1)
     assert "once the upgrade is finished" in str(early.error)
     found.run(AFTER_S + 5)
     for machine in found.machines:
-        done = machine.ask(KvDelete(b"k", 7))
+        done = machine.submit(KvDelete(b"k", 7))
         found.run(1)
         assert done.error is None
 

@@ -67,7 +67,7 @@ def test_short_write_overtakes_transactions_with_many_operations(
     leader = cluster.led_by(0)
     cluster.run(0.5)
     ops = tuple([TxnOp(Verb.SET, b"k-%03d" % number, value) for number in range(operations)])
-    transactions = [leader.ask(Txn(ops, 0)) for _ in range(100)]
+    transactions = [leader.submit(Txn(ops, 0)) for _ in range(100)]
     cluster.until(lambda: leader.replica.pending.has_proposed)
     short = leader.write(b"short")
     cluster.until(lambda: short.calls)
@@ -130,7 +130,7 @@ def test_truncated_long_writes_do_not_count_against_the_limit() -> None:
     cluster.until(lambda: cluster.leader() is not leader and all(each.calls for each in lost))
     cluster.network.heal()
     cluster.run(1.0)
-    cluster.hand_over(0)
+    cluster.transfer_leadership_to(0)
     completion = leader.write(b"k", LARGE)
     cluster.until(lambda: completion.calls)
     assert completion.error is None

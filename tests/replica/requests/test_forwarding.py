@@ -375,7 +375,7 @@ def test_delete_returned_by_the_leader_is_resent_alone(setup: Setup) -> None:
 # -- both ends together ---------------------------------------------------------------------------
 
 
-def ask(cluster: Cluster, sender: int, to: int, method: str, payload: Any) -> Completion:
+def submit(cluster: Cluster, sender: int, to: int, method: str, payload: Any) -> Completion:
     completion = Completion()
     machines = cluster.machines
     machines[sender].transport.request(
@@ -400,13 +400,13 @@ def test_write_is_executed_once_when_the_leaders_host_is_lost() -> None:
         cluster = Cluster(3).found()
         cluster.led_by(0)
         began = cluster.world.now
-        completion = cluster.machines[1].ask(once())
+        completion = cluster.machines[1].submit(once())
         cluster.run(delay_s)
         cluster.isolate(cluster.machines[0])
         cluster.until(lambda: completion.calls)  # noqa: B023  # called immediately
         assert completion.value.value == 1
         assert cluster.world.now - began < cluster.settings.leader_wait_s
-        assert cluster.ask(cluster.machines[2], once(b"other")) == 2
+        assert cluster.submit(cluster.machines[2], once(b"other")) == 2
 
 
 def test_write_without_a_result_is_not_retried_forever() -> None:
@@ -417,7 +417,7 @@ def test_write_without_a_result_is_not_retried_forever() -> None:
     last = leader.replica.raft.log.last_index
     waiting = []
     for number in range(5):
-        waiting.append(cluster.machines[1].ask(once(b"%d" % number)))
+        waiting.append(cluster.machines[1].submit(once(b"%d" % number)))
         cluster.run(0.05)  # one tick
     cluster.until(lambda: all(completion.calls for completion in waiting), 12.0)
     assert {completion.effect for completion in waiting} == {"unknown"}
@@ -428,11 +428,11 @@ def test_a_forwarded_write_is_not_forwarded_again() -> None:
     """RC-59: the write is returned, and the node that forwarded it decides what to do."""
     cluster = Cluster(3).found()
     cluster.led_by(0)
-    completion = ask(cluster, 1, 2, "write", [encode(KvSet(b"k", b"v"))])
+    completion = submit(cluster, 1, 2, "write", [encode(KvSet(b"k", b"v"))])
     cluster.until(lambda: completion.calls)
     assert [part[0] for part in completion.value] == ["not_leader"]
     assert completion.value[0][2] == "no"
-    reads = ask(cluster, 1, 2, "read_index", None)
+    reads = submit(cluster, 1, 2, "read_index", None)
     cluster.until(lambda: reads.calls)
     assert isinstance(reads.error, NotLeader)
 
@@ -445,7 +445,7 @@ def test_invalid_write_is_rejected_without_affecting_its_batch() -> None:
     unknown, bad_type = msgpack.packb((99,)), msgpack.packb((1, "text", b"", 0, None))
     negative = msgpack.packb((1, b"k", b"", -1, None))
     batch = [good, bytes(2000), unknown, bad_type, negative, b"", "text", good]
-    completion = ask(cluster, 1, 0, "write", batch)
+    completion = submit(cluster, 1, 0, "write", batch)
     cluster.until(lambda: completion.calls)
     assert [part[0] for part in completion.value] == ["ok", *["refused"] * 6, "ok"]
     assert {part[2] for part in completion.value[1:-1]} == {"no"}
@@ -464,7 +464,7 @@ def test_rejected_write_fails_with_bad_request() -> None:
 def test_malformed_batch_is_rejected(payload: Any) -> None:
     cluster = Cluster(3).found()
     cluster.led_by(0)
-    completion = ask(cluster, 1, 0, "write", payload)
+    completion = submit(cluster, 1, 0, "write", payload)
     cluster.until(lambda: completion.calls)
     assert completion.error is not None
     assert cluster.machines[0].fatal is None

@@ -16,15 +16,15 @@ def test_nearly_full_node_rejects_only_writes_that_add_data() -> None:
     leader.replica.write_refusal = "1 MiB free"
     for machine in (leader, follower):
         rejected = machine.write(b"more")
-        cas = machine.ask(KvSet(b"more", b"", 0, 0))
+        cas = machine.submit(KvSet(b"more", b"", 0, 0))
         cluster.until(lambda a=rejected, b=cas: a.calls and b.calls)  # type: ignore[misc]
         for completion in (rejected, cas):
             assert isinstance(completion.error, DiskNearlyFull)
             assert completion.effect == "no"
             assert "1 MiB free" in str(completion.error)
     going_on = [leader.read(), follower.read()]
-    going_on += [follower.ask(KvDelete(b"k")), leader.ask(KvDeleteTree(b"x"))]
-    going_on.append(leader.ask(ReapTombstones(1)))
+    going_on += [follower.submit(KvDelete(b"k")), leader.submit(KvDeleteTree(b"x"))]
+    going_on.append(leader.submit(ReapTombstones(1)))
     removed = Completion()
     leader.replica.remove_member(cluster.machines[2].record.node_id, removed)
     cluster.until(lambda: all(completion.calls for completion in [*going_on, removed]))

@@ -52,7 +52,7 @@ def used(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
 def begin(cluster: Cluster, leader: Machine, via: Machine | None = None) -> Completion:
     """Start a delete, and run until the leader's held worker has to finish the precomputation."""
     leader.worker.queue.hold = True
-    completion = (via or leader).ask(KvDeleteTree(b"big/"))
+    completion = (via or leader).submit(KvDeleteTree(b"big/"))
     cluster.until(lambda: leader.replica.store.precomputed and len(leader.worker.queue))
     return completion
 
@@ -67,7 +67,7 @@ def test_other_writes_continue_while_a_delete_is_precomputed(used: list[bool], v
     cluster, leader = filled()
     completion = begin(cluster, leader, cluster.machines[via])
     others = [machine.write(b"big/new") for machine in cluster.machines]
-    others += [leader.write(b"other"), leader.ask(KvDeleteTree(b"big/12"))]
+    others += [leader.write(b"other"), leader.submit(KvDeleteTree(b"big/12"))]
     cluster.until(lambda: all(other.calls for other in others))
     assert completion.calls == 0
     release(leader)
@@ -88,8 +88,8 @@ def test_other_writes_continue_while_a_transaction_replaces_a_tree(
     machine = cluster.machines[via]
     ops = (TxnOp(Verb.DELETE_TREE, b"big/"), TxnOp(Verb.SET, b"big/7", bytes(value_bytes)))
     leader.worker.queue.hold = True
-    completion = machine.ask(Txn(ops, 0))
-    others = [machine.ask(KvSet(b"big/8", bytes(value_bytes))), leader.write(b"other")]
+    completion = machine.submit(Txn(ops, 0))
+    others = [machine.submit(KvSet(b"big/8", bytes(value_bytes))), leader.write(b"other")]
     cluster.until(lambda: all(other.calls for other in others), 1.0)
     assert completion.calls == 0
     release(leader)
@@ -108,7 +108,7 @@ def test_other_writes_continue_while_a_tree_is_copied(
     cluster, leader = filled(level=1)
     leader.worker.queue.hold = True
     copy = KvCopy(b"big/", b"new/", True, move, False, None, KEYS, 1 << 20, 100)
-    completion, other = cluster.machines[1].ask(copy), cluster.machines[1].write(b"other")
+    completion, other = cluster.machines[1].submit(copy), cluster.machines[1].write(b"other")
     cluster.until(lambda: other.calls and leader.replica.store.precomputed, 1.0)
     assert completion.calls == 0
     release(leader)
@@ -128,10 +128,10 @@ def test_every_node_precomputes_the_removal_of_a_session_or_node(
     services = [Register("n1", service=Service("n1", f"s{number}", "web")) for number in range(9)]
     session = SessionCreate(SESSION, "", "n1", 0, RELEASE, "", 0, (), ())
     locks = [KvLock(b"big/%d" % number, b"", SESSION) for number in range(KEYS)]
-    done = [leader.ask(command) for command in (node, *services, session, *locks)]
+    done = [leader.submit(command) for command in (node, *services, session, *locks)]
     cluster.until(lambda: all(completion.calls for completion in done))
     cluster.run(1.0)
-    completion = leader.ask(end)
+    completion = leader.submit(end)
     cluster.until(lambda: leader.replica.store.precomputed)
     other = leader.write(b"other")
     cluster.until(lambda: completion.calls and other.calls)
@@ -183,7 +183,7 @@ def test_memory_of_a_delete_is_freed_after_the_response() -> None:
 def test_deposed_leader_requeues_its_deferred_deletes() -> None:
     cluster, leader = filled()
     forwarded = begin(cluster, leader, cluster.machines[2])
-    own = leader.ask(KvDeleteTree(b"big/"))
+    own = leader.submit(KvDeleteTree(b"big/"))
     cluster.run(0.01)
     lost: list[KvnodeError | None] = []
     leader.replica.transfer_leadership(None, lambda _value, error: lost.append(error))
@@ -196,7 +196,7 @@ def test_deposed_leader_requeues_its_deferred_deletes() -> None:
 
 def test_several_deletes_are_precomputed_in_sequence(used: list[bool]) -> None:
     cluster, leader = filled()
-    results = [leader.ask(KvDeleteTree(prefix)) for prefix in (b"big/1", b"big/2", b"big/")]
+    results = [leader.submit(KvDeleteTree(prefix)) for prefix in (b"big/1", b"big/2", b"big/")]
     cluster.until(lambda: all(completion.calls for completion in results))
     assert used == [True, True, True]
     assert leader.replica.store.count() == 0
@@ -230,7 +230,7 @@ def test_empty_entries_do_not_count_as_load(
     cluster.run(1.0)
     last = leader.replica.raft.log.last_index
     for number in range(1, 5):
-        assert cluster.ask(leader, KvDeleteTree(b"big/%d" % number))
+        assert cluster.submit(leader, KvDeleteTree(b"big/%d" % number))
         cluster.run(0.1)
     assert used == [True] * 4
     assert leader.replica.raft.log.last_index < last + 4 * (large_deletions.AHEAD_MIN + 10)
@@ -244,7 +244,7 @@ def test_small_tree_in_a_large_store_reserves_a_nearby_index(
     cluster, leader = filled(precompute_keys_min=KEYS)
     done = [leader.write(b"other/%d" % number) for number in range(2 * KEYS)]
     cluster.until(lambda: all(completion.calls for completion in done))
-    assert cluster.ask(leader, KvDeleteTree(b"big/"))
+    assert cluster.submit(leader, KvDeleteTree(b"big/"))
     assert used == [True]
 
 
@@ -258,7 +258,7 @@ def test_a_small_tree_is_not_worth_thousands_of_empty_entries(
         leader.write(b"other")
         cluster.run(0.01)
     last = leader.replica.raft.log.last_index
-    assert cluster.ask(leader, KvDeleteTree(b"big/"))
+    assert cluster.submit(leader, KvDeleteTree(b"big/"))
     assert leader.replica.raft.log.last_index < last + 10
     assert used == []
     assert_identical(cluster)
@@ -310,7 +310,7 @@ def test_leader_waits_for_a_follower_that_precomputes_slowly(then: str) -> None:
     cluster, leader = filled(level=1)
     slow = cluster.machines[2]
     slow.worker.queue.hold = True
-    completion = leader.ask(KvDeleteTree(b"big/"))
+    completion = leader.submit(KvDeleteTree(b"big/"))
     cluster.run(0.5)
     assert leader.replica.store.precomputed.is_ready
     assert not completion.calls
@@ -328,7 +328,7 @@ def test_slow_follower_keeps_its_precomputation() -> None:
     cluster, leader = filled(level=1)
     slow = cluster.machines[2]
     slow.journal.queue.hold = True
-    results = [leader.ask(KvDeleteTree(prefix)) for prefix in (b"big/1", b"big/2")]
+    results = [leader.submit(KvDeleteTree(prefix)) for prefix in (b"big/1", b"big/2")]
     cluster.until(lambda: all(completion.calls for completion in results))
     cluster.run(0.1)
     prepared = slow.replica.store.precomputed
@@ -345,7 +345,7 @@ def test_forwarded_delete_waits_alone_and_gets_the_extended_timeout() -> None:
     leader.worker.queue.hold = True
     follower = cluster.machines[1]
     others = [follower.write(b"other/1")]
-    completion = follower.ask(KvDeleteTree(b"big/"))
+    completion = follower.submit(KvDeleteTree(b"big/"))
     others.append(follower.write(b"other/2"))
     cluster.until(lambda: all(other.calls for other in others), 1.0)
     cluster.run(2 * leader.settings.request_timeout_s)
@@ -369,7 +369,7 @@ def test_delete_that_a_follower_considered_small_delays_no_other_write(level: in
     done = [leader.write(b"big/%d" % number) for number in range(KEYS)]
     cluster.until(lambda: all(completion.calls for completion in done))
     leader.worker.queue.hold = True
-    completion, other = behind.ask(KvDeleteTree(b"big/")), behind.write(b"other")
+    completion, other = behind.submit(KvDeleteTree(b"big/")), behind.write(b"other")
     cluster.until(lambda: other.calls, 1.0)
     assert other.error is None
     release(leader)
@@ -385,9 +385,9 @@ def test_delete_that_a_follower_considered_small_delays_no_other_write(level: in
 def test_delete_that_waits_too_long_times_out_without_effect(level: int, timeouts: int) -> None:
     """The error does not blame the leader, and nothing is deleted after a 0.1.0 peer has given up."""
     cluster, leader = filled(level=level, request_timeout_s=1)
-    before = [begin(cluster, leader), leader.ask(KvDeleteTree(b"big/"))]
+    before = [begin(cluster, leader), leader.submit(KvDeleteTree(b"big/"))]
     began = cluster.world.now
-    last = cluster.machines[1].ask(KvDeleteTree(b"big/"))
+    last = cluster.machines[1].submit(KvDeleteTree(b"big/"))
     cluster.until(lambda: last.calls)
     assert timeouts <= cluster.world.now - began < timeouts + 0.5
     assert isinstance(last.error, Timeout)
@@ -407,8 +407,8 @@ def test_delete_without_precomputation_does_not_hold_the_tree_in_memory(
     cluster, leader = filled(precompute_keys_min=10**9, direct_delete_bytes_max=KEYS * 300)
     txn = Txn((TxnOp(Verb.DELETE_TREE, b"big/"), TxnOp(Verb.DELETE, b"other")), 0)
     tree = txn if in_transaction else KvDeleteTree(b"big/")
-    results = [leader.ask(KvDeleteTree(b"big/1")), leader.write(b"big/before")]
-    results += [leader.ask(tree), leader.write(b"big/after")]
+    results = [leader.submit(KvDeleteTree(b"big/1")), leader.write(b"big/before")]
+    results += [leader.submit(tree), leader.write(b"big/after")]
     cluster.until(lambda: all(completion.calls for completion in results))
     assert_identical(cluster)
     assert used == [True] * 3
@@ -422,7 +422,7 @@ def test_nothing_is_precomputed_on_a_nearly_full_volume(
     """The flush would make RocksDB compact the whole tree again, which could fill the volume."""
     cluster, leader = filled(level=1)
     cluster.machines[full].replica.write_refusal = "the volume is nearly full"
-    assert cluster.ask(leader, KvDeleteTree(b"big/"))
+    assert cluster.submit(leader, KvDeleteTree(b"big/"))
     assert_identical(cluster)
     assert used == [True] * preparing
     assert leader.replica.store.count() == 0

@@ -35,7 +35,7 @@ def test_neither_node_handles_more_than_one_slice_per_iteration(
     cluster = Cluster(3).found()
     leader, follower = cluster.led_by(0), cluster.machines[1]
     for key in KEYS:
-        cluster.ask(leader, KvSet(key, b"v"))
+        cluster.submit(leader, KvSet(key, b"v"))
     iteration = 0
     written: Counter[int] = Counter()
     read: Counter[int] = Counter()
@@ -58,7 +58,7 @@ def test_neither_node_handles_more_than_one_slice_per_iteration(
     monkeypatch.setattr(codec, "_pack", packing)
     monkeypatch.setattr(codec, "_pair", reading)
     txn = Txn((TxnOp(Verb.DELETE, b"x"), TxnOp(Verb.GET_TREE, b"tree")), 10_000)
-    waiting = [follower.ask(txn) for _ in range(3)]
+    waiting = [follower.submit(txn) for _ in range(3)]
     cluster.until(is_answered)
     for completion in waiting:
         assert [each.key for each in completion.value.value.pairs] == KEYS

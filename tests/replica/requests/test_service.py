@@ -21,7 +21,7 @@ def cluster() -> Cluster:
     return found
 
 
-def ask(cluster: Cluster, number: int, method: str, payload: Any, **sender: Any) -> Completion:
+def submit(cluster: Cluster, number: int, method: str, payload: Any, **sender: Any) -> Completion:
     machine = cluster.machines[number]
     completion = Completion()
     hello: Hello = cluster.machines[1].transport.hello._replace(**sender)
@@ -41,17 +41,17 @@ def ask(cluster: Cluster, number: int, method: str, payload: Any, **sender: Any)
 def test_non_members_cannot_call_member_methods(
     cluster: Cluster, method: str, cluster_id: str
 ) -> None:
-    completion = ask(cluster, 0, method, None, cluster_id=cluster_id)
+    completion = submit(cluster, 0, method, None, cluster_id=cluster_id)
     assert isinstance(completion.error, NotLeader)
 
 
 def test_unknown_method_is_rejected(cluster: Cluster) -> None:
-    assert ask(cluster, 0, "dance", None).error is not None
+    assert submit(cluster, 0, "dance", None).error is not None
 
 
 def test_any_node_can_query_identity_and_status(cluster: Cluster) -> None:
-    assert ask(cluster, 0, "who", None, cluster_id="").value == [False, ""]
-    role, term, applied, keys = ask(cluster, 0, "pod", None, cluster_id="").value
+    assert submit(cluster, 0, "who", None, cluster_id="").value == [False, ""]
+    role, term, applied, keys = submit(cluster, 0, "pod", None, cluster_id="").value
     assert (role, keys) == ("leader", 0)
     assert term > 0
     assert applied > 0
@@ -60,26 +60,26 @@ def test_any_node_can_query_identity_and_status(cluster: Cluster) -> None:
 def test_leader_reports_leadership_only_after_quorum_confirmation(cluster: Cluster) -> None:
     """A peer may quarantine its data because of this response, so the leader's own belief is not enough."""
     leader = cluster.machines[0].replica
-    assert ask(cluster, 0, "lead", None, cluster_id="").value == leader.raft.term
-    assert isinstance(ask(cluster, 1, "lead", None, cluster_id="").error, NotLeader)
+    assert submit(cluster, 0, "lead", None, cluster_id="").value == leader.raft.term
+    assert isinstance(submit(cluster, 1, "lead", None, cluster_id="").error, NotLeader)
     for machine in cluster.machines[1:]:
         machine.kill()
     assert leader.is_leader
-    assert ask(cluster, 0, "lead", None, cluster_id="").error is not None
+    assert submit(cluster, 0, "lead", None, cluster_id="").error is not None
 
 
 def test_digest_is_returned_only_for_a_known_index(cluster: Cluster) -> None:
     applied = cluster.machines[0].replica.store.applied_index
-    assert len(ask(cluster, 0, "digest", applied).value) == 32
+    assert len(submit(cluster, 0, "digest", applied).value) == 32
     for index in (applied + 1, -1, "1", None, True):
-        assert ask(cluster, 0, "digest", index).value == ""
+        assert submit(cluster, 0, "digest", index).value == ""
 
 
 def test_members_can_look_up_the_addresses_of_others(cluster: Cluster) -> None:
-    response = ask(cluster, 0, "where", ["n2", "nobody"]).value
+    response = submit(cluster, 0, "where", ["n2", "nobody"]).value
     assert response == [["n2", 1, "n2:1"]]
     for payload in (None, "n2", [1], ["n"] * 65):
-        assert isinstance(ask(cluster, 0, "where", payload).error, RemoteProtocolError)
+        assert isinstance(submit(cluster, 0, "where", payload).error, RemoteProtocolError)
 
 
 @pytest.mark.parametrize("method", ["join", "join_hop"])
@@ -87,28 +87,28 @@ def test_members_can_look_up_the_addresses_of_others(cluster: Cluster) -> None:
     "payload", [None, [], ["a", "b"], [1, 2, 3], ["", "b", "c"], ["a" * 600, "b", "c"]]
 )
 def test_malformed_join_is_rejected(cluster: Cluster, method: str, payload: Any) -> None:
-    assert isinstance(ask(cluster, 0, method, payload).error, KvnodeError)
+    assert isinstance(submit(cluster, 0, method, payload).error, KvnodeError)
 
 
 def test_join_is_forwarded_to_the_leader_only_once(cluster: Cluster) -> None:
     """RC-59."""
     new = {"node_id": NodeId("x"), "name": "x", "cluster_id": ""}
-    completion = ask(cluster, 1, "join", ["x", "x", "x:1"], **new)
+    completion = submit(cluster, 1, "join", ["x", "x", "x:1"], **new)
     assert completion.value == "n0"
-    completion = ask(cluster, 1, "join_hop", ["y", "y", "y:1"])
+    completion = submit(cluster, 1, "join_hop", ["y", "y", "y:1"])
     assert isinstance(completion.error, NotLeader)
 
 
 def test_removing_an_unknown_member_is_rejected(cluster: Cluster) -> None:
     for payload in ("stranger", ["stranger", 60]):
-        assert isinstance(ask(cluster, 0, "remove", payload).error, MembershipRefused)
+        assert isinstance(submit(cluster, 0, "remove", payload).error, MembershipRefused)
     for payload in (None, 5, [], ["n1"], ["n1", "60"], [1, 60]):
-        assert isinstance(ask(cluster, 0, "remove", payload).error, RemoteProtocolError)
+        assert isinstance(submit(cluster, 0, "remove", payload).error, RemoteProtocolError)
 
 
 @pytest.mark.parametrize("payload", ["", None, 5, ["n1"]])
 def test_transfer_without_a_target_picks_another_voter(cluster: Cluster, payload: Any) -> None:
-    assert ask(cluster, 0, "transfer", payload).value in ("n1", "n2")
+    assert submit(cluster, 0, "transfer", payload).value in ("n1", "n2")
 
 
 def test_stopped_node_rejects_requests(cluster: Cluster) -> None:

@@ -37,7 +37,7 @@ def begin(cluster: Cluster, leader: Machine) -> Completion:
     """Run until every node is in the middle of deleting a tree, with no effect visible yet."""
     for machine in cluster.machines:
         machine.worker.queue.hold = True
-    completion = leader.ask(KvDeleteTree(b"big/"))
+    completion = leader.submit(KvDeleteTree(b"big/"))
     cluster.until(lambda: all(m.replica.applier.is_busy for m in cluster.machines))
     return completion
 
@@ -197,7 +197,7 @@ def test_entries_in_progress_are_not_compacted() -> None:
     cluster, leader = start_cluster(log_entries_max=10)
     for machine in cluster.machines:
         machine.worker.queue.hold = True
-    done = [leader.ask(KvDeleteTree(b"big/")), *[leader.write(b"behind") for _ in range(40)]]
+    done = [leader.submit(KvDeleteTree(b"big/")), *[leader.write(b"behind") for _ in range(40)]]
     log, store = leader.replica.raft.log, leader.replica.store
     cluster.until(lambda: log.applied_index == log.last_index > store.applied_index)
     cluster.run(3.0)
@@ -241,7 +241,7 @@ def test_short_entries_that_write_many_rows_are_split_into_batches(
     cluster = Cluster(3).found()
     leader = cluster.led_by(0)
     sets = [TxnOp(Verb.SET, b"0/%d" % number) for number in range(400)]
-    assert cluster.ask(leader, Txn(tuple(sets), 0))
+    assert cluster.submit(leader, Txn(tuple(sets), 0))
     sizes: list[int] = []
     real = MemoryEngine.write
     monkeypatch.setattr(
@@ -251,7 +251,7 @@ def test_short_entries_that_write_many_rows_are_split_into_batches(
         KvCopy(b"0/", b"%d/" % to, True, False, False, None, 400, 1 << 20, 100)
         for to in range(1, 11)
     ]
-    results = [leader.ask(copy) for copy in copies]
+    results = [leader.submit(copy) for copy in copies]
     cluster.until(lambda: all(completion.calls for completion in results))
     assert [completion.value.value for completion in results] == [400] * 10
     assert_identical(cluster)

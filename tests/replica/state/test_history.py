@@ -78,7 +78,7 @@ def test_deletes_on_a_nearly_full_volume_are_not_recorded() -> None:
     fill(cluster, node, 5, 1000)
     node.replica.write_refusal = "the volume is nearly full"
     for number in range(5):
-        response = node.ask(KvDelete(b"%d" % number))
+        response = node.submit(KvDelete(b"%d" % number))
         cluster.until(lambda response=response: response.calls > 0)  # type: ignore[misc]
     cluster.run(0.5)
     assert node.replica.store.meta.history_bytes == 0

@@ -152,7 +152,7 @@ def test_nothing_is_compacted_while_a_snapshot_is_loaded() -> None:
 def test_old_tombstones_are_reaped_by_the_leaders_clock_alone() -> None:
     cluster, node = start(3, tombstone_age_s=10.0, tombstone_interval_s=1.0)
     fill(cluster, node, 1)
-    completion = node.ask(KvDelete(b"0"))
+    completion = node.submit(KvDelete(b"0"))
     cluster.until(lambda: completion.calls)
     cluster.run(5.0)
     assert all(len(list_tombstones(machine.replica.store)) == 1 for machine in cluster.machines)

@@ -35,10 +35,10 @@ def used(count: int = 3, **settings: Any) -> tuple[Cluster, Machine]:
     return cluster, leader
 
 
-def ask(cluster: Cluster, machine: Machine, commands: list[Command]) -> list[Any]:
+def submit(cluster: Cluster, machine: Machine, commands: list[Command]) -> list[Any]:
     values = []
     for command in commands:
-        completion = machine.ask(command)
+        completion = machine.submit(command)
         cluster.until(lambda: completion.calls, 60)  # noqa: B023  # called before the loop continues
         assert completion.error is None, completion.error
         values.append(completion.value.value)
@@ -67,7 +67,7 @@ def assert_converged(cluster: Cluster) -> None:
 @pytest.mark.parametrize("through", [0, 1])
 def test_restore_through_any_node_reaches_all_nodes(through: int) -> None:
     cluster, _ = used()
-    assert ask(cluster, cluster.machines[through], pieces(ROWS, 3)) == [True] * 5
+    assert submit(cluster, cluster.machines[through], pieces(ROWS, 3)) == [True] * 5
     cluster.until(lambda: all(map(restored, cluster.machines)))
     assert not any(map(old, cluster.machines))
     assert_converged(cluster)
@@ -78,7 +78,7 @@ def staged() -> tuple[Cluster, Machine, RestoreFinish]:
     commands = pieces(ROWS, 3)
     finish = commands.pop()
     assert isinstance(finish, RestoreFinish)
-    ask(cluster, leader, commands)
+    submit(cluster, leader, commands)
     cluster.until(lambda: all(m.replica.store.staging() == (RESTORE, 4) for m in cluster.machines))
     return cluster, leader, finish
 
@@ -87,7 +87,7 @@ def begin(cluster: Cluster, leader: Machine, finish: RestoreFinish) -> Completio
     """Propose the final entry, and run until every node is about to build the new state."""
     for machine in cluster.machines:
         machine.worker.queue.hold = True
-    completion = leader.ask(finish)
+    completion = leader.submit(finish)
     cluster.until(lambda: all(m.replica.applier.rebuilding for m in cluster.machines))
     return completion
 
@@ -136,7 +136,9 @@ def test_renewal_of_an_archived_session_waits_for_the_rebuild() -> None:
 def test_existing_sessions_are_renewed_during_the_rebuild(through: int) -> None:
     """A rebuild can take long, and clients abandon a session that they cannot renew."""
     cluster, leader, finish = staged()
-    ask(cluster, leader, [SessionCreate(HOLDER, "", "n0", 0, RELEASE, "10s", 10 * 10**9, (), ())])
+    submit(
+        cluster, leader, [SessionCreate(HOLDER, "", "n0", 0, RELEASE, "10s", 10 * 10**9, (), ())]
+    )
     completion = begin(cluster, leader, finish)
     for _ in range(6):
         renewal = Completion()
@@ -154,7 +156,7 @@ def test_existing_sessions_are_renewed_during_the_rebuild(through: int) -> None:
 def test_two_restores_in_one_batch_take_effect_in_order() -> None:
     cluster, leader, finish = staged()
     completion = begin(cluster, leader, finish)
-    second = [leader.ask(command) for command in pieces([key_row(b"newer")], 3, OTHER)]
+    second = [leader.submit(command) for command in pieces([key_row(b"newer")], 3, OTHER)]
     cluster.run(0.5)
     release(cluster)
     cluster.until(lambda: completion.calls and all(a.calls for a in second))
@@ -170,7 +172,7 @@ def test_restore_wakes_all_watchers() -> None:
         for watches in (machine.replica.watches, machine.replica.session_watches):
             watches.watch(b"anything", is_prefix=False, callback=received.append)
             watches.watch(b"x/", is_prefix=True, callback=received.append)
-    completion = leader.ask(finish)
+    completion = leader.submit(finish)
     cluster.until(lambda: all(map(restored, cluster.machines)))
     assert received == [completion.value.index] * 12
 
@@ -207,7 +209,7 @@ def test_crash_during_the_rebuild_leaves_the_old_or_the_new_state(when: str, who
     if when == "created":
         victim.replica.restorer.close()  # as after a restart, nothing is prepared
     victim.replica.restorer._engines = Dying(victim, when)  # type: ignore[assignment]
-    leader.ask(finish)
+    leader.submit(finish)
     with pytest.raises(SimulatedCrash):
         cluster.run(10.0)
     victim.kill()
@@ -225,14 +227,14 @@ def test_node_that_crashes_while_preparing_still_completes_the_restore(who: int)
     victim = cluster.machines[who]
     victim.replica.restorer._engines = Dying(victim, "created")  # type: ignore[assignment]
     commands = pieces(ROWS, 3)
-    cluster.machines[2].ask(commands[0])
+    cluster.machines[2].submit(commands[0])
     with pytest.raises(SimulatedCrash):
         cluster.run(10.0)
     victim.kill()
     victim.start()
     assert old(victim)
     cluster.until(lambda: any(m.replica.is_leader for m in cluster.machines))
-    assert ask(cluster, cluster.machines[2], commands) == [True] * 5
+    assert submit(cluster, cluster.machines[2], commands) == [True] * 5
     cluster.until(lambda: all(map(restored, cluster.machines)))
     assert_converged(cluster)
 
@@ -240,13 +242,13 @@ def test_node_that_crashes_while_preparing_still_completes_the_restore(who: int)
 def test_prepared_state_is_discarded_with_the_pieces() -> None:
     """This also holds if a restore with the same ID then begins with other content."""
     cluster, leader = used()
-    ask(cluster, leader, [*pieces([key_row(b"new/00", b"first"), key_row(b"z")], 1)[:2]])
+    submit(cluster, leader, [*pieces([key_row(b"new/00", b"first"), key_row(b"z")], 1)[:2]])
     cluster.run(1.0)
     assert all(m.replica.restorer._rebuild is not None for m in cluster.machines)
-    ask(cluster, leader, [RestoreDrop(RESTORE)])
+    submit(cluster, leader, [RestoreDrop(RESTORE)])
     cluster.run(1.0)
     assert all(m.replica.restorer._rebuild is None for m in cluster.machines)
-    assert ask(cluster, leader, pieces(ROWS, 3)) == [True] * 5
+    assert submit(cluster, leader, pieces(ROWS, 3)) == [True] * 5
     assert not leader.replica.store.get(b"z")
     cluster.until(lambda: all(map(restored, cluster.machines)))
     assert_converged(cluster)
@@ -264,10 +266,10 @@ def test_full_disk_while_preparing_does_not_stop_the_node() -> None:
 
     victim.replica.restorer._engines = Full(victim, "")  # type: ignore[assignment]
     commands = pieces(ROWS, 3)
-    ask(cluster, leader, commands[:-1])
+    submit(cluster, leader, commands[:-1])
     cluster.run(1.0)
     victim.replica.restorer._engines = engines
-    assert ask(cluster, leader, commands[-1:]) == [True]
+    assert submit(cluster, leader, commands[-1:]) == [True]
     cluster.until(lambda: all(map(restored, cluster.machines)))
     assert_converged(cluster)
 
@@ -293,37 +295,37 @@ def test_half_prepared_engine_is_not_used_for_the_new_state() -> None:
     """This also holds if the final entry is applied before the failure is reported."""
     cluster, leader = used()
     victim = cluster.machines[2]
-    made: list[FullOnce] = []
+    created: list[FullOnce] = []
 
     class Engines(Dying):
         def create_next(self) -> Any:
             fresh = self._factory.create_next()
-            if made:
+            if created:
                 return fresh
-            made.append(FullOnce(fresh))
-            return made[0]
+            created.append(FullOnce(fresh))
+            return created[0]
 
     victim.replica.restorer._engines = Engines(victim, "")  # type: ignore[assignment]
     victim.worker.queue.hold = True
     rows = [key_row(b"new/%02d" % number) for number in range(LOAD_ROWS_MAX + 50)]
     rows.sort()
-    assert ask(cluster, leader, pieces(rows, len(rows))) == [True, True]
+    assert submit(cluster, leader, pieces(rows, len(rows))) == [True, True]
     cluster.until(lambda: victim.replica.applier.rebuilding)
     victim.worker.queue.hold = False
     victim.worker.queue.release()
     cluster.until(lambda: all(map(restored, cluster.machines)))
-    assert made
+    assert created
     assert_converged(cluster)
 
 
 def test_a_leader_that_dies_before_the_finish_is_committed_leaves_the_old_state() -> None:
     cluster, leader, finish = staged()
     cluster.isolate(leader)
-    completion = leader.ask(finish)
+    completion = leader.submit(finish)
     cluster.run(0.1)
     leader.kill()
     successor = cluster.led_by(1)
-    assert ask(cluster, successor, []) == []
+    assert submit(cluster, successor, []) == []
     assert all(map(old, cluster.machines[1:]))
     cluster.network.heal()
     leader.start()
@@ -331,19 +333,19 @@ def test_a_leader_that_dies_before_the_finish_is_committed_leaves_the_old_state(
     assert all(map(old, cluster.machines))
     assert completion.calls == 0
     # The client retries, and the restore completes.
-    assert ask(cluster, cluster.machines[2], [finish]) == [True]
+    assert submit(cluster, cluster.machines[2], [finish]) == [True]
     cluster.until(lambda: all(map(restored, cluster.machines)))
     assert_converged(cluster)
 
 
 def test_inconsistent_restore_is_dropped_on_all_nodes() -> None:
     cluster, leader = used()
-    assert ask(cluster, leader, pieces([key_row(b"b"), key_row(b"a")])) == [True, None]
-    assert ask(cluster, leader, pieces([key_row(b"b"), key_row(b"b")], 1)) == [True, True, None]
+    assert submit(cluster, leader, pieces([key_row(b"b"), key_row(b"a")])) == [True, None]
+    assert submit(cluster, leader, pieces([key_row(b"b"), key_row(b"b")], 1)) == [True, True, None]
     assert_converged(cluster)
     assert all(map(old, cluster.machines))
     assert all(m.replica.store.staging() is None for m in cluster.machines)
-    assert ask(cluster, leader, pieces(ROWS, 3)) == [True] * 5
+    assert submit(cluster, leader, pieces(ROWS, 3)) == [True] * 5
 
 
 def test_node_without_space_at_the_final_entry_stops() -> None:
@@ -356,7 +358,7 @@ def test_node_without_space_at_the_final_entry_stops() -> None:
             raise DiskFull("no space")
 
     victim.replica.restorer._engines = Full(victim, "")  # type: ignore[assignment]
-    leader.ask(finish)
+    leader.submit(finish)
     cluster.until(lambda: victim.fatal is not None)
     assert isinstance(victim.fatal, DiskFull)
     cluster.until(lambda: all(map(restored, cluster.machines[:2])))
@@ -368,14 +370,14 @@ def test_snapshot_carries_the_staged_or_restored_state(finished: bool) -> None:
     late = cluster.machines[2]
     cluster.isolate(late)
     commands = pieces(ROWS, 3)
-    ask(cluster, leader, commands if finished else commands[:-1])
+    submit(cluster, leader, commands if finished else commands[:-1])
     done = [leader.write(b"new/more%d" % number) for number in range(12)]
     cluster.until(lambda: all(a.calls for a in done))
     cluster.until(lambda: leader.replica.raft.log.base.index > 12)
     cluster.network.heal()
     cluster.until(lambda: late.events("snapshot_loaded"))
     if not finished:
-        assert ask(cluster, leader, commands[-1:]) == [True]
+        assert submit(cluster, leader, commands[-1:]) == [True]
     cluster.until(lambda: all(map(restored, cluster.machines)))
     assert_converged(cluster)
 
@@ -383,18 +385,18 @@ def test_snapshot_carries_the_staged_or_restored_state(finished: bool) -> None:
 def test_prepared_state_is_discarded_when_a_snapshot_brings_another_restore() -> None:
     cluster, leader = used(log_entries_max=4)
     late = cluster.machines[2]
-    ask(cluster, leader, [*pieces([key_row(b"new/00", b"first"), key_row(b"z")], 1)[:2]])
+    submit(cluster, leader, [*pieces([key_row(b"new/00", b"first"), key_row(b"z")], 1)[:2]])
     cluster.run(1.0)
     assert late.replica.restorer._rebuild is not None
     cluster.isolate(late)
     *others, finish = pieces(ROWS, 3)
-    ask(cluster, leader, [RestoreDrop(RESTORE), *others])
+    submit(cluster, leader, [RestoreDrop(RESTORE), *others])
     done = [leader.write(b"old/more%d" % number) for number in range(12)]
     cluster.until(lambda: all(a.calls for a in done))
     cluster.until(lambda: leader.replica.raft.log.base.index > 12)
     cluster.network.heal()
     cluster.until(lambda: late.events("snapshot_loaded"))
-    assert ask(cluster, leader, [finish]) == [True]
+    assert submit(cluster, leader, [finish]) == [True]
     cluster.until(lambda: all(map(restored, cluster.machines)))
     assert_converged(cluster)
 
@@ -408,10 +410,10 @@ def test_restore_aborts_an_outgoing_snapshot_which_is_then_retried() -> None:
     cluster.until(lambda: all(a.calls for a in done))
     cluster.until(lambda: leader.replica.raft.log.base.index > 12)
     commands = pieces(ROWS, 3)
-    ask(cluster, leader, commands[:-1])
+    submit(cluster, leader, commands[:-1])
     cluster.network.heal()
     cluster.until(lambda: late.events("snapshot_receiving"))
-    assert ask(cluster, leader, commands[-1:]) == [True]
+    assert submit(cluster, leader, commands[-1:]) == [True]
     cluster.until(lambda: all(map(restored, cluster.machines)), 60)
     assert any("replaced" in event["error"] for event in leader.events("snapshot_send_failed"))
     assert_converged(cluster)
@@ -440,14 +442,14 @@ def test_snapshot_that_completes_during_a_rebuild_is_rejected() -> None:
 def test_leader_drops_an_idle_restore() -> None:
     cluster, leader = used(restore_idle_s=20.0)
     commands = pieces(ROWS, 3)
-    ask(cluster, leader, commands[:2])
+    submit(cluster, leader, commands[:2])
     cluster.run(15.0)
-    ask(cluster, leader, commands[2:3])
+    submit(cluster, leader, commands[2:3])
     cluster.run(15.0)
     assert leader.replica.store.staging() == (RESTORE, 3), "a new piece resets the idle timer"
     cluster.until(lambda: leader.replica.store.staging() is None, 60)
     assert leader.events("restore_given_up")
-    assert ask(cluster, leader, commands[3:]) == [False, False]
+    assert submit(cluster, leader, commands[3:]) == [False, False]
     assert_converged(cluster)
 
 
@@ -455,9 +457,9 @@ def test_sessions_do_not_expire_during_a_long_restore() -> None:
     """The client keeps renewing its session while the final entry is being applied."""
     cluster, leader = used()
     session = SessionCreate(HOLDER, "", "n1", 0, RELEASE, "10s", 10 * 10**9, (), ())
-    ask(cluster, leader, [session])
+    submit(cluster, leader, [session])
     *others, finish = pieces(ROWS, 3)
-    ask(cluster, leader, others)
+    submit(cluster, leader, others)
     completion = begin(cluster, leader, finish)
     cluster.run(30.0)
     release(cluster)
@@ -471,9 +473,9 @@ def test_restored_sessions_expire_after_their_full_ttl() -> None:
     """RC-61: they expire twice their TTL after the restore, by the leader's clock."""
     cluster, leader = used()
     session = SessionCreate(ONE, "", "n1", 0, RELEASE, "10s", 10 * 10**9, (), ())
-    ask(cluster, leader, [session])
+    submit(cluster, leader, [session])
     cluster.run(15.0)
-    ask(cluster, leader, pieces([session_row(HOLDER), key_row(b"new/00", session=HOLDER)], 3))
+    submit(cluster, leader, pieces([session_row(HOLDER), key_row(b"new/00", session=HOLDER)], 3))
     store = leader.replica.store
     assert store.session(ONE) is None
     cluster.run(38.0)  # twice 20 s
@@ -492,7 +494,7 @@ def test_a_restored_session_of_a_foreign_node_stays_for_a_minute() -> None:
     cluster, leader = used()
     raw, _ = session_row()
     foreign = Session(HOLDER, "", "elsewhere", 0, RELEASE, "", 0, ("serfHealth",), (), 1, 1)
-    ask(cluster, leader, pieces([(raw, encode_session(raw, foreign)), key_row(b"new/00")]))
+    submit(cluster, leader, pieces([(raw, encode_session(raw, foreign)), key_row(b"new/00")]))
     cluster.run(55.0)
     assert leader.replica.store.session(HOLDER) is not None
     cluster.until(lambda: leader.replica.store.session(HOLDER) is None, 20)
@@ -509,7 +511,7 @@ def test_final_entry_waits_until_the_voters_have_prepared(slow: int, recovers: b
     cluster.found().led_by(0)
     queue = cluster.machines[slow].worker.queue
     queue.hold = True
-    ask(cluster, cluster.machines[1], pieces(ROWS, 3)[:-1])
+    submit(cluster, cluster.machines[1], pieces(ROWS, 3)[:-1])
     completion = Completion()
     cluster.machines[1].replica.await_restore_prepared(3.0, completion)
     cluster.run(2.0)
@@ -532,7 +534,7 @@ def test_a_voter_without_space_is_reported_before_the_final_entry(
         machine.level = 1
     leader = cluster.found().led_by(0)
     cluster.machines[2].replica.write_refusal = "the volume is nearly full"
-    ask(cluster, leader, pieces([key_row(b"%02d" % number) for number in range(count)], 1)[:-1])
+    submit(cluster, leader, pieces([key_row(b"%02d" % number) for number in range(count)], 1)[:-1])
     completion = Completion()
     leader.replica.await_restore_prepared(3.0, completion)
     cluster.run(4.0)
@@ -550,7 +552,7 @@ def tight(free: Callable[[], int] = lambda: RESERVE) -> tuple[Cluster, Machine, 
     for machine in cluster.machines:
         machine.level = 2
     leader = cluster.found().led_by(0)
-    ask(cluster, leader, [RaiseLevel(2), KvSet(b"old/4", b"v")])
+    submit(cluster, leader, [RaiseLevel(2), KvSet(b"old/4", b"v")])
     follower = cluster.machines[2]
     follower.replica.restorer.volume = Volume(free, RESERVE)
     return cluster, leader, follower
@@ -570,10 +572,10 @@ def test_move_of_deferred_keys_pauses_for_space_and_survives_a_crash(then: str) 
 
     cluster, leader, follower = tight(free)
     commands = pieces(ROWS, 3)
-    ask(cluster, leader, commands[:2])
+    submit(cluster, leader, commands[:2])
     cluster.run(1.0)
     space[0] = RESERVE  # the keys that are already prepared are discarded
-    assert ask(cluster, leader, commands[2:]) == [True] * 3
+    assert submit(cluster, leader, commands[2:]) == [True] * 3
     cluster.run(2.0)
     assert staged_pieces(follower) == 2
     assert old(follower), "stale reads return the old state during the move"
@@ -591,7 +593,7 @@ def test_move_of_deferred_keys_pauses_for_space_and_survives_a_crash(then: str) 
 def test_keys_that_cannot_be_deferred_need_free_space(ttl_ns: int, is_rejected: bool) -> None:
     cluster, leader, _ = tight(lambda: RESERVE + 1)
     rows = [key_row(b"%02d" % number, ttl_ns=ttl_ns) for number in range(20)]
-    ask(cluster, leader, pieces(rows, 1)[:-1])
+    submit(cluster, leader, pieces(rows, 1)[:-1])
     completion = Completion()
     leader.replica.await_restore_prepared(3.0, completion)
     cluster.until(lambda: completion.calls)
@@ -602,7 +604,7 @@ def test_nearly_full_node_accepts_only_the_first_piece() -> None:
     cluster, leader, _ = tight()
     for machine in cluster.machines:
         machine.replica.write_refusal = "the volume is nearly full"
-    first, second = (leader.ask(piece) for piece in pieces(ROWS)[:2])
+    first, second = (leader.submit(piece) for piece in pieces(ROWS)[:2])
     cluster.until(lambda: first.calls and second.calls)
     assert first.error is None
     assert isinstance(second.error, DiskNearlyFull)

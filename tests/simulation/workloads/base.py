@@ -5,7 +5,7 @@ To add a workload, subclass ``Workload`` in a new module in this directory and l
 not change the draws of the others. During a run:
 
 1. ``turn`` is called when a client is idle and this workload is chosen. It sends one request with
-   ``Bench.write``, ``read`` or ``ask``. The client's next operation is scheduled automatically.
+   ``Bench.write``, ``read`` or ``request``. The client's next operation is scheduled automatically.
 2. Hooks report process starts, applied entries, events and commits.
 3. After faults stop and the cluster has healed, ``missing`` must return None within 40 s
    (liveness). Then ``finish`` checks the final state.
@@ -50,7 +50,7 @@ class Workload:
         """Prepare the workload before any node starts."""
 
     def turn(self, client: Client) -> None:
-        """Send exactly one request with ``ask``, ``read`` or ``write``. At least one node is up."""
+        """Send exactly one request with ``request``, ``read`` or ``write``. At least one node is up."""
         raise NotImplementedError
 
     def started(self, node: SimNode) -> None:

@@ -187,7 +187,7 @@ class BlockingQueries(Workload):
 
             self._runners[life].start(operation, respond)
 
-        self.bench.ask(client, node, f"GET {target.decode()}", send, on_response, timeout_s=8.0)
+        self.bench.request(client, node, f"GET {target.decode()}", send, on_response, timeout_s=8.0)
 
     def _on_response(
         self, watcher: _Watcher, response: Response | None, error: KvnodeError | None

@@ -167,7 +167,7 @@ class Sessions(Workload):
             elif life.ended is None and not self._may_end(life, bench.now):
                 raise Violation(f"{life} is alive, but a renewal at {bench.now} did not find it")
 
-        bench.ask(client, node, f"renew {life.session_id[:8]}", send, on_response)
+        bench.request(client, node, f"renew {life.session_id[:8]}", send, on_response)
 
     # -- time ---------------------------------------------------------------------------------
 

@@ -68,7 +68,7 @@ class Upgrades(Workload):
             def send(replica: Replica, done: Done[int]) -> None:
                 replica.finalize_upgrade(done)
 
-            self.bench.ask(client, node, "finalize", send, self._on_response)
+            self.bench.request(client, node, "finalize", send, self._on_response)
 
     def _on_response(self, _value: object, error: KvnodeError | None) -> None:
         self.bench.note("level refused" if isinstance(error, LevelTooLow) else "level asked")

@@ -101,8 +101,8 @@ def test_lookups_by_node_id_share_one_scan(filled: Store, monkeypatch: pytest.Mo
     run(filled, op(Verb.SET, OTHER))
     monkeypatch.setattr(catalog_txn, "key_range", reads)
     moved = OTHER._replace(address="10.0.0.9")
-    requested = [op(Verb.GET, OTHER)] * 5
-    found = run(filled, *requested, op(Verb.SET, moved), *requested).records
+    operations = [op(Verb.GET, OTHER)] * 5
+    found = run(filled, *operations, op(Verb.SET, moved), *operations).records
     addresses = [one.record.node.address for one in found if one.record.node is not None]
     assert addresses == ["10.0.0.2"] * 5 + ["10.0.0.9"] * 6
     assert reads.call_count == 2

@@ -16,11 +16,11 @@ import aiohttp
 
 from tests.chaos.machines import (
     ROOT,
-    Laboratory,
     Machine,
+    Sandbox,
     Volume,
     faketime_library,
-    laboratory,
+    open_sandbox,
     tool,
 )
 from tests.chaos.processes import Cluster, Node
@@ -32,7 +32,7 @@ VOLUME_MIB = 128
 
 
 @dataclass
-class LabNode(Node):
+class SandboxNode(Node):
     """A node process that runs in the namespaces of a ``Machine``."""
 
     machine: Machine = None  # type: ignore[assignment]  # follows fields with defaults
@@ -133,29 +133,29 @@ class LabNode(Node):
                 tracer.stderr.close()
 
 
-class LabCluster(Cluster):
+class SandboxCluster(Cluster):
     """A cluster of nodes on simulated machines. Requests are sent from the client machine."""
 
     def __init__(
-        self, lab: Laboratory, nodes: list[LabNode], session: aiohttp.ClientSession
+        self, sandbox: Sandbox, nodes: list[SandboxNode], session: aiohttp.ClientSession
     ) -> None:
         super().__init__(list(nodes), session)
-        self.lab = lab
-        self.network = lab.network
+        self.sandbox = sandbox
+        self.network = sandbox.network
         self.lab_nodes = nodes
 
     def socket(self) -> socket.socket:
-        return self.lab.clients.socket()
+        return self.sandbox.clients.socket()
 
-    def machines(self, nodes: Sequence[LabNode]) -> list[Machine]:
+    def machines(self, nodes: Sequence[SandboxNode]) -> list[Machine]:
         return [node.machine for node in nodes]
 
-    async def lab_leader(self, timeout_s: float = 60.0) -> LabNode:
+    async def lab_leader(self, timeout_s: float = 60.0) -> SandboxNode:
         """Wait for a leader. If several nodes claim leadership, return the one with the highest term."""
         deadline = time.monotonic() + timeout_s
         while True:
             await self.leader(max(0.1, deadline - time.monotonic()))
-            leading: list[tuple[int, LabNode]] = []
+            leading: list[tuple[int, SandboxNode]] = []
             for node in self.lab_nodes:
                 if node.is_running:
                     facts = await self.status(node)
@@ -164,17 +164,17 @@ class LabCluster(Cluster):
             if leading:
                 return max(leading, key=lambda pair: pair[0])[1]
 
-    def followers(self, leader: LabNode) -> list[LabNode]:
+    def followers(self, leader: SandboxNode) -> list[SandboxNode]:
         return [node for node in self.lab_nodes if node is not leader]
 
 
 def node_on(
     machine: Machine, name: str, flags: list[str], *, volume_mib: int, fake_clock: bool
-) -> LabNode:
+) -> SandboxNode:
     """Create a node on a machine without starting it."""
     volume = Volume(machine, volume_mib) if volume_mib else None
     environment = {"PYTHONPATH": str(ROOT)}
-    node = LabNode(
+    node = SandboxNode(
         name,
         machine.directory,
         HTTP_PORT,
@@ -200,7 +200,7 @@ def node_on(
 
 
 @asynccontextmanager
-async def lab_cluster(
+async def sandbox_cluster(
     directory: Path,
     count: int = 3,
     *,
@@ -210,7 +210,7 @@ async def lab_cluster(
     seed: int = 0,
     start: bool = True,
     module: tuple[str, ...] = ("kvnode",),
-) -> AsyncIterator[LabCluster]:
+) -> AsyncIterator[SandboxCluster]:
     """Create one machine per node, and tear everything down on exit. Nodes join by address.
 
     Args:
@@ -218,28 +218,28 @@ async def lab_cluster(
         count: Number of nodes.
         flags: Extra flags for every node.
         volume_mib: Size of each node's ext4 volume. With 0, data is stored in ``directory``.
-        fake_clock: Enable ``LabNode.set_clock`` if libfaketime is installed.
+        fake_clock: Enable ``SandboxNode.set_clock`` if libfaketime is installed.
         seed: Seed for random network faults.
         start: Whether to start the nodes.
         module: The module that the nodes run, and its arguments. See ``planted``.
     """
-    with laboratory(directory, count, seed=seed) as lab:
-        joins = [f"--retry-join={machine.address}:{PEER_PORT}" for machine in lab.machines]
+    with open_sandbox(directory, count, seed=seed) as sandbox:
+        joins = [f"--retry-join={machine.address}:{PEER_PORT}" for machine in sandbox.machines]
         base = ["--bootstrap-expect", str(count), *joins, *flags]
         nodes = [
             node_on(machine, f"kvnode-{number}", base, volume_mib=volume_mib, fake_clock=fake_clock)
-            for number, machine in enumerate(lab.machines)
+            for number, machine in enumerate(sandbox.machines)
         ]
         for node in nodes:
             node.module = module
-        connector = aiohttp.TCPConnector(socket_factory=lab.clients.socket)
+        connector = aiohttp.TCPConnector(socket_factory=sandbox.clients.socket)
         timeout = aiohttp.ClientTimeout(total=15)
         async with aiohttp.ClientSession(connector=connector, timeout=timeout) as session:
             try:
                 if start:
                     for node in nodes:
                         node.start()
-                yield LabCluster(lab, nodes, session)
+                yield SandboxCluster(sandbox, nodes, session)
             finally:
                 for node in nodes:
                     if node.is_running:
