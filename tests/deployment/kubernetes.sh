@@ -192,7 +192,7 @@ provision_volumes() {
             mkfs.ext4 -q -m 0 -E lazy_journal_init=1 "$path.img"
             mount -o loop,noinit_itable "$path.img" "$path"
             [ "$mode" != ReadWriteMany ] || chmod 777 "$path" # as NFS provisioners do
-            kubectl create --filename - <<END
+            kubectl create --validate=false --filename - <<END
 apiVersion: v1
 kind: PersistentVolume
 metadata: {name: pvc-$uid}

@@ -150,10 +150,11 @@ def test_acl_values_logins_and_dns(kv: Namespace) -> None:
 
     empty = "--set-json 'acl.policies=[],acl.roles=[]' --set acl.kubernetes.enabled=false"
     kv.sh(f"{UPGRADE} {empty}")
-    policies = kv.kvnode("acl policy list")
+    get = f"curl -sf -H 'X-Consul-Token: {kv.secret(f'{SET}-acl', 'management')}' {address}:8080"
+    policies = kv.sh(f"{get}/v1/acl/policies")
     assert "by-hand" in policies
     assert "shop" not in policies
-    assert "kubernetes" not in kv.kvnode("acl auth-method list")
+    assert [each["Name"] for each in json.loads(kv.sh(f"{get}/v1/acl/auth-methods"))] == ["pods"]
     assert kv.sh(dig).strip() == address
 
 
