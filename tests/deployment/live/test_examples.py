@@ -30,7 +30,7 @@ def test_web_storage(kv: Namespace) -> None:
 
 
 def test_configmap(kv: Namespace) -> None:
-    assert "app/files/app.toml" in kv.sh(example("examples/configmap"))
+    assert "app.toml = " in kv.sh(example("examples/configmap"))
 
 
 def test_configuration_and_load_test(kv: Namespace) -> None:
