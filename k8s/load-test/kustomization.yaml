@@ -4,7 +4,7 @@
 #   kubectl wait --for=jsonpath={.status.ready}=1 job/kvnode-load-test --timeout 5m
 #   kubectl logs -f job/kvnode-load-test
 #
-# The last log line is the result as JSON. For more load than one client can generate, raise `parallelism`.
+# The log has the result as JSON. For more load than one client can generate, raise `parallelism`.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

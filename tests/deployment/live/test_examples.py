@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-
 import pytest
 import yaml
 
@@ -37,8 +35,7 @@ def test_configuration_and_load_test(kv: Namespace) -> None:
     kv.sh(example("examples/configuration"))
     logs = "kubectl logs deployment/shop -c shop"
     until(lambda: "green: hello" in kv.sh(logs), "the new configuration")
-    result = json.loads(kv.sh(example("load-test")).splitlines()[-1])
-    assert result["verified"]["lost"] == []
+    assert "keys hold their acknowledged writes" in kv.sh(example("load-test"))
 
 
 def test_consul_manifest(kv: Namespace) -> None:
