@@ -13,7 +13,7 @@ if [ $# -ne 3 ]; then
     exit 2
 fi
 namespace=$1 name=$2 size=$3
-kubectl() { "${KUBECTL:-kubectl}" --namespace "$namespace" "$@"; }
+kubectl() { command "${KUBECTL:-kubectl}" --namespace "$namespace" "$@"; }
 
 claims=$(kubectl get pvc --output name | sed 's|.*/||' | grep -E "^data-$name-[0-9]+$" || true)
 if [ -z "$claims" ]; then
