@@ -161,7 +161,7 @@ async def test_api_server_outage_neither_blocks_a_restart_nor_removes_members(
         pods.api.statefulset(NAME, 1)
         began = asyncio.get_running_loop().time()
         assert await pods.stop(f"{NAME}-2") == [0]
-        assert asyncio.get_running_loop().time() - began < 15.0
+        assert asyncio.get_running_loop().time() - began < 25.0
         assert len(await pods.members()) == 3
         pods.start(2)
         await pods.ready()

@@ -35,6 +35,10 @@ SETTLE_S = 0.1
 REMOVAL_PAUSE_S = 0.25
 SCALE_AGE_S = 2.0
 """The StatefulSet's size is fetched again once it is older than this."""
+SCALE_RETRY_S = 10.0
+"""How long a node that could read the size earlier retries. A scale-down that is mistaken for a restart can
+cost the quorum, whereas a node that never had access should not delay each restart.
+"""
 _STOPPING = "this node is shutting down"
 
 Drain = Callable[[Callable[[], None]], None]
@@ -78,6 +82,7 @@ class Departure:
         self._drain: Drain = drain_nothing
         self._scale: Scale | None = None
         self._scale_at = 0.0
+        self._retry_scale_until = 0.0
         self._is_querying_scale = False
         self._is_requesting_removal = False
         self._wait_max_s = 0.0
@@ -203,6 +208,8 @@ class Departure:
             self._finish()
         else:
             left_s = max(0.0, node.settings.removal_timeout_s - self._waited_s)
+            if self._scaling.has_succeeded:
+                self._retry_scale_until = node.scheduler.time() + SCALE_RETRY_S
             self._await_removal(node.scheduler.time() + left_s)
 
     def _transfer(self) -> None:
@@ -228,7 +235,10 @@ class Departure:
         self._was_surplus |= self._is_surplus
         # If the size cannot be read, neither request the removal nor give up on it.
         wanted_again = self._scale is not None and not self._is_surplus
-        should_wait = self._is_querying_scale or (self._was_surplus and not wanted_again)
+        is_unknown = self._is_querying_scale or (
+            self._scale is None and now < self._retry_scale_until
+        )
+        should_wait = is_unknown or (self._was_surplus and not wanted_again)
         if node.stopped or self._removal.is_stored or not should_wait or now >= deadline:
             if should_wait and not self._removal.is_stored:
                 node.trace("removal_not_reached", {"reason": node.reason})

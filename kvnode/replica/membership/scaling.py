@@ -33,6 +33,8 @@ class Scaling:
         self._source = source
         self._queried_at = -math.inf
         self._is_querying = False
+        self.has_succeeded = False
+        """Whether this process has ever read the size."""
         self.problem = ""
         """Why the size is unknown, as a message for operators; empty if it is known."""
 
@@ -48,6 +50,7 @@ class Scaling:
 
     def _on_scale(self, scale: Scale | None, error: KvnodeError | None, done: Done[Scale]) -> None:
         problem = str(error) if error is not None else ""
+        self.has_succeeded |= error is None
         if problem != self.problem:
             self.problem = problem
             if error is not None:

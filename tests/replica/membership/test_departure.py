@@ -166,6 +166,19 @@ def test_dead_member_is_removed_first_so_that_the_stopping_one_can_leave() -> No
     assert cluster.machines[2].identity.aside
 
 
+def test_scale_down_survives_a_failed_first_query() -> None:
+    """Nodes that took the failure for a restart would stop as members, and the quorum would be lost."""
+    cluster, statefulset = scaled(5, 1, 0)
+    cluster.run(2.0)
+    statefulset.failure = "timeout"
+    ended = stop(*cluster.machines[1:])
+    cluster.run(5.0)
+    assert not ended
+    statefulset.failure = ""
+    cluster.until(lambda: len(ended) == 4, 20.0)
+    assert voters(cluster.machines[0]) == ["n0"]
+
+
 def test_api_server_failure_pauses_the_removal() -> None:
     cluster, statefulset = scaled(3, 1, 0)
     cluster.machines[1].kill()
