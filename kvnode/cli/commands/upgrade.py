@@ -44,7 +44,7 @@ def status(
             member["version"] or "-",
             member["level"],
             "alive" if member["connected"] else "failed",
-            "leader" if member["leader"] else "",
+            "leader" if member["leader"] else "follower",
         )
         for member in found["members"]
     ]
