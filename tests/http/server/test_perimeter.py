@@ -90,6 +90,7 @@ async def test_web_ui_does_not_serve_blocked_data(start: Start, fast_path: bool)
 
 async def test_only_listed_networks_may_write(start: Start, fast_path: bool) -> None:
     wire = (await start(fast_path=fast_path, http_allow_write_from=("10.0.0.0/8",))).wire
+    assert (await wire("POST", "/ui/api/previews", b"[]")).status == 200, "it only reads"
     for target in ("/v1/kv/a", "/v1/session/create"):
         assert (await wire("GET", "/v1/kv/a")).status == 404
         response = await wire("PUT", target)
