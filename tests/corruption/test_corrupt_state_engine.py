@@ -230,11 +230,14 @@ def open_with_corrupt_keys(crashed: Path, folder: Path, heard: list[CorruptLog])
             engine = RocksEngineFactory(state, SMALL, on_corrupt=heard.append).open_current()
         except CorruptLog:
             continue
+        store = None
         try:
-            list_pairs(Store(engine))
+            store = Store(engine)
+            list_pairs(store)
         except CorruptLog:
             heard.clear()
-            return engine
+            if store is not None:
+                return engine
         engine.close()
         shutil.rmtree(state)
     raise AssertionError("no key was corrupted")

@@ -95,6 +95,7 @@ def record_case(rng: random.Random) -> None:
         corrupt_raw = mutate(rng, raw) if rng.random() < 0.5 else raw
         damaged = mutate(rng, record, [row[1] for row in rows()])
         arguments = {"raw": corrupt_raw, "record": damaged, "with_value": rng.random() < 0.5}
+        arguments["row"] = damaged
         wanted = inspect.signature(decode).parameters
         with contextlib.suppress(CorruptLog):
             decode(**{name: arguments[name] for name in wanted})

@@ -72,6 +72,8 @@ EXAMPLES: dict[str, Any] = {
     "/v1/acl/binding-rule": {"AuthMethod": "m", "BindType": "role", "BindName": "r"},
     "/v1/acl/login": {"AuthMethod": "m", "BearerToken": "a.b.c"},
     "/v1/acl/bootstrap": {},
+    "/ui/api/previews": ["k"],
+    "/ui/api/permissions": ["key:write:all:app/"],
     "/v1/acl/templated-policy/preview": {"name": "s"},
 }
 """A valid body for each path, without the path's parameter."""

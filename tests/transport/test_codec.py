@@ -193,6 +193,7 @@ def test_peer_error_never_stops_the_requesting_node(kind):
     made = {
         NotLeader: lambda: NotLeader("leader-1"),
         errors.Compacted: lambda: errors.Compacted(1, 2, 3),
+        errors.ValuePurged: lambda: errors.ValuePurged(1, 2, 3),
         errors.TransactionFailed: lambda: errors.TransactionFailed(((0, "why"),)),
     }
     if kind is getattr(errors, "Removed", None):

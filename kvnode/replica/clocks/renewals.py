@@ -262,7 +262,7 @@ class Renewals:
     def _fail_expired(self, now: float) -> None:
         expired = [renewal for renewal in self._waiting if renewal.deadline <= now]
         if expired:
-            self._waiting = deque(r for r in self._waiting if r.deadline > now)
+            self._waiting = deque([r for r in self._waiting if r.deadline > now])
         error: KvnodeError = NoLeader(_NO_LEADER)
         if self._node.raft.leader_id is not None:
             error = Timeout("the leader did not respond in time", took_effect="no")
