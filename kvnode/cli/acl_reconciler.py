@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 import uuid
+from collections import Counter
 from collections.abc import AsyncIterator, Iterator, Mapping
 from dataclasses import replace
 from typing import Final, NamedTuple
@@ -119,12 +120,11 @@ class Reconciler:
         return max(matches, key=lambda each: each["CreateIndex"], default=None)
 
     def _validate(self, steps: list[_Step]) -> None:
-        described = [
-            _description(wanted)
-            for kind, wanted, _ in steps
-            if kind == "token" and _is_matched_by_description(wanted)
-        ]
-        if len(set(described)) < len(described):
+        tokens = [wanted for kind, wanted, _ in steps if kind == "token"]
+        described = [token for token in tokens if _is_matched_by_description(token)]
+        # With an owner, all tokens are marked, so a description could match any of them.
+        counts = Counter(map(_description, tokens if self._owner else described))
+        if any(counts[_description(token)] > 1 for token in described):
             raise BadRequest("tokens without a SecretID or AccessorID need distinct descriptions")
         for kind, wanted, existing in steps:
             owner = _owner_of(existing or {})

@@ -141,6 +141,16 @@ def test_generated_secret_is_printed_once_and_its_token_is_reused(url: str, tmp_
     assert (report["success"], len(report["items"][0]["secret"])) == (False, 36)
 
 
+def test_description_cannot_match_another_token_of_the_file(url: str, tmp_path: Path) -> None:
+    """Otherwise the second run would give one token the permissions of the other."""
+    weak = {"Description": "job", "SecretID": str(uuid.uuid4())}
+    strong = {"Description": "job", "Policies": [{"Name": "global-management"}]}
+    assert apply(url, tmp_path, {"Tokens": [weak]}, "--owner=jobs").exit_code == 0
+    done = apply(url, tmp_path, {"Tokens": [weak, strong]}, "--owner=jobs")
+    assert run(url, weak["SecretID"], "kv", "put", "a", "1").exit_code == 2
+    assert (done.exit_code, "distinct descriptions" in done.stderr) == (2, True)
+
+
 def test_prune_deletes_only_the_objects_of_its_owner(url: str, tmp_path: Path) -> None:
     old, new = str(uuid.uuid4()), str(uuid.uuid4())
     token = {"Description": "app", "Policies": [{"Name": "global-management"}]}
