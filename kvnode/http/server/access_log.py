@@ -98,4 +98,6 @@ class AccessLog:
     def _accessor(self, head: RequestHead) -> str | None:
         if self._access is None:
             return None
-        return self._access.accessor(secret_of(head.query, head.headers.secret))
+        secret = secret_of(head.query, head.headers.secret)
+        accessor = self._access.accessor(secret)
+        return "" if accessor == secret else accessor  # a token may use one ID for both

@@ -50,6 +50,16 @@ async def test_line_identifies_the_request_without_secrets(serve: Start, logged:
         assert secret not in repr(logged())
 
 
+async def test_accessor_that_is_also_the_secret_is_not_logged(serve: Start, logged: Logged) -> None:
+    node = await serve(access_log="all", acl_enabled=True, acl_initial_management=MANAGEMENT)
+    secret = "44444444-4444-4444-8444-444444444444"
+    body = f'{{"AccessorID": "{secret}", "SecretID": "{secret}"}}'
+    await node.wire("PUT", "/v1/acl/token", body, {"X-Consul-Token": MANAGEMENT})
+    await node.wire("GET", "/v1/acl/token/self", "", {"X-Consul-Token": secret})
+    assert [line["status"] for line in logged()] == [200, 200]
+    assert secret not in repr(logged())
+
+
 async def test_fields_from_the_client_are_limited(serve: Start, logged: Logged) -> None:
     node = await serve(access_log="all")
     for bad in ("x" * 129, "é", "a\tb"):
