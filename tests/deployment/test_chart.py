@@ -502,6 +502,31 @@ def test_restore_takes_the_newest_snapshot_of_one_cluster(
     assert (done.returncode == 0) == expected.startswith("restore")
 
 
+@pytest.mark.parametrize("is_current", [True, False])
+def test_jobs_pass_only_the_options_that_the_image_has(is_current: bool, tmp_path: Path) -> None:
+    """An upgrade that reuses the values keeps an image that is pinned by digest or by a custom tag."""
+    usage = "--prune --timeout" if is_current else "--output"
+    program = tmp_path / "kvnode"
+    program.write_text(
+        f'#!/bin/sh\ncase "$*" in kv*) echo 0 ;; *--help) echo {usage} ;; *) echo "$*" ;; esac\n'
+    )
+    program.chmod(0o755)
+    values = "{acl: {enabled: true}, restore: {enabled: true, existingClaim: a}, image: {tag: own}}"
+    pods = dict(pod_specs(render("helm-4", values)))
+    env = {"PATH": f"{tmp_path}:/usr/bin:/bin", "SNAPSHOT": "a.snap", "TIMEOUT": "9"}
+    output = ""
+    for job in ("acl", "restore"):
+        command = pods[f"Job/kvnode-{job}"]["containers"][0]["command"]
+        output += subprocess.run(
+            command, env=env, check=True, capture_output=True, text=True
+        ).stdout
+    assert output.splitlines() == [
+        f"acl apply {'--owner=helm --prune ' * is_current}/etc/kvnode/access/access.json",
+        f"snapshot inspect {'--timeout 9 ' * is_current}a.snap",
+        "snapshot restore --timeout 9 --once a.snap",
+    ]
+
+
 def test_job_extras_reach_every_job() -> None:
     mount = {"name": "ca", "mountPath": "/ca"}
     jobs = {

@@ -30,7 +30,11 @@ until [ "$attempts" -ge 5 ]; do
         if [ -d "$SNAPSHOT" ]; then
             SNAPSHOT=$(newest "$SNAPSHOT")
         fi
-        kvnode snapshot inspect ${TIMEOUT:+--timeout "$TIMEOUT"} "$SNAPSHOT"
+        # In images before 0.3.0, inspect has no --timeout.
+        case $(kvnode snapshot inspect --help) in
+        *--timeout*) kvnode snapshot inspect ${TIMEOUT:+--timeout "$TIMEOUT"} "$SNAPSHOT" ;;
+        *) kvnode snapshot inspect "$SNAPSHOT" ;;
+        esac
         # --once writes the key kvnode/restored with the data, so the next attempt can detect success if the response is
         # lost.
         kvnode snapshot restore ${TIMEOUT:+--timeout "$TIMEOUT"} --once "$SNAPSHOT" && exit 0

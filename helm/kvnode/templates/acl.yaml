@@ -68,13 +68,18 @@ containers:
   - name: acl
     image: {{ include "kvnode.image" . | quote }}
     imagePullPolicy: {{ .Values.image.pullPolicy }}
-    {{- if regexMatch "^v?0[.][12][.]" (toString .Values.image.tag) }}
-    # This image cannot prune.
-    args: [acl, apply, /etc/kvnode/access/access.json]
-    {{- else }}
+    # Images before 0.3.0 cannot prune, and a digest or a custom tag does not reveal the version.
     # The owner omits the release's name, so that a release takes over the objects that it restores from another.
-    args: [acl, apply, --owner=helm, --prune, /etc/kvnode/access/access.json]
-    {{- end }}
+    command:
+      - sh
+      - -euc
+      - |
+        usage=$(kvnode acl apply --help)
+        case $usage in
+        *--prune*) exec kvnode acl apply --owner=helm --prune /etc/kvnode/access/access.json ;;
+        esac
+        echo "this image cannot delete the ACL objects that were removed from the values" >&2
+        exec kvnode acl apply /etc/kvnode/access/access.json
     env:
       {{- include "kvnode.clientEnv" . | nindent 6 }}
       {{- include "kvnode.tokenEnv" (dict "root" . "key" "management") | nindent 6 }}

@@ -204,12 +204,22 @@ spec:
     spec:
       automountServiceAccountToken: false
       containers:
-      - args:
-        - acl
-        - apply
-        - --owner=helm
-        - --prune
-        - /etc/kvnode/access/access.json
+      - command:
+        - sh
+        - -euc
+        - 'usage=$(kvnode acl apply --help)
+
+          case $usage in
+
+          *--prune*) exec kvnode acl apply --owner=helm --prune /etc/kvnode/access/access.json ;;
+
+          esac
+
+          echo "this image cannot delete the ACL objects that were removed from the values" >&2
+
+          exec kvnode acl apply /etc/kvnode/access/access.json
+
+          '
         env:
         - name: CONSUL_HTTP_ADDR
           value: http://kvnode:8500
@@ -378,11 +388,13 @@ spec:
           list --count kvnode/restored)\" = 0 ]; then\n                echo \"the cluster already has keys; to replace them,
           run: kvnode snapshot restore\" >&2\n                exit 1\n            fi\n            echo \"already restored
           from $(kvnode kv get kvnode/restored)\"\n            exit 0\n        fi\n        if [ -d \"$SNAPSHOT\" ]; then\n
-          \           SNAPSHOT=$(newest \"$SNAPSHOT\")\n        fi\n        kvnode snapshot inspect ${TIMEOUT:+--timeout \"$TIMEOUT\"}
-          \"$SNAPSHOT\"\n        # --once writes the key kvnode/restored with the data, so the next attempt can detect success
-          if the response is\n        # lost.\n        kvnode snapshot restore ${TIMEOUT:+--timeout \"$TIMEOUT\"} --once \"$SNAPSHOT\"
-          && exit 0\n        attempts=$((attempts + 1))\n    fi\n    tries=$((tries + 1))\n    [ \"$tries\" -lt 120 ] || {
-          echo \"the cluster is not responding\" >&2; exit 1; }\n    sleep 2\ndone\nexit 1\n"
+          \           SNAPSHOT=$(newest \"$SNAPSHOT\")\n        fi\n        # In images before 0.3.0, inspect has no --timeout.\n
+          \       case $(kvnode snapshot inspect --help) in\n        *--timeout*) kvnode snapshot inspect ${TIMEOUT:+--timeout
+          \"$TIMEOUT\"} \"$SNAPSHOT\" ;;\n        *) kvnode snapshot inspect \"$SNAPSHOT\" ;;\n        esac\n        # --once
+          writes the key kvnode/restored with the data, so the next attempt can detect success if the response is\n        #
+          lost.\n        kvnode snapshot restore ${TIMEOUT:+--timeout \"$TIMEOUT\"} --once \"$SNAPSHOT\" && exit 0\n        attempts=$((attempts
+          + 1))\n    fi\n    tries=$((tries + 1))\n    [ \"$tries\" -lt 120 ] || { echo \"the cluster is not responding\"
+          >&2; exit 1; }\n    sleep 2\ndone\nexit 1\n"
         env:
         - name: CONSUL_HTTP_ADDR
           value: http://kvnode:8500

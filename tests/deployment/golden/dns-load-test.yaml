@@ -154,12 +154,22 @@ spec:
     spec:
       automountServiceAccountToken: false
       containers:
-      - args:
-        - acl
-        - apply
-        - --owner=helm
-        - --prune
-        - /etc/kvnode/access/access.json
+      - command:
+        - sh
+        - -euc
+        - 'usage=$(kvnode acl apply --help)
+
+          case $usage in
+
+          *--prune*) exec kvnode acl apply --owner=helm --prune /etc/kvnode/access/access.json ;;
+
+          esac
+
+          echo "this image cannot delete the ACL objects that were removed from the values" >&2
+
+          exec kvnode acl apply /etc/kvnode/access/access.json
+
+          '
         env:
         - name: CONSUL_HTTP_ADDR
           value: http://kvnode:8500
