@@ -132,12 +132,13 @@ class AccessControl:
         authorizer = Authorizer(
             rules_of(store.engine, token, self._datacenter),
             default_allow=self._default_policy != "deny",
-            note=partial(self.audit.allowed_by_default, token.row_id) if warns else None,
+            note=partial(self.audit.allowed_by_default, _public_id(token)) if warns else None,
             requires_list=self._requires_list,
         )
         # The ACL index is part of the cache key, so an ACL change invalidates cached responses.
         filtered = AclFilteredStore(store, authorizer, f"{token.row_id}@{self._as_of}")
-        return _Resolved(token, authorizer, filtered, idempotency_scope(token), _author(token))
+        author = _public_id(token).encode()[:AUTHOR_BYTES_MAX]
+        return _Resolved(token, authorizer, filtered, idempotency_scope(token), author)
 
     def is_current(self, secret: str) -> bool:
         """Whether the local ACLs may authorize a stale read with this secret.
@@ -180,7 +181,7 @@ class AccessControl:
             permission.require(self._find(caller.secret).authorizer)
             required.append(permission)
         if required and is_audited:
-            self.audit.granted(caller, self._find(caller.secret).token.row_id, required)
+            self.audit.granted(caller, _public_id(self._find(caller.secret).token), required)
 
     def allows(self, secret: str, need: Permission) -> bool:
         """Whether a token has a permission. Raises ``PermissionDenied`` if the token is unknown."""
@@ -219,7 +220,7 @@ class AccessControl:
                 permission.require(found.authorizer)
         if self.audit.logs_all_writes:
             granted = [permission.as_granted(found.authorizer) for permission in used]
-            self.audit.granted(caller, found.token.row_id, granted)
+            self.audit.granted(caller, _public_id(found.token), granted)
         if idempotent is not None:
             inner = idempotent._replace(command=inner, scope=found.scope if is_scoped else b"")
         author = found.author if store.level() >= AUTHOR_LEVEL else b""
@@ -241,9 +242,9 @@ class AccessControl:
     # -- the audit log --------------------------------------------------------------------------------
 
     def accessor(self, secret: str) -> str:
-        """Return the accessor ID of a token, or an empty string if the token is unknown."""
+        """Return the accessor ID of a token, or an empty string if it is unknown or must not be shown."""
         try:
-            return self.token(secret).row_id
+            return _public_id(self.token(secret))
         except PermissionDenied:
             return ""
 
@@ -252,10 +253,9 @@ class AccessControl:
         self.audit.denied(caller, self.accessor(caller.secret), denied.lacks)
 
 
-def _author(token: Token) -> bytes:
-    """Return the accessor ID, unless it is also the secret, because every reader of a key sees its author."""
-    is_secret = hashed(token.row_id) == token.secret
-    return b"" if is_secret else token.row_id.encode()[:AUTHOR_BYTES_MAX]
+def _public_id(token: Token) -> str:
+    """Return the accessor ID for logs and the key history, or an empty string if it is also the secret."""
+    return "" if hashed(token.row_id) == token.secret else token.row_id
 
 
 def _with_hidden_ranges(authorizer: Authorizer, command: Txn) -> Txn:

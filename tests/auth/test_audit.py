@@ -55,6 +55,18 @@ async def test_writes_and_denials_are_logged_once(start, fast_path) -> None:
     assert token["SecretID"] not in repr(lines)
 
 
+async def test_accessor_that_is_also_the_secret_is_not_audited(start) -> None:
+    acl_client = await start_with_acls(start, acl_audit="writes")
+    secret = "44444444-4444-4444-8444-444444444444"
+    await acl_client.make("policy", Name="a", Rules='key "a" { policy = "write" }')
+    await acl_client.make("token", AccessorID=secret, SecretID=secret, Policies=[{"Name": "a"}])
+    with capture_logs() as lines:
+        for key in "ab":
+            await acl_client.request("PUT", f"/v1/kv/{key}", b"", secret)
+    assert [event for event, *_ in audited(lines)] == ["access_granted", "access_refused"]
+    assert secret not in repr(lines)
+
+
 async def test_logins_rejected_jwts_and_logouts_are_logged(start) -> None:
     acl_client = await start_with_acls(start)
     trusted, foreign = (ec.generate_private_key(ec.SECP256R1()) for _ in range(2))

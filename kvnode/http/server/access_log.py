@@ -98,6 +98,4 @@ class AccessLog:
     def _accessor(self, head: RequestHead) -> str | None:
         if self._access is None:
             return None
-        secret = secret_of(head.query, head.headers.secret)
-        accessor = self._access.accessor(secret)
-        return "" if accessor == secret else accessor  # a token may use one ID for both
+        return self._access.accessor(secret_of(head.query, head.headers.secret))
