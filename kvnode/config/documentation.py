@@ -36,8 +36,8 @@ JSON or HCL file named by `--config-file`. The order of precedence is flags, var
 - If a value is invalid, the agent exits with 2 and an error that begins with the setting's name. A
   misspelled key in a TOML file is an error too. `kvnode validate FILE` checks a file without starting a node.
 - Files can also define services and checks: see [the catalog](api/catalog.md#from-configuration-files).
-- SIGHUP reloads [some settings](../operations/hosts.md#signals-and-exit-codes). Changes to certificates and the
-  peer secret file are also detected within seconds. Every other change requires a restart.
+- SIGHUP reloads [some settings](../operations/hosts.md#signals-and-exit-codes). Changes to certificates and
+  the peer secret file are also detected within seconds. Every other change requires a restart.
 """
 
 
