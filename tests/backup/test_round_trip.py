@@ -10,6 +10,7 @@ from uuid import uuid4
 
 import pytest
 
+from kvnode.acl.models import READ_ONLY_ID
 from kvnode.feature_levels import LEVEL
 from kvnode.store.commands.catalog import Deregister
 from kvnode.store.commands.cluster import RaiseLevel
@@ -184,4 +185,6 @@ async def test_records_that_only_0_2_0_accepted_can_be_saved_and_restored(tmp_pa
         await old.ready()
         await new.ready()
         await restore(send_to_new, await save(send_to_old))
-        assert_same(await dump(send_to_new), await dump(send_to_old))
+        restored = await dump(send_to_new)
+        del restored[f"policy {READ_ONLY_ID}"]  # the old node's upgrade is not finalized
+        assert_same(restored, await dump(send_to_old))
