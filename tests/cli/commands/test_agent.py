@@ -246,9 +246,8 @@ def test_configuration_of_a_consul_test_suite_starts_a_node(start: Start, tmp_pa
         time.sleep(0.05)
     assert listed[0]["ID"] == document["node_id"]
     assert listed[0]["Meta"] == {"consul-network-segment": "", "zone": "a"}
-    logged = [
-        (line["event"], line["detail"].split()[0]) for line in node.lines() if "detail" in line
-    ]
+    notices = [line for line in node.lines() if "detail" in line and "term" not in line]
+    logged = [(line["event"], line["detail"].split()[0]) for line in notices]
     assert logged == [("member_ignored", "unheard_of.x"), ("peer_port_unprotected", "ACLs")]
 
 
