@@ -12,7 +12,7 @@ nice -n 19 "$bin/pytest" -q -n auto --dist worksteal -m simulation -o testpaths=
 simulation=$!
 trap 'kill "$simulation"; exit 130' INT TERM
 
-"$bin/pytest" -q -n 2 --dist loadfile --no-loadscope-reorder -m "(slow or chaos) and not simulation" \
+"$bin/pytest" -q -n 3 --dist loadfile --no-loadscope-reorder -m "(slow or chaos) and not simulation" \
     --durations 20 "$@"
 processes=$?
 

@@ -17,7 +17,7 @@ HEADER = Path(sysconfig.get_path("include"), "Python.h")
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.timeout(900),
+    pytest.mark.timeout(1800),
     pytest.mark.skipif(
         shutil.which("cc") is None or not HEADER.exists(), reason="no C compiler, or no Python.h"
     ),

@@ -454,6 +454,7 @@ def more_seeds() -> Iterator[int]:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(900)
 def test_properties_hold_for_many_seeds() -> None:
     for seed in more_seeds():
         run(seed, 3000)

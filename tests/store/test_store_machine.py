@@ -511,6 +511,7 @@ def test_store_matches_the_reference_model(machine: Any, examples: int) -> None:
 @pytest.mark.parametrize(
     ("machine", "examples"), [(MemoryMachine, 600), (RocksMachine, 60)], ids=["memory", "rocks"]
 )
+@pytest.mark.timeout(900)
 def test_store_matches_the_reference_model_in_longer_runs(machine: Any, examples: int) -> None:
     run_state_machine_as_test(
         machine, settings=settings(max_examples=examples, stateful_step_count=80, deadline=None)
