@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from copy import copy
 from functools import lru_cache
 from operator import itemgetter
 from typing import Final
@@ -139,8 +138,8 @@ class Authorizer:
 
     def unaudited(self) -> Authorizer:
         """Return the same rules without the audit of default accesses, to check without accessing."""
-        quiet = copy(self)
-        quiet._note = None
+        quiet = Authorizer((), default_allow=self._default_allow, requires_list=self.requires_list)
+        quiet._names, quiet._readable = self._names, self._readable
         return quiet
 
     def reads_any_below(self, prefix: bytes) -> bool:

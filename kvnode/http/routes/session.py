@@ -78,6 +78,7 @@ class SessionRoutes:
                 idempotent,
                 namespaced=True,
                 needs=_CREATE_PERMISSIONS,
+                summary="Create a session",
             ),
             Route(
                 "PUT",
@@ -86,6 +87,7 @@ class SessionRoutes:
                 idempotent,
                 namespaced=True,
                 needs=data_permissions_only,
+                summary="Destroy a session. Succeeds if the session does not exist",
             ),
             Route(
                 "PUT",
@@ -94,6 +96,7 @@ class SessionRoutes:
                 _WRITE,
                 namespaced=True,
                 needs=_renew_permissions,
+                summary="Renew a session's TTL. Returns 404 if the session no longer exists",
             ),
             Route(
                 "GET",
@@ -102,6 +105,7 @@ class SessionRoutes:
                 BLOCKING,
                 namespaced=True,
                 needs=data_permissions_only,
+                summary="Read a session. The array is empty if the session does not exist",
             ),
             Route(
                 "GET",
@@ -110,6 +114,7 @@ class SessionRoutes:
                 READING,
                 namespaced=True,
                 needs=data_permissions_only,
+                summary="List the first 1000 locked keys with their sessions",
             ),
             Route(
                 "GET",
@@ -118,6 +123,7 @@ class SessionRoutes:
                 BLOCKING,
                 namespaced=True,
                 needs=data_permissions_only,
+                summary="List a node's sessions",
             ),
             Route(
                 "GET",
@@ -126,6 +132,7 @@ class SessionRoutes:
                 BLOCKING,
                 namespaced=True,
                 needs=data_permissions_only,
+                summary="List all sessions",
             ),
         )
 

@@ -307,15 +307,14 @@ def _parse(value: Any) -> Session | None:
     try:
         if type(value) is bytes:
             value = msgpack.unpackb(value, use_list=False)
-        session = Session(*value)
-        services = tuple([tuple(pair) for pair in session.service_checks])
-        session = session._replace(
-            node_checks=tuple(session.node_checks),
-            service_checks=services,  # type: ignore[arg-type]  # checked below
-        )
-        check_command(SessionCreate(*session[:9]))
-    except (TypeError, ValueError, BadRequest, msgpack.UnpackException) as error:
+        # Validate before building the session, because compiled code checks its types on access.
+        fields: list[Any] = list(value)
+        fields[7] = tuple(fields[7])
+        fields[8] = tuple([tuple(pair) for pair in fields[8]])
+        check_command(SessionCreate(*fields[:9]))
+        session = Session(*fields)
+    except (IndexError, TypeError, ValueError, BadRequest, msgpack.UnpackException) as error:
         raise RemoteProtocolError(f"the leader returned an invalid session: {error}") from error
-    if type(session.create_index) is not int or type(session.modify_index) is not int:
+    if any(type(index) is not int for index in fields[9:]):
         raise RemoteProtocolError("the leader returned a session with invalid indexes")
     return session

@@ -116,9 +116,9 @@ async def test_failing_stream_aborts_the_connection(node: Node) -> None:
     serve(node, stream_route(source, endless=False))
     reader, _ = await send_request(node)
     source.events.put_nowait(b"half")
+    await reader.readuntil(b"half")
     source.events.put_nowait(RuntimeError("broken"))
-    received = await asyncio.wait_for(_read_all(reader), 5)
-    assert b"half" in received
+    received = await _read_all(reader)
     assert not received.endswith(b"0\r\n\r\n")
     await until(lambda: node.server.admission_control.requests == 0)
 
