@@ -81,7 +81,7 @@ async def test_log_line_names_the_running_functions(long: Callable[[], object]) 
 
 async def test_a_cause_is_logged_once_a_minute_and_counted_each_time() -> None:
     """Thousands of stalls must not fill the disk with log lines."""
-    monitor, lines = await watched(*[lambda: work(0.1)] * 3)
+    monitor, lines = await watched(*[lambda: work(0.2)] * 3)
     assert counts(monitor)["work"] == 3
     assert len([line for line in lines if line["cause"] == "work"]) == 1
 
