@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
-from base64 import b64encode
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -14,6 +12,7 @@ from kvnode.cli.streams import is_outcome_unknown
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.client import Consistency
 from kvnode.client.results import parse_results
+from kvnode.client.transactions import Transaction
 from kvnode.errors import BadRequest, KvnodeError, TransactionFailed, ValueTooLarge
 from kvnode.formats import Item
 
@@ -143,19 +142,17 @@ async def _write_atomically(kv: KvnodeClient, changes: Sequence[Change]) -> bool
 
 async def _commit(kv: KvnodeClient, changes: Sequence[Change]) -> None:
     """Send one transaction. Unlike ``kv.transaction()``, this does not decode a result for every key."""
-    body = json.dumps([{"KV": _operation(change)} for change in changes], separators=(",", ":"))
-    reply = await kv.requester.request("PUT", "/v1/txn", body=body.encode(), once=True)
+    transaction = Transaction(
+        lambda body: kv.requester.request("PUT", "/v1/txn", body=body, once=True)
+    )
+    for change in changes:
+        if isinstance(change, Item):
+            transaction.put(change.key, change.value, flags=change.flags)
+        else:
+            transaction.delete(change.key, cas=change.modify_index)
+    reply = await transaction.commit()
     if not reply.body.startswith(b'{"Results":[{'):
         parse_results(reply.body)  # raises if the response is from another kind of server
-
-
-def _operation(change: Change) -> dict[str, str | int]:
-    if not isinstance(change, Item):
-        return {"Verb": "delete-cas", "Key": change.key, "Index": change.modify_index}
-    value = b64encode(change.value).decode()
-    if change.flags:
-        return {"Verb": "set", "Key": change.key, "Value": value, "Flags": change.flags}
-    return {"Verb": "set", "Key": change.key, "Value": value}
 
 
 def _request_bytes(change: Change) -> int:
@@ -219,10 +216,12 @@ class _BatchWriter:
 
     async def run(self) -> None:
         """Apply all changes."""
-        singles = ([change] for change in self._changes if not _is_batchable(change))
-        await self._write_concurrently(singles, CONCURRENT_WRITES)
-        grouped = batches(filter(_is_batchable, self._changes))
-        await self._write_concurrently(grouped, CONCURRENT_BATCHES)
+        singles: list[Change] = []
+        batchable: list[Change] = []
+        for change in self._changes:
+            (batchable if _is_batchable(change) else singles).append(change)
+        await self._write_concurrently(([change] for change in singles), CONCURRENT_WRITES)
+        await self._write_concurrently(batches(batchable), CONCURRENT_BATCHES)
 
     async def _write_concurrently(self, pending: Iterator[list[Change]], workers: int) -> None:
         async def work() -> None:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import base64
 import json
+from binascii import a2b_base64
 from collections.abc import Sequence
 from typing import Any, Final
 
 from kvnode.formats.items import Item
-from kvnode.gocompat.go_json import JsonFields, load_file
+from kvnode.gocompat.go_json import UINT64_MAX, JsonFields, load_file
 
 _FIELDS: Final = frozenset({
     "key", "value", "value_base64", "flags", "createindex", "modifyindex", "lockindex", "create_index",
@@ -41,8 +42,20 @@ def parse(document: bytes) -> list[Item]:
         rows = [rows]  # one key, as kvnode kv get -o json prints it
     if not isinstance(rows, list):
         raise ValueError("not an array")  # noqa: TRY004  # the input is invalid
-    items = [_item(row, at) for at, row in enumerate(rows)]
+    items = [_exported_item(row) or _item(row, at) for at, row in enumerate(rows)]
     return list({item.key: item for item in items}.values())
+
+
+def _exported_item(row: Any) -> Item | None:
+    """Convert an entry that is exactly as ``dump`` writes it, several times faster than ``_item``."""
+    try:
+        key, flags, value = row["key"], row["flags"], row["value"]
+        is_plain = len(row) == 3 and key and key.isascii() and type(flags) is int
+        if is_plain and 0 <= flags <= UINT64_MAX:
+            return Item(key, a2b_base64(value, strict_mode=True), flags)
+    except (AttributeError, LookupError, TypeError, ValueError):
+        pass
+    return None
 
 
 def _item(row: Any, at: int) -> Item:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from enum import StrEnum
 from functools import reduce
 from pathlib import PurePath
@@ -113,6 +114,9 @@ def _format_of(name: str) -> FileFormat | None:
 
 
 def _read_json(text: str, options: ReadOptions, *, is_tree: bool = False) -> list[Item]:
+    if text.lstrip().startswith("["):
+        with suppress(ValueError):  # an export has no comments, and searching for them is slow
+            return consul.parse(text.encode())
     text = json_format.to_standard(text)
     if text.lstrip().startswith("["):
         return consul.parse(text.encode())

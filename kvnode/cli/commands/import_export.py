@@ -166,7 +166,8 @@ def store(
     if prune and not (prefix.endswith("/") and items):
         # Without the slash, pruning app would also delete apple/.
         fail("--prune requires a prefix that ends in a slash, and at least one key to keep", code=2)
-    items = [item._replace(key=prefix + item.key) for item in items]
+    if prefix:
+        items = [Item(prefix + key, value, flags) for key, value, flags in items]
     for item in items:
         if not (item.key and is_addressable(item.key)):
             fail(

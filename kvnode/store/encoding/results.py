@@ -11,9 +11,11 @@ from struct import error as StructError
 from typing import Any, Final
 
 from kvnode.errors import CorruptLog
+from kvnode.store.encoding.records import KVPair
 
 _SIZE: Final = Struct("<I")
 _SHORT_SIZES: Final = [_SIZE.pack(size) for size in range(128)]
+_PAIR_START: Final = b"L" + _SIZE.pack(len(KVPair._fields)) + b"B"
 _SMALL: Final = {None: b"N", True: b"T", False: b"F"}
 _VALUES: Final = {ord(tag): value for value, tag in _SMALL.items()}
 
@@ -35,6 +37,9 @@ def _write(value: object, parts: list[bytes]) -> None:
     elif isinstance(value, tuple):
         parts.append(b"L")
         parts.append(_size(len(value)))
+        if value and type(value[0]) is KVPair:
+            _write_pairs(value, parts)
+            return
         for item in value:
             _write(item, parts)
     elif value is None or isinstance(value, bool):
@@ -45,6 +50,26 @@ def _write(value: object, parts: list[bytes]) -> None:
         _write_sized(b"B", value, parts)
     else:
         raise TypeError(f"cannot encode a value of type {type(value).__name__}")
+
+
+def _write_pairs(items: tuple[Any, ...], parts: list[bytes]) -> None:
+    """Write items like ``_write``. The keys that a transaction wrote usually share all other fields, so
+    those are encoded once.
+    """
+    shared: object = None
+    encoded = b""
+    for item in items:
+        if type(item) is not KVPair:
+            _write(item, parts)
+            continue
+        fields = item[1:]
+        if fields != shared:
+            shared, encoded = fields, b"".join([pack(field) for field in fields])
+        key: bytes = item[0]
+        parts.append(_PAIR_START)
+        parts.append(_size(len(key)))
+        parts.append(key)
+        parts.append(encoded)
 
 
 def _write_sized(tag: bytes, content: bytes, parts: list[bytes]) -> None:
