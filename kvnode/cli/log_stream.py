@@ -11,7 +11,7 @@ from kvnode.errors import PeerUnreachable
 
 
 async def follow_log(kv: KvnodeClient, level: str, *, as_json: bool) -> AsyncGenerator[bytes, None]:
-    """Yield new log output of the first node that accepts a connection, until it closes the stream."""
+    """Yield new log lines of the first node that accepts a connection, until it closes the stream."""
     import aiohttp
 
     requester, query = kv.requester, make_query(loglevel=level, logjson=as_json)
@@ -27,8 +27,15 @@ async def follow_log(kv: KvnodeClient, level: str, *, as_json: bool) -> AsyncGen
                 if response.status != 200:
                     body = await response.read()
                     raise error_from_response(url, response.status, response.headers, body)
-                async for chunk in response.content.iter_any():
-                    yield chunk
+                rest = b""
+                async for (
+                    chunk
+                ) in response.content.iter_any():  # a chunk may end within a character
+                    lines, newline, rest = (rest + chunk).rpartition(b"\n")
+                    if newline:
+                        yield lines + newline
+                if rest:
+                    yield rest
                 return
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
             if base is requester.bases[-1]:

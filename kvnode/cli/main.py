@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import NoReturn
 
 from kvnode import __version__
-from kvnode.cli.streams import finish_output, prepare_streams
+from kvnode.cli.streams import finish_output, prepare_streams, print_message
 
 CONSUL_VERSION = "1.22.0"
 """The version that is printed when invoked as ``consul``. Test suites that start Consul parse it."""
@@ -24,7 +24,7 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
         sys.exit(130)
     except OSError as error:
         where = f"{error.filename}: " if error.filename else ""
-        sys.stderr.write(f"kvnode: {where}{error.strerror or error}\n")
+        print_message(f"kvnode: {where}{error.strerror or error}")
         sys.exit(1)
     finally:
         finish_output()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import json
-import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
@@ -18,7 +17,6 @@ from kvnode.cli.streams import print_message as print_message
 from kvnode.cli.streams import write
 
 _PREVIEW_CHARACTERS = 60
-_CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
 
 class Output(StrEnum):
@@ -40,21 +38,19 @@ def fail(message: str, *, code: int = 1) -> NoReturn:
     raise typer.Exit(code)
 
 
-def emit(data: bytes) -> None:
-    """Write bytes to stdout unchanged; on a terminal, add a missing final newline.
+def emit(data: bytes, *, raw: bool = False) -> None:
+    """Write bytes to stdout. On a terminal, control characters are escaped unless ``raw`` is set.
 
     Raises:
         typer.Exit: The reader closed the pipe (code 0), or writing failed (code 1).
     """
-    code = write(data)
+    code = write(data, raw=raw)
     if code is not None:
         raise typer.Exit(code)
 
 
 def emit_text(text: str) -> None:
-    """Write text to stdout. On a terminal, control characters are escaped, because others wrote it."""
-    if sys.stdout.isatty():
-        text = _CONTROL.sub(lambda found: repr(found[0])[1:-1], text)
+    """Write text to stdout."""
     emit(text.encode(errors="backslashreplace"))
 
 

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import io
 import os
+import re
 import sys
 
 from kvnode.errors import BadRequest, ConnectionRefused, KvnodeError, NotNow, PermissionDenied
 
 _DEFAULT_ADDRESSES = ("http://127.0.0.1:8500", "http://localhost:8500")
 """The default address, which is also that of the first node of ``kvnode dev``."""
+_CONTROL = r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]"
+"""Control characters except tab and line feed, and the characters that reorder text."""
 
 
 def prepare_streams() -> None:
@@ -41,15 +44,30 @@ def stop_output() -> None:
         _silence(1)
 
 
-def write(data: bytes) -> int | None:
-    """Write bytes to stdout unchanged; on a terminal, add a missing final newline.
+def _escape_controls(text: str) -> str:
+    """Escape the characters that a terminal would interpret. Valid JSON stays valid."""
+
+    def escape(found: re.Match[str]) -> str:
+        return repr(found[0])[1:-1] if found[0] < " " else f"\\u{ord(found[0]):04x}"
+
+    return re.sub(_CONTROL, escape, text)
+
+
+def write(data: bytes, *, raw: bool = False) -> int | None:
+    """Write bytes to stdout. A pipe or a file receives them unchanged.
+
+    On a terminal, a missing final newline is added. Unless ``raw`` is set, control characters and invalid
+    UTF-8 are escaped there, because keys, names and check output come from other users.
 
     Returns:
         None, or the exit code if no more can be written: 0 when the reader closed the pipe, else 1.
     """
+    is_terminal = sys.stdout.isatty()
+    if is_terminal and not raw:
+        data = _escape_controls(data.decode(errors="backslashreplace")).encode()
     try:
         sys.stdout.buffer.write(data)
-        if sys.stdout.isatty() and not data.endswith(b"\n"):
+        if is_terminal and not data.endswith(b"\n"):
             sys.stdout.buffer.write(b"\n")
         sys.stdout.buffer.flush()
     except BrokenPipeError:
@@ -63,9 +81,9 @@ def write(data: bytes) -> int | None:
 
 
 def print_message(message: str) -> None:
-    """Print a message on stderr; bytes that are not UTF-8 are escaped."""
+    """Print a message on stderr. Invalid UTF-8 is escaped, and on a terminal so are control characters."""
     shown = message.encode(errors="surrogateescape").decode(errors="backslashreplace")
-    sys.stderr.write(shown + "\n")
+    sys.stderr.write((_escape_controls(shown) if sys.stderr.isatty() else shown) + "\n")
     sys.stderr.flush()
 
 

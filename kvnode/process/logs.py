@@ -14,7 +14,7 @@ import json
 import logging
 import os
 import sys
-from collections import deque
+from collections import UserString, deque
 from collections.abc import AsyncGenerator, Callable, MutableMapping
 from contextlib import suppress
 from pathlib import Path
@@ -22,6 +22,7 @@ from typing import IO, Any, TextIO, cast
 
 import structlog
 
+_MULTILINE_FIELDS = ("event", "exception", "stack")
 _LEVELS = {
     "trace": logging.DEBUG,  # Consul's most verbose level; kvnode has nothing below debug
     "debug": logging.DEBUG,
@@ -139,14 +140,15 @@ class Logs:
         if not text:
             shared.append(structlog.processors.format_exc_info)
         shared.append(_lead_with_summary)
-        self._processors = [*shared, self._show_followers, last]
+        rendering = [_quote_unprintable, last] if text else [last]
+        self._processors = [*shared, self._show_followers, *rendering]
         # aiohttp and asyncio log through the standard library.
         handler = logging.StreamHandler(self._tee)
         handler.addFilter(self._admit)
         handler.setFormatter(
             structlog.stdlib.ProcessorFormatter(
                 foreign_pre_chain=[structlog.stdlib.add_logger_name, *shared],
-                processors=[structlog.stdlib.ProcessorFormatter.remove_processors_meta, last],
+                processors=[structlog.stdlib.ProcessorFormatter.remove_processors_meta, *rendering],
             )
         )
         logging.root.handlers[:] = [handler]
@@ -244,6 +246,19 @@ class Logs:
             if (node_id := event.get(field)) and (name := self.name_of(str(node_id))):
                 event.setdefault(f"{field}_name", name)
         return event
+
+
+def _quote_unprintable(
+    _logger: Any, _method: str, event: MutableMapping[str, Any]
+) -> MutableMapping[str, Any]:
+    """Keep control characters in fields from reaching a terminal.
+
+    The text renderer prints a ``str`` without spaces verbatim, but other objects with ``repr``.
+    """
+    for name, value in event.items():
+        if isinstance(value, str) and not value.isprintable() and name not in _MULTILINE_FIELDS:
+            event[name] = UserString(value)
+    return event
 
 
 def _lead_with_summary(

@@ -12,7 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.cli.streams import report
+from kvnode.cli.streams import print_message, report, write
+from kvnode.client import SyncKvnodeClient
 from kvnode.client.failures import not_connected
 from kvnode.errors import PermissionDenied
 
@@ -142,3 +143,38 @@ def test_permission_error_has_the_matching_hint(
 def test_connection_error_shows_the_implied_port() -> None:
     error = not_connected(ConnectionRefusedError(errno.ECONNREFUSED, ""), "http://localhost")
     assert str(error).startswith("http://localhost:80: cannot connect")
+
+
+@pytest.mark.parametrize("is_terminal", [True, False])
+def test_control_characters_are_escaped_only_on_a_terminal(
+    is_terminal: bool, capsysbinary: pytest.CaptureFixture[bytes], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    text = "é\t\x1b[2J\r\x9b\u202e"
+    for stream in (sys.stdout, sys.stderr):
+        monkeypatch.setattr(stream, "isatty", lambda: is_terminal)
+    line = text.encode() + b"\n"
+    shown = "é\t\\x1b[2J\\r\\u009b\\u202e\n".encode() if is_terminal else line
+    write(line)
+    print_message(text)
+    write(line, raw=True)
+    assert capsysbinary.readouterr() == (shown + line, shown)
+    write(json.dumps(text, ensure_ascii=False).encode())
+    assert json.loads(capsysbinary.readouterr().out) == text
+    write(b"\x9b\n")
+    assert capsysbinary.readouterr().out == (b"\\x9b\n" if is_terminal else b"\x9b\n")
+
+
+@pytest.mark.slow
+def test_only_kv_get_prints_control_characters_on_a_terminal(cluster_of_one: str) -> None:
+    with SyncKvnodeClient(cluster_of_one) as kv:
+        kv.transaction().put("tty/\x1b[1m", "").put("tty/value", "\x1b[2m").commit()
+    ours, theirs = os.openpty()
+    for words in ("changes --initial -n 1 tty/", "list tty/", "get tty/value"):
+        command = [*KVNODE.split(), "kv", *words.split(), "--http-addr", cluster_of_one]
+        subprocess.run(command, stdout=theirs, timeout=50, check=True)
+    shown = b""
+    while b"[2m" not in shown:
+        shown += os.read(ours, 10_000)
+    os.close(theirs)
+    os.close(ours)
+    assert (shown.count(b"tty/\\x1b[1m"), shown.count(b"\x1b"), b"\x1b[2m" in shown) == (2, 1, True)

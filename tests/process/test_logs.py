@@ -106,6 +106,13 @@ async def test_a_traceback_shows_no_variables(logs: Logs, tmp_path: Path, form: 
     assert secret not in text
 
 
+def test_text_log_escapes_control_characters(logs: Logs, tmp_path: Path) -> None:
+    logs = Logs("n1", level="warn", form="text", file=str(tmp_path / "other"))
+    _LOG.warning("it_failed", name="a\x1b[2J", plain="b")
+    logs.close()
+    assert "name='a\\x1b[2J' node=n1 plain=b" in (tmp_path / "other").read_text()
+
+
 async def test_standard_library_loggers_reach_followers(logs: Logs, tmp_path: Path) -> None:
     async with aclosing(logs.follow("info", as_json=False)) as lines:
         task = await begin(lines)

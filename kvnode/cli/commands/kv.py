@@ -108,7 +108,7 @@ def get(
         del shown["value_base64"]
         emit_table(("field", "value"), shown.items())
     else:
-        emit(pair.value)
+        emit(pair.value, raw=True)
 
 
 def _print_tree(prefix: str, pairs: Sequence[KVPair], output: Output) -> None:

@@ -64,7 +64,7 @@ async def _watch(cluster: Cluster, interval_s: float, output: Output) -> None:
             emit_line(as_json(found) | {"traffic": rates})
         else:
             if sys.stdout.isatty():
-                emit(_CLEAR_SCREEN)
+                emit(_CLEAR_SCREEN, raw=True)
             emit_text(f"{time.strftime('%H:%M:%S')} {as_text(found, rates)}\n")
         before, before_at = found, now
         await asyncio.sleep(max(0.0, now + interval_s - time.monotonic()))

@@ -78,7 +78,7 @@ def _get(target: Target, arguments: list[str], options: Mapping[str, str]) -> in
     value = _read(target, key, _stale(options), lambda pairs: b64decode(pairs[0]["Value"] or ""))
     if value is None:
         return _missing(key)
-    return write(value) or 0
+    return write(value, raw=True) or 0
 
 
 def _missing(key: str) -> int:
