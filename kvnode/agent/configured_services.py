@@ -58,7 +58,7 @@ class ConfiguredServices:
         self._definitions = definitions
         self._changed = asyncio.Event()
         self._invalid: set[Named] = set()
-        """The definitions that are invalid."""
+        """The definitions that this node or the cluster has rejected."""
         self._attempted = asyncio.Event()
         """Set when the first attempt to apply the current definitions has ended."""
         self._rejections: list[str] = []
@@ -89,11 +89,12 @@ class ConfiguredServices:
             self._changed.clear()
             self._rejections.clear()
             waiting = list(self._valid_definitions())
-            named = {name for _, command in waiting for name in _registration_ids(command)}
+            named = _ids_of(waiting)
+            owned = await asyncio.to_thread(self._read_configured_ids)
             while not self._changed.is_set():
                 delay = ""
                 try:
-                    await self._apply(waiting, named)
+                    await self._apply(waiting, named, owned)
                 except KvnodeError as error:
                     delay = str(error) or type(error).__name__
                     if delay != self._delay:
@@ -105,31 +106,34 @@ class ConfiguredServices:
                     async with asyncio.timeout(RETRY_S if delay else None):
                         await self._changed.wait()
 
-    async def _apply(self, waiting: list[tuple[Definition, Register]], named: set[Named]) -> None:
+    async def _apply(
+        self, waiting: list[tuple[Definition, Register]], named: set[Named], owned: set[Named]
+    ) -> None:
         """Register the pending definitions, and deregister those that are no longer configured.
 
         Args:
             waiting: The definitions to register. Each one is removed from the list when it is done.
             named: All services and checks that the files define.
+            owned: The registrations that came from files. It is updated, and never gains the ID of a
+                rejected definition, because that may belong to a registration from the API.
 
         Raises:
             KvnodeError: Some of the work must be retried later.
         """
-        before = await asyncio.to_thread(self._read_configured_ids)
-        if not named and not before:
+        if not named and not owned:
             return
         # The leader registers this member first.
         while self._replica.store.catalog().node(self._node) is None:  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
         # Record the IDs first, so that after a crash the next startup knows what it may have to remove.
-        await asyncio.to_thread(self._write_configured_ids, named | before)
+        await asyncio.to_thread(self._write_configured_ids, owned | _ids_of(waiting))
         level_error: LevelTooLow | None = None
         for pending in waiting.copy():
             definition, command = pending
             try:
                 result = await wait_for(partial(self._replica.write, command))
             except LevelTooLow as error:  # retried after the upgrade; the others need not wait
-                level_error = error
+                level_error = LevelTooLow(f"{_describe(definition)}: {error}")
                 continue
             except BadRequest as error:  # it exceeds a limit, so a retry would fail too
                 self._reject(definition, str(error))
@@ -139,8 +143,10 @@ class ConfiguredServices:
                 if level_error is not None:  # it may be a check of a service that is still pending
                     continue
                 self._reject(definition, result.value.key.decode("utf-8", "replace"))
+            else:
+                owned.update(_ids_of([pending]))
             waiting.remove(pending)
-        obsolete = {name for name in before - named if not self._is_invalid(*name)}
+        obsolete = {name for name in owned - named if not self._is_invalid(*name)}
         for kind, row_id in sorted(obsolete):
             removal = (
                 Deregister(self._node, service_id=row_id)
@@ -148,7 +154,8 @@ class ConfiguredServices:
                 else Deregister(self._node, check_id=row_id)
             )
             await wait_for(partial(self._replica.write, removal))
-        await asyncio.to_thread(self._write_configured_ids, named | before - obsolete)
+            owned.remove((kind, row_id))
+        await asyncio.to_thread(self._write_configured_ids, owned | _ids_of(waiting))
         await catch_up(self._replica)  # a follower can apply a write after its acknowledgement
         if level_error is not None:
             raise level_error
@@ -177,7 +184,6 @@ class ConfiguredServices:
             except (ApiError, BadRequest, TypeError, ValueError) as error:
                 no_scripts = "script checks are not implemented"
                 self._reject(definition, no_scripts if str(error) == NO_SCRIPTS else str(error))
-                self._invalid.add((definition.kind, _folded(str(_name_of(definition)))))
             else:
                 # Restarting the node does not change the service's health.
                 yield definition, command._replace(keep_status=True)
@@ -186,7 +192,8 @@ class ConfiguredServices:
         """Report a definition that was not registered. The node keeps running, because it holds data."""
         kind, name, file = definition.kind, _name_of(definition), definition.where
         _LOG.warning(f"{kind}_not_registered", name=name, file=file, reason=reason)
-        self._rejections.append(f"the {kind} {name} in {file} was not registered: {reason}")
+        self._rejections.append(f"{_describe(definition)} was not registered: {reason}")
+        self._invalid.add((kind, _folded(str(name))))
 
     def _read_configured_ids(self) -> set[Named]:
         path = f"{self._directory}/{FILE}"
@@ -218,11 +225,17 @@ def registration_of(definition: Definition, node: str) -> Register:
     return command
 
 
-def _registration_ids(command: Register) -> Iterator[Named]:
-    if command.service is not None:
-        yield "service", _folded(command.service.service_id)
-    for check in command.checks:
-        yield "check", _folded(check.check_id)
+def _ids_of(registrations: Iterable[tuple[Definition, Register]]) -> set[Named]:
+    found: set[Named] = set()
+    for _, command in registrations:
+        if command.service is not None:
+            found.add(("service", _folded(command.service.service_id)))
+        found.update(("check", _folded(check.check_id)) for check in command.checks)
+    return found
+
+
+def _describe(definition: Definition) -> str:
+    return f"the {definition.kind} {_name_of(definition)} in {definition.where}"
 
 
 def _folded(name: str) -> str:

@@ -13,9 +13,9 @@ from kvnode.agent import configured_services
 from kvnode.agent.background import background
 from kvnode.agent.configured_services import ConfiguredServices
 from kvnode.config import Definition, load
-from kvnode.errors import LevelTooLow, NoLeader
+from kvnode.errors import BadRequest, LevelTooLow, NoLeader
 from kvnode.store.commands.catalog import Register, UpdateCheck
-from kvnode.store.encoding.catalog import Service
+from kvnode.store.encoding.catalog import Check, Service
 from tests.http.fake_replica import FakeReplica
 
 NODE = "kvnode-0"
@@ -170,3 +170,22 @@ async def test_reload_waits_for_the_registrations_and_reports_failures(
         services.change(())
         assert await services.wait(10) == []
         assert found(replica) == (set(), set())
+
+
+async def test_definition_that_the_cluster_rejects_changes_nothing(
+    replica: FakeReplica, tmp_path: Path
+) -> None:
+    replica.write(Register(NODE, checks=(Check(NODE, "api", "api", "passing"),)), lambda *_: None)
+    good = 'service { name = "web" check { id = "own" ttl = "1h" } }\n'
+    bad = 'check { name = "api" ttl = "1h" service_id = "none" }'
+    services = ConfiguredServices(replica, NODE, str(tmp_path), read(good + bad, tmp_path))
+    async with background(services.run(), "services"):
+        (message,) = await services.wait(10)
+        assert message.endswith('services.hcl was not registered: ServiceID "none" does not exist')
+        services.change(read(good, tmp_path))
+        assert await services.wait(10) == []
+        assert found(replica) == ({"web"}, {"own", "api"}), "the check from the API is kept"
+        replica.write_error = BadRequest("too many checks")
+        services.change(read(good.replace("own", "renamed"), tmp_path))
+        (message,) = await services.wait(10)  # a second message would be from deregistering "own"
+        assert message.endswith("was not registered: too many checks")
