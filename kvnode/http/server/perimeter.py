@@ -15,7 +15,7 @@ UI_HEADER: Final = "X-Kvnode-UI"
 _SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 _KEYS: Final = b"/v1/kv/"
 _PREVIEWS: Final = b"/ui/api/previews"
-_READS_BY_POST: Final = (_PREVIEWS, b"/ui/api/permissions")
+READS_BY_POST: Final = (_PREVIEWS, b"/ui/api/permissions")
 _ALIASES: Final = (
     (b"/kv/", _KEYS),
     (b"/v1/watch/", _KEYS),
@@ -54,7 +54,7 @@ class Perimeter:
             raise ApiError(403, "Endpoint is blocked by agent configuration")
         if method in _SAFE_METHODS:
             return
-        if path not in _READS_BY_POST and not self._may_write(address):
+        if path not in READS_BY_POST and not self._may_write(address):
             raise ApiError(403, "Access is restricted")
         if is_cross_origin(headers) and not self._allows(origin := headers.get("Origin", "")):
             raise ApiError(

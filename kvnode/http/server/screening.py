@@ -8,7 +8,7 @@ from kvnode.http.context import HttpSettings
 from kvnode.http.query_options import parse_options
 from kvnode.http.router import Route
 from kvnode.http.server.headers import RequestHead
-from kvnode.http.server.perimeter import Perimeter
+from kvnode.http.server.perimeter import READS_BY_POST, Perimeter
 from kvnode.http.server.rate_limit import ClientLimits
 
 WRITES: Final = frozenset({"PUT", "POST", "DELETE"})
@@ -20,6 +20,8 @@ _UNLIMITED: Final = (
     b"/v1/session/renew/",
 )
 """Paths that are exempt from rate limits: probes, operator requests and session renewals."""
+_READS: Final = (*READS_BY_POST, b"/v1/acl/templated-policy/preview/")
+"""Paths that count as reads although their method is POST."""
 
 
 def is_probe(path: bytes) -> bool:
@@ -64,4 +66,5 @@ class Screening:
         if self._is_restricted or head.headers.is_from_browser:
             self._perimeter.check(head.method, path, head.headers.fields, address)
         if self._clients is not None and not path.startswith(_UNLIMITED):
-            self._clients.admit(address, secret, write=head.method in WRITES)
+            is_write = head.method in WRITES and not path.startswith(_READS)
+            self._clients.admit(address, secret, write=is_write)

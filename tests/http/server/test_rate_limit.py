@@ -69,6 +69,19 @@ async def test_client_above_its_request_rate_gets_429(start: Start, fast_path: b
     writer.close()
 
 
+@pytest.mark.parametrize(
+    "path", ["/ui/api/previews", "/ui/api/permissions", "/v1/acl/templated-policy/preview/a"]
+)
+async def test_query_by_post_counts_as_a_read(start: Start, path: str) -> None:
+    node = await start(
+        client_requests_mode="enforcing", client_writes_per_s=0.001, client_reads_per_s=0.001
+    )
+    for _ in range(2):
+        await talk(node, request("POST", path, b"[]"))
+    assert (await talk(node, request("PUT", "/v1/kv/a", b"1")))[0].status == 200
+    assert node.server.recorder.exceeded == {"connections": 0, "read": 1, "write": 0}
+
+
 async def test_token_bucket_refills(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
     node = await start(client_requests_mode="enforcing", client_reads_per_s=1.0)
     loop = asyncio.get_running_loop()
