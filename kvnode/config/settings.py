@@ -654,7 +654,7 @@ class Config:
     client_writes_per_s: float = _limits(
         0.0,
         "Rate limit for one client's PUT, POST and DELETE requests to this node, counted like "
-        "--client-reads-per-s.",
+        "--client-reads-per-s. The web UI's queries and policy previews count as reads.",
         bounds=(-1, 10_000_000),
         consul_json=("limits.request_limits.write_rate",),
     )
@@ -743,8 +743,8 @@ class Config:
     node_unreachable_s: float = _timing(
         5.0,
         "Time without contact with the leader after which a member's services leave DNS and "
-        "`?passing` results. Sessions are not affected. It does not apply to a member that shut down "
-        "gracefully, or if it is not below node_failure_s.",
+        "`?passing` results. Sessions are not affected. After a graceful shutdown it is tripled, or "
+        "in a StatefulSet ignored. It has no effect unless it is below node_failure_s.",
         unit="s",
         bounds=(1, 86_400),
     )

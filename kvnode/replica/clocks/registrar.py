@@ -8,7 +8,8 @@ A member that stops responding fails in two stages, both timed by the leader's c
 
 1. After ``node_unreachable_s`` it gets the critical check ``_node_unreachable``, which takes its services
    out of rotation. No session can be bound to that check, because it exists only while it is critical. A
-   member that announced its shutdown skips this stage, so a rolling restart changes no service's health.
+   member that announced its shutdown gets more time, so a rolling restart changes no service's health. In a
+   StatefulSet it skips this stage, because its pod returns and its services run in other pods.
 2. After ``node_failure_s``, ``serfHealth`` becomes critical. This timeout is long, and restarts with each
    new leader, because it invalidates the sessions created through that node. Their clients usually run
    elsewhere, and should not lose their locks when a node restarts or its pod moves.
@@ -46,6 +47,8 @@ SERVICE: Final = "consul"
 """The service that every server registers, under the name that Consul's clients expect."""
 RECOVERY_S: Final = 1.0
 """A member must be continuously reachable for this long before it is healthy again."""
+RESTART_FACTOR: Final = 3
+"""After a graceful shutdown, a member has this many times ``node_unreachable_s`` to return."""
 UNREACHABLE_LEVEL: Final = 2
 """The feature level that ``_node_unreachable`` requires. An older leader would never remove it."""
 ROUND_S: Final = 0.25
@@ -181,9 +184,13 @@ class Registrar:
     def _is_unreachable(self, contact: _Contact) -> bool:
         settings = self._node.settings
         limit_s = settings.node_unreachable_s
-        if not contact.silent_s or contact.is_restarting or limit_s >= settings.node_failure_s:
+        if not contact.silent_s or limit_s >= settings.node_failure_s:
             return False
-        if not contact.has_responded:  # it may have been silent under the previous leader too
+        if contact.is_restarting:
+            if settings.kubernetes_statefulset:
+                return False
+            limit_s *= RESTART_FACTOR
+        elif not contact.has_responded:  # it may have been silent under the previous leader too
             limit_s /= 2
         return contact.silent_s + settings.election_timeout_ms / 1000 >= limit_s
 

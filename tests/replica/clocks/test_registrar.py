@@ -215,6 +215,17 @@ def test_graceful_restart_of_the_leader_changes_no_health() -> None:
     cluster.until(lambda: is_unreachable(observer, "n0"), 7.0)
 
 
+@pytest.mark.parametrize("statefulset", ["", "kvnode"])
+def test_stopped_member_becomes_unhealthy_unless_it_is_a_pod(statefulset: str) -> None:
+    cluster, leader = upgraded_cluster(kubernetes_statefulset=statefulset)
+    member = cluster.machines[2]
+    member.replica.stop(member.kill)
+    cluster.run(13.0)
+    assert not is_unreachable(leader, "n2")
+    cluster.run(5.0)
+    assert (is_unreachable(leader, "n2"), status(leader, "n2")) == (not statefulset, "passing")
+
+
 def test_unreachable_check_is_not_used_before_the_upgrade_is_finalized() -> None:
     cluster, leader = start_cluster()
     assert leader.replica.store.level() < LEVEL
