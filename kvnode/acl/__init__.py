@@ -6,7 +6,8 @@ and a request that presents the token's secret has their permissions. All of the
 replicated rows that the store does not interpret (``kvnode.store.commands.acl``).
 
 - ``rules`` parses policies, and ``templates`` defines the templated policies.
-- ``models`` defines the stored objects, ``lookup`` finds them, and ``sizes`` limits them.
+- ``models`` defines the stored objects, ``lookup`` finds them, and ``sizes`` limits them. ``builtin`` has
+  the IDs of the built-in ones.
 - ``authorizer`` decides whether a token's rules allow an access.
 - ``permissions`` lists the permissions that each command requires.
 - ``filtered_store`` hides the rows that a token may not read.

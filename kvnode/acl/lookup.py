@@ -10,10 +10,9 @@ from functools import cached_property
 from threading import Lock
 from typing import Final, TypeVar
 
+from kvnode.acl.builtin import MANAGEMENT_ID, READ_ONLY_ID
 from kvnode.acl.models import (
     KINDS,
-    MANAGEMENT_ID,
-    READ_ONLY_ID,
     SECRET,
     AuthMethod,
     BindingRule,

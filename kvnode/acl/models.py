@@ -12,12 +12,6 @@ from kvnode.store.commands.acl import AclPut, AclRow
 
 D = TypeVar("D", "Token", "Policy", "Role", "AuthMethod", "BindingRule")
 
-MANAGEMENT_ID: Final = "00000000-0000-0000-0000-000000000001"
-"""ID of the policy that allows everything."""
-READ_ONLY_ID: Final = "00000000-0000-0000-0000-000000000002"
-"""ID of the policy that allows reading everything."""
-ANONYMOUS_ID: Final = "00000000-0000-0000-0000-000000000002"
-"""Accessor of the anonymous token, which applies to requests without a token."""
 ANONYMOUS: Final = "anonymous"
 """The secret of the anonymous token."""
 RESERVED: Final = "00000000-0000-0000-0000-0000000000"

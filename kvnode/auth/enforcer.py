@@ -16,9 +16,10 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from kvnode.acl.authorizer import Authorizer
+from kvnode.acl.builtin import ANONYMOUS_ID, MANAGEMENT_ID
 from kvnode.acl.filtered_store import AclFilteredStore
 from kvnode.acl.lookup import find, find_by_secret, rules_of
-from kvnode.acl.models import ANONYMOUS, ANONYMOUS_ID, MANAGEMENT_ID, Grants, Role, Token, hashed
+from kvnode.acl.models import ANONYMOUS, Grants, Role, Token, hashed
 from kvnode.acl.permissions import (
     PERMISSIONS,
     Permission,

@@ -8,6 +8,7 @@ from typing import Annotated, Final
 
 import typer
 
+from kvnode.acl.builtin import ANONYMOUS_ID, MANAGEMENT_ID, READ_ONLY_ID
 from kvnode.cli.acl_text import Item, format_list, format_object
 from kvnode.cli.connection import Cluster
 from kvnode.cli.output import emit, emit_json, emit_text, fail
@@ -15,12 +16,11 @@ from kvnode.client import KvnodeClient
 from kvnode.client.acl import AclKind
 from kvnode.errors import KvnodeError
 
-ANONYMOUS_ID: Final = "00000000-0000-0000-0000-000000000002"
 _UUID_LENGTH: Final = 36
 _ALIASES: Final = {
     ("token", "anonymous"): ANONYMOUS_ID,
-    ("policy", "global-management"): "00000000-0000-0000-0000-000000000001",
-    ("policy", "builtin/global-read-only"): "00000000-0000-0000-0000-000000000002",
+    ("policy", "global-management"): MANAGEMENT_ID,
+    ("policy", "builtin/global-read-only"): READ_ONLY_ID,
 }
 """The names that Consul accepts in place of an ID."""
 

@@ -14,7 +14,8 @@ from collections.abc import AsyncIterator, Iterator, Mapping
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from kvnode.cli.acl_objects import ANONYMOUS_ID, id_of
+from kvnode.acl.builtin import ANONYMOUS_ID
+from kvnode.cli.acl_objects import id_of
 from kvnode.cli.acl_text import Item
 from kvnode.cli.connection import Cluster
 from kvnode.client import KvnodeClient
@@ -87,6 +88,7 @@ class Reconciler:
         ]
         self._validate(steps)
         obsolete = list(self._obsolete(steps, listed, prune=prune))
+        self._protect_foreign_rules(obsolete, listed.get("binding-rule", ()))
         if self._cluster.token and any(kind == "token" for kind, _ in obsolete):
             caller = (await self._kv.acl_self())["AccessorID"]
             if any(id_of(kind, item) == caller for kind, item in obsolete):
@@ -127,11 +129,26 @@ class Reconciler:
         if any(counts[_description(token)] > 1 for token in described):
             raise BadRequest("tokens without a SecretID or AccessorID need distinct descriptions")
         for kind, wanted, existing in steps:
-            owner = _owner_of(existing or {})
-            if self._owner and owner not in ("", _NO_OWNER, self._owner):
+            if self._owner and existing and self._is_foreign(existing):
                 raise BadRequest(
-                    f"{kind} {_name(kind, wanted)} is managed by {owner}; remove it from one of the "
-                    "two files, or apply this file once without --owner to release it"
+                    f"{kind} {_name(kind, wanted)} is managed by {_owner_of(existing)}; remove it from "
+                    "one of the two files, or apply this file once without --owner to release it"
+                )
+
+    def _is_foreign(self, item: Item) -> bool:
+        """Whether an object is marked with another owner."""
+        return _owner_of(item) not in ("", _NO_OWNER, self._owner)
+
+    def _protect_foreign_rules(
+        self, obsolete: list[tuple[AclKind, Item]], rules: tuple[Item, ...]
+    ) -> None:
+        """Reject the deletion of an auth method if the server would delete another owner's rules with it."""
+        methods = {item["Name"].lower() for kind, item in obsolete if kind == "auth-method"}
+        for rule in rules:
+            if rule["AuthMethod"].lower() in methods and self._is_foreign(rule):
+                raise BadRequest(
+                    f"--prune would delete the auth method {rule['AuthMethod']} and its binding rule "
+                    f"{rule['ID']}, which is managed by {_owner_of(rule)}; delete that rule first"
                 )
 
     def _obsolete(
@@ -143,7 +160,11 @@ class Reconciler:
         methods = {_key(kind, wanted) for kind, wanted, _ in steps if kind == "auth-method"}
         for kind in reversed(list(listed)):
             for item in listed[kind]:
-                is_replaced = kind == "binding-rule" and (item["AuthMethod"].lower(),) in methods
+                is_replaced = (
+                    kind == "binding-rule"
+                    and (item["AuthMethod"].lower(),) in methods
+                    and not self._is_foreign(item)
+                )
                 is_owned = prune and _owner_of(item) == self._owner
                 if (is_replaced or is_owned) and (kind, id_of(kind, item)) not in retained:
                     yield kind, item

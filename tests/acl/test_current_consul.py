@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 import pytest
 from structlog.testing import capture_logs
 
-from kvnode.acl.models import READ_ONLY_ID
+from kvnode.acl.builtin import READ_ONLY_ID
 from tests.acl.test_login import CONFIG, login, signed
 from tests.auth.conftest import finalize_upgrade, secret_for, start_with_acls
 

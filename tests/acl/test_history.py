@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvnode.acl.models import MANAGEMENT_ID
+from kvnode.acl.builtin import MANAGEMENT_ID
 from kvnode.store.commands.acl import Permitted
 from kvnode.store.commands.cluster import RaiseLevel
 from tests.http.routes.test_kv_history import apply

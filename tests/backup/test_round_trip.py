@@ -10,7 +10,7 @@ from uuid import uuid4
 
 import pytest
 
-from kvnode.acl.models import READ_ONLY_ID
+from kvnode.acl.builtin import READ_ONLY_ID
 from kvnode.feature_levels import LEVEL
 from kvnode.store.commands.catalog import Deregister
 from kvnode.store.commands.cluster import RaiseLevel

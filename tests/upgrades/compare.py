@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from kvnode.acl.models import READ_ONLY_ID
+from kvnode.acl.builtin import READ_ONLY_ID
 from tests.upgrades.volumes import Exchange
 
 

@@ -18,13 +18,12 @@ from struct import error as StructError
 from typing import Final, NamedTuple
 from uuid import UUID
 
+from kvnode.acl.builtin import ANONYMOUS_ID, MANAGEMENT_ID
 from kvnode.acl.lookup import find, find_all, find_policy
 from kvnode.acl.models import (
     ANONYMOUS,
-    ANONYMOUS_ID,
     BIND_TYPES,
     BOOTSTRAP,
-    MANAGEMENT_ID,
     AuthMethod,
     BindingRule,
     Grants,

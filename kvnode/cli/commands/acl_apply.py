@@ -41,7 +41,8 @@ def apply(
 
     Policies, roles and auth methods are matched by Name, and tokens by SecretID, AccessorID or else
     Description. A generated secret is printed once, on stdout. For an auth method in the file, binding
-    rules that are not in the file are deleted. Other objects are deleted only with --prune.
+    rules that are not in the file are deleted, unless they have another owner. Other objects are deleted
+    only with --prune.
 
     Example: kvnode acl apply --owner platform --prune access.json
     """

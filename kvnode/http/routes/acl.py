@@ -20,6 +20,7 @@ from typing import Any, Final
 
 from kvnode import limits
 from kvnode.acl import sizes
+from kvnode.acl.builtin import ANONYMOUS_ID, MANAGEMENT_ID
 from kvnode.acl.lookup import (
     MANAGEMENT,
     READ_ONLY,
@@ -30,11 +31,9 @@ from kvnode.acl.lookup import (
     find_policy,
 )
 from kvnode.acl.models import (
-    ANONYMOUS_ID,
     BOOTSTRAP,
     HIDDEN,
     KINDS,
-    MANAGEMENT_ID,
     RESERVED,
     SECRET,
     Grants,

@@ -7,10 +7,10 @@ from base64 import b64encode
 from hashlib import blake2b, sha256
 from typing import Any
 
+from kvnode.acl.builtin import ANONYMOUS_ID
 from kvnode.acl.lookup import find, find_policy, policies_of, roles_of
-from kvnode.acl.models import (
+from kvnode.acl.models import (  # fmt: skip
     ANONYMOUS,
-    ANONYMOUS_ID,
     HIDDEN,
     AuthMethod,
     BindingRule,
@@ -19,7 +19,7 @@ from kvnode.acl.models import (
     Role,
     Token,
     to_document,
-)  # fmt: skip
+)
 from kvnode.acl.templates import NAME, TEMPLATES
 from kvnode.gocompat.go_text import format_duration
 from kvnode.store.engine import RowSource

@@ -191,6 +191,21 @@ def test_prune_deletes_an_auth_method_with_its_rules(url: str, tmp_path: Path) -
     assert done.stderr.endswith("shop: deleted\nauth method kubernetes: deleted\n"), done.stderr
 
 
+def test_binding_rules_of_another_owner_are_never_deleted(url: str, tmp_path: Path) -> None:
+    method = document(tmp_path)["AuthMethods"][0] | {"Name": "shared"}
+    rule = {"AuthMethod": "shared", "BindType": "service", "BindName": "team"}
+    platform = {"AuthMethods": [method]}
+    assert apply(url, tmp_path, platform, "--owner=platform").exit_code == 0
+    assert apply(url, tmp_path, {"BindingRules": [rule]}, "--owner=team").exit_code == 0
+    for flags in ([], ["--owner=platform", "--prune"]):
+        assert apply(url, tmp_path, platform, *flags).stderr == "auth method shared: updated\n"
+    rejected = apply(url, tmp_path, {"Policies": []}, "--owner=platform", "--prune")
+    assert (rejected.exit_code, "managed by team" in rejected.stderr) == (2, True)
+    for owner, deleted in (("team", "binding rule team"), ("platform", "auth method shared")):
+        done = apply(url, tmp_path, {"Policies": []}, f"--owner={owner}", "--prune")
+        assert done.stderr == f"{deleted}: deleted\n"
+
+
 @pytest.mark.parametrize(
     "text",
     [

@@ -7,8 +7,9 @@ import uuid
 from datetime import UTC, datetime, timedelta
 
 from kvnode import limits
+from kvnode.acl.builtin import MANAGEMENT_ID
 from kvnode.acl.lookup import find
-from kvnode.acl.models import MANAGEMENT_ID, BindingRule, Token, hashed, put, token_rows
+from kvnode.acl.models import BindingRule, Token, hashed, put, token_rows
 from kvnode.store.commands.acl import AclWrite
 from kvnode.tls.authority import make_ca
 from tests.acl.conftest import MANAGEMENT, AclClient, acl_client

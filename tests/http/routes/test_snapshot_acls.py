@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from kvnode.acl.models import MANAGEMENT_ID
+from kvnode.acl.builtin import MANAGEMENT_ID
 from kvnode.backup.archive.state import ACL_AUTH_METHOD, ACL_POLICY, ACL_TOKEN
 from tests.acl.conftest import MANAGEMENT, AclClient
 from tests.backup.archive.archives import archive, state
