@@ -9,6 +9,8 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
+from kvnode.text.markdown import wrap
+
 PAGE = Path(__file__).parents[1] / "docs/reference/python-api.md"
 MODULES = ("client", "client.pydantic_settings", "embedded", "raftos", "replicated", "testing")
 CONSTRUCTED = re.compile(r"Kvnode\w+|ClientTls|Node|Cluster|Replicated\w*")
@@ -82,9 +84,9 @@ def page() -> str:
         for name in sorted(names, key=lambda name: name != "KvnodeClient"):
             thing = getattr(module, name)
             if isinstance(thing, type):
-                lines += describe_class(name, thing)
+                lines += map(wrap, describe_class(name, thing))
             elif inspect.isfunction(thing):
-                lines.append(f"- **{call(name, thing)}**: {summary(thing)}")
+                lines.append(wrap(f"- **{call(name, thing)}**: {summary(thing)}"))
     return "\n".join([HEADER.rstrip(), *lines]) + "\n"
 
 

@@ -16,6 +16,7 @@ from typer.main import get_command
 from kvnode.cli.app import app
 from kvnode.cli.connection import CONNECTION_OPTIONS
 from kvnode.cli.help import choices, default_of, placeholders, split_description
+from kvnode.text.markdown import wrap
 
 _INTRODUCTION = """\
 # Command line
@@ -48,7 +49,7 @@ def markdown() -> str:
     groups = sorted({name.split()[1] for name in commands})
     first = {group: next(name for name in commands if name.split()[1] == group) for group in groups}
     index = " · ".join(f"[{group}](#{first[group].replace(' ', '-')})" for group in groups)
-    parts = [_INTRODUCTION, f"{index}\n", _CONNECTION, _table(members, shared)]
+    parts = [_INTRODUCTION, f"{wrap(index)}\n", _CONNECTION, _parameters(members, shared)]
     # A command that redefines a shared option, as some do with --timeout, lists its own version.
     omitted = {(param.name, param.help) for param in shared}
     for name, command in commands.items():
@@ -78,19 +79,17 @@ def _section(name: str, command: Any, params: Sequence[Any]) -> Iterator[str]:
         yield f"`{' '.join([name, *arguments])}`\n"
     paragraphs, examples = split_description(command)
     for paragraph in paragraphs:
-        yield f"{_escaped(paragraph)}\n"
+        yield f"{wrap(_escaped(paragraph))}\n"
     if params:
-        yield _table(command, params)
+        yield _parameters(command, params)
     if examples:
         yield "\n".join(["```text", *examples, "```\n"])
 
 
-def _table(command: Any, params: Sequence[Any]) -> str:
+def _parameters(command: Any, params: Sequence[Any]) -> str:
     hints = get_type_hints(command.callback)
-    rows = [
-        f"| {_spelling(param)} | {_description(param, hints[param.name])} |" for param in params
-    ]
-    return "\n".join(["| Parameter | Description |", "|---|---|", *rows, ""])
+    items = (f"- {_spelling(param)}: {_description(param, hints[param.name])}" for param in params)
+    return "".join(f"{wrap(item)}\n" for item in items)
 
 
 def _spelling(param: Any) -> str:

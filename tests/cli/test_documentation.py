@@ -15,6 +15,6 @@ def test_reference_page_is_current() -> None:
 
 def test_shared_options_are_listed_once_unless_a_command_redefines_them() -> None:
     page = markdown()
-    assert page.count("| `--http-addr` |") == 1
+    assert page.count("- `--http-addr`: ") == 1
     save = page.partition("## kvnode snapshot save\n")[2].partition("\n## ")[0]
-    assert "| `--timeout` | Timeout of each transfer" in save
+    assert "- `--timeout`: Timeout of each transfer" in save

@@ -1,0 +1,19 @@
+"""Wrapping does not change how a page is rendered."""
+
+from pathlib import Path
+
+import pytest
+
+from kvnode.text.markdown import WIDTH, wrap
+
+
+@pytest.mark.parametrize("end", ["`a b`", "a - b", "a 1. b"])
+def test_line_does_not_break_in_code_or_before_a_list_marker(end: str) -> None:
+    start = "  - " + "x" * (WIDTH - 7)
+    assert wrap(f"{start} {end}") == f"{start}\n    {end}"
+
+
+@pytest.mark.parametrize("name", ["cli.md", "python-api.md"])
+def test_generated_page_has_no_long_line(name: str) -> None:
+    page = (Path(__file__).parents[2] / "docs/reference" / name).read_text()
+    assert [line for line in page.splitlines() if len(line) > 140] == []
