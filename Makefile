@@ -67,8 +67,8 @@ lint: install-dev ## lint, format, types and import rules
 	$(BIN)/lint-imports
 
 # A test may time out by chance on a busy machine, so it is rerun once and listed in the summary.
-# Other failures are never retried.
-RERUN_TIMEOUTS = --reruns 1 --only-rerun '^TimeoutError' --only-rerun '^Failed: Timeout' -r fER
+# tests/reruns.py lists these failures; others are never retried.
+RERUN_TIMEOUTS = --reruns 1 -r fER
 
 # Five times as many random examples as in a quick run.
 WHOLE = --hypothesis-profile whole $(RERUN_TIMEOUTS)

@@ -14,6 +14,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
+from tests.reruns import TRANSIENT_FAILURES
 from tests.source import source_base
 
 # Always cache bytecode. Without it, collection takes three times as long, and each process that a test
@@ -51,7 +52,11 @@ LONG_S = 300
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
-    """Seed Hypothesis from the source, so that examples differ between commits but not between runs."""
+    """Restrict ``--reruns`` to transient failures, and seed Hypothesis from the source.
+
+    Examples then differ between commits but not between runs.
+    """
+    config.option.only_rerun = TRANSIENT_FAILURES
     if config.option.hypothesis_seed is None:
         config.option.hypothesis_seed = str(source_base())
 

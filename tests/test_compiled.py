@@ -64,7 +64,7 @@ def test_package_tests_pass_on_the_compiled_build(compiled: Path) -> None:
     paths = f"pythonpath={compiled} {ROOT}"
     # Compiled coroutines forward exceptions through a signature that newer Pythons deprecate.
     old_way = "ignore:the (type, exc, tb) signature:DeprecationWarning"
-    words = ["-q", "-p", "no:cacheprovider", "-W", old_way, "-o", paths]
+    words = ["-q", "-p", "no:cacheprovider", "--reruns", "1", "-W", old_way, "-o", paths]
     packages = ("raft", "disk", "transport", "replica", "store", "http", "acl", "auth")
     folders = [f"tests/{package}" for package in packages]
     run(compiled, "-m", "pytest", *words, *folders)

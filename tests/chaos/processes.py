@@ -26,6 +26,8 @@ from tests.ports import free_ports
 
 START_TIMEOUT_S = 60.0
 POLL_S = 0.05
+LONG_TIMEOUTS = ["--request-timeout-s=60", "--leader-wait-s=60", "--election-timeout-ms=3000"]
+"""Flags for a cluster that suffers no faults, so that a busy machine causes no timeout or election."""
 _ENVIRONMENT = {
     **{name: os.environ[name] for name in os.environ if not name.startswith("KVNODE_")},
     "PYTHONFAULTHANDLER": "1",  # after a crash in C code the log shows where each thread was

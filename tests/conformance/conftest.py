@@ -45,7 +45,7 @@ PROCESSES = ["leader", "follower"]
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Target]]:
     """Start three processes that all tests share. Each test uses its own key prefix."""
     with asyncio.Runner() as runner:
-        flags = [f"--session-ttl-min-s={TTL_MIN_MS / 1000}"]
+        flags = [f"--session-ttl-min-s={TTL_MIN_MS / 1000}", *processes.LONG_TIMEOUTS]
         context = processes.running_cluster(tmp_path_factory.mktemp("conformance"), flags=flags)
         made = runner.run(context.__aenter__())
         try:

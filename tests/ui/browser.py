@@ -21,7 +21,7 @@ import aiohttp
 
 PROGRAM = shutil.which("chromium")
 START_TIMEOUT_S = 60.0
-WAIT_S = 15.0
+WAIT_S = 45.0
 _FLAGS = (
     "--headless", "--disable-gpu", "--disable-quic", "--no-first-run",
     "--disable-background-networking", "--disable-component-update", "--disable-sync",
@@ -61,6 +61,8 @@ class Tab:
             event = json.loads(message.data)
             if "id" in event:
                 response = self._waiting.pop(event["id"])
+                if response.cancelled():  # the caller has timed out
+                    continue
                 if "error" in event:
                     response.set_exception(RuntimeError(event["error"]["message"]))
                 else:
@@ -188,7 +190,9 @@ class Tab:
         return base64.b64decode(response["data"])
 
     async def close(self) -> None:
-        self._reader.cancel()
+        """Disconnect. The browser may not have confirmed the response to the last dialog yet."""
+        for task in (self._reader, *self._dialog_tasks):
+            task.cancel()
         await self._socket.close()
 
 
