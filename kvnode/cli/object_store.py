@@ -10,25 +10,21 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterator
-from contextlib import contextmanager
-from datetime import UTC, datetime, timedelta
+from contextlib import contextmanager, suppress
+from datetime import timedelta
 from pathlib import Path
 from typing import IO, Any, Final
 
+from kvnode.cli.archive_folder import PREFIX, Archive, ArchiveFolder, timestamp
 from kvnode.errors import BadRequest, KvnodeError
 
 SCHEME: Final = "s3://"
-_PREFIX: Final = "kvnode-"
-_FORMAT: Final = _PREFIX + "%Y%m%dT%H%M%SZ.snap"
-_is_ours = re.compile(r"kvnode-\d{8}T\d{6}Z\.snap").fullmatch
 _CREDENTIALS: Final = (
     "AWS_ACCESS_KEY_ID",
     "AWS_WEB_IDENTITY_TOKEN_FILE",
     "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
     "AWS_CONTAINER_CREDENTIALS_FULL_URI",
 )
-_DAYS_MAX: Final = 365_000
-"""Caps ``--keep-days``, so that the cutoff stays within the range of ``datetime``."""
 _PIECE_BYTES: Final = 4 << 20
 _MESSAGE: Final = re.compile("<Message>([^<]+)</Message>")
 """The explanation in an S3 error response."""
@@ -45,12 +41,13 @@ class ObjectStoreFailed(KvnodeError):
 class Archives:
     """The archive, or the folder of archives, at an ``s3://`` address."""
 
-    def __init__(self, url: str, timeout_s: float) -> None:
+    def __init__(self, url: str, timeout_s: float, source: str) -> None:
         """Check the address and the environment without connecting.
 
         Args:
             url: The ``s3://`` address.
             timeout_s: The time limit of each request, including the transfer of its body.
+            source: The name of the cluster whose archives in a folder are meant, or empty.
 
         Raises:
             BadRequest: The address, the credentials, the CA file or the library are missing.
@@ -72,6 +69,8 @@ class Archives:
         self.is_folder = self._path.endswith("/")
         self._url = f"{SCHEME}{bucket}/"
         self._timeout_s = timeout_s
+        self._source = source
+        self._saved: Archive | None = None
         endpoint = os.environ.get("AWS_ENDPOINT_URL_S3") or os.environ.get("AWS_ENDPOINT_URL", "")
         options: Any = {
             "allow_http": endpoint.startswith("http://"),
@@ -90,50 +89,64 @@ class Archives:
 
     def put(self, file: IO[bytes]) -> str:
         """Upload an archive atomically, and return its URL."""
-        path = self._path + (datetime.now(UTC).strftime(_FORMAT) if self.is_folder else "")
+        self._saved = Archive(timestamp(), self._source)
+        path = self._path + (self._saved.name if self.is_folder else "")
         with self._errors():
             self._api.put(self._store, path, file)
+        if self._source:
+            self._put_copy(file, self._saved)
         return self._url + path
 
+    def _put_copy(self, file: IO[bytes], saved: Archive) -> None:
+        """Replace the source's anonymous copy, if version 0.2.0 would otherwise restore an older archive."""
+        copy = Archive(saved.time)
+        folder = None
+        with suppress(ObjectStoreFailed):  # the credentials may allow only uploads
+            folder = self._folder()
+        if folder is None or (folder.anonymous and copy not in folder.anonymous):
+            file.seek(0)
+            with self._errors():
+                self._api.put(self._store, self._path + copy.name, file)
+        if folder is not None:
+            with suppress(ObjectStoreFailed):  # as above; if retention is on, `prune` reports it
+                self._delete(folder.replaced_copies(saved))
+
     def get(self, into: IO[bytes]) -> str:
-        """Download an archive into a file, and return its URL."""
+        """Download an archive into a file, and return its URL.
+
+        Raises:
+            BadRequest: The folder has no archive, or it is unclear which one is meant.
+        """
         path = self._path
         if self.is_folder:
-            names = self._names()
-            if not names:
-                raise BadRequest(f"{self._url}{path}: no archive found")
-            path += names[-1]
+            try:
+                path += self._folder().newest(self._source).name
+            except ValueError as error:
+                raise BadRequest(f"{self._url}{path}: {error}") from error
         with self._errors():
             for piece in self._api.get(self._store, path).stream(_PIECE_BYTES):
                 into.write(piece)
         return self._url + path
 
-    def prune(self, saved: str, *, keep: int, days: int) -> list[str]:
-        """Delete old archives in the folder, but never ``saved``, and return their URLs.
-
-        After a clock error, other archives may have later names than the one just saved. Objects whose
-        names do not follow kvnode's pattern are not touched.
-
-        Args:
-            saved: The URL of the archive that was just saved.
-            keep: The number of archives to retain, including that one. 0 means no limit.
-            days: The maximum age according to an archive's name. 0 means no limit.
-        """
+    def prune(self, *, keep: int, days: int) -> list[str]:
+        """Delete the folder's expired archives after ``put``, and return their URLs."""
         if not keep and not days:
             return []
         assert self.is_folder, "checked by the caller"
-        others = [name for name in self._names() if not saved.endswith("/" + name)]
-        age = timedelta(days=min(days, _DAYS_MAX))
-        limit = (datetime.now(UTC) - age).strftime(_FORMAT) if days else ""
-        surplus = len(others) - keep + 1 if keep else 0
-        old = [name for position, name in enumerate(others) if position < surplus or name < limit]
-        with self._errors():
-            for name in old:
-                self._api.delete(self._store, self._path + name)
-        return [self._url + self._path + name for name in old]
+        assert self._saved is not None
+        folder = self._folder()
+        # Copies go first, because one that outlived its original would look like another cluster's archive.
+        old = folder.replaced_copies(self._saved)
+        old += folder.expired(self._saved, keep=keep, days=days)
+        self._delete(old)
+        return [self._url + self._path + archive.name for archive in old]
 
-    def _names(self) -> list[str]:
-        """Return the names of the folder's archives, the oldest first."""
+    def _delete(self, archives: list[Archive]) -> None:
+        with self._errors():
+            for archive in archives:
+                self._api.delete(self._store, self._path + archive.name)
+
+    def _folder(self) -> ArchiveFolder:
         from obstore.exceptions import InvalidPathError
 
         folder = self._path.lstrip("/")
@@ -144,9 +157,10 @@ class Archives:
             try:
                 objects = self._api.list_with_delimiter(self._store, folder)["objects"]
             except InvalidPathError:
-                objects = self._api.list(self._store, folder, offset=folder + _PREFIX).collect()
-        names = [str(item["path"]).removeprefix(folder) for item in objects]
-        return sorted(name for name in names if _is_ours(name))
+                objects = self._api.list(self._store, folder, offset=folder + PREFIX).collect()
+        return ArchiveFolder(
+            {str(item["path"]).removeprefix(folder): item["size"] for item in objects}
+        )
 
     @contextmanager
     def _errors(self) -> Iterator[None]:

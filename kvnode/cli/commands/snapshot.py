@@ -18,6 +18,7 @@ import typer
 
 from kvnode.backup.archive import ArchiveMeta, LoadedArchive, load, open_container
 from kvnode.backup.archive.state import NAMES, Reader
+from kvnode.cli.archive_folder import is_source_name
 from kvnode.cli.connection import Cluster
 from kvnode.cli.durations import duration_option
 from kvnode.cli.inputs import open_seekable, path
@@ -54,6 +55,14 @@ TransferTimeout = Annotated[
         "--timeout",
         least=0.1,
         help="Timeout of each transfer to or from a node or S3, such as 90 or 10m.",
+    ),
+]
+Source = Annotated[
+    str,
+    typer.Option(
+        "--source",
+        metavar="NAME",
+        help="Name of the cluster in an S3 folder. It keeps the archives of several clusters apart.",
     ),
 ]
 
@@ -122,6 +131,7 @@ def save(
             help="Save the node's local state, which works without a leader but may be stale.",
         ),
     ] = False,
+    source: Source = "",
     output: OutputOption = Output.text,
     timeout: TransferTimeout = _TRANSFER_S,
 ) -> None:
@@ -136,11 +146,10 @@ def save(
     Examples: kvnode snapshot save backup.snap · kvnode snapshot save --stale rescue.snap ·
     kvnode snapshot save --keep 14 s3://backups/kvnode/
     """
-    remote = Archives(file, timeout) if file.startswith(SCHEME) else None
+    remote = _remote(file, timeout, source)
     if (keep or keep_days) and (remote is None or not remote.is_folder):
         fail("--keep and --keep-days require a folder in S3: s3://bucket/folder/", code=2)
     directory = None if remote or file == "-" else str(path(file).resolve().parent)
-    saved = file
     with _temporary_file(directory) as part:
         with progress("saving", None, in_bytes=True) as advance:
 
@@ -163,13 +172,12 @@ def save(
         if file == "-":
             _copy_out(part)
         elif remote:
-            saved = remote.put(part)
-            print_message(f"Stored {saved}")
+            print_message(f"Stored {remote.put(part)}")
         else:
             _rename_durably(part, path(file))
     _confirm(cluster)
     if remote:
-        for old in remote.prune(saved, keep=keep, days=keep_days):
+        for old in remote.prune(keep=keep, days=keep_days):
             print_message(f"Deleted {old}")
     if output is Output.json and file != "-":
         emit_json(_document(found))
@@ -192,6 +200,7 @@ def _confirm(cluster: Cluster) -> None:
 @app.command("inspect")
 def inspect(
     file: Annotated[str, typer.Argument(help="Archive: a file, - for stdin, or s3://bucket/….")],
+    source: Source = "",
     output: OutputOption = Output.text,
     timeout: TransferTimeout = _TRANSFER_S,
 ) -> None:
@@ -199,7 +208,7 @@ def inspect(
 
     Examples: kvnode snapshot inspect backup.snap · kvnode snapshot inspect --output json backup.snap
     """
-    with _opened(file, timeout) as archive:
+    with _opened(file, timeout, source) as archive:
         found = _summarize_or_exit(archive, file)
     if output is Output.json:
         emit_json(_document(found))
@@ -228,6 +237,7 @@ def verify(
             help="Also restore it into a temporary local cluster and compare all keys.",
         ),
     ] = False,
+    source: Source = "",
     output: OutputOption = Output.text,
     timeout: TransferTimeout = _TRANSFER_S,
 ) -> None:
@@ -235,7 +245,7 @@ def verify(
 
     Examples: kvnode snapshot verify backup.snap · kvnode snapshot verify --restore s3://backups/kvnode/
     """
-    with _opened(file, timeout) as archive:
+    with _opened(file, timeout, source) as archive:
         found = _summarize_or_exit(archive, file)
         print_message(
             f"Valid: {found.loaded.keys} keys, {found.loaded.sessions} sessions, index {found.meta.index}"
@@ -283,6 +293,7 @@ def restore(
             help="Continue this far above the archive's index, to cover fencing tokens issued after it.",
         ),
     ] = 0,
+    source: Source = "",
     output: OutputOption = Output.text,
     timeout: TransferTimeout = _TRANSFER_S,
 ) -> None:
@@ -295,7 +306,7 @@ def restore(
     Examples: kvnode snapshot restore backup.snap · kvnode snapshot restore --replace-acls backup.snap
     """
     reports: list[RestoreReport] = []
-    with _opened(file, timeout) as archive:
+    with _opened(file, timeout, source) as archive:
         loaded = _summarize_or_exit(archive, file).loaded
         size = archive.seek(0, os.SEEK_END)
         with progress("restoring", size, in_bytes=True) as advance:
@@ -349,14 +360,24 @@ def _print_report(report: RestoreReport, loaded: LoadedArchive) -> None:
         print_message(str(skipped))
 
 
+def _remote(file: str, timeout: float, source: str) -> Archives | None:
+    """Return the archives at an S3 address, or None for a local file."""
+    is_remote = file.startswith(SCHEME)
+    if source and not (is_remote and file.endswith("/")):
+        fail("--source requires a folder in S3: s3://bucket/folder/", code=2)
+    if source and not is_source_name(source):
+        fail("--source must be a letter or digit, then up to 127 of those or . _ -", code=2)
+    return Archives(file, timeout, source) if is_remote else None
+
+
 @contextmanager
-def _opened(file: str, timeout: float) -> Iterator[IO[bytes]]:
+def _opened(file: str, timeout: float, source: str) -> Iterator[IO[bytes]]:
     """Open an archive; one in S3 is copied to a temporary file first."""
-    if not file.startswith(SCHEME):
+    remote = _remote(file, timeout, source)
+    if remote is None:
         with open_seekable(file) as archive:
             yield archive
         return
-    remote = Archives(file, timeout)
     with tempfile.TemporaryFile() as copy:
         print_message(f"Read {remote.get(copy)}")
         copy.seek(0)
