@@ -147,12 +147,12 @@ acl:
   # -- Key of the management token in `existingSecret`.
   existingSecretKey: management
   # -- Policies to create, in the format of Consul's API: `[{Name: shop, Rules: 'key_prefix "shop/" { policy = "write"
-  # }'}]`. An upgrade deletes the policies, roles and binding rules that you remove from the values.
+  # }'}]`. An upgrade or a restore deletes the chart's policies, roles and binding rules that the values no longer list.
   policies: []
   # -- Roles to create: `[{Name: shop, Policies: [{Name: shop}]}]`.
   roles: []
   # -- Give the queries to `dnsService` their own token, instead of the anonymous one. `null` means `true`, unless the
-  # release already serves DNS without it.
+  # release already serves DNS without it, or may have its own from `settings`, `extraEnvFrom` or a configuration file.
   dnsToken: null
   # -- Rules of the DNS token. Every client that reaches `dnsService` can resolve the names that they allow.
   dnsRules: 'node_prefix "" { policy = "read" } service_prefix "" { policy = "read" } query_prefix "" { policy = "read" }'
@@ -233,8 +233,8 @@ restore:
   s3Url: ""
   # -- Path of the snapshot in the claim. A directory selects its newest `.snap` file.
   file: "."
-  # -- Name that precedes the timestamp of the snapshots, such as `kv-kvnode`. Required if the directory has snapshots
-  # of several releases.
+  # -- StatefulSet and namespace whose snapshot is restored, such as `kv-kvnode.kv`. Required if the directory or prefix
+  # has snapshots of several releases.
   source: ""
   # -- Time limit of the restore in seconds.
   activeDeadlineSeconds: 1800
@@ -740,7 +740,7 @@ extraEnvFrom: []
 # -- Additional volumes.
 extraVolumes: []
 
-# -- Additional volume mounts of the kvnode container.
+# -- Additional volume mounts of the kvnode container. One at `/tmp` replaces the chart's emptyDir.
 extraVolumeMounts: []
 
 # -- Additional claim templates for the voters. Claim templates are immutable.

@@ -33,7 +33,7 @@ spec:
         app.kubernetes.io/instance: kvnode
         app.kubernetes.io/component: server
       annotations:
-        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kvnode-tmp
     spec:
       serviceAccountName: kvnode
       automountServiceAccountToken: false
@@ -153,7 +153,7 @@ spec:
             - name: data
               mountPath: /data
             # For commands under `kubectl exec`, such as `kvnode snapshot save -`.
-            - name: tmp
+            - name: kvnode-tmp
               mountPath: /tmp
             - name: bootstrap
               mountPath: /etc/kvnode/bootstrap
@@ -162,7 +162,7 @@ spec:
               mountPath: /var/run/secrets/kubernetes.io/serviceaccount
               readOnly: true
       volumes:
-        - name: tmp
+        - name: kvnode-tmp
           emptyDir: {}
         - name: bootstrap
           configMap:

@@ -103,6 +103,37 @@ def test_the_archive_just_saved_is_never_deleted(run: Run, storage: tuple[str, P
     assert not left.name.startswith("kvnode-2999")
 
 
+def test_clusters_that_share_a_folder_keep_their_own_archives(
+    run: Run, storage: tuple[str, Path]
+) -> None:
+    url = "s3://backups/shared/"
+    for source in ("kv.a", "kv.b"):
+        CliRunner().invoke(app, ["kv", "put", "s3/owner", source])
+        assert run("save", "--keep", "1", "--source", source, url).exit_code == 0
+    assert len(list((storage[1] / "shared").iterdir())) == 2
+    assert "several clusters: kv.a, kv.b" in run("restore", url).stderr
+    assert run("restore", "--source", "kv.a", url).exit_code == 0
+    assert CliRunner().invoke(app, ["kv", "get", "s3/owner"]).stdout.strip() == "kv.a"
+    for source, address in (("a/b", url), ("a", f"{url}one.snap"), ("a", "one.snap")):
+        assert run("save", "--source", source, address).exit_code == 2
+
+
+@pytest.mark.parametrize("keep", ["0", "5"])
+def test_older_versions_find_a_copy_of_the_newest_archive(
+    run: Run, storage: tuple[str, Path], keep: str
+) -> None:
+    """Version 0.2.0 ignores names with a source, so it would restore its own last archive."""
+    folder = storage[1] / f"rollback{keep}"
+    folder.mkdir()
+    (folder / "kvnode-20200101T000000Z.snap").write_text("from 0.2.0")
+    for name in ("kvnode-20200102T000000Z.a.snap", "kvnode-20200102T000000Z.snap"):
+        (folder / name).write_text("from yesterday")
+    assert run("save", "--keep", keep, "--source=a", f"s3://backups/{folder.name}/").exit_code == 0
+    *old, new, copy = sorted(folder.iterdir())
+    assert [file.read_text() for file in old] == ["from 0.2.0", "from yesterday"]
+    assert (copy.name, copy.read_bytes()) == (new.name.replace(".a.", "."), new.read_bytes())
+
+
 def test_archive_is_saved_under_an_explicit_name(run: Run, storage: tuple[str, Path]) -> None:
     done = run("save", "s3://backups/one.snap")
     assert done.exit_code == 0, done.output
@@ -262,6 +293,7 @@ def test_backup_and_restore_jobs_of_the_chart(
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
         "S3_URL": url, "KEEP": "2", "KEEP_DAYS": "30", "VERIFY": "true", "SNAPSHOT": url,
         "S3_CA_CERT": private_ca.decode(), "TIMEOUT": "300", "TMPDIR": str(tmp_path),
+        "NAME": "kv", "NAMESPACE": "shop", "SOURCE": "kv.shop",
     }  # fmt: skip
 
     def job(name: str) -> str:

@@ -446,7 +446,7 @@ def left_after_backup(folder: Path, files: Iterable[str], **settings: str) -> se
     for file in files:
         (claim / file).touch()
     script = (CHART / "files" / "backup.sh").read_text().replace("/backup", str(claim))
-    env = {"PATH": f"{folder}:/usr/bin:/bin", "NAME": "kv", **settings}
+    env = {"PATH": f"{folder}:/usr/bin:/bin", "NAME": "kv", "NAMESPACE": "a", **settings}
     subprocess.run(["sh", "-euc", script], env=env, check=True, capture_output=True)
     return {file.name for file in claim.iterdir()}
 
@@ -454,7 +454,9 @@ def left_after_backup(folder: Path, files: Iterable[str], **settings: str) -> se
 def test_backups_of_other_releases_in_the_claim_are_left_alone(tmp_path: Path) -> None:
     """One release's name may be a prefix of another's. The new snapshot is always retained."""
     others = {f"kv-b-2026010{day}T021700Z.snap" for day in (1, 2, 3)}
-    own = {"kv-20260101T021700Z.snap", "kv-29990101T021700Z.snap"}
+    others |= {"kv-20260101T021700Z.ab.snap", "kv-20260101T021700Z.ab.snap.part"}
+    own = {"kv-20260101T021700Z.a.snap", "kv-29990101T021700Z.a.snap"}
+    own.add("kv-20260102T021700Z.a.snap.part")
     left = left_after_backup(tmp_path, others | own, KEEP="1")
     assert left > others
     (new,) = left - others
@@ -464,10 +466,25 @@ def test_backups_of_other_releases_in_the_claim_are_left_alone(tmp_path: Path) -
 def test_old_backups_in_the_claim_are_deleted_by_their_age(tmp_path: Path) -> None:
     now = time.time()
     names = [
-        time.strftime("kv-%Y%m%dT%H%M%SZ.snap", time.gmtime(now - 86_400 * age)) for age in (9, 1)
+        time.strftime("kv-%Y%m%dT%H%M%SZ.a.snap", time.gmtime(now - 86_400 * age)) for age in (9, 1)
     ]
     left = sorted(left_after_backup(tmp_path, names, KEEP="0", KEEP_DAYS="2"))
     assert (len(left), left[0]) == (2, names[1])
+
+
+def snapshots(short: str) -> str:
+    """Expand ``1 2.a`` to the names of a 0.2.0 snapshot of day 1, and one of day 2 from namespace a."""
+    return " ".join(f"kv-2020010{each[0]}T000000Z{each[1:]}.snap" for each in short.split())
+
+
+@pytest.mark.parametrize(
+    ("before", "after"), [("1", "1"), ("1 2.a", ""), ("1 2.b 3.a", "1 2.b"), ("1 2.a 3", "1 3")]
+)
+def test_snapshots_without_a_namespace_expire_unless_they_may_be_another_releases(
+    before: str, after: str, tmp_path: Path
+) -> None:
+    *left, _ = sorted(left_after_backup(tmp_path, snapshots(before).split(), KEEP="1"))
+    assert left == snapshots(after).split()
 
 
 SHARED = "kv-20260102T000000Z.snap kv-20260103T000000Z.snap kv-b-20260101T000000Z.snap"
@@ -482,6 +499,15 @@ SHARED = "kv-20260102T000000Z.snap kv-20260103T000000Z.snap kv-b-20260101T000000
         (SHARED, "other", "no snapshot of other"),
         ("kv-20260102T000000Z.snap manual.snap", "", "several clusters: kv manual;"),
         ("consul-9.snap consul-10.snap consul-11.snap.part", "", "restore consul-10.snap"),
+        (snapshots("1 2.a 3.a"), "", f"restore {snapshots('3.a')}"),
+        (snapshots("1 2.a"), "kv", f"restore {snapshots('2.a')}"),
+        (snapshots("1.a 2.b"), "", "several clusters: kv.a kv.b;"),
+        (snapshots("1.a 2.b"), "kv", "several clusters: kv.a kv.b;"),
+        (snapshots("1.a 2 3.a 4.ab"), "kv.a", f"restore {snapshots('3.a')}"),
+        (snapshots("1.a 2 3.a"), "", "several clusters: kv kv.a;"),
+        (snapshots("1.a 2"), "", "several clusters: kv kv.a;"),
+        (snapshots("1.a 2"), "kv.a", "has no namespace in its name"),
+        (snapshots("1 2.b"), "kv.a", "has no namespace in its name"),
         ("notes.txt", "", "has no snapshot; it contains: notes.txt"),
     ],
 )
@@ -553,6 +579,28 @@ def test_job_extras_reach_every_job() -> None:
             assert container["volumeMounts"][-1] == mount, owner
 
 
+@pytest.mark.parametrize("path", ["/scratch", "/tmp/"])
+def test_users_volume_named_tmp_is_mounted_only_where_they_mount_it(path: str) -> None:
+    values = {
+        "extraVolumes": [{"name": "tmp", "secret": {"secretName": "a"}}],
+        "extraVolumeMounts": [{"name": "tmp", "mountPath": path}],
+    }
+    spec = voters(render("helm-4", values))["spec"]["template"]["spec"]
+    mounts = spec["containers"][0]["volumeMounts"]
+    assert [mount["mountPath"] for mount in mounts if mount["name"] == "tmp"] == [path]
+    assert sum(mount["mountPath"].startswith("/tmp") for mount in mounts) == 1
+    assert any("emptyDir" in volume for volume in spec["volumes"]) == (path == "/scratch")
+
+
+def test_charts_policies_yield_to_the_users() -> None:
+    own = [{"Name": name, "Rules": ""} for name in ("kvnode-dns", "kvnode-jobs")]
+    values = {"acl": {"enabled": True, "policies": own}, "dnsService": {"enabled": True}}
+    data = the(render("helm-4", values), "ConfigMap", "kvnode-acl")["data"]
+    document = json.loads(data["access.json"])
+    assert [p for p in document["Policies"] if p["Name"] in ("kvnode-dns", "kvnode-jobs")] == own
+    assert [{"Name": "kvnode-dns"}] not in [token["Policies"] for token in document["Tokens"]]
+
+
 def test_helm_test_can_print_its_logs() -> None:
     """``helm test --logs`` reads the log of every test hook after the test."""
     hooks = {
@@ -573,7 +621,7 @@ def test_backups_to_s3_need_no_claim() -> None:
     backup = the(objects, "CronJob")["spec"]["jobTemplate"]["spec"]["template"]["spec"]
     restore = the(objects, "Job")["spec"]["template"]["spec"]
     for pod in (backup, restore):
-        assert [volume["name"] for volume in pod["volumes"]] == ["tmp"]
+        assert [volume["name"] for volume in pod["volumes"]] == ["kvnode-tmp"]
         env = {entry["name"]: entry for entry in pod["containers"][0]["env"]}
         assert env["AWS_SECRET_ACCESS_KEY"]["valueFrom"]["secretKeyRef"]["name"] == "aws"
         assert "AWS_ENDPOINT_URL" not in env
@@ -640,6 +688,10 @@ REJECTED = {
     ),
     "an invalid schedule": ("backup: {schedule: daily}", "schedule"),
     "a restore without a source": ("restore: {enabled: true}", "restore"),
+    "a source of a single snapshot": (
+        "restore: {enabled: true, s3Url: 's3://b/kv/one', source: kv.a}",
+        "restore.source",
+    ),
     "a snapshot outside the claim": ("restore: {file: ../a.snap}", "file"),
     "a leader Service without a service account": (
         "{leaderService: {enabled: true}, serviceAccount: {create: false}}",

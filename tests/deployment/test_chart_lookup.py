@@ -117,6 +117,12 @@ def api() -> Iterator[str]:
         f"{STATEFULSETS}/kv-kvnode-read": stateful("kv-kvnode-read", 3),
         f"{STATEFULSETS}/2kv-kvnode": stateful("2kv-kvnode", 3),
         f"{STATEFULSETS}/dns-kvnode": stateful("dns-kvnode", 3, args=["--dns-port=8600"]),
+        f"{STATEFULSETS}/used-kvnode": stateful(
+            "used-kvnode",
+            3,
+            args=["--dns-port=8600"],
+            env=[{"valueFrom": {"secretKeyRef": {"name": "used-kvnode-acl", "key": "dns"}}}],
+        ),
         f"{CONFIG_MAPS}/old-kvnode-bootstrap": config_map("old-kvnode-bootstrap", {}),
         f"{CONFIG_MAPS}/acl-kvnode-bootstrap": config_map(
             "acl-kvnode-bootstrap",
@@ -187,6 +193,25 @@ def test_dns_gets_a_token_unless_it_already_runs_without_one(
     api: str, release: str, chosen: bool | None, has_token: bool
 ) -> None:
     values = {"acl": {"enabled": True, "dnsToken": chosen}, "dnsService": {"enabled": True}}
+    pods = the(upgraded("helm-4", api, release, values), "StatefulSet", f"{release}-kvnode")
+    assert ("KVNODE_ACL_DNS_TOKEN" in json.dumps(pods)) is has_token
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("release", "given", "has_token"),
+    [
+        ("new", {"extraEnvFrom": [{"secretRef": {"name": "own"}}]}, False),
+        ("new", {"extraArgs": ['--hcl=acl { tokens { dns = "own" } }']}, False),
+        ("new", {"settings": {"log_level": "info"}, "extraVolumes": [{"name": "settings"}]}, False),
+        ("used", {"extraEnvFrom": [{"secretRef": {"name": "own"}}]}, True),
+        ("used", {"extraEnv": [{"name": "KVNODE_ACL_DEFAULT_TOKEN", "value": "own"}]}, False),
+    ],
+)
+def test_charts_dns_token_does_not_override_the_users(
+    api: str, release: str, given: dict[str, Any], has_token: bool
+) -> None:
+    values = ACL | {"dnsService": {"enabled": True}} | given
     pods = the(upgraded("helm-4", api, release, values), "StatefulSet", f"{release}-kvnode")
     assert ("KVNODE_ACL_DNS_TOKEN" in json.dumps(pods)) is has_token
 

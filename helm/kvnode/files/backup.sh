@@ -3,21 +3,37 @@ if [ -n "${S3_CA_CERT:-}" ]; then
     AWS_CA_BUNDLE=$(mktemp) && export AWS_CA_BUNDLE && printf '%s\n' "$S3_CA_CERT" > "$AWS_CA_BUNDLE"
 fi
 if [ -n "${S3_URL:-}" ]; then
-    exec kvnode snapshot save ${TIMEOUT:+--timeout "$TIMEOUT"} ${VERIFY:+--verify} --keep "$KEEP" --keep-days "${KEEP_DAYS:-0}" "$S3_URL"
+    # Images before 0.3.0 have no --source.
+    case $(kvnode snapshot save --help) in
+    *--source*) set -- --source "$NAME.$NAMESPACE" ;;
+    *) echo "this image cannot tell releases apart in S3; do not share $S3_URL" >&2 ;;
+    esac
+    exec kvnode snapshot save ${TIMEOUT:+--timeout "$TIMEOUT"} ${VERIFY:+--verify} "$@" --keep "$KEEP" --keep-days "${KEEP_DAYS:-0}" "$S3_URL"
 fi
-# Other releases may share the claim, so the patterns below match only $NAME followed directly by a timestamp.
-file=/backup/$NAME-$(date -u +%Y%m%dT%H%M%SZ).snap
+# Other releases may share the claim. The namespace follows the timestamp, so that the restore Job of chart 0.2.0, which takes
+# the last name, still finds the newest snapshot.
+export LC_ALL=C
+file=/backup/$NAME-$(date -u +%Y%m%dT%H%M%SZ).$NAMESPACE.snap
 kvnode snapshot save ${TIMEOUT:+--timeout "$TIMEOUT"} ${VERIFY:+--verify} "$file.part"
 kvnode snapshot inspect "$file.part"
 mv "$file.part" "$file"
-rm -f "/backup/$NAME"-????????T??????Z.snap.part
+# List the files whose timestamp is followed by a pattern, the oldest first.
+named() { ls -1d "/backup/$NAME"-* | grep -E "^/backup/$NAME-[0-9]{8}T[0-9]{6}Z$1\$"; }
+own="\.$NAMESPACE\.snap"
+# Chart 0.2.0 omitted the namespace. Its snapshots count as this release's if the claim shows no sign of a second release with this
+# name. That is decided from the second backup on, so that such a release had the time to save one.
+writers=$(named '.*\.snap' | sed 's/.*Z//' | uniq | xargs)
+if [ "$writers" = ".snap .$NAMESPACE.snap" ] && [ "$(named "$own" | wc -l)" -gt 1 ]; then
+    own="(\.$NAMESPACE)?\.snap"
+fi
+named "$own\.part" | xargs rm -f
 # Never delete the new snapshot, even if a wrong clock gave other snapshots a later timestamp.
-others() { ls -1 "/backup/$NAME"-????????T??????Z.snap | grep -vxF "$file" | sort -r; }
+others() { named "$own" | grep -vxF "$file" | sort -r; }
 if [ "$KEEP" -gt 0 ]; then
-    others | tail -n "+$KEEP" | while read -r old; do rm -f "$old"; done
+    others | tail -n "+$KEEP" | xargs rm -f
 fi
 if [ "${KEEP_DAYS:-0}" -gt 0 ]; then
-    limit=/backup/$NAME-$(date -u -d "@$(($(date +%s) - 86400 * KEEP_DAYS))" +%Y%m%dT%H%M%SZ).snap
+    limit=/backup/$NAME-$(date -u -d "@$(($(date +%s) - 86400 * KEEP_DAYS))" +%Y%m%dT%H%M%SZ)
     others | while read -r old; do [ "$(printf '%s\n' "$old" "$limit" | sort | head -n 1)" = "$limit" ] || rm -f "$old"; done
 fi
-ls -l "/backup/$NAME"-????????T??????Z.snap
+named "$own" | xargs ls -l

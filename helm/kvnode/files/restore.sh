@@ -3,18 +3,34 @@
 if [ -n "${S3_CA_CERT:-}" ]; then
     AWS_CA_BUNDLE=$(mktemp) && export AWS_CA_BUNDLE && printf '%s\n' "$S3_CA_CERT" > "$AWS_CA_BUNDLE"
 fi
-# Print the newest snapshot of a directory. Timestamps are comparable only within the backups of one cluster, so this fails
-# if the names differ in more than their timestamp, unless SOURCE selects one name.
+# Convert file names to their sources: NAME.NAMESPACE, or only NAME for chart 0.2.0 and other programs.
+sources() { sed -En 's/-[0-9]{8}T[0-9]{6}Z(\.[a-z0-9-]+)?\.snap$/\1/p; t; s/[-_.0-9:TZ]*\.snap$//p'; }
+# Print the newest snapshot of a directory, or of SOURCE in it. This fails if the snapshot could be another cluster's.
 newest() {
-    sources=$(ls -1 "$1" | sed -En 's/-[0-9]{8}T[0-9]{6}Z\.snap$//p; t; s/[-_.0-9:TZ]*\.snap$//p' | sort -u)
-    if [ -z "${SOURCE:-}" ] && [ "$(echo "$sources" | wc -l)" -gt 1 ]; then
-        echo "$1 has snapshots of several clusters:" $sources"; set restore.source to one, or restore.file to a file" >&2
+    case ${SOURCE:-} in
+    "") pattern= ;;
+    *.*) pattern="^${SOURCE%%.*}-[0-9]{8}T[0-9]{6}Z(\.${SOURCE#*.})?" ;;
+    *) pattern="^$SOURCE-[0-9]{8}T[0-9]{6}Z(\.[a-z0-9-]+)?" ;;
+    esac
+    files=$(ls -1 "$1" | grep -E "$pattern\.snap\$" | sort -V)
+    [ -n "$files" ] || { echo "$1 has no snapshot${SOURCE:+ of $SOURCE}; it contains:" $(ls "$1") >&2; return 1; }
+    found=$(echo "$files" | tail -n 1)
+    last=$(echo "$found" | sources)
+    writers=$(echo "$files" | sources | uniq)
+    if [ -n "${SOURCE:-}" ] && [ "$last" = "${last%.*}" ] && [ "$writers" != "$SOURCE" ]; then
+        echo "$1/$found has no namespace in its name, so it may be from another cluster; set restore.file instead of restore.source" >&2
         return 1
     fi
-    found=$(ls -1 "$1" | grep -E "${SOURCE:+^$SOURCE-[0-9]+T[0-9]+Z}\.snap\$" | sort -V | tail -n 1)
-    [ -n "$found" ] || { echo "$1 has no snapshot${SOURCE:+ of $SOURCE}; it contains:" $(ls "$1") >&2; return 1; }
+    # Accept one writer, one that was upgraded from chart 0.2.0, and one that SOURCE names in full.
+    if [ "$writers" != "$last" ] && [ "$writers" != "$(printf '%s\n' "${last%.*}" "$last")" ] && [ "$last" != "${SOURCE:-}" ]; then
+        echo "$1 has snapshots of several clusters:" $(echo "$writers" | sort -u)"; set restore.source to one, or restore.file to a file" >&2
+        return 1
+    fi
     echo "$1/$found"
 }
+case $SNAPSHOT in
+s3://*) set -- ${SOURCE:+--source "$SOURCE"} ;;
+esac
 tries=0
 attempts=0
 until [ "$attempts" -ge 5 ]; do
@@ -32,12 +48,17 @@ until [ "$attempts" -ge 5 ]; do
         fi
         # In images before 0.3.0, inspect has no --timeout.
         case $(kvnode snapshot inspect --help) in
-        *--timeout*) kvnode snapshot inspect ${TIMEOUT:+--timeout "$TIMEOUT"} "$SNAPSHOT" ;;
-        *) kvnode snapshot inspect "$SNAPSHOT" ;;
-        esac
+        *--timeout*) kvnode snapshot inspect ${TIMEOUT:+--timeout "$TIMEOUT"} "$@" "$SNAPSHOT" ;;
+        *) kvnode snapshot inspect "$@" "$SNAPSHOT" ;;
+        esac || {
+            case $SNAPSHOT in
+            s3://*/) echo "in the chart, the address is restore.s3Url, and --source is restore.source" >&2 ;;
+            esac
+            exit 1
+        }
         # --once writes the key kvnode/restored with the data, so the next attempt can detect success if the response is
         # lost.
-        kvnode snapshot restore ${TIMEOUT:+--timeout "$TIMEOUT"} --once "$SNAPSHOT" && exit 0
+        kvnode snapshot restore ${TIMEOUT:+--timeout "$TIMEOUT"} "$@" --once "$SNAPSHOT" && exit 0
         attempts=$((attempts + 1))
     fi
     tries=$((tries + 1))

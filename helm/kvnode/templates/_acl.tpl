@@ -13,16 +13,20 @@
 {{- end }}
 {{- end -}}
 
-{{/* The tokens that the ACL Job registers, by Secret key, each with the description and rules of its policy. */}}
+{{/* The tokens that the ACL Job registers, by Secret key, each with its policy. */}}
 {{- define "kvnode.storedTokens" -}}
 metrics:
+  Name: kvnode-metrics
   Description: For Prometheus
   Rules: agent_prefix "" { policy = "read" }
 jobs:
+  Name: kvnode-jobs
   Description: For helm test, the load test and scaling down
   Rules: {{ .Files.Get "files/jobs.hcl" | quote }}
 {{- if .Values.dnsService.enabled }}
+{{- /* Releases of chart 0.2.0 had to create their own policy for DNS, probably under the obvious name. */}}
 dns:
+  Name: kvnode-dns-managed-by-helm
   Description: For DNS queries
   Rules: {{ .Values.acl.dnsRules | quote }}
 {{- end }}
@@ -59,9 +63,12 @@ key: {{ .key }}
 {{- $acl := .Values.acl -}}
 {{- $policies := list -}}
 {{- $tokens := list -}}
+{{- /* A policy in the values replaces the chart's policy of the same name. */ -}}
+{{- $listed := list -}}
+{{- range $acl.policies }}{{ $listed = append $listed (.Name | default .name | toString | lower) }}{{ end -}}
 {{- range $key, $policy := include "kvnode.storedTokens" . | fromYaml -}}
-{{- $name := printf "kvnode-%s" $key -}}
-{{- $policies = append $policies (set $policy "Name" $name) -}}
+{{- $name := $policy.Name -}}
+{{- if not (has $name $listed) }}{{ $policies = append $policies $policy }}{{ end -}}
 {{- $tokens = append $tokens (dict "SecretID" (printf "@/etc/kvnode/acl/%s" $key) "Description" $name "Policies" (list (dict "Name" $name))) -}}
 {{- end -}}
 {{- $document := dict "Policies" (concat $policies $acl.policies) "Roles" $acl.roles "Tokens" $tokens -}}

@@ -243,6 +243,13 @@ volumes:
 {{- end }}
 {{- end -}}
 
+{{- /* Non-empty if the chart provides /tmp, because the values mount nothing there. */ -}}
+{{- define "kvnode.hasTmp" -}}
+{{- $paths := list (clean .Values.persistence.mountPath) -}}
+{{- range tpl (toYaml .Values.extraVolumeMounts) . | fromYamlArray }}{{ $paths = append $paths (toString .mountPath | clean) }}{{ end -}}
+{{- if not (has "/tmp" $paths) }}true{{ end -}}
+{{- end -}}
+
 {{- define "kvnode.podMounts" -}}
 {{- $mode := .mode -}}
 {{- $reader := eq .component "reader" -}}
@@ -253,9 +260,9 @@ volumes:
   {{- if eq $mode "shared" }}
   subPathExpr: {{ $storage.shared.subPathExpr | quote }}
   {{- end }}
-{{- if ne $storage.mountPath "/tmp" }}
+{{- if include "kvnode.hasTmp" . }}
 # For commands under `kubectl exec`, such as `kvnode snapshot save -`. The root file system is read-only.
-- name: tmp
+- name: kvnode-tmp
   mountPath: /tmp
 {{- end }}
 {{- if not $reader }}
@@ -292,8 +299,10 @@ volumes:
 {{- $reader := eq .component "reader" -}}
 {{- with .root -}}
 {{- $storage := .Values.persistence -}}
-- name: tmp
+{{- if include "kvnode.hasTmp" . }}
+- name: kvnode-tmp
   emptyDir: {}
+{{- end }}
 {{- if not $reader }}
 - name: bootstrap
   configMap:
@@ -370,7 +379,7 @@ spec:
 {{- define "kvnode.podAnnotations" -}}
 {{- $annotations := merge (dict) .Values.podAnnotations .Values.commonAnnotations -}}
 {{- /* Otherwise the cluster autoscaler never evicts a pod that has an emptyDir. */ -}}
-{{- $annotations = merge $annotations (dict "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" "tmp") -}}
+{{- $annotations = merge $annotations (dict "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" "kvnode-tmp") -}}
 {{- if .Values.settings -}}
 {{- $annotations = merge $annotations (dict "kvnode/settings-checksum" (toJson .Values.settings | sha256sum)) -}}
 {{- end -}}

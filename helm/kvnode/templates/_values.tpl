@@ -76,20 +76,34 @@ exists, and if so creates a secret that still accepts peers without one.
 
 {{/*
 Decide whether DNS uses the chart's token. By default, pods that already serve DNS without it continue to do so: the token may
-expose more names, and queries would fail until the Job has registered it at the end of the upgrade.
+expose more names, and queries would fail until the Job has registered it at the end of the upgrade. Nor may it override a token
+from the values. The chart cannot see into `extraEnvFrom` and configuration files, so those count unless the pods already use
+the chart's token.
 */}}
 {{- define "kvnode.settleDnsToken" -}}
 {{- $acl := .Values.acl -}}
 {{- if and $acl.enabled .Values.dnsService.enabled (kindIs "invalid" $acl.dnsToken) -}}
 {{- $pods := (lookup "apps/v1" "StatefulSet" .Release.Namespace (include "kvnode.fullname" .)).spec | toJson -}}
-{{- $_ := set $acl "dnsToken" (or (contains "KVNODE_ACL_DNS_TOKEN" $pods) (not (contains "--dns-port=" $pods))) -}}
+{{- $given := list .Values.settings .Values.extraArgs .Values.extraEnv | toJson -}}
+{{- $hasOwn := regexMatch `(?i)acl.(dns.|default.)?token\b|\btokens\b` $given -}}
+{{- $mayHaveOwn := include "kvnode.hasHiddenSettings" . -}}
+{{- $isUsed := contains (printf `"key":"dns","name":"%s-acl"` (include "kvnode.fullname" .)) $pods -}}
+{{- $_ := set $acl "dnsToken" (and (not $hasOwn) (or $isUsed (not (or $mayHaveOwn (contains "--dns-port=" $pods))))) -}}
 {{- end -}}
 {{- end -}}
 
 {{/* Not empty if the pods may get a peer secret in another way, which the chart's own would override. */}}
 {{- define "kvnode.mayHaveOwnPeerSecret" -}}
 {{- $given := list .Values.settings .Values.extraArgs .Values.extraEnv | toJson -}}
-{{- if or .Values.extraEnvFrom (regexMatch "(?i)peer.secret|encrypt|config.(file|dir)" $given) -}}true{{- end -}}
+{{- if or (include "kvnode.hasHiddenSettings" .) (regexMatch "(?i)peer.secret|encrypt" $given) -}}true{{- end -}}
+{{- end -}}
+
+{{/* Not empty if the pods get settings from a source that the chart cannot read. */}}
+{{- define "kvnode.hasHiddenSettings" -}}
+{{- $given := list .Values.settings .Values.extraArgs .Values.extraEnv | toJson -}}
+{{- $volumes := list .Values.extraVolumes .Values.extraVolumeMounts | toJson -}}
+{{- $replacesFile := and .Values.settings (regexMatch `"name":"settings"|/etc/kvnode/settings` $volumes) -}}
+{{- if or .Values.extraEnvFrom $replacesFile (regexMatch `(?i)config.(file|dir)|local_config","valueFrom` $given) -}}true{{- end -}}
 {{- end -}}
 
 {{/*

@@ -7,6 +7,8 @@ because Argo CD runs it on every sync.
 {{- if include "kvnode.acl" . }}
 {{- $name := printf "%s-acl" (include "kvnode.fullname" .) }}
 {{- $reviewer := printf "%s-reviewer" (include "kvnode.fullname" .) }}
+{{- /* After a restore the Job is kept, because its log lists the restored objects that it deleted. */}}
+{{- $deletion := and .Values.restore.enabled .Release.IsInstall | ternary "before-hook-creation" "before-hook-creation,hook-succeeded" }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -18,7 +20,7 @@ data:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  {{- include "kvnode.jobMetadata" (dict "root" . "name" $name "component" "acl" "annotations" (dict "helm.sh/hook" "post-install,post-upgrade,post-rollback" "helm.sh/hook-weight" "5" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded")) | nindent 2 }}
+  {{- include "kvnode.jobMetadata" (dict "root" . "name" $name "component" "acl" "annotations" (dict "helm.sh/hook" "post-install,post-upgrade,post-rollback" "helm.sh/hook-weight" "5" "helm.sh/hook-delete-policy" $deletion)) | nindent 2 }}
 spec:
   # This runs after a restore, which imports ACLs only into a cluster that has none. It needs retries because some nodes
   # may not have ACLs enabled yet during a rolling restart.

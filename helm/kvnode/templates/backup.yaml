@@ -121,6 +121,10 @@ containers:
       {{- end }}
       - name: NAME
         value: {{ include "kvnode.fullname" . }}
+      - name: NAMESPACE
+        valueFrom:
+          fieldRef:
+            fieldPath: metadata.namespace
     {{- include "kvnode.jobContainer" (dict "root" . "resources" .Values.backup.resources) | nindent 4 }}
     volumeMounts:
       {{- if not $s3.url }}
@@ -128,7 +132,7 @@ containers:
         mountPath: /backup
       {{- end }}
       # Scratch space for unpacking and checking the snapshot. The root file system is read-only.
-      - name: tmp
+      - name: kvnode-tmp
         mountPath: /tmp
       {{- with include "kvnode.clientMounts" . }}
       {{- . | nindent 6 }}
@@ -165,7 +169,7 @@ volumes:
     persistentVolumeClaim:
       claimName: {{ $claim | quote }}
   {{- end }}
-  - name: tmp
+  - name: kvnode-tmp
     emptyDir: {}
   {{- with include "kvnode.clientVolumes" . }}
   {{- . | nindent 2 }}

@@ -52,7 +52,7 @@ containers:
         readOnly: true
       {{- end }}
       # Scratch space for unpacking and checking the snapshot. The root file system is read-only.
-      - name: tmp
+      - name: kvnode-tmp
         mountPath: /tmp
       {{- with include "kvnode.clientMounts" . }}
       {{- . | nindent 6 }}
@@ -64,7 +64,7 @@ volumes:
       claimName: {{ .Values.restore.existingClaim | quote }}
       readOnly: true
   {{- end }}
-  - name: tmp
+  - name: kvnode-tmp
     emptyDir: {}
   {{- with include "kvnode.clientVolumes" . }}
   {{- . | nindent 2 }}

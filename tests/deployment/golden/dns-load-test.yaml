@@ -1,17 +1,17 @@
 apiVersion: v1
 data:
-  access.json: "{\n  \"Policies\": [\n    {\n      \"Description\": \"For DNS queries\",\n      \"Name\": \"kvnode-dns\",\n
+  access.json: "{\n  \"Policies\": [\n    {\n      \"Description\": \"For DNS queries\",\n      \"Name\": \"kvnode-dns-managed-by-helm\",\n
     \     \"Rules\": \"node_prefix \\\"\\\" { policy = \\\"read\\\" } service_prefix \\\"\\\" { policy = \\\"read\\\" } query_prefix
     \\\"\\\" { policy = \\\"read\\\" }\"\n    },\n    {\n      \"Description\": \"For helm test, the load test and scaling
     down\",\n      \"Name\": \"kvnode-jobs\",\n      \"Rules\": \"key_prefix \\\"helm-test/\\\" { policy = \\\"write\\\" }\\nkey_prefix
     \\\"load-test/\\\" { policy = \\\"write\\\" }\\nnode_prefix \\\"\\\" { policy = \\\"read\\\" }\\noperator = \\\"write\\\"\\n\"\n
     \   },\n    {\n      \"Description\": \"For Prometheus\",\n      \"Name\": \"kvnode-metrics\",\n      \"Rules\": \"agent_prefix
-    \\\"\\\" { policy = \\\"read\\\" }\"\n    }\n  ],\n  \"Roles\": [],\n  \"Tokens\": [\n    {\n      \"Description\": \"kvnode-dns\",\n
-    \     \"Policies\": [\n        {\n          \"Name\": \"kvnode-dns\"\n        }\n      ],\n      \"SecretID\": \"@/etc/kvnode/acl/dns\"\n
-    \   },\n    {\n      \"Description\": \"kvnode-jobs\",\n      \"Policies\": [\n        {\n          \"Name\": \"kvnode-jobs\"\n
-    \       }\n      ],\n      \"SecretID\": \"@/etc/kvnode/acl/jobs\"\n    },\n    {\n      \"Description\": \"kvnode-metrics\",\n
-    \     \"Policies\": [\n        {\n          \"Name\": \"kvnode-metrics\"\n        }\n      ],\n      \"SecretID\": \"@/etc/kvnode/acl/metrics\"\n
-    \   }\n  ]\n}\n"
+    \\\"\\\" { policy = \\\"read\\\" }\"\n    }\n  ],\n  \"Roles\": [],\n  \"Tokens\": [\n    {\n      \"Description\": \"kvnode-dns-managed-by-helm\",\n
+    \     \"Policies\": [\n        {\n          \"Name\": \"kvnode-dns-managed-by-helm\"\n        }\n      ],\n      \"SecretID\":
+    \"@/etc/kvnode/acl/dns\"\n    },\n    {\n      \"Description\": \"kvnode-jobs\",\n      \"Policies\": [\n        {\n          \"Name\":
+    \"kvnode-jobs\"\n        }\n      ],\n      \"SecretID\": \"@/etc/kvnode/acl/jobs\"\n    },\n    {\n      \"Description\":
+    \"kvnode-metrics\",\n      \"Policies\": [\n        {\n          \"Name\": \"kvnode-metrics\"\n        }\n      ],\n      \"SecretID\":
+    \"@/etc/kvnode/acl/metrics\"\n    }\n  ]\n}\n"
 kind: ConfigMap
 metadata:
   labels:
@@ -784,7 +784,7 @@ spec:
   template:
     metadata:
       annotations:
-        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kvnode-tmp
       labels:
         app.kubernetes.io/component: server
         app.kubernetes.io/instance: kvnode
@@ -889,7 +889,7 @@ spec:
         - mountPath: /data
           name: data
         - mountPath: /tmp
-          name: tmp
+          name: kvnode-tmp
         - mountPath: /etc/kvnode/bootstrap
           name: bootstrap
           readOnly: true
@@ -929,7 +929,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       volumes:
       - emptyDir: {}
-        name: tmp
+        name: kvnode-tmp
       - configMap:
           name: kvnode-bootstrap
         name: bootstrap

@@ -332,7 +332,7 @@ spec:
   template:
     metadata:
       annotations:
-        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kvnode-tmp
       labels:
         app.kubernetes.io/component: server
         app.kubernetes.io/instance: kvnode
@@ -410,7 +410,7 @@ spec:
         - mountPath: /data
           name: data
         - mountPath: /tmp
-          name: tmp
+          name: kvnode-tmp
         - mountPath: /etc/kvnode/bootstrap
           name: bootstrap
           readOnly: true
@@ -447,7 +447,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       volumes:
       - emptyDir: {}
-        name: tmp
+        name: kvnode-tmp
       - configMap:
           name: kvnode-bootstrap
         name: bootstrap

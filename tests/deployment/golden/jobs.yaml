@@ -89,17 +89,25 @@ spec:
             - -euc
             - "# Save a snapshot, check it, then delete old snapshots. Nothing is deleted if the save or the check fails.\nif
               [ -n \"${S3_CA_CERT:-}\" ]; then\n    AWS_CA_BUNDLE=$(mktemp) && export AWS_CA_BUNDLE && printf '%s\\n' \"$S3_CA_CERT\"
-              > \"$AWS_CA_BUNDLE\"\nfi\nif [ -n \"${S3_URL:-}\" ]; then\n    exec kvnode snapshot save ${TIMEOUT:+--timeout
-              \"$TIMEOUT\"} ${VERIFY:+--verify} --keep \"$KEEP\" --keep-days \"${KEEP_DAYS:-0}\" \"$S3_URL\"\nfi\n# Other
-              releases may share the claim, so the patterns below match only $NAME followed directly by a timestamp.\nfile=/backup/$NAME-$(date
-              -u +%Y%m%dT%H%M%SZ).snap\nkvnode snapshot save ${TIMEOUT:+--timeout \"$TIMEOUT\"} ${VERIFY:+--verify} \"$file.part\"\nkvnode
-              snapshot inspect \"$file.part\"\nmv \"$file.part\" \"$file\"\nrm -f \"/backup/$NAME\"-????????T??????Z.snap.part\n#
-              Never delete the new snapshot, even if a wrong clock gave other snapshots a later timestamp.\nothers() { ls
-              -1 \"/backup/$NAME\"-????????T??????Z.snap | grep -vxF \"$file\" | sort -r; }\nif [ \"$KEEP\" -gt 0 ]; then\n
-              \   others | tail -n \"+$KEEP\" | while read -r old; do rm -f \"$old\"; done\nfi\nif [ \"${KEEP_DAYS:-0}\" -gt
-              0 ]; then\n    limit=/backup/$NAME-$(date -u -d \"@$(($(date +%s) - 86400 * KEEP_DAYS))\" +%Y%m%dT%H%M%SZ).snap\n
-              \   others | while read -r old; do [ \"$(printf '%s\\n' \"$old\" \"$limit\" | sort | head -n 1)\" = \"$limit\"
-              ] || rm -f \"$old\"; done\nfi\nls -l \"/backup/$NAME\"-????????T??????Z.snap\n"
+              > \"$AWS_CA_BUNDLE\"\nfi\nif [ -n \"${S3_URL:-}\" ]; then\n    # Images before 0.3.0 have no --source.\n    case
+              $(kvnode snapshot save --help) in\n    *--source*) set -- --source \"$NAME.$NAMESPACE\" ;;\n    *) echo \"this
+              image cannot tell releases apart in S3; do not share $S3_URL\" >&2 ;;\n    esac\n    exec kvnode snapshot save
+              ${TIMEOUT:+--timeout \"$TIMEOUT\"} ${VERIFY:+--verify} \"$@\" --keep \"$KEEP\" --keep-days \"${KEEP_DAYS:-0}\"
+              \"$S3_URL\"\nfi\n# Other releases may share the claim. The namespace follows the timestamp, so that the restore
+              Job of chart 0.2.0, which takes\n# the last name, still finds the newest snapshot.\nexport LC_ALL=C\nfile=/backup/$NAME-$(date
+              -u +%Y%m%dT%H%M%SZ).$NAMESPACE.snap\nkvnode snapshot save ${TIMEOUT:+--timeout \"$TIMEOUT\"} ${VERIFY:+--verify}
+              \"$file.part\"\nkvnode snapshot inspect \"$file.part\"\nmv \"$file.part\" \"$file\"\n# List the files whose
+              timestamp is followed by a pattern, the oldest first.\nnamed() { ls -1d \"/backup/$NAME\"-* | grep -E \"^/backup/$NAME-[0-9]{8}T[0-9]{6}Z$1\\$\";
+              }\nown=\"\\.$NAMESPACE\\.snap\"\n# Chart 0.2.0 omitted the namespace. Its snapshots count as this release's
+              if the claim shows no sign of a second release with this\n# name. That is decided from the second backup on,
+              so that such a release had the time to save one.\nwriters=$(named '.*\\.snap' | sed 's/.*Z//' | uniq | xargs)\nif
+              [ \"$writers\" = \".snap .$NAMESPACE.snap\" ] && [ \"$(named \"$own\" | wc -l)\" -gt 1 ]; then\n    own=\"(\\.$NAMESPACE)?\\.snap\"\nfi\nnamed
+              \"$own\\.part\" | xargs rm -f\n# Never delete the new snapshot, even if a wrong clock gave other snapshots a
+              later timestamp.\nothers() { named \"$own\" | grep -vxF \"$file\" | sort -r; }\nif [ \"$KEEP\" -gt 0 ]; then\n
+              \   others | tail -n \"+$KEEP\" | xargs rm -f\nfi\nif [ \"${KEEP_DAYS:-0}\" -gt 0 ]; then\n    limit=/backup/$NAME-$(date
+              -u -d \"@$(($(date +%s) - 86400 * KEEP_DAYS))\" +%Y%m%dT%H%M%SZ)\n    others | while read -r old; do [ \"$(printf
+              '%s\\n' \"$old\" \"$limit\" | sort | head -n 1)\" = \"$limit\" ] || rm -f \"$old\"; done\nfi\nnamed \"$own\"
+              | xargs ls -l\n"
             env:
             - name: CONSUL_HTTP_ADDR
               value: https://kvnode:8500
@@ -111,6 +119,10 @@ spec:
               value: '14'
             - name: NAME
               value: kvnode
+            - name: NAMESPACE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.namespace
             image: kvnode:0.1.0
             imagePullPolicy: IfNotPresent
             name: save
@@ -131,7 +143,7 @@ spec:
             - mountPath: /backup
               name: backup
             - mountPath: /tmp
-              name: tmp
+              name: kvnode-tmp
             - mountPath: /etc/kvnode/tls
               name: tls
               readOnly: true
@@ -155,7 +167,7 @@ spec:
             persistentVolumeClaim:
               claimName: kvnode-backup
           - emptyDir: {}
-            name: tmp
+            name: kvnode-tmp
           - name: tls
             secret:
               items:
@@ -395,25 +407,34 @@ spec:
         - "# Restore a snapshot into a new cluster. This must be idempotent, because Argo CD runs it on every sync. It fails
           if the\n# cluster has keys, unless this script restored them. If SNAPSHOT is a directory, its newest snapshot is
           used.\nif [ -n \"${S3_CA_CERT:-}\" ]; then\n    AWS_CA_BUNDLE=$(mktemp) && export AWS_CA_BUNDLE && printf '%s\\n'
-          \"$S3_CA_CERT\" > \"$AWS_CA_BUNDLE\"\nfi\n# Print the newest snapshot of a directory. Timestamps are comparable
-          only within the backups of one cluster, so this fails\n# if the names differ in more than their timestamp, unless
-          SOURCE selects one name.\nnewest() {\n    sources=$(ls -1 \"$1\" | sed -En 's/-[0-9]{8}T[0-9]{6}Z\\.snap$//p; t;
-          s/[-_.0-9:TZ]*\\.snap$//p' | sort -u)\n    if [ -z \"${SOURCE:-}\" ] && [ \"$(echo \"$sources\" | wc -l)\" -gt 1
-          ]; then\n        echo \"$1 has snapshots of several clusters:\" $sources\"; set restore.source to one, or restore.file
-          to a file\" >&2\n        return 1\n    fi\n    found=$(ls -1 \"$1\" | grep -E \"${SOURCE:+^$SOURCE-[0-9]+T[0-9]+Z}\\.snap\\$\"
-          | sort -V | tail -n 1)\n    [ -n \"$found\" ] || { echo \"$1 has no snapshot${SOURCE:+ of $SOURCE}; it contains:\"
-          $(ls \"$1\") >&2; return 1; }\n    echo \"$1/$found\"\n}\ntries=0\nattempts=0\nuntil [ \"$attempts\" -ge 5 ]; do\n
-          \   if keys=$(kvnode kv list --count); then\n        if [ \"$keys\" != 0 ]; then\n            if [ \"$(kvnode kv
-          list --count kvnode/restored)\" = 0 ]; then\n                echo \"the cluster already has keys; to replace them,
-          run: kvnode snapshot restore\" >&2\n                exit 1\n            fi\n            echo \"already restored
-          from $(kvnode kv get kvnode/restored)\"\n            exit 0\n        fi\n        if [ -d \"$SNAPSHOT\" ]; then\n
-          \           SNAPSHOT=$(newest \"$SNAPSHOT\")\n        fi\n        # In images before 0.3.0, inspect has no --timeout.\n
-          \       case $(kvnode snapshot inspect --help) in\n        *--timeout*) kvnode snapshot inspect ${TIMEOUT:+--timeout
-          \"$TIMEOUT\"} \"$SNAPSHOT\" ;;\n        *) kvnode snapshot inspect \"$SNAPSHOT\" ;;\n        esac\n        # --once
-          writes the key kvnode/restored with the data, so the next attempt can detect success if the response is\n        #
-          lost.\n        kvnode snapshot restore ${TIMEOUT:+--timeout \"$TIMEOUT\"} --once \"$SNAPSHOT\" && exit 0\n        attempts=$((attempts
-          + 1))\n    fi\n    tries=$((tries + 1))\n    [ \"$tries\" -lt 120 ] || { echo \"the cluster is not responding\"
-          >&2; exit 1; }\n    sleep 2\ndone\nexit 1\n"
+          \"$S3_CA_CERT\" > \"$AWS_CA_BUNDLE\"\nfi\n# Convert file names to their sources: NAME.NAMESPACE, or only NAME for
+          chart 0.2.0 and other programs.\nsources() { sed -En 's/-[0-9]{8}T[0-9]{6}Z(\\.[a-z0-9-]+)?\\.snap$/\\1/p; t; s/[-_.0-9:TZ]*\\.snap$//p';
+          }\n# Print the newest snapshot of a directory, or of SOURCE in it. This fails if the snapshot could be another cluster's.\nnewest()
+          {\n    case ${SOURCE:-} in\n    \"\") pattern= ;;\n    *.*) pattern=\"^${SOURCE%%.*}-[0-9]{8}T[0-9]{6}Z(\\.${SOURCE#*.})?\"
+          ;;\n    *) pattern=\"^$SOURCE-[0-9]{8}T[0-9]{6}Z(\\.[a-z0-9-]+)?\" ;;\n    esac\n    files=$(ls -1 \"$1\" | grep
+          -E \"$pattern\\.snap\\$\" | sort -V)\n    [ -n \"$files\" ] || { echo \"$1 has no snapshot${SOURCE:+ of $SOURCE};
+          it contains:\" $(ls \"$1\") >&2; return 1; }\n    found=$(echo \"$files\" | tail -n 1)\n    last=$(echo \"$found\"
+          | sources)\n    writers=$(echo \"$files\" | sources | uniq)\n    if [ -n \"${SOURCE:-}\" ] && [ \"$last\" = \"${last%.*}\"
+          ] && [ \"$writers\" != \"$SOURCE\" ]; then\n        echo \"$1/$found has no namespace in its name, so it may be
+          from another cluster; set restore.file instead of restore.source\" >&2\n        return 1\n    fi\n    # Accept one
+          writer, one that was upgraded from chart 0.2.0, and one that SOURCE names in full.\n    if [ \"$writers\" != \"$last\"
+          ] && [ \"$writers\" != \"$(printf '%s\\n' \"${last%.*}\" \"$last\")\" ] && [ \"$last\" != \"${SOURCE:-}\" ]; then\n
+          \       echo \"$1 has snapshots of several clusters:\" $(echo \"$writers\" | sort -u)\"; set restore.source to one,
+          or restore.file to a file\" >&2\n        return 1\n    fi\n    echo \"$1/$found\"\n}\ncase $SNAPSHOT in\ns3://*)
+          set -- ${SOURCE:+--source \"$SOURCE\"} ;;\nesac\ntries=0\nattempts=0\nuntil [ \"$attempts\" -ge 5 ]; do\n    if
+          keys=$(kvnode kv list --count); then\n        if [ \"$keys\" != 0 ]; then\n            if [ \"$(kvnode kv list --count
+          kvnode/restored)\" = 0 ]; then\n                echo \"the cluster already has keys; to replace them, run: kvnode
+          snapshot restore\" >&2\n                exit 1\n            fi\n            echo \"already restored from $(kvnode
+          kv get kvnode/restored)\"\n            exit 0\n        fi\n        if [ -d \"$SNAPSHOT\" ]; then\n            SNAPSHOT=$(newest
+          \"$SNAPSHOT\")\n        fi\n        # In images before 0.3.0, inspect has no --timeout.\n        case $(kvnode snapshot
+          inspect --help) in\n        *--timeout*) kvnode snapshot inspect ${TIMEOUT:+--timeout \"$TIMEOUT\"} \"$@\" \"$SNAPSHOT\"
+          ;;\n        *) kvnode snapshot inspect \"$@\" \"$SNAPSHOT\" ;;\n        esac || {\n            case $SNAPSHOT in\n
+          \           s3://*/) echo \"in the chart, the address is restore.s3Url, and --source is restore.source\" >&2 ;;\n
+          \           esac\n            exit 1\n        }\n        # --once writes the key kvnode/restored with the data,
+          so the next attempt can detect success if the response is\n        # lost.\n        kvnode snapshot restore ${TIMEOUT:+--timeout
+          \"$TIMEOUT\"} \"$@\" --once \"$SNAPSHOT\" && exit 0\n        attempts=$((attempts + 1))\n    fi\n    tries=$((tries
+          + 1))\n    [ \"$tries\" -lt 120 ] || { echo \"the cluster is not responding\" >&2; exit 1; }\n    sleep 2\ndone\nexit
+          1\n"
         env:
         - name: CONSUL_HTTP_ADDR
           value: https://kvnode:8500
@@ -444,7 +465,7 @@ spec:
           name: backup
           readOnly: true
         - mountPath: /tmp
-          name: tmp
+          name: kvnode-tmp
         - mountPath: /etc/kvnode/tls
           name: tls
           readOnly: true
@@ -470,7 +491,7 @@ spec:
           claimName: old
           readOnly: true
       - emptyDir: {}
-        name: tmp
+        name: kvnode-tmp
       - name: tls
         secret:
           items:
@@ -1317,7 +1338,7 @@ spec:
   template:
     metadata:
       annotations:
-        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kvnode-tmp
       labels:
         app.kubernetes.io/component: server
         app.kubernetes.io/instance: kvnode
@@ -1415,7 +1436,7 @@ spec:
         - mountPath: /data
           name: data
         - mountPath: /tmp
-          name: tmp
+          name: kvnode-tmp
         - mountPath: /etc/kvnode/bootstrap
           name: bootstrap
           readOnly: true
@@ -1458,7 +1479,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       volumes:
       - emptyDir: {}
-        name: tmp
+        name: kvnode-tmp
       - configMap:
           name: kvnode-bootstrap
         name: bootstrap

@@ -370,7 +370,7 @@ spec:
   template:
     metadata:
       annotations:
-        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kvnode-tmp
         contact: platform@example.org
         note: here
       labels:
@@ -460,7 +460,7 @@ spec:
         - mountPath: /data
           name: data
         - mountPath: /tmp
-          name: tmp
+          name: kvnode-tmp
         - mountPath: /etc/kvnode/bootstrap
           name: bootstrap
           readOnly: true
@@ -499,7 +499,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       volumes:
       - emptyDir: {}
-        name: tmp
+        name: kvnode-tmp
       - configMap:
           name: store-bootstrap
         name: bootstrap

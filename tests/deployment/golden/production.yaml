@@ -342,17 +342,25 @@ spec:
             - -euc
             - "# Save a snapshot, check it, then delete old snapshots. Nothing is deleted if the save or the check fails.\nif
               [ -n \"${S3_CA_CERT:-}\" ]; then\n    AWS_CA_BUNDLE=$(mktemp) && export AWS_CA_BUNDLE && printf '%s\\n' \"$S3_CA_CERT\"
-              > \"$AWS_CA_BUNDLE\"\nfi\nif [ -n \"${S3_URL:-}\" ]; then\n    exec kvnode snapshot save ${TIMEOUT:+--timeout
-              \"$TIMEOUT\"} ${VERIFY:+--verify} --keep \"$KEEP\" --keep-days \"${KEEP_DAYS:-0}\" \"$S3_URL\"\nfi\n# Other
-              releases may share the claim, so the patterns below match only $NAME followed directly by a timestamp.\nfile=/backup/$NAME-$(date
-              -u +%Y%m%dT%H%M%SZ).snap\nkvnode snapshot save ${TIMEOUT:+--timeout \"$TIMEOUT\"} ${VERIFY:+--verify} \"$file.part\"\nkvnode
-              snapshot inspect \"$file.part\"\nmv \"$file.part\" \"$file\"\nrm -f \"/backup/$NAME\"-????????T??????Z.snap.part\n#
-              Never delete the new snapshot, even if a wrong clock gave other snapshots a later timestamp.\nothers() { ls
-              -1 \"/backup/$NAME\"-????????T??????Z.snap | grep -vxF \"$file\" | sort -r; }\nif [ \"$KEEP\" -gt 0 ]; then\n
-              \   others | tail -n \"+$KEEP\" | while read -r old; do rm -f \"$old\"; done\nfi\nif [ \"${KEEP_DAYS:-0}\" -gt
-              0 ]; then\n    limit=/backup/$NAME-$(date -u -d \"@$(($(date +%s) - 86400 * KEEP_DAYS))\" +%Y%m%dT%H%M%SZ).snap\n
-              \   others | while read -r old; do [ \"$(printf '%s\\n' \"$old\" \"$limit\" | sort | head -n 1)\" = \"$limit\"
-              ] || rm -f \"$old\"; done\nfi\nls -l \"/backup/$NAME\"-????????T??????Z.snap\n"
+              > \"$AWS_CA_BUNDLE\"\nfi\nif [ -n \"${S3_URL:-}\" ]; then\n    # Images before 0.3.0 have no --source.\n    case
+              $(kvnode snapshot save --help) in\n    *--source*) set -- --source \"$NAME.$NAMESPACE\" ;;\n    *) echo \"this
+              image cannot tell releases apart in S3; do not share $S3_URL\" >&2 ;;\n    esac\n    exec kvnode snapshot save
+              ${TIMEOUT:+--timeout \"$TIMEOUT\"} ${VERIFY:+--verify} \"$@\" --keep \"$KEEP\" --keep-days \"${KEEP_DAYS:-0}\"
+              \"$S3_URL\"\nfi\n# Other releases may share the claim. The namespace follows the timestamp, so that the restore
+              Job of chart 0.2.0, which takes\n# the last name, still finds the newest snapshot.\nexport LC_ALL=C\nfile=/backup/$NAME-$(date
+              -u +%Y%m%dT%H%M%SZ).$NAMESPACE.snap\nkvnode snapshot save ${TIMEOUT:+--timeout \"$TIMEOUT\"} ${VERIFY:+--verify}
+              \"$file.part\"\nkvnode snapshot inspect \"$file.part\"\nmv \"$file.part\" \"$file\"\n# List the files whose
+              timestamp is followed by a pattern, the oldest first.\nnamed() { ls -1d \"/backup/$NAME\"-* | grep -E \"^/backup/$NAME-[0-9]{8}T[0-9]{6}Z$1\\$\";
+              }\nown=\"\\.$NAMESPACE\\.snap\"\n# Chart 0.2.0 omitted the namespace. Its snapshots count as this release's
+              if the claim shows no sign of a second release with this\n# name. That is decided from the second backup on,
+              so that such a release had the time to save one.\nwriters=$(named '.*\\.snap' | sed 's/.*Z//' | uniq | xargs)\nif
+              [ \"$writers\" = \".snap .$NAMESPACE.snap\" ] && [ \"$(named \"$own\" | wc -l)\" -gt 1 ]; then\n    own=\"(\\.$NAMESPACE)?\\.snap\"\nfi\nnamed
+              \"$own\\.part\" | xargs rm -f\n# Never delete the new snapshot, even if a wrong clock gave other snapshots a
+              later timestamp.\nothers() { named \"$own\" | grep -vxF \"$file\" | sort -r; }\nif [ \"$KEEP\" -gt 0 ]; then\n
+              \   others | tail -n \"+$KEEP\" | xargs rm -f\nfi\nif [ \"${KEEP_DAYS:-0}\" -gt 0 ]; then\n    limit=/backup/$NAME-$(date
+              -u -d \"@$(($(date +%s) - 86400 * KEEP_DAYS))\" +%Y%m%dT%H%M%SZ)\n    others | while read -r old; do [ \"$(printf
+              '%s\\n' \"$old\" \"$limit\" | sort | head -n 1)\" = \"$limit\" ] || rm -f \"$old\"; done\nfi\nnamed \"$own\"
+              | xargs ls -l\n"
             env:
             - name: CONSUL_HTTP_ADDR
               value: https://kvnode:8500
@@ -371,6 +379,10 @@ spec:
               value: 'true'
             - name: NAME
               value: kvnode
+            - name: NAMESPACE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.namespace
             image: kvnode:0.1.0
             imagePullPolicy: IfNotPresent
             name: save
@@ -390,7 +402,7 @@ spec:
             - mountPath: /backup
               name: backup
             - mountPath: /tmp
-              name: tmp
+              name: kvnode-tmp
             - mountPath: /etc/kvnode/tls
               name: tls
               readOnly: true
@@ -409,7 +421,7 @@ spec:
             persistentVolumeClaim:
               claimName: kvnode-backup
           - emptyDir: {}
-            name: tmp
+            name: kvnode-tmp
           - name: tls
             secret:
               items:
@@ -1610,7 +1622,7 @@ spec:
   template:
     metadata:
       annotations:
-        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kvnode-tmp
       labels:
         app.kubernetes.io/component: server
         app.kubernetes.io/instance: kvnode
@@ -1728,7 +1740,7 @@ spec:
         - mountPath: /data
           name: data
         - mountPath: /tmp
-          name: tmp
+          name: kvnode-tmp
         - mountPath: /etc/kvnode/bootstrap
           name: bootstrap
           readOnly: true
@@ -1763,7 +1775,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       volumes:
       - emptyDir: {}
-        name: tmp
+        name: kvnode-tmp
       - configMap:
           name: kvnode-bootstrap
         name: bootstrap

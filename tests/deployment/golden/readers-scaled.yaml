@@ -879,7 +879,7 @@ spec:
   template:
     metadata:
       annotations:
-        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kvnode-tmp
       labels:
         app.kubernetes.io/component: server
         app.kubernetes.io/instance: kvnode
@@ -975,7 +975,7 @@ spec:
         - mountPath: /data
           name: data
         - mountPath: /tmp
-          name: tmp
+          name: kvnode-tmp
         - mountPath: /etc/kvnode/bootstrap
           name: bootstrap
           readOnly: true
@@ -1015,7 +1015,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       volumes:
       - emptyDir: {}
-        name: tmp
+        name: kvnode-tmp
       - configMap:
           name: kvnode-bootstrap
         name: bootstrap
@@ -1084,7 +1084,7 @@ spec:
   template:
     metadata:
       annotations:
-        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kvnode-tmp
       labels:
         app.kubernetes.io/component: reader
         app.kubernetes.io/instance: kvnode
@@ -1178,7 +1178,7 @@ spec:
         - mountPath: /data
           name: data
         - mountPath: /tmp
-          name: tmp
+          name: kvnode-tmp
         - mountPath: /etc/kvnode/tls
           name: tls
           readOnly: true
@@ -1215,7 +1215,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       volumes:
       - emptyDir: {}
-        name: tmp
+        name: kvnode-tmp
       - name: tls
         secret:
           secretName: kvnode-tls

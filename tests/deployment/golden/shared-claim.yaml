@@ -331,7 +331,7 @@ spec:
   template:
     metadata:
       annotations:
-        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kvnode-tmp
       labels:
         app.kubernetes.io/component: server
         app.kubernetes.io/instance: kvnode
@@ -416,7 +416,7 @@ spec:
           name: data
           subPathExpr: kv/$(POD_NAME)
         - mountPath: /tmp
-          name: tmp
+          name: kvnode-tmp
         - mountPath: /etc/kvnode/bootstrap
           name: bootstrap
           readOnly: true
@@ -453,7 +453,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       volumes:
       - emptyDir: {}
-        name: tmp
+        name: kvnode-tmp
       - configMap:
           name: kvnode-bootstrap
         name: bootstrap

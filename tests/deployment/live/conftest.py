@@ -24,8 +24,17 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
 
 @pytest.fixture
 def kv(cluster: None, tmp_path: Path) -> Iterator[Namespace]:
+    yield from restricted_namespace(tmp_path)
+
+
+@pytest.fixture
+def second(cluster: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Namespace]:
+    yield from restricted_namespace(tmp_path_factory.mktemp("second"))
+
+
+def restricted_namespace(directory: Path) -> Iterator[Namespace]:
     """Provide a namespace that enforces the "restricted" Pod Security Standard."""
-    namespace = Namespace(tmp_path)
+    namespace = Namespace(directory)
     namespace.sh(f"kubectl create namespace {namespace.name}")
     label = "pod-security.kubernetes.io/enforce=restricted"
     namespace.sh(f"kubectl label namespace {namespace.name} {label}")

@@ -118,6 +118,35 @@ def test_drain_and_lost_pods(kv: Namespace) -> None:
     writer.stop()
 
 
+def test_drain_needs_no_option_once_tmp_is_replaced(kv: Namespace) -> None:
+    (values,) = re.findall(r"```yaml\n((?s:.*?))```", section("operations/kubernetes.md", "Drains"))
+    kv.sh("helm install kv helm/kvnode --set replicas=1 --wait -f -", text=values)
+    kv.sh(f"kubectl exec {SET}-0 -- kvnode snapshot save - > backup.snap")
+    host = kv.get(f"pod {SET}-0")["spec"]["nodeName"]
+    revision = kv.get(f"statefulset {SET}")["status"]["updateRevision"]
+    drain = f"kubectl drain {host} --pod-selector controller-revision-hash={revision}"
+    assert "evicting pod" in kv.sh(f"{drain} --dry-run=server")
+
+
+def test_existing_claim_rollback_and_unusable_volume(kv: Namespace) -> None:
+    claim = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "2Gi"}}}
+    kind = {"apiVersion": "v1", "kind": "PersistentVolumeClaim"}
+    kv.apply(kind | {"metadata": {"name": "nfs"}, "spec": claim})
+    kv.sh(guide("Network file systems")[0])
+    kv.await_members(3)
+    writer = Writer(kv)
+    kv.sh(f"{UPGRADE.removesuffix(' --wait')} --set image.tag=missing")
+    until(lambda: "Image" in kv.sh(f"kubectl get pod {SET}-2", check=False), "the failed rollout")
+    kv.sh("helm rollback kv -n kv")
+    kv.await_members(3)
+    kv.sh(guide("Lost host")[0].partition("# or: ")[2])
+    kv.await_members(3)
+    kv.sh(f"kubectl exec {SET}-1 -- sh -c 'echo corrupt > /data/identity.json'")
+    kv.sh(f"kubectl delete pod {SET}-1")
+    until(lambda: "advice" in kv.sh(guide("Lost volume")[1], check=False), "the advice")
+    writer.stop()
+
+
 def test_disruption_budget_denies_a_second_eviction(kv: Namespace) -> None:
     kv.sh("helm install kv helm/kvnode --wait")
     outcomes = []

@@ -6,6 +6,7 @@ import json
 import re
 import subprocess
 import sys
+import uuid
 from pathlib import Path
 
 import pytest
@@ -167,14 +168,40 @@ def test_restore_from_a_shared_claim_requires_a_source(kv: Namespace) -> None:
         kv.run_cron_job(f"{release}-kvnode-backup")
     restore = guide("Back up and restore")[3].splitlines()[0] + " --set replicas=1"
     assert "failed" in kv.sh(restore, check=False)
-    assert "several clusters: kv-kvnode other-kvnode" in kv.sh(
-        "kubectl logs job/kv2-kvnode-restore"
-    )
-    kv.sh(f"helm uninstall kv2 --wait; {restore},restore.source={SET}")
+    log = kv.sh("kubectl logs job/kv2-kvnode-restore")
+    assert f"several clusters: {SET}.{kv.name} other-kvnode.{kv.name};" in log
+    kv.sh(f"helm uninstall kv2 --wait; {restore},restore.source={SET}.{kv.name}")
     assert kv.kvnode("kv get owner", "kv2-kvnode-0") == "kv"
 
 
-def test_backup_and_restore_with_s3_and_a_private_ca(kv: Namespace) -> None:
+def test_restore_reports_the_policies_that_its_values_omit(kv: Namespace) -> None:
+    common = "--set replicas=1,acl.enabled=true --wait"
+    kv.sh(f"helm install kv helm/kvnode {common} --set backup.enabled=true,acl.policies[0].Name=a")
+    kv.run_cron_job(f"{SET}-backup")
+    notes = kv.sh(f"{guide('Back up and restore')[3].splitlines()[0]} {common}")
+    assert "policy a: deleted" in kv.sh(blocks(notes + "\n")[-1])
+
+
+def test_dns_keeps_the_users_token_and_policy(kv: Namespace) -> None:
+    secret = str(uuid.uuid4())
+    kv.sh(f"kubectl create secret generic own --from-literal KVNODE_ACL_DNS_TOKEN={secret}")
+    values = "replicas=1,acl.enabled=true,dnsService.enabled=true"
+    kv.sh(f"helm install kv helm/kvnode --wait --set {values},extraEnvFrom[0].secretRef.name=own")
+    rules = f'node "{SET}-0" {{ policy = "read" }}'
+    by_hand = {
+        "Policies": [{"Name": "kvnode-dns", "Rules": rules}],
+        "Tokens": [{"SecretID": secret, "Policies": [{"Name": "kvnode-dns"}]}],
+    }
+    kv.sh(f"kubectl exec -i {SET}-0 -- kvnode acl apply -", text=json.dumps(by_hand))
+    kv.sh(UPGRADE)
+    dig = f"dig +short @{kv.get(f'service {SET}-dns')['spec']['clusterIP']}"
+    assert kv.sh(f"{dig} {SET}-0.node.consul")
+    assert not kv.sh(f"{dig} consul.service.consul")  # the chart's rules would allow this
+
+
+def test_two_releases_share_an_s3_prefix_with_a_private_ca(
+    kv: Namespace, second: Namespace
+) -> None:
     """The backup gets the CA from ``backup.s3.caCert``, and the restore from ``jobs.extraVolumes``."""
     ca = authority.make_ca()
     pair = authority.make_certificate(ca, "s3", [CONTROL], days=1)
@@ -198,10 +225,16 @@ def test_backup_and_restore_with_s3_and_a_private_ca(kv: Namespace) -> None:
     with subprocess.Popen(
         [SCRIPT, "run", "bash", "-c", serve], cwd=kv.directory, stdin=subprocess.PIPE
     ):
-        kv.sh("helm install kv helm/kvnode --set replicas=1 --wait")
-        kv.kvnode("kv put kept yes")
-        kv.sh(f"{save} --set-file backup.s3.caCert=ca.crt")
-        kv.run_cron_job(f"{SET}-backup")
+        for each in (kv, second):
+            each.sh("helm install kv helm/kvnode --set replicas=1 --wait")
+            each.kvnode(f"kv put owner {each.name}")
+            each.sh(f"{save} --set backup.keep=1 --set-file backup.s3.caCert={kv.directory}/ca.crt")
+            each.run_cron_job(f"{SET}-backup")
         kv.sh("kubectl create configmap ca --from-file ca.crt")
-        kv.sh(restore.partition("\n")[2] + " -f jobs.yaml")
-    assert kv.kvnode("kv get kept", "kv2-kvnode-0") == "yes"
+        restore = restore.partition("\n")[2] + " -f jobs.yaml"
+        assert "failed" in kv.sh(restore, check=False)
+        log = kv.sh("kubectl logs job/kv2-kvnode-restore")
+        assert "several clusters" in log
+        assert "restore.source" in log
+        kv.sh(f"helm uninstall kv2 --wait; {restore} --set restore.source={SET}.{kv.name}")
+    assert kv.kvnode("kv get owner", "kv2-kvnode-0") == kv.name
