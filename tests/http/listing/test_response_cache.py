@@ -98,7 +98,16 @@ def test_long_questions_count_toward_the_size_limit() -> None:
     ]
     for question in questions:
         cache.keep(version, question, b"[]", 2)
-    assert [cache.find(version, question) for question in questions] == [b"[]", b"[]", None, None]
+    assert [cache.find(version, question) for question in questions] == [None, None, b"[]", b"[]"]
+
+
+def test_large_response_does_not_keep_later_ones_out() -> None:
+    cache, version = ResponseCache(), DataVersion(1)
+    cache.keep(version, "large", "large", BYTES_MAX - 300)
+    cache.keep(version, "small", "small", 300)
+    cache.keep(version, "oversized", "oversized", BYTES_MAX)
+    found = [cache.find(version, key) for key in ("large", "small", "oversized")]
+    assert found == [None, "small", None]
 
 
 @pytest.mark.parametrize("path", ["/v1/health/service/web?stale", "/v1/catalog/services?stale"])
