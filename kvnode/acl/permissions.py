@@ -22,7 +22,15 @@ from kvnode.store.commands.kv_extra import KvAdd, KvCopy
 from kvnode.store.commands.purge import PurgeHistory
 from kvnode.store.commands.sessions import KvLock, KvPut, KvUnlock, SessionCreate, SessionDestroy
 from kvnode.store.commands.txn import WRITING_VERBS, Txn, TxnOp, Verb
-from kvnode.store.encoding.catalog import Check, Node, Record, Service, fold, service_key
+from kvnode.store.encoding.catalog import (
+    Check,
+    Node,
+    Record,
+    Service,
+    fold,
+    is_unchanged,
+    service_key,
+)
 from kvnode.store.readable import ReadableStore
 from kvnode.store.results import RefusalReason, Refused, TxnOutcome
 
@@ -147,8 +155,7 @@ def _set_node(
     if record is None:
         return
     if known is not None:
-        as_known = record._replace(create_index=known.create_index, modify_index=known.modify_index)
-        if command.skip_node_update or as_known == known:
+        if command.skip_node_update or is_unchanged(record, known):
             return
         yield _of_node(known.name)  # the stored name may differ in case
     yield _of_node(command.node)

@@ -346,7 +346,8 @@ def _catalog_service(fields: FieldChecker, members: JsonFields, node: str) -> Se
     inner = _object_fields(fields, value, known.CATALOG_SERVICE, ".Service")
     name = inner.text("Service")
     service = _service(fields, inner, node, inner.text("ID") or name, name)
-    return service._replace(weights=effective_weights(service))
+    weights = effective_weights(service)
+    return service if weights == service.weights else service._replace(weights=weights)
 
 
 def _check_catalog_service(service: Service) -> None:
@@ -505,8 +506,8 @@ def _with_default_addresses(service: Service) -> Service:
 
 def _is_wildcard(address: str) -> bool:
     """Whether an address is a wildcard such as ``0.0.0.0``, which clients cannot connect to."""
-    try:
-        return ipaddress.ip_address(address).is_unspecified
+    try:  # parsing is slow, and most addresses are ruled out by their first character
+        return address.startswith(("0", ":")) and ipaddress.ip_address(address).is_unspecified
     except ValueError:
         return False
 

@@ -98,8 +98,9 @@ class GrowthGuard:
         self._drop_applied()
         write = _Write(self._store, self._cache, self._changes)
         try:
-            for registration in registrations:
-                write.add(registration)
+            if len(registrations) > 1 or not write.add_if_neutral(registrations[0]):
+                for registration in registrations:
+                    write.add(registration)
         except limits.LimitError as error:
             return BadRequest(f"Invalid registration: {error}")
         self._cache.update(write.usage)
@@ -149,6 +150,17 @@ class _Write:
         self.usage: dict[bytes, _Usage] = {}
         """The usage after this command, by owner key."""
         self.changes: list[tuple[bytes, _Usage]] = []
+
+    def add_if_neutral(self, registration: Register) -> bool:
+        """Add a registration without reading the stored checks, if it changes nothing that they copy."""
+        service = registration.service
+        if service is None or registration.checks:
+            return False
+        stored = self._catalog.service(registration.node, service.service_id)
+        if stored is None or stored.name != service.name or stored.tags != service.tags:
+            return False
+        self.changes.append((fold(registration.node, service.service_id), _of_service(service)))
+        return True
 
     def add(self, registration: Register) -> None:
         """Add one registration, or raise ``LimitError``."""

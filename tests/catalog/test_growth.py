@@ -111,6 +111,15 @@ def test_writes_in_flight_count(leader: Leader) -> None:
     assert "times the number of checks" in leader.propose(register(LARGE_TAGS))
 
 
+def test_repeated_service_counts_while_it_is_in_flight(leader: Leader) -> None:
+    """It skips the check of the limits, because the stored service has the same tags."""
+    leader.write(register(LARGE_TAGS))
+    leader.propose(Deregister("n", service_id="s"))
+    assert leader.propose(register(LARGE_TAGS)) == ""
+    leader.store.apply_batch([(len(leader.log) - 1, leader.log[-2])])
+    assert "times the number of checks" in leader.propose(Register("n", checks=checks(100)))
+
+
 def test_deleted_checks_no_longer_count(leader: Leader) -> None:
     leader.write(register(count=FULL))
     one_more = Register("n", checks=checks(1, "x"))

@@ -49,6 +49,7 @@ FieldSource = Callable[[AgentQuery, View], Iterator[Any]]
 """Yields pairs of name and value, and None at points where the work may pause."""
 
 _DONE: Final = Response(200, VARY)
+_TRUE: Final = json_response(True)
 _REASON: Final = (
     "Maintenance mode is enabled for this {}, but no reason was provided. "
     "This is a default message."
@@ -230,12 +231,12 @@ class RegistrationRoutes:
     def register(self, request: Request) -> Write:
         """Register an external node, service or check in the catalog."""
         command = bodies.catalog_registration(request.body, self._datacenter)
-        return self._write(command, json_response(True))
+        return self._write(command, _TRUE)
 
     def deregister(self, request: Request) -> Write:
         """Deregister a node, a service or a check."""
         command = bodies.catalog_deregistration(request.body, self._datacenter)
-        return self._write(command, json_response(True))
+        return self._write(command, _TRUE)
 
     def register_service(self, request: Request) -> Write:
         """Register a service on this node, with its checks."""

@@ -37,9 +37,11 @@ from kvnode.store.encoding.catalog import (
     encode_record,
     fold,
     forget_decoded,
+    is_unchanged,
     node_key,
     replace_decoded,
     service_key,
+    with_indexes,
 )
 from kvnode.store.encoding.records import (
     BOUND,
@@ -241,7 +243,7 @@ def _drop(batch: Batch, raw: bytes) -> None:
 def _set_node(
     batch: Batch, index: int, node: Node, found: Node | None, *, forced: bool
 ) -> Steps[None]:
-    if found is not None and _is_unchanged(node, found):
+    if found is not None and is_unchanged(node, found):
         return
     if node.node_id and (found is None or found.node_id != node.node_id):
         for row in (yield from _rows(batch, NODES, b"")):
@@ -257,7 +259,7 @@ def _set_node(
                 found = other
                 yield from remove_node(batch, index, other, keeps_unbound=False)
     create = found.create_index if found is not None else index
-    _put(batch, node_key(node.name), node._replace(create_index=create, modify_index=index))
+    _put(batch, node_key(node.name), with_indexes(node, create, index))
     advance_index(batch, index, NODE_INDEX)
     yield from _touch_services_of(batch, index, node.name)
 
@@ -275,20 +277,13 @@ def _is_healthy(batch: Batch, node: str) -> bool:
     return check is not None and check.status != CRITICAL
 
 
-def _is_unchanged(wanted: Record, found: Record) -> bool:
-    """Whether two records are equal apart from their indexes."""
-    return wanted == found._replace(
-        create_index=wanted.create_index, modify_index=wanted.modify_index
-    )
-
-
 def _set_service(batch: Batch, index: int, service: Service) -> Steps[None]:
     raw = service_key(service.node, service.service_id)
     found = CatalogReader(batch).service(service.node, service.service_id)
-    if found is not None and _is_unchanged(service, found):
+    if found is not None and is_unchanged(service, found):
         return
     create = index if found is None else found.create_index
-    _put(batch, raw, service._replace(create_index=create, modify_index=index))
+    _put(batch, raw, with_indexes(service, create, index))
     end = b"\0" + raw[1:]
     is_renamed = found is not None and fold(found.name) != fold(service.name)
     if found is None or is_renamed:
@@ -321,11 +316,11 @@ def set_check(batch: Batch, index: int, check: Check, *, keep_status: bool = Fal
     if check.status == CRITICAL:
         yield from _end_sessions(batch, index, check.node, check.check_id)
     batch.changes.append(CheckChange(check))
-    if found is not None and _is_unchanged(check, found):
+    if found is not None and is_unchanged(check, found):
         return
     create = index if found is None else found.create_index
     raw = check_key(check.node, check.check_id)
-    _put(batch, raw, check._replace(create_index=create, modify_index=index))
+    _put(batch, raw, with_indexes(check, create, index))
     if found is not None:
         batch.overlay[_by_service(found)] = None
     batch.overlay[_by_service(check)] = b""

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from struct import Struct
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
 from kvnode.errors import CorruptLog
 from kvnode.feature_levels import as_written, since
@@ -23,6 +23,7 @@ from kvnode.store.encoding.records import (
     SERVICES,
     Session,
     marked,
+    named,
 )
 from kvnode.store.encoding.results import pack, unpack
 from kvnode.store.encoding.validation import Int63, Name, NonEmptyName, Signed, constructor
@@ -202,6 +203,25 @@ class AnyRecord(NamedTuple):
         found = self.node or self.service or self.check
         assert found is not None, "one field must be set"
         return found
+
+
+R = TypeVar("R", bound=Record)
+_INDEXES_AT: Final[dict[type, int]] = {
+    kind: kind._fields.index("create_index") for kind in (Node, Service, Check)
+}
+
+
+def with_indexes(record: R, create_index: int, modify_index: int) -> R:
+    """Return a record with other indexes. ``_replace`` takes three times as long."""
+    kind = type(record)
+    at: int = _INDEXES_AT[kind]
+    return named(kind, (*record[:at], create_index, modify_index, *record[at + 2 :]))
+
+
+def is_unchanged(wanted: Record, found: Record) -> bool:
+    """Whether two records of the same kind are equal apart from their indexes."""
+    at = _INDEXES_AT[type(found)]
+    return wanted[:at] == found[:at] and wanted[at + 2 :] == found[at + 2 :]
 
 
 def fold(*names: str) -> bytes:

@@ -1,9 +1,20 @@
-"""The cache of decoded catalog rows."""
+"""Catalog records, and the cache of decoded rows."""
 
 from __future__ import annotations
 
+import pytest
+
 from kvnode.store.encoding import catalog
-from kvnode.store.encoding.catalog import Check, DecodedRows, check_key, encode_record
+from kvnode.store.encoding.catalog import (
+    Check,
+    DecodedRows,
+    Node,
+    Service,
+    check_key,
+    encode_record,
+    is_unchanged,
+    with_indexes,
+)
 
 RAW = check_key("n1", "c")
 
@@ -36,3 +47,15 @@ def test_cache_is_limited_in_bytes() -> None:
         rows.read(Check, raw, record("x" * 4096, raw))
         assert rows.bytes <= catalog.DECODED_BYTES_MAX
     assert rows.bytes > 0
+
+
+@pytest.mark.parametrize(
+    "record", [Node("", "n", "a"), Service("n", "s", "s"), Check("n", "c", "")]
+)
+def test_indexes_are_replaced_and_ignored_in_comparisons(record) -> None:
+    stored = with_indexes(record, 3, 5)
+    assert type(stored) is type(record)
+    assert stored == record._replace(create_index=3, modify_index=5)
+    assert is_unchanged(record, stored)
+    for field in set(record._fields) - {"create_index", "modify_index"}:
+        assert not is_unchanged(record._replace(**{field: None}), stored)
