@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final, final
 
 from kvnode.acl.authorizer import Authorizer
 from kvnode.acl.builtin import ANONYMOUS_ID, MANAGEMENT_ID
@@ -41,21 +41,25 @@ from kvnode.store.commands.base import Command
 from kvnode.store.commands.idempotency import SCOPE_LEVEL, Idempotent
 from kvnode.store.commands.txn import HIDDEN_LEVEL, Txn, Verb
 from kvnode.store.encoding.history import AUTHOR_BYTES_MAX
+from kvnode.store.encoding.records import named
 from kvnode.store.results import Result
 
 _CACHED_TOKENS_MAX: Final = 10_000
 
 
-class _Resolved(NamedTuple):
+@final
+class _Resolved:
     """A token, and everything that is derived from it until the next ACL change."""
 
-    token: Token
-    authorizer: Authorizer
-    store: AclFilteredStore
-    scope: bytes
-    """The namespace of its idempotency keys."""
-    author: bytes
-    """The name of the token in the history."""
+    def __init__(self, token: Token, authorizer: Authorizer, store: AclFilteredStore) -> None:
+        self.token: Final = token
+        self.authorizer: Final = authorizer
+        self.store: Final = store
+        self.public_id: Final = _public_id(token)
+        self.scope: Final = idempotency_scope(token)
+        """The namespace of its idempotency keys."""
+        self.author: Final = self.public_id.encode()[:AUTHOR_BYTES_MAX]
+        """The name of the token in the history."""
 
 
 class AccessControl:
@@ -138,8 +142,7 @@ class AccessControl:
         )
         # The ACL index is part of the cache key, so an ACL change invalidates cached responses.
         filtered = AclFilteredStore(store, authorizer, f"{token.row_id}@{self._as_of}")
-        author = _public_id(token).encode()[:AUTHOR_BYTES_MAX]
-        return _Resolved(token, authorizer, filtered, idempotency_scope(token), author)
+        return _Resolved(token, authorizer, filtered)
 
     def is_current(self, secret: str) -> bool:
         """Whether the local ACLs may authorize a stale read with this secret.
@@ -182,7 +185,7 @@ class AccessControl:
             permission.require(self._find(caller.secret).authorizer)
             required.append(permission)
         if required and is_audited:
-            self.audit.granted(caller, _public_id(self._find(caller.secret).token), required)
+            self.audit.granted(caller, self._find(caller.secret).public_id, required)
 
     def allows(self, secret: str, need: Permission) -> bool:
         """Whether a token has a permission. Raises ``PermissionDenied`` if the token is unknown."""
@@ -221,13 +224,13 @@ class AccessControl:
                 permission.require(found.authorizer)
         if self.audit.logs_all_writes:
             granted = [permission.as_granted(found.authorizer) for permission in used]
-            self.audit.granted(caller, _public_id(found.token), granted)
+            self.audit.granted(caller, found.public_id, granted)
         if idempotent is not None:
             inner = idempotent._replace(command=inner, scope=found.scope if is_scoped else b"")
         author = found.author if store.level() >= AUTHOR_LEVEL else b""
         # Without ACL rows nothing can have changed, and a cluster at level 0 does not know ``Permitted``.
         if self._as_of or author:
-            inner = Permitted(self._as_of, inner, author)
+            inner = named(Permitted, (self._as_of, inner, author))
         return inner, found.authorizer
 
     def result_if_absent(self, secret: str, command: Command) -> Result | None:
@@ -245,7 +248,7 @@ class AccessControl:
     def accessor(self, secret: str) -> str:
         """Return the accessor ID of a token, or an empty string if it is unknown or must not be shown."""
         try:
-            return _public_id(self.token(secret))
+            return self._find(secret).public_id
         except PermissionDenied:
             return ""
 

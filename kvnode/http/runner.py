@@ -55,6 +55,7 @@ from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Refused, TxnOutcome
 
 _SNAPSHOT_ROUTE: Final = "/v1/snapshot"
+_STALE: Final = Consistency.STALE
 
 
 def read_head(index: int, view: ReadView, options: QueryOptions, more: bytes = b"") -> bytes:
@@ -139,7 +140,7 @@ class Runner:
             return True
         if needs is None or needs is OPERATOR_WRITE:
             return False
-        is_stale = parse_options(request.query).consistency is Consistency.STALE
+        is_stale = parse_options(request.query).consistency is _STALE
         if is_stale and not access.is_current(request.secret):
             return False
         if needs is not data_permissions_only:
@@ -260,9 +261,7 @@ class Runner:
             return
         if route.needs is None:
             raise PermissionDenied
-        is_stale = (
-            request.options.consistency is Consistency.STALE and route.needs is not no_permission
-        )
+        is_stale = request.options.consistency is _STALE and route.needs is not no_permission
         is_old = is_stale and not access.is_current(request.secret)
         if is_old and (route.method, route.path) == ("GET", _SNAPSHOT_ROUTE):
             # The data of a cluster without a quorum must remain recoverable. The snapshot holds nothing
@@ -453,7 +452,7 @@ class Runner:
                 self.start(result, respond, None, caller)
                 return
         except PermissionDenied as denied:
-            if options.consistency is Consistency.STALE:  # this node's ACLs may be out of date
+            if options.consistency is _STALE:  # this node's ACLs may be out of date
                 self.start(read.fresh(), respond, None, caller)
                 return
             if self._access is not None:

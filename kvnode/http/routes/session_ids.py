@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
+from typing import Final
 
 from kvnode.http.query_options import QueryOptions
 from kvnode.net.api_error import ApiError
 from kvnode.store.encoding.records import SESSION_ID_CHARACTERS
 
-_CANONICAL = re.compile("[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}").fullmatch
+_CANONICAL: Final = re.compile("-".join([f"[0-9a-f]{{{n}}}" for n in (8, 4, 4, 4, 12)])).fullmatch
 _NOT_HEX = re.compile("[^0-9a-fA-F]")
 _LOOKUP_ERROR = "failed session lookup: index error: "
 
