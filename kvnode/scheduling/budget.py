@@ -70,7 +70,7 @@ class TimeBudget:
 
     def left_s(self) -> float:
         """Return the seconds left in this iteration. The result is negative if the budget is overdrawn."""
-        loop = self._loop or asyncio.get_running_loop()
+        loop = asyncio.get_running_loop() if self._loop is None else self._loop
         now = loop.time()
         if self._iteration.has_ended:
             iteration = _ITERATIONS.get(loop)

@@ -7,8 +7,7 @@ event loop every few rows.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import closing
+from collections.abc import Iterator
 
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
@@ -17,25 +16,17 @@ from kvnode.store.commands.txn import Txn
 from kvnode.store.commands.txn_apply import evaluate
 from kvnode.store.encoding.records import (
     HELD,
-    KEY_MODIFY,
-    KEY_MODIFY_AT,
-    KV,
     SESSION_ID_CHARACTERS,
     SESSIONS,
-    TOMBSTONES,
-    TREE_TOMBSTONES,
     Meta,
     Session,
     decode_session,
-    decode_tombstone,
     key_range,
 )
 from kvnode.store.engine import EngineSnapshot, Row, Rows, scan_in_chunks
 from kvnode.store.paging import PageRequest, PageWalk
+from kvnode.store.prefix_scan import Visitor, scan_prefix
 from kvnode.store.results import TxnOutcome
-
-Visitor = Callable[[bytes, bytes], None]
-"""Called with the raw key (see ``records``) and the record of each row, in byte order."""
 
 
 class View:
@@ -60,15 +51,7 @@ class View:
             CorruptLog: A record is corrupt.
             InvariantBroken: The view or its engine was closed.
         """
-        highest = 0
-        for raw, record in self._snapshot.scan(*key_range(KV, prefix)):
-            visit(raw, record)
-            modify = KEY_MODIFY.unpack_from(record, KEY_MODIFY_AT)[0]
-            if modify > highest:
-                highest = modify
-            yield
-        found = yield from prefix_index(self._snapshot.scan, self.get, self.meta, prefix, highest)
-        return max(found, self._restored_index)
+        return scan_prefix(self._snapshot, self.meta, prefix, visit, self._restored_index)
 
     def get(self, raw: bytes) -> bytes | None:
         """Return one record, or None."""
@@ -117,38 +100,3 @@ class View:
     def close(self) -> None:
         """Release the view. Idempotent."""
         self._snapshot.close()
-
-
-def prefix_index(
-    scan: Callable[[bytes, bytes], Rows],
-    get: Callable[[bytes], bytes | None],
-    meta: Meta,
-    prefix: bytes,
-    highest: int,
-) -> Steps[int]:
-    """Compute the index of a prefix read, one row per step.
-
-    The index is the maximum of ``highest``, which is the highest ModifyIndex under the prefix, and the
-    tombstones under the prefix. If there are neither keys nor tombstones, or the prefix is empty, it is
-    the index of the KV table.
-
-    Unlike in Consul, the tombstone of an *enclosing* tree also counts if the prefix has keys or
-    tombstones. Suppose that a key under ``a/b/`` is deleted at index 50, another is set at 55, and
-    ``a/`` is deleted at 60. Consul's index of ``a/b/`` falls back to 50, so a query that blocks at 55
-    never wakes. Here the index is 60, because an index that a client has seen must not decrease (RC-40,
-    RC-64).
-    """
-    if prefix:
-        for table in (TOMBSTONES, TREE_TOMBSTONES):
-            with closing(scan(*key_range(table, prefix))) as rows:
-                for raw, record in rows:
-                    highest = max(highest, decode_tombstone(raw, record))
-                    yield
-        if highest and meta.tree_tombstones:
-            for size in range(1, len(prefix)):
-                raw = TREE_TOMBSTONES + prefix[:size]
-                enclosing = get(raw)
-                if enclosing is not None:
-                    highest = max(highest, decode_tombstone(raw, enclosing))
-                yield
-    return highest if prefix and highest else meta.kv_index

@@ -11,17 +11,17 @@ import asyncio
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, cast
+from typing import Any, Final, cast
 
-_RECORD_BYTES = 16_384
+_RECORD_BYTES: Final = 16_384
 """Maximum payload of a TLS record (RFC 8446 §5.1). A read of this size leaves nothing buffered in
 OpenSSL.
 """
-_NO_PROTOCOL = asyncio.Protocol()
+_NO_PROTOCOL: Final = asyncio.Protocol()
 """Placeholder for the application's protocol before the handshake and after the connection is lost."""
 
 
-class TlsTransport(asyncio.Protocol, asyncio.Transport):
+class TlsTransport(asyncio.Protocol):
     """The server side of a TLS connection: a protocol for the socket, and a transport for the
     application.
 
@@ -63,7 +63,6 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
         """
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
-        super().__init__()
         self._tls_info: dict[str, Any] = {"sslcontext": context, "ssl_object": self._tls}
         self._make_protocol = make_protocol
         self._shutdown_timeout_s = shutdown_timeout_s
@@ -137,7 +136,8 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
         self._flush()
         self._tls_info["peercert"] = self._tls.getpeercert()
         self._protocol = self._make_protocol()
-        self._protocol.connection_made(self)
+        # A compiled class cannot also inherit from ``asyncio.Transport``.
+        self._protocol.connection_made(cast("asyncio.Transport", self))
         self.outcome.set_result(None)
         if not self._input_closed:
             self._read()
@@ -192,7 +192,7 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
             rest = memoryview(data)
             while sent < len(data):
                 sent += self._tls.write(rest[sent:])
-        self._flush()
+        self._socket.write(self._outgoing.read())
 
     def can_write_eof(self) -> bool:
         """Return False, because the server side cannot be half-closed."""

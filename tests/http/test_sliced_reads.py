@@ -13,6 +13,7 @@ import pytest
 from kvnode.acl.models import Grants, Policy, Role, Token, hashed, put, token_rows
 from kvnode.http.listing.json_stream import Body
 from kvnode.http.messages import dump_json, prettify
+from kvnode.process.build_info import is_compiled
 from kvnode.replica.watches import Watches
 from kvnode.store.commands.acl import AclWrite
 from kvnode.store.commands.base import Command
@@ -225,6 +226,7 @@ async def test_health_of_many_instances_is_computed_in_slices(
             assert (counted.all < ROWS) == is_known
 
 
+@pytest.mark.skipif(is_compiled(), reason="compiled code ignores a patched method")
 @pytest.mark.parametrize("query", ["", "?pretty"])
 @pytest.mark.parametrize("verb", ["delete", "check-not-exists"])
 async def test_tree_results_are_encoded_in_slices(

@@ -201,7 +201,7 @@ def test_a_deleted_tree_moves_the_index_of_its_prefix_and_of_shorter_ones(store:
 
 
 def test_index_under_a_deleted_tree_does_not_decrease(store: Store) -> None:
-    """This is stricter than Consul (RC-64). See the example in ``view.prefix_index``."""
+    """This is stricter than Consul (RC-64). See the example in ``prefix_scan``."""
     names(store, b"a/b/old", b"c")
     fill(store, KvDelete(b"a/b/old"), KvSet(b"a/b/new", b"1"))
     assert prefix_index(store, b"a/b/") == 4

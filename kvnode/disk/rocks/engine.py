@@ -164,10 +164,10 @@ def _rows(
 ) -> Rows:
     """Yield rows from a positioned iterator up to the end of the range."""
     try:
-        valid, key, value = iterator.valid, iterator.key, iterator.value
+        key: Callable[[], bytes | None] = iterator.key
+        value = iterator.value
         step = iterator.prev if reverse else iterator.next
-        while valid():
-            raw: bytes = key()
+        while (raw := key()) is not None:
             if (raw < start) if reverse else (raw >= stop):
                 return
             yield raw, value()

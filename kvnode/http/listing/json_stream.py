@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from dataclasses import dataclass, field
 from io import BytesIO
-from operator import attrgetter, itemgetter
+from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from kvnode.errors import BadRequest
@@ -124,10 +124,12 @@ class Items(NamedTuple):
 
     def kept(self, wanted: Callable[[Any], bool]) -> Items:
         """Return only the items that pass a filter."""
-        value = itemgetter(1) if self.named else lambda item: item
-        return self._replace(
-            each=(item if item is None or wanted(value(item)) else None for item in self.each)
-        )
+        return self._replace(each=_kept(self.each, wanted, named=self.named))
+
+
+def _kept(items: Iterable[Any], wanted: Callable[[Any], bool], *, named: bool) -> Iterator[Any]:
+    for item in items:  # compiled, a generator expression would filter all items at once
+        yield item if item is None or wanted(item[1] if named else item) else None
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 from typing import Final, NamedTuple
 
 from kvnode.acl.filtered_store import reads_any_below
@@ -13,8 +12,9 @@ from kvnode.http.messages import json_string
 from kvnode.scheduling.steps import Steps
 from kvnode.store.encoding.records import decode_key, ttl_of
 from kvnode.store.paging import PageRequest
+from kvnode.store.prefix_scan import Visitor
 from kvnode.store.readable import DataVersion, ReadableStore
-from kvnode.store.view import View, Visitor
+from kvnode.store.view import View
 
 Encoder = Callable[[bytes, bytes], bytes]
 """Encodes a row, given as its raw key and record, as an item of the list."""
@@ -54,7 +54,7 @@ class KeyListQuery(NamedTuple):
         if self.page is not None:
             return body, self._walk_page(view, body, self.page)
         if self.entries:
-            return body, view.walk(self.prefix, partial(_add, self._encoder(), body.add))
+            return body, view.walk(self.prefix, _entries(self._encoder(), body))
         return body, view.walk(self.prefix, _names(self, body))
 
     def _encoder(self) -> Encoder:
@@ -108,8 +108,9 @@ class PrefixIndexQuery(NamedTuple):
         return Body(bytes_max, ARRAY, ""), view.walk(self.prefix, lambda _raw, _record: None)
 
 
-def _add(encode: Encoder, add: Callable[[bytes], None], raw: bytes, record: bytes) -> None:
-    add(encode(raw, record))
+def _entries(encode: Encoder, body: Body) -> Visitor:
+    """Return a visitor that adds each entry."""
+    return lambda raw, record: body.add(encode(raw, record))
 
 
 def _names(wanted: KeyListQuery, body: Body) -> Visitor:

@@ -51,7 +51,8 @@ def put(batch: Batch, index: int, command: tuple[bytes, bytes, int, int | None])
         batch.count += 1
         digest = batch.digest
     else:
-        mark, version, size, create, modify, lock, old_flags = _unpack(old)
+        head: tuple[bytes, int, int, int, int, int, int] = _unpack(old)
+        mark, version, size, create, modify, lock, old_flags = head
         if cas is not None and cas != modify:
             return Result(False, index)
         value_at = 50 + size

@@ -345,14 +345,19 @@ class NumbersRecord:
         return self._body.unpack_from(record, MARK_BYTES)[1:]
 
 
+_unpack_key_head: Final = KEY_HEAD.unpack_from
+
+
 def decode_key(raw: bytes, record: bytes, *, with_value: bool = True) -> KVPair:
     """Decode a key record. Without ``with_value``, the value is left empty.
 
     Raises:
         CorruptLog: The record is too short or has an unknown version.
     """
+    version: int  # compiled code is faster with these types
+    size: int
     try:
-        _, version, size, create, modify, lock, flags = KEY_HEAD.unpack_from(record)
+        _, version, size, create, modify, lock, flags = _unpack_key_head(record)
     except StructError as error:
         raise CorruptLog(f"the record of key {raw[1:]!r} is too short") from error
     value_at = 50 + size
