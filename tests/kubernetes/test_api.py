@@ -204,7 +204,7 @@ async def test_malformed_and_oversized_responses_are_errors() -> None:
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
-        writer.write(responses.pop(0))
+        writer.write(responses[0])  # aiohttp repeats a request that gets no response
         writer.close()
 
     listening = await asyncio.start_server(serve, "127.0.0.1", 0, limit=1 << 16)
@@ -217,6 +217,7 @@ async def test_malformed_and_oversized_responses_are_errors() -> None:
     async with listening:
         while responses:
             await failure(settings)
+            del responses[0]
 
 
 async def test_silent_port_times_out() -> None:
