@@ -5,7 +5,7 @@
 set -u
 
 # command:package
-wanted="dnsmasq:dnsmasq-base dig:bind9-dnsutils wrk:wrk strace:strace ip:iproute2 etcd:etcd-server mkfs.ext4:e2fsprogs curl:curl faketime:faketime podman:podman openssl:openssl runc:runc mmdebstrap:mmdebstrap postgres:postgresql setpriv:util-linux node:nodejs chromium:chromium"
+wanted="dnsmasq:dnsmasq-base dig:bind9-dnsutils wrk:wrk strace:strace ip:iproute2 etcd:etcd-server mkfs.ext4:e2fsprogs curl:curl faketime:faketime podman:podman openssl:openssl runc:runc mmdebstrap:mmdebstrap postgres:postgresql setpriv:util-linux node:nodejs chromium-headless-shell:chromium-headless-shell"
 
 # Debian installs PostgreSQL's programs outside PATH, in one directory per version.
 postgres=$(echo /usr/lib/postgresql/*/bin | tr ' ' ':')
@@ -28,7 +28,7 @@ if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null 2>&1; then
     # Install one at a time, so that an unavailable package does not block the others.
     missing=""
     for package in $packages; do
-        timeout 300 apt-get -qq install --yes --no-install-recommends "$package" >/dev/null 2>&1 ||
+        timeout 300 apt-get -qq -oDPkg::Lock::Timeout=120 install --yes --no-install-recommends "$package" >/dev/null 2>&1 ||
             missing="$missing $package"
     done
     [ -z "$missing" ] && exit 0

@@ -11,15 +11,17 @@ import base64
 import json
 import os
 import shutil
+import signal
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
 import aiohttp
 
-PROGRAM = shutil.which("chromium")
+PROGRAM = shutil.which("chromium-headless-shell") or shutil.which("chromium")
+"""The headless shell has the same engine, but saves the CPU time of drawing a browser window."""
 START_TIMEOUT_S = 60.0
 WAIT_S = 45.0
 _FLAGS = (
@@ -134,6 +136,9 @@ class Tab:
     async def paste(self, selector: str, text: str) -> None:
         """Replace the contents of a field by pasting text, which may have several lines."""
         await self.click(selector)
+        await self.call(
+            "Browser.setPermission", permission={"name": "clipboard-write"}, setting="granted"
+        )
         await self.run(f"navigator.clipboard.writeText({json.dumps(text)})")
         await self.run("document.activeElement.select()")
         await self.call(
@@ -225,7 +230,9 @@ async def chromium(directory: Path) -> AsyncIterator[Browser]:
     root = ["--no-sandbox"] if os.getuid() == 0 else []
     command = [PROGRAM, *_FLAGS, *root, f"--user-data-dir={directory}", "about:blank"]
     with (directory / "log").open("wb") as log:
-        process = await asyncio.create_subprocess_exec(*command, stdout=log, stderr=log)
+        process = await asyncio.create_subprocess_exec(
+            *command, stdout=log, stderr=log, process_group=0
+        )
     try:
         port_file = directory / "DevToolsActivePort"
         async with asyncio.timeout(START_TIMEOUT_S):
@@ -235,5 +242,6 @@ async def chromium(directory: Path) -> AsyncIterator[Browser]:
         async with aiohttp.ClientSession() as session:
             yield Browser(session, int(port_file.read_text().split()[0]))
     finally:
-        process.terminate()
+        with suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGTERM)  # the program may be a wrapper script
         await process.wait()
