@@ -26,6 +26,7 @@ from tests.ports import free_ports
 
 START_TIMEOUT_S = 60.0
 POLL_S = 0.05
+PACE_S = 0.04
 LONG_TIMEOUTS = ["--request-timeout-s=60", "--leader-wait-s=60", "--election-timeout-ms=3000"]
 """Flags for a cluster that suffers no faults, so that a busy machine causes no timeout or election."""
 _ENVIRONMENT = {
@@ -330,9 +331,14 @@ async def running(nodes: list[Node], tls: ssl.SSLContext | None = None) -> Async
 
 
 class Writers:
-    """Concurrent clients that each write a sequence of new keys and record every outcome."""
+    """Concurrent clients that each write a sequence of new keys and record every outcome.
 
-    def __init__(self, cluster: Cluster, count: int, prefix: str) -> None:
+    By default they saturate the cluster, so that a fault always hits writes in flight. ``paced`` clients
+    pause between writes, which suits tests that mostly wait for timers.
+    """
+
+    def __init__(self, cluster: Cluster, count: int, prefix: str, *, paced: bool = False) -> None:
+        self._paced = paced
         self._cluster = cluster
         self._count = count
         self._prefix = prefix
@@ -374,6 +380,8 @@ class Writers:
             if outcome:
                 self.acknowledged[key] = value
                 self.times.append(time.monotonic())
+                if self._paced:
+                    await asyncio.sleep(PACE_S)
             else:
                 at += 1
                 self.unknown[key] = value

@@ -53,7 +53,7 @@ async def test_acls_are_enabled_without_denying_a_write(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await cluster.leader()
         await cluster.ready()
-        async with Writers(cluster, 4, "rules") as writers:
+        async with Writers(cluster, 4, "rules", paced=True) as writers:
             await writers.first_after(0.0, 30.0)
             await restart_all(cluster, writers, "warn")
             warned = cluster.events("access_would_be_refused")

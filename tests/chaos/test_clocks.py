@@ -30,7 +30,7 @@ async def test_clocks_that_jump_by_years_cause_no_election_and_no_pause(tmp_path
     """Timeouts, leases and deadlines use the monotonic clock (RC-61)."""
     async with sandbox_cluster(tmp_path, fake_clock=True) as cluster:
         await healthy(cluster)
-        async with Writers(cluster, 3, "w") as writers:
+        async with Writers(cluster, 3, "w", paced=True) as writers:
             await writers.first_after(0.0, 10.0)
             for old, new in pairwise((0.0, 5 * YEAR_S, -10 * YEAR_S, 3600.0)):
                 await retry_scenario(partial(jump, cluster, writers, old, new))

@@ -113,7 +113,7 @@ async def test_returning_follower_does_not_raise_the_term(tmp_path: Path) -> Non
     """A partitioned follower's pre-votes go unanswered, so its term does not change (RC-15)."""
     async with sandbox_cluster(tmp_path) as cluster:
         await healthy(cluster)
-        async with Writers(cluster, 2, "w") as writers:
+        async with Writers(cluster, 2, "w", paced=True) as writers:
             await retry_scenario(partial(partition_and_heal_follower, cluster))
         for node in cluster.lab_nodes:
             check_no_write_lost(writers, await cluster.dump(node, "w/"))
@@ -153,7 +153,7 @@ async def test_leader_behind_a_one_way_partition_is_replaced(tmp_path: Path, hea
         await healthy(cluster)
         leader = await cluster.lab_leader()
         others = cluster.followers(leader)
-        async with Writers(cluster, 3, "w") as writers:
+        async with Writers(cluster, 3, "w", paced=True) as writers:
             await writers.first_after(0.0, 10.0)
             sides = (cluster.machines(others), [leader.machine])
             cluster.network.cut(*(sides if heard else sides[::-1]), both=False)
@@ -178,7 +178,7 @@ async def test_partial_partition_causes_no_repeated_elections(tmp_path: Path) ->
         far, middle = cluster.followers(leader)
         before = await term(cluster, leader)
         cluster.network.cut([leader.machine], [far.machine])
-        async with Writers(cluster, 3, "w") as writers:
+        async with Writers(cluster, 3, "w", paced=True) as writers:
             await writers.first_after(time.monotonic(), 10.0)
             await asyncio.sleep(8.0)
             gaps = [b - a for a, b in zip(writers.times, writers.times[1:], strict=False)]

@@ -88,7 +88,7 @@ async def test_credentials_are_rotated_without_a_failed_write(tmp_path: Path) ->
         await cluster.ready()
         # Otherwise aiohttp would retry and hide a broken connection.
         cluster.session._retry_connection = False
-        async with Writers(cluster, 6, "rotation") as writers:
+        async with Writers(cluster, 6, "rotation", paced=True) as writers:
             await writers.first_after(0.0, 30.0)
             term = await cluster.highest_term()
             for number, (change, secrets) in enumerate(steps, 1):
@@ -154,7 +154,7 @@ async def test_tls_and_peer_secret_are_enabled_by_rolling_restart(tmp_path: Path
     async with running(nodes) as cluster:
         await cluster.leader()
         await cluster.ready()
-        async with Writers(cluster, 4, "introduction") as writers:
+        async with Writers(cluster, 4, "introduction", paced=True) as writers:
             await writers.first_after(0.0, 30.0)
             for tls_peers, secrets in (
                 ("prefer", ("allow-none", ONE)), ("require", (ONE, "allow-none")), ("", (ONE,)),

@@ -36,7 +36,7 @@ async def test_scaling_from_five_to_one_in_one_step_and_back(tmp_path: Path) -> 
     async with statefulset(tmp_path, 5, replicas=5) as pods:
         await pods.become(0, 1, 2, 3, 4)
         old = [node_id(pods, n) for n in range(5)]
-        async with Writers(pods.cluster, 4, "w") as writers:
+        async with Writers(pods.cluster, 4, "w", paced=True) as writers:
             await writers.first_after(0.0, 10.0)
             assert await pods.scale(1) == [0, 0, 0, 0]
             await pods.become(0)
