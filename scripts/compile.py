@@ -1,31 +1,46 @@
 """Build kvnode as for a release, with its hot modules compiled, and install it into a directory.
 
-Usage: python scripts/compile.py FOLDER
+Usage: python scripts/compile.py [--quick] FOLDER
 
 To use the build, set ``PYTHONPATH=FOLDER`` and ``PYTHONSAFEPATH=1``. The build runs on a copy of the
-source, so the checkout stays interpreted.
+source, so the checkout stays interpreted. ``--quick`` compiles the same C code with fewer optimizations,
+which takes a third less time and suits tests, but not benchmarks.
 """
 
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
+import tarfile
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 ROOT = Path(__file__).resolve().parent.parent
 
 
-def main(folder: Path) -> None:
+def main(folder: Path, *, quick: bool) -> None:
     """Build kvnode into ``folder``, replacing its contents."""
     shutil.rmtree(folder, ignore_errors=True)
     with TemporaryDirectory() as copy:
         run("hatchling", "build", "--target", "sdist", "--directory", copy)
         (source,) = Path(copy).glob("*.tar.gz")
+        if quick:
+            source = with_fewer_optimizations(source)
         options = ["--no-deps", "--no-index", "--no-build-isolation", "--target", str(folder)]
         run("pip", "install", "--quiet", *options, str(source))
+
+
+def with_fewer_optimizations(archive: Path) -> Path:
+    """Unpack a source distribution, make it compile with ``-Og``, and return its directory."""
+    with tarfile.open(archive) as opened:
+        opened.extraction_filter = getattr(tarfile, "data_filter", None)  # since Python 3.11.4
+        opened.extractall(archive.parent)
+    (settings,) = archive.parent.glob("*/pyproject.toml")
+    settings.write_text(re.sub(r'opt_level = "\d"', 'opt_level = "g"', settings.read_text()))
+    return settings.parent
 
 
 def run(module: str, *words: str) -> None:
@@ -37,4 +52,4 @@ def run(module: str, *words: str) -> None:
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]).absolute())
+    main(Path(sys.argv[-1]).absolute(), quick="--quick" in sys.argv)

@@ -28,7 +28,7 @@ pytestmark = [
 def compiled(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Compile kvnode, and return the folder that contains it."""
     folder = tmp_path_factory.mktemp("compiled") / "kvnode"
-    run(Path(), "scripts/compile.py", str(folder))
+    run(Path(), "scripts/compile.py", "--quick", str(folder))
     return folder
 
 
