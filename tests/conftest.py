@@ -46,6 +46,9 @@ settings.load_profile("quick")  # ``make test`` chooses the other one
 # a worker ran earlier, and scanning the modules takes seconds.
 providers._get_local_constants = lambda: providers._local_constants
 
+# Collect young objects less often, as a node does.
+gc.set_threshold(5_000)
+
 LONG_S = 300
 """The default timeout of a long test, which allows for a busy machine."""
 
@@ -70,6 +73,21 @@ def pytest_collection() -> Generator[None, object, object]:
     finally:
         gc.freeze()
         gc.enable()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(
+    item: pytest.Item, nextitem: pytest.Item | None
+) -> Generator[None, object, object]:
+    """Collect garbage after each file, and exclude the survivors from later collections.
+
+    Reports and caches accumulate, so each full collection would take longer than the last.
+    """
+    result = yield
+    if nextitem is not None and nextitem.path != item.path:
+        gc.collect()
+        gc.freeze()
+    return result
 
 
 @pytest.hookimpl(trylast=True)  # runs after deselection

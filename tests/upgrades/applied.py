@@ -6,6 +6,7 @@ so class names may differ between versions.
 
 from __future__ import annotations
 
+import gc
 import hashlib
 import sys
 from collections.abc import Iterable
@@ -45,6 +46,7 @@ def outcome(log: list[bytes | None], batches: Iterable[int]) -> str:
 
 def main() -> None:
     """Print a line for each log."""
+    gc.disable()  # collections would only scan the growing store again and again
     for name, sizes, log in msgpack.unpackb(Path(sys.argv[1]).read_bytes()):
         sys.stdout.write(f"{name}: {outcome(log, sizes)}\n")
 

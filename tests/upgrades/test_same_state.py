@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import subprocess
 import sys
+from functools import cache
 from pathlib import Path
 
 import msgpack
@@ -106,21 +107,25 @@ def level_one() -> Log:
     return list(enumerate(commands, 1))
 
 
-def write_logs(path: Path, version: str) -> None:
-    """Store each log with its name and the sizes of its batches."""
+@pytest.fixture(scope="module")
+def logs(tmp_path_factory: pytest.TempPathFactory) -> dict[int, Path]:
+    """Store the logs of each feature level in a file, with their names and the sizes of their batches."""
     rng = random.Random(0)
     sizes = [rng.randint(1, 40) for _ in range(ENTRIES)]
-    logs = [(f"seed {seed}", sizes, random_log(seed)) for seed in range(SEEDS)]
-    logs += [(f"long {size}", [999] * MANY, large_log(size)) for size in (200_000, 1 << 30)]
-    if version != released.FIRST:
-        logs.append(("level 1", sizes, level_one()))
-    packed = [
-        (name, sizes, [encode(command) if command is not None else None for _, command in log])
-        for name, sizes, log in logs
-    ]
-    path.write_bytes(msgpack.packb(packed))
+    first = [(f"seed {seed}", sizes, random_log(seed)) for seed in range(SEEDS)]
+    first += [(f"long {size}", [999] * MANY, large_log(size)) for size in (200_000, 1 << 30)]
+    files = {}
+    for level, chosen in enumerate((first, [("level 1", sizes, level_one())])):
+        packed = [
+            (name, sizes, [encode(command) if command is not None else None for _, command in log])
+            for name, sizes, log in chosen
+        ]
+        files[level] = tmp_path_factory.mktemp("logs") / "logs"
+        files[level].write_bytes(msgpack.packb(packed))
+    return files
 
 
+@cache
 def outcomes(tree: Path, logs: Path) -> list[str]:
     environment = released.ambient() | {"PYTHONPATH": str(tree)}
     done = subprocess.run(
@@ -135,10 +140,12 @@ def outcomes(tree: Path, logs: Path) -> list[str]:
 
 
 @pytest.mark.parametrize("version", released.versions())
-def test_a_log_gives_the_same_results_records_and_digests(version: str, tmp_path: Path) -> None:
+def test_a_log_gives_the_same_results_records_and_digests(
+    version: str, logs: dict[int, Path]
+) -> None:
     """Otherwise a member would be considered corrupt during an upgrade, and would stop."""
-    logs = tmp_path / "logs"
-    write_logs(logs, version)
-    before, now = outcomes(released.tree(version), logs), outcomes(released.ROOT, logs)
+    files = [logs[0]] if version == released.FIRST else logs.values()
+    before = [line for file in files for line in outcomes(released.tree(version), file)]
+    now = [line for file in files for line in outcomes(released.ROOT, file)]
     assert len(now) > 20
     assert now == before
