@@ -4,6 +4,8 @@
 # the requirements change, so every target works offline after its first run.
 
 PYTHON ?= python3
+# Unless PYTHON is given, prefer an optimized build of the same version, which needs about 15% less CPU time.
+INSTALL := $(PYTHON) scripts/install.py $(if $(filter file,$(origin PYTHON)),--prefer-optimized)
 VENV := .venv
 BIN := $(VENV)/bin
 DATA ?= data
@@ -23,10 +25,10 @@ help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 18
 
 install: ## create .venv with kvnode and its dependencies
-	@$(PYTHON) scripts/install.py $(VENV)
+	@$(INSTALL) $(VENV)
 
 install-dev: ## also install the development and test dependencies
-	@$(PYTHON) scripts/install.py $(VENV) dev
+	@$(INSTALL) $(VENV) dev
 
 system-packages: ## install the system packages that tests and benchmarks use (needs root)
 	@sh scripts/system-packages.sh
@@ -73,8 +75,9 @@ RERUN_TIMEOUTS = --reruns 1 -r fER
 # Five times as many random examples as in a quick run.
 WHOLE = --hypothesis-profile whole $(RERUN_TIMEOUTS)
 
-test: install-dev system-packages tools ## run the linters and all tests, including simulation and fault injection
-	@$(MAKE) --no-print-directory -j 2 lint lowest
+test: ## run the linters and all tests, including simulation and fault injection
+	@$(MAKE) --no-print-directory -j 3 lint system-packages lowest
+	@$(MAKE) --no-print-directory tools
 	$(QUICK_TESTS) $(WHOLE)
 	@$(MAKE) --no-print-directory test-lowest
 	scripts/long_tests.sh $(WHOLE) $(PYTEST_ARGS)
@@ -84,8 +87,8 @@ LOWEST := .cache/venv-lowest
 USING := $(addprefix tests/,cli/test_main.py cli/test_streams.py cli/commands/test_tls.py client/test_client.py client/test_keys.py bench/test_load.py \
 	discovery acl/test_login.py http/server/test_https.py catalog/test_filters.py formats cli/commands/test_render.py transport/test_metrics.py transport/test_uvloop.py process/test_logs.py)
 .PHONY: lowest test-lowest
-lowest: # installing takes one core, as lint does: `make test` runs them side by side
-	@$(PYTHON) scripts/install.py --lowest $(LOWEST) test
+lowest: # separate, so that `make test` can install it while lint runs
+	@$(INSTALL) --lowest $(LOWEST) test
 
 test-lowest: lowest ## test with the lowest dependency versions that pyproject.toml allows
 	$(LOWEST)/bin/pytest -q -n auto -p no:cacheprovider $(USING) $(PYTEST_ARGS)

@@ -1,8 +1,9 @@
 """Create a virtual environment with kvnode installed, unless it already matches pyproject.toml.
 
-Usage: python3 scripts/install.py [--lowest] VENV [EXTRA ...]
+Usage: python3 scripts/install.py [--lowest] [--prefer-optimized] VENV [EXTRA ...]
 
-``--lowest`` installs the lowest allowed version of each direct dependency. The stamp file
+``--lowest`` installs the lowest allowed version of each direct dependency. ``--prefer-optimized`` bases a
+new environment on an optimized build of the same Python version, if PATH has one. The stamp file
 ``VENV/.installed.json`` records a digest of the requirements and the installed extras, so a second run
 returns immediately. The script uses only the standard library. If it is started with an unsupported
 Python, it re-executes itself with a supported one from PATH.
@@ -22,9 +23,16 @@ from pathlib import Path
 SUPPORTED = [(3, 14), (3, 13), (3, 12), (3, 11)]
 """The Python versions that ``requires-python`` in pyproject.toml allows, in order of preference."""
 ROOT = Path(__file__).resolve().parent.parent
+IS_OPTIMIZED = """
+import ensurepip, os, sys, sysconfig
+has_headers = os.path.exists(os.path.join(sysconfig.get_path("include"), "Python.h"))
+has_option = "--enable-optimizations" in sysconfig.get_config_var("CONFIG_ARGS")
+is_optimized = has_option or sys.base_prefix == "/usr"  # Debian optimizes without the option
+sys.exit(not (has_headers and is_optimized))
+"""
 
 
-def main(venv: Path, extras: list[str], *, lowest: bool) -> None:
+def main(venv: Path, extras: list[str], *, lowest: bool, prefer_optimized: bool) -> None:
     """Install kvnode and ``extras`` into ``venv``, unless the stamp file shows that they are up to date."""
     if sys.version_info[:2] not in SUPPORTED:
         python = find_supported_python()
@@ -38,11 +46,13 @@ def main(venv: Path, extras: list[str], *, lowest: bool) -> None:
         return
     have = set(installed.get("extras", [])) if same else set()
     extras = sorted(have | set(extras))
-    make_venv(venv)
+    make_venv(venv, find_optimized_python() if prefer_optimized else sys.executable)
     what = f".[{','.join(extras)}]" if extras else "."
     sys.stderr.write(f"installing {what} into {venv}: this takes a minute\n")
     pip = [str(venv / "bin" / "python"), "-m", "pip", "--disable-pip-version-check"]
     options = ["--editable", what]
+    if extras:  # tests import a fraction of these packages, and cache the bytecode of that part
+        options.append("--no-compile")
     if lowest:
         (venv / "lowest.txt").write_text("\n".join(lowest_versions()))
         options += ["--constraint", str(venv / "lowest.txt"), "--upgrade"]
@@ -65,10 +75,30 @@ def find_supported_python() -> str:
     )
 
 
+def find_optimized_python() -> str:
+    """Return a build of this Python version with profile-guided optimization, or else this interpreter.
+
+    Distributions optimize their builds, but pyenv by default does not. The build must also be able to
+    create environments and to compile extension modules.
+    """
+    major, minor = sys.version_info[:2]
+    for python in (
+        sys.executable,
+        *(Path(folder, f"python{major}.{minor}") for folder in os.get_exec_path()),
+    ):
+        if shutil.which(python) and succeeds(str(python), IS_OPTIMIZED):
+            return str(python)
+    return sys.executable
+
+
 def is_supported(python: str) -> bool:
     """Whether an interpreter runs, which a version manager's shim may not, and has a supported version."""
-    check = f"import sys; sys.exit(sys.version_info[:2] not in {SUPPORTED})"
-    return subprocess.run([python, "-c", check], check=False, capture_output=True).returncode == 0
+    return succeeds(python, f"import sys; sys.exit(sys.version_info[:2] not in {SUPPORTED})")
+
+
+def succeeds(python: str, program: str) -> bool:
+    """Whether an interpreter runs a program without an error."""
+    return subprocess.run([python, "-c", program], check=False, capture_output=True).returncode == 0
 
 
 def digest() -> str:
@@ -102,8 +132,8 @@ def read_stamp(stamp: Path) -> dict:
         return {}
 
 
-def make_venv(venv: Path) -> None:
-    """Create the environment, unless one exists with a supported Python and a working pip."""
+def make_venv(venv: Path, base: str) -> None:
+    """Create the environment from ``base``, unless one exists with a supported Python and a working pip."""
     python = venv / "bin" / "python"
     if (
         python.exists()
@@ -116,13 +146,14 @@ def make_venv(venv: Path) -> None:
         return
     if (venv / "pyvenv.cfg").exists():
         shutil.rmtree(venv)
-    command = [sys.executable, "-m", "venv", str(venv)]
+    command = [base, "-m", "venv", str(venv)]
     if subprocess.run(command, check=False).returncode == 0:
         return
     # Debian packages venv support separately.
     if os.geteuid() == 0 and shutil.which("apt-get"):
         version = f"python{sys.version_info[0]}.{sys.version_info[1]}-venv"
-        run(["apt-get", "install", "--yes", "--no-install-recommends", version])
+        wait = "-oDPkg::Lock::Timeout=600"  # `make test` installs other packages concurrently
+        run(["apt-get", wait, "install", "--yes", "--no-install-recommends", version])
         run([*command[:3], "--clear", str(venv)])
         return
     sys.exit("cannot create a virtual environment: install your system's python3-venv package")
@@ -135,5 +166,10 @@ def run(command: list[str]) -> None:
 
 
 if __name__ == "__main__":
-    words = [word for word in sys.argv[1:] if word != "--lowest"]
-    main((ROOT / words[0]).absolute(), words[1:], lowest="--lowest" in sys.argv)
+    words = [word for word in sys.argv[1:] if word not in ("--lowest", "--prefer-optimized")]
+    main(
+        (ROOT / words[0]).absolute(),
+        words[1:],
+        lowest="--lowest" in sys.argv,
+        prefer_optimized="--prefer-optimized" in sys.argv,
+    )

@@ -38,3 +38,13 @@ def test_error_names_the_supported_range(install, tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(SystemExit, match=r"needs Python 3\.11 to 3\.14"):
         install.find_supported_python()
+
+
+@pytest.mark.parametrize(("code", "is_chosen"), [(0, True), (1, False)])
+def test_optimized_build_on_the_path_is_preferred(install, tmp_path, monkeypatch, code, is_chosen):
+    other = tmp_path / f"python3.{sys.version_info.minor}"
+    other.write_text(f"#!/bin/sh\nexit {code}\n")
+    other.chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path / 'missing'}:{tmp_path}")
+    monkeypatch.setattr(install, "IS_OPTIMIZED", "raise SystemExit(1)")
+    assert install.find_optimized_python() == (str(other) if is_chosen else sys.executable)
