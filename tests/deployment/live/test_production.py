@@ -176,7 +176,8 @@ def test_restore_from_a_shared_claim_requires_a_source(kv: Namespace) -> None:
 
 def test_restore_reports_the_policies_that_its_values_omit(kv: Namespace) -> None:
     common = "--set replicas=1,acl.enabled=true --wait"
-    kv.sh(f"helm install kv helm/kvnode {common} --set backup.enabled=true,acl.policies[0].Name=a")
+    values = {"backup": {"enabled": True}, "acl": {"policies": [{"Name": "a", "Rules": ""}]}}
+    kv.sh(f"helm install kv helm/kvnode {common} -f -", text=json.dumps(values))
     kv.run_cron_job(f"{SET}-backup")
     notes = kv.sh(f"{guide('Back up and restore')[3].splitlines()[0]} {common}")
     assert "policy a: deleted" in kv.sh(blocks(notes + "\n")[-1])
