@@ -12,6 +12,7 @@ from kvnode.auth import enforcer, freshness
 from kvnode.auth.audit import Caller
 from kvnode.feature_levels import LEVEL
 from kvnode.http.context import HttpSettings
+from kvnode.http.listing.list_builder import ListBuilder
 from kvnode.http.messages import Response
 from kvnode.http.operations import Read
 from kvnode.http.query_options import parse_options
@@ -37,7 +38,11 @@ class StaleReader:
         control = enforcer.AccessControl(machine.replica, settings, machine.clock.time)
         control.freshness.start(machine.clock)
         self._runner = Runner(
-            machine.replica, cast("Any", None), cast("Any", None), settings, control
+            machine.replica,
+            ListBuilder(settings, machine.clock),
+            cast("Any", None),
+            settings,
+            control,
         )
         self.results: list[tuple[float, bool]] = []
         """The time of each request, and whether it was allowed."""

@@ -8,6 +8,7 @@ from collections.abc import Callable
 import aiohttp
 
 from kvnode.http import HttpSettings
+from kvnode.http.listing.list_builder import ListBuilder
 from kvnode.http.messages import Response
 from kvnode.http.operations import Write
 from kvnode.http.runner import Runner
@@ -21,7 +22,7 @@ from tests.http.fake_replica import FakeReplica
 async def write(end: Callable[[], Response]) -> tuple[list[Response], list[int]]:
     """Build a write's response in five steps. Return the responses and the iteration of each step."""
     settings = HttpSettings(node_name="n", list_budget_s=0.0)
-    runner = Runner(FakeReplica(), None, None, settings)  # type: ignore[arg-type]
+    runner = Runner(FakeReplica(), ListBuilder(settings), None, settings)  # type: ignore[arg-type]
     sent: list[Response] = []
     iterations: list[int] = []
     iteration = 0

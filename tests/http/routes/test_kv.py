@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from kvnode.http import HttpSettings
 from kvnode.http.kv_serializers import entry_json
+from kvnode.http.listing.list_builder import ListBuilder
 from kvnode.http.messages import Response, json_string, prettify
 from kvnode.http.operations import Operation, Read, Write
 from kvnode.http.query_options import NO_OPTIONS, parse_options
@@ -97,7 +98,7 @@ def test_pretty_changes_only_the_layout(value: object) -> None:
     assert prettify(b"[]") == b"[]\n"
 
 
-def test_store_exception_becomes_an_error_response() -> None:
+async def test_store_exception_becomes_an_error_response() -> None:
     """A callback must not raise into the replica."""
     replica = FakeReplica()
     responses: list[Response] = []
@@ -111,7 +112,7 @@ def test_store_exception_becomes_an_error_response() -> None:
         get = staticmethod(explode)
 
     replica.store = Broken()  # type: ignore[assignment]
-    runner = Runner(replica, None, None, SETTINGS)  # type: ignore[arg-type]
+    runner = Runner(replica, ListBuilder(SETTINGS), None, SETTINGS)  # type: ignore[arg-type]
     replica.held = []
     runner.start(operation, responses.append)
     replica.release()
