@@ -48,6 +48,24 @@ def test_version_reports_the_kind_of_build(compiled: Path) -> None:
     assert ", interpreted\n" in run(ROOT, "-m", "kvnode", "version")
 
 
+LIST_BASES = """
+import importlib, pathlib, kvnode
+root = pathlib.Path(kvnode.__file__).parent
+for path in root.rglob("*.so"):
+    name = ".".join(path.relative_to(root.parent).parts).partition(".cpython")[0]
+    for kind in vars(importlib.import_module(name)).values():
+        if isinstance(kind, type) and "__mypyc_attrs__" in vars(kind):
+            base = kind.__base__
+            if "__mypyc_attrs__" not in vars(base) and base.__basicsize__ > object.__basicsize__:
+                print(base.__name__)
+"""
+
+
+def test_no_compiled_class_extends_an_interpreted_class_with_state(compiled: Path) -> None:
+    """Mypyc would lay out its attributes over those of the base class, which corrupts memory."""
+    assert set(run(compiled, "-c", LIST_BASES).split()) == {"Exception"}
+
+
 def test_simulator_traces_are_identical(compiled: Path) -> None:
     """Every message, write and response of a simulated cluster contributes to its trace hash."""
 
@@ -65,6 +83,6 @@ def test_package_tests_pass_on_the_compiled_build(compiled: Path) -> None:
     # Compiled coroutines forward exceptions through a signature that newer Pythons deprecate.
     old_way = "ignore:the (type, exc, tb) signature:DeprecationWarning"
     words = ["-q", "-p", "no:cacheprovider", "--reruns", "1", "-W", old_way, "-o", paths]
-    packages = ("raft", "disk", "transport", "replica", "store", "http", "acl", "auth")
+    packages = ("raft", "disk", "transport", "replica", "store", "http", "acl", "auth", "tls")
     folders = [f"tests/{package}" for package in packages]
     run(compiled, "-m", "pytest", *words, *folders)

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from functools import cache, partial
 from itertools import compress
 from typing import Any, Final, NamedTuple
 
 from kvnode.acl.authorizer import Authorizer
+from kvnode.acl.errors import OperationsDenied
 from kvnode.acl.rules import Access
 from kvnode.errors import PermissionDenied
 from kvnode.store.catalog_reads import CatalogReader
@@ -252,17 +253,6 @@ def result_if_absent(
             if check.service_id and catalog.service(command.node, check.service_id) is None:
                 return Refused(RefusalReason.REGISTRY, key=missing_service_message(check).encode())
     return None
-
-
-class OperationsDenied(PermissionDenied):
-    """Some operations of a transaction are denied. ``positions`` holds their indexes."""
-
-    def __init__(self, missing: Mapping[int, Permission]) -> None:
-        """Take the missing permission of each denied operation, by the operation's index."""
-        super().__init__(
-            lacks=", ".join(f"{permission} (operation {at})" for at, permission in missing.items())
-        )
-        self.positions = tuple(missing)
 
 
 def authorize_operations(

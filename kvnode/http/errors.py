@@ -12,7 +12,7 @@ from __future__ import annotations
 import structlog
 
 from kvnode import errors
-from kvnode.acl.permissions import OperationsDenied
+from kvnode.acl.errors import OperationsDenied
 from kvnode.auth.freshness import StaleAcls
 from kvnode.gocompat.go_text import quote
 from kvnode.http.admission import AdmissionControl

@@ -9,7 +9,8 @@ from unittest.mock import Mock
 import pytest
 
 from kvnode.acl.authorizer import Authorizer
-from kvnode.acl.permissions import PERMISSIONS, OperationsDenied, authorize_operations, visible
+from kvnode.acl.errors import OperationsDenied
+from kvnode.acl.permissions import PERMISSIONS, authorize_operations, visible
 from kvnode.acl.rules import Access, Rule
 from kvnode.catalog.local_health import LocalHealth
 from kvnode.errors import NoLeader
