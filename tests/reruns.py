@@ -17,6 +17,9 @@ _UNAVAILABLE_CODE = r"(?i:x-kvnode-error)': '(no_leader|unavailable|outcome_unkn
 TRANSIENT_FAILURES = [
     r"^TimeoutError",
     r"^Failed: Timeout",  # from pytest-timeout
+    # The garbage collector found a socket that an earlier test's event loop had no time to close.
+    r"^PytestUnraisableExceptionWarning: Exception ignored in: <(socket\.|function _SelectorTransport)",
+    r"^ExceptionGroup: multiple unraisable exception warnings \(2 sub",  # the socket and its transport
     # A request was expected to succeed.
     rf"(?s)^AssertionError: (?=(.*\n)?assert 50[034] == 200\b).*({_UNAVAILABLE}|{_UNAVAILABLE_CODE})",
     # A command was expected to succeed.

@@ -6,15 +6,15 @@ The nodes are real processes, each on a small file system.
 from __future__ import annotations
 
 import asyncio
+import subprocess
+import sys
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from random import Random
 
 import pytest
-from typer.testing import CliRunner, Result
 
-from kvnode.cli.app import app
 from tests.agent.test_full_volumes import fill, free_bytes, relieve, text_of, volume
 from tests.backup.archive.archives import archive, key, state
 from tests.chaos.guarantees import digests_equal
@@ -24,9 +24,12 @@ pytestmark = pytest.mark.slow
 VOLUME_MIB = 32
 
 
-async def snapshot(node: Node, *words: str) -> Result:
-    arguments = ["snapshot", *words, "--http-addr", node.url]
-    return await asyncio.to_thread(CliRunner().invoke, app, arguments)
+async def snapshot(node: Node, *words: str) -> subprocess.CompletedProcess[str]:
+    """Run the command in its own process, because a rejected upload leaves its socket open until exit."""
+    command = [sys.executable, "-m", "kvnode", "snapshot", *words, "--http-addr", node.url]
+    return await asyncio.to_thread(
+        subprocess.run, command, stdin=subprocess.DEVNULL, capture_output=True, text=True
+    )
 
 
 async def last_backup(cluster: Cluster, node: Node) -> float:
@@ -57,7 +60,7 @@ async def test_backup_of_a_full_volume_restores_into_a_new_cluster(tmp_path: Pat
             await write_until_70_percent_full(old, source)
             expected = await old.dump(source)
             saved = await snapshot(source, "save", first)
-            assert saved.exit_code == 0, saved.output
+            assert saved.returncode == 0, saved.stderr
             recorded = await last_backup(old, source)
             assert recorded > 0
 
@@ -74,7 +77,7 @@ async def test_backup_of_a_full_volume_restores_into_a_new_cluster(tmp_path: Pat
             await old.until(is_full, "the node stops accepting entries")
             fill(source)
             saved = await snapshot(source, "save", second)
-            assert saved.exit_code == 0, saved.output
+            assert saved.returncode == 0, saved.stderr
             assert await last_backup(old, source) > recorded
             relieve(source)
 
@@ -86,7 +89,7 @@ async def test_backup_of_a_full_volume_restores_into_a_new_cluster(tmp_path: Pat
 
             await new.ready()
             restored = await snapshot(target, "restore", second)
-            assert restored.exit_code == 0, restored.output
+            assert restored.returncode == 0, restored.stderr
             for node in new.nodes:
                 assert await new.dump(node) == expected
             await digests_equal(new)
@@ -104,6 +107,6 @@ async def test_restore_that_outgrows_the_volume_fails_and_frees_its_space(tmp_pa
             (node,) = cluster.nodes
             assert await cluster.put(node, "old", "kept")
             rejected = await snapshot(node, "restore", str(path))
-            assert "enlarge the volumes" in rejected.stderr, rejected.output
+            assert "enlarge the volumes" in rejected.stderr, rejected.stderr
             await cluster.until(partial(cluster.put, node, "new", "accepted"), "a write succeeds")
             assert await cluster.dump(node) == {"old": b"kept", "new": b"accepted"}
