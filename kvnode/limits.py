@@ -216,8 +216,12 @@ def all_limits() -> list[Limit]:
 
 def as_markdown() -> str:
     """Return the table of limits for ``docs/reference/limits.md``."""
-    rows = [f"| {limit.area} | {limit.subject} | {limit.shown()} |" for limit in all_limits()]
-    return "\n".join(["| Area | Input | Limit |", "|---|---|---:|", *rows])
+    rows, area = ["| Area | Input | Limit |", "|---|---|---:|"], ""
+    for limit in all_limits():
+        subject = limit.subject.removeprefix("the ").removeprefix("number of ")
+        rows.append(f"| {'' if limit.area == area else limit.area} | {subject} | {limit.shown()} |")
+        area = limit.area
+    return "\n".join(rows)
 
 
 if __name__ == "__main__":

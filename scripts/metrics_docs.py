@@ -27,8 +27,8 @@ HEADER = """\
 Each node serves these metrics at `/metrics` in the Prometheus format, with the standard `process_*` and
 `python_*` metrics. [Monitoring](../operations/monitoring.md) explains which ones to alert on.
 
-| Metric | Type | Labels | Description |
-|---|---|---|---|
+| Metric and labels | Type | Description |
+|---|---|---|
 """
 
 
@@ -61,9 +61,8 @@ def page(metrics: str) -> str:
         name = family.name + ("_total" if family.type == "counter" else "")
         if name.startswith("kvnode_"):
             names = [f"`{label}`" for metric, label in labels if metric in (name, f"{name}_count")]
-            rows.append(
-                f"| `{name}` | {family.type} | {', '.join(names)} | {family.documentation} |\n"
-            )
+            title = f"`{name}`" + (f" by {', '.join(names)}" if names else "")
+            rows.append(f"| {title} | {family.type} | {family.documentation} |\n")
     return HEADER + "".join(sorted(rows))
 
 
