@@ -255,6 +255,11 @@ class ReplicaFacade(Protocol):
         """
         ...
 
+    @property
+    def reserve_bytes(self) -> int:
+        """The disk space that must stay free on this node's volume (RC-70)."""
+        ...
+
     def await_restore_prepared(self, wait_s: float, done: Done[None]) -> None:
         """Wait up to ``wait_s`` until every reachable voter has prepared the staged pieces of a restore.
 

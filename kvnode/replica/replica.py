@@ -514,6 +514,11 @@ class Replica:
     def is_volume_full(self, is_volume_full: bool) -> None:
         self.node.is_volume_full = is_volume_full
 
+    @property
+    def reserve_bytes(self) -> int:
+        """The disk space that must stay free (RC-70)."""
+        return self.restorer.volume.reserve
+
     def wake(self) -> None:
         """Schedule a driver cycle."""
         self.node.wake()
@@ -651,7 +656,13 @@ class Replica:
 
     def _when_restore_prepared(self, done: Done[Any]) -> None:
         """Call ``done`` once this node has applied and prepared every acknowledged piece of a restore."""
-        self.read(Consistency.CONSISTENT, lambda _view, _error: self.restorer.when_prepared(done))
+
+        def applied(_view: object, _error: object) -> None:
+            # Pieces can outgrow the log's limit long before the next round of housekeeping.
+            self.housekeeper.compact_log(self.node.scheduler.time())
+            self.restorer.when_prepared(done)
+
+        self.read(Consistency.CONSISTENT, applied)
 
     def _serve_pod(self, _sender: Hello, _payload: Any, done: Done[Any]) -> None:
         self.read(Consistency.STALE, lambda _view, _error: done(pods.describe(self.node), None))

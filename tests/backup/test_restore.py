@@ -177,6 +177,22 @@ async def test_the_index_never_falls_and_can_be_bumped(site: Site) -> None:
     assert (await site.restore(archive()))["Index"] > first["Index"]
 
 
+async def test_small_volume_gets_one_piece_at_a_time_and_a_space_check_for_each(site: Site) -> None:
+    """Otherwise the pieces in flight would exceed the reserve, and a follower would run out of space."""
+    replica, steps = site.node.replica, []
+    replica.reserve_bytes = 8 << 20
+    write, check = replica.write, replica.await_restore_prepared
+
+    def writing(command: Any, done: Any) -> None:
+        steps.append("propose")
+        write(command, lambda *outcome: (steps.append("confirm"), done(*outcome)))
+
+    replica.write = writing  # type: ignore[method-assign]
+    replica.await_restore_prepared = lambda *given: (steps.append("check"), check(*given))  # type: ignore[method-assign]
+    await site.restore(archive(LARGE))
+    assert steps[:12] == ["propose", "confirm", "check"] * 4
+
+
 async def test_pieces_are_proposed_without_waiting_for_earlier_ones(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:

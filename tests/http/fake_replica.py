@@ -230,6 +230,8 @@ class FakeReplica:
     def read_now(self, consistency: Consistency) -> ReadView | None:
         return self.view_now
 
+    reserve_bytes = 256 << 20
+
     def await_restore_prepared(self, wait_s: float, done: Any) -> None:
         self._complete(lambda: done(None, None))
 

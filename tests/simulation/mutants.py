@@ -370,7 +370,7 @@ def _retries_unknown(_self: Forwarder, batch: Any, _error: Any) -> Any:
     return batch
 
 
-_real_compact = Housekeeper._compact
+_real_compact = Housekeeper.compact_log
 
 
 def _drops_unflushed(self: Housekeeper, now: float) -> None:
@@ -676,7 +676,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "RC-39",
         "cluster",
         40,
-        replacing(Housekeeper, "_compact", _drops_unflushed),
+        replacing(Housekeeper, "compact_log", _drops_unflushed),
         ("power", "crash_all"),
     ),
     Mutant(

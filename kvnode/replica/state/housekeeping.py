@@ -23,6 +23,10 @@ HOLD_FACTOR = 4
 """A snapshot stream delays compaction only until the log reaches this multiple of its limits, because
 the retained log is kept in memory (RC-39, RC-67).
 """
+_SHORT_LOG_DIVISOR = 4
+"""While a restore waits for disk space, the log's size limit is divided by this. The log holds a second copy
+of the latest pieces, and would not be compacted before more of them arrive.
+"""
 
 
 class _Reaper:
@@ -87,7 +91,7 @@ class Housekeeper:
 
     def run(self, now: float) -> None:
         """Run one round of cleanup. Called about once a second."""
-        self._compact(now)
+        self.compact_log(now)
         if self._node.raft.role is Role.LEADER:
             store = self._node.store
             applied = store.data_index
@@ -116,12 +120,15 @@ class Housekeeper:
             or log.bytes > HOLD_FACTOR * settings.log_bytes_max
         )
 
-    def _compact(self, now: float) -> None:
+    def compact_log(self, now: float) -> None:
         """Compact the older half of an oversized log, after flushing the store that far (RC-10, RC-39)."""
         node = self._node
         log, settings = node.raft.log, node.settings
         count = log.last_index - log.base.index
-        if count <= settings.log_entries_max and log.bytes <= settings.log_bytes_max:
+        bytes_max = settings.log_bytes_max
+        if node.write_refusal and node.store.staging() is not None:
+            bytes_max //= _SHORT_LOG_DIVISOR
+        if count <= settings.log_entries_max and log.bytes <= bytes_max:
             return
         if self._flushing or self._applier.is_replacing_store:
             return

@@ -36,6 +36,8 @@ Rebuilt = tuple[Engine | None, str]
 
 UNPREPARED_PIECES_MAX: Final = 16
 """Maximum number of pieces (8 MiB) that a node may build in its reserved disk space."""
+_RESERVE_BYTES_PER_PIECE: Final = 4 << 20
+"""On a small volume, each of those pieces needs this much of the reserve."""
 _SPACE_RETRY_S: Final = 0.1
 _SPACE_RETRIES: Final = 600
 """Maximum number of pauses for free space while the deferred keys of one restore are moved."""
@@ -57,7 +59,7 @@ class Restorer:
         """Start with nothing prepared. ``engines`` creates the engine for the restored state."""
         self._node = node
         self._engines = engines
-        self.volume = Volume(lambda: 1 << 60, 0)
+        self.volume = Volume(lambda: 1 << 60, 1 << 30)
         """Unlimited until the agent sets it."""
         self._is_preparing = False
         self._is_behind = False
@@ -154,7 +156,7 @@ class Restorer:
         """Return whether the rows that the final entry writes fit. A small restore may use the reserve."""
         free = self.volume.free_bytes()
         margin = self.volume.reserve
-        if pieces <= UNPREPARED_PIECES_MAX:
+        if pieces <= min(UNPREPARED_PIECES_MAX, max(1, margin // _RESERVE_BYTES_PER_PIECE)):
             margin = min(margin, free // 2)
         return free - self._unsettled_bytes() >= margin
 

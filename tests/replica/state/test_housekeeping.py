@@ -11,6 +11,7 @@ from kvnode.store.store import Store
 from tests.replica.harness import Cluster, Machine
 from tests.store.memory import MemoryEngine
 from tests.store.reads import list_tombstones
+from tests.store.restores import key_row, pieces
 
 
 def start(count: int = 1, **settings: Any) -> tuple[Cluster, Machine]:
@@ -54,6 +55,16 @@ def test_log_is_never_compacted_beyond_the_flushed_index() -> None:
         cluster.until(lambda: node.replica.is_leader and node.replica.raft.has_term_commit)
     assert node.base.last.index > 50
     assert node.fatal is None
+
+
+def test_log_gives_up_its_space_to_a_restore_on_a_nearly_full_volume() -> None:
+    cluster, node = start(log_bytes_max=10_000)
+    fill(cluster, node, 8, 1000)
+    node.replica.write_refusal = "the volume is nearly full"
+    cluster.run(3.0)
+    assert node.replica.raft.log.bytes > 8000
+    node.submit(pieces([key_row(b"a")])[0])
+    cluster.until(lambda: node.replica.raft.log.bytes <= 2500, 5.0)
 
 
 def test_log_with_few_large_entries_is_compacted_by_size() -> None:

@@ -600,6 +600,17 @@ def test_keys_that_cannot_be_deferred_need_free_space(ttl_ns: int, is_rejected: 
     assert isinstance(completion.error, DiskNearlyFull) == is_rejected
 
 
+@pytest.mark.parametrize(("count", "is_rejected"), [(2, False), (3, True)])
+def test_few_pieces_may_use_a_small_reserve(count: int, is_rejected: bool) -> None:
+    cluster, leader, follower = tight()
+    follower.replica.restorer.volume = Volume(lambda: 7 << 20, reserve=8 << 20)
+    submit(cluster, leader, pieces([key_row(b"%d" % number) for number in range(9)], 1)[:count])
+    completion = Completion()
+    leader.replica.await_restore_prepared(3.0, completion)
+    cluster.until(lambda: completion.calls)
+    assert isinstance(completion.error, DiskNearlyFull) == is_rejected
+
+
 def test_nearly_full_node_accepts_only_the_first_piece() -> None:
     cluster, leader, _ = tight()
     for machine in cluster.machines:
