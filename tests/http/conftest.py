@@ -34,8 +34,8 @@ Start = Callable[..., Awaitable[Node]]
 @pytest.fixture
 def short_linger(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shorten the linger time after a half-close, for tests that wait until the connection is released."""
-    monkeypatch.setattr("kvnode.http.server.fast_path.LINGER_S", 0.1)
-    monkeypatch.setattr("kvnode.http.server.fast_path._SWEEP_S", 0.02)
+    monkeypatch.setattr("kvnode.http.server.fast_path.connection.LINGER_S", 0.1)
+    monkeypatch.setattr("kvnode.http.server.fast_path.server._SWEEP_S", 0.02)
 
 
 @pytest.fixture(params=["alone", "in-batches"])

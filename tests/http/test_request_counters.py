@@ -6,7 +6,7 @@ import pytest
 
 from kvnode.http.request_counters import RequestCounters
 from tests.http.conftest import Start
-from tests.http.server.test_fast_path import request
+from tests.http.server.raw_http import request
 
 
 @pytest.mark.parametrize("fast_path", [True, False], ids=["fast", "aiohttp"])

@@ -93,7 +93,9 @@ async def test_slow_headers_time_out(
 
     Further bytes must not trigger a connection reset, or the client might never see the response.
     """
-    monkeypatch.setattr("kvnode.http.server.fast_path.LINGER_S", 60.0 if patient else 0.1)
+    monkeypatch.setattr(
+        "kvnode.http.server.fast_path.connection.LINGER_S", 60.0 if patient else 0.1
+    )
     node = await start(receive_timeout_s=0.3)
     reader, writer = await node.connect()
     writer.write(b"GET /v1/status/leader HTTP/1.1\r\nHost: x\r\n")

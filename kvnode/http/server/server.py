@@ -20,7 +20,8 @@ from kvnode.http.routes.table import build_routes
 from kvnode.http.runner import Runner
 from kvnode.http.server.access_log import AccessLog
 from kvnode.http.server.aiohttp_server import AiohttpHandler
-from kvnode.http.server.fast_path import FastPathServer
+from kvnode.http.server.fast_path.context import FastPathContext
+from kvnode.http.server.fast_path.server import FastPathServer
 from kvnode.http.server.rate_limit import ClientLimits
 from kvnode.http.server.screening import Screening
 from kvnode.store.readable import ReadableStore
@@ -117,10 +118,11 @@ class HttpServer:
         self._app = AiohttpHandler(
             settings, screening, runner, self.recorder, self.access_log, self.admission_control
         )
-        self._fast_server = FastPathServer(
+        fast_context = FastPathContext(
             settings, self.router, screening, runner, self.recorder, self.access_log,
             self.admission_control, self.clients, self._app.make_protocol,
         )  # fmt: skip
+        self._fast_server = FastPathServer(fast_context)
         self._server: PlainListener | TlsListener | None = None
         self._tls, self._tls_refused = context.tls, context.tls_refused
 
@@ -168,7 +170,7 @@ class HttpServer:
         """Start draining before a shutdown: keep serving, but close each connection after its next
         response.
         """
-        self._app.closing = self._fast_server.closing = True
+        self._app.closing = self._fast_server.context.closing = True
 
     async def close(self) -> None:
         """Stop listening, wait up to half of ``shutdown_s`` for requests in progress, then abort the
@@ -179,7 +181,7 @@ class HttpServer:
         if self._access is not None:
             self._access.freshness.stop()
         self._server.close()
-        if self._fast_server.closing and self._fast_server.connections:
+        if self._fast_server.context.closing and self._fast_server.connections:
             await asyncio.sleep(_IN_FLIGHT_GRACE_S)
         self._app.begin_close()
         self._fast_server.begin_close()

@@ -13,7 +13,6 @@ import pytest
 from kvnode.client import ClientTls, KvnodeClient
 from kvnode.errors import BadRequest, PeerUnreachable
 from kvnode.http import HttpContext, HttpServer, HttpSettings
-from kvnode.http.server import fast_path as fast
 from kvnode.tls.contexts import TlsFiles, build
 from tests.http.fake_replica import FakeReplica
 from tests.tls.conftest import Files
@@ -284,8 +283,8 @@ UNANSWERED = [
 @pytest.mark.usefixtures("io_batching_modes")
 def test_half_closed_client_gets_its_responses(files, alice, fast_path, loop, closing, monkeypatch):
     """The behavior is the same as without TLS, and all resources are released afterwards."""
-    monkeypatch.setattr(fast, "_SWEEP_S", 0.02)
-    monkeypatch.setattr(fast, "LINGER_S", 0.1)
+    monkeypatch.setattr("kvnode.http.server.fast_path.server._SWEEP_S", 0.02)
+    monkeypatch.setattr("kvnode.http.server.fast_path.connection.LINGER_S", 0.1)
 
     async def send(secure, text):
         async with HalfOpen(secure.server.port, client_context(files, alice)) as client:

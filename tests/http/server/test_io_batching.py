@@ -12,7 +12,7 @@ from itertools import pairwise
 import pytest
 
 from kvnode.http.messages import Response
-from kvnode.http.server.fast_path import FastPathConnection
+from kvnode.http.server.fast_path.connection import FastPathConnection
 from kvnode.http.server.io_batching import SMALL_BYTES, STEPS_MAX, IoBatcher
 from tests.conformance.wire import Wire, read_wire_response
 from tests.http.conftest import Node, Start
@@ -95,7 +95,7 @@ async def test_concurrent_clients_get_their_own_responses(start: Start) -> None:
             value = f"{name}-{number}"
             assert (await wire("PUT", f"/kv/{name}", value)).status == 200
             assert (await wire("GET", f"/kv/{name}")).body == value.encode()
-            batched.append(node.server._fast_server.batches.is_worthwhile)
+            batched.append(node.server._fast_server.context.batches.is_worthwhile)
         await wire.close()
 
     await asyncio.gather(*(use(f"client-{number}") for number in range(16)))
@@ -122,7 +122,7 @@ async def _connect(
 async def test_data_arriving_while_a_request_waits_for_its_batch_is_not_lost(start: Start) -> None:
     node = await start()
     reader, _, connection = await _connect(node)
-    node.server._fast_server.batches.is_worthwhile = True
+    node.server._fast_server.context.batches.is_worthwhile = True
     connection.data_received(b"PUT /v1/txn HTTP/1.1\r\nHost: h\r\nContent-Length: 2\r\n\r\n")
     connection.data_received(b"[]")
     async with asyncio.timeout(10):
@@ -147,10 +147,10 @@ async def test_request_is_delegated_only_after_its_client_reads_the_responses(
         before = recorder.fast
         writer.write(get)
         request_count += 1
-        await _until(lambda: recorder.fast > before and not connection._outgoing)  # noqa: B023
+        await _until(lambda: recorder.fast > before and not connection._responses._outgoing)  # noqa: B023
     transport.set_write_buffer_limits(high=transport.get_write_buffer_size())
     writer.write(get + b"GET /health/leader HTTP/1.1\r\nHost: h\r\n\r\n")
-    await _until(lambda: connection._writing_paused)
+    await _until(lambda: connection._responses.is_paused)
     writer.transport.resume_reading()
     async with asyncio.timeout(10):
         for _ in range(request_count + 2):
@@ -169,7 +169,7 @@ async def test_responses_do_not_accumulate_in_the_batch_buffer(start: Start) -> 
     node = await start()
     _, _, connection = await _connect(node)
     connection.data_received(b"GET /v1/kv/a?index=x HTTP/1.1\r\nHost: h\r\n\r\n" * 200)
-    assert len(connection._outgoing) <= SMALL_BYTES
+    assert len(connection._responses._outgoing) <= SMALL_BYTES
 
 
 @patches_classes
@@ -183,16 +183,16 @@ async def test_later_response_never_replaces_one_that_failed_to_send(
     await node.wire("PUT", "/kv/b", "second")
     asyncio.get_running_loop().set_exception_handler(lambda _loop, _context: None)
     reader, writer, _ = await _connect(node)
-    fast_server = node.server._fast_server
-    encode = fast_server.encode
+    context = node.server._fast_server.context
+    encode = context.encode
 
     def fail_once(response: Response, *, last: bool, with_body: bool = True) -> bytes:
         if response.body == b"first":
             raise ValueError("a header that cannot be sent")
         return encode(response, last=last, with_body=with_body)
 
-    monkeypatch.setattr(fast_server, "encode", fail_once)
-    fast_server.batches.is_worthwhile = in_batches
+    monkeypatch.setattr(context, "encode", fail_once)
+    context.batches.is_worthwhile = in_batches
     writer.write(b"GET /kv/a HTTP/1.1\r\nHost: h\r\n\r\nGET /kv/b HTTP/1.1\r\nHost: h\r\n\r\n")
     async with asyncio.timeout(10):
         with pytest.raises((ConnectionError, asyncio.IncompleteReadError)):
@@ -285,10 +285,10 @@ async def test_waiting_request_is_served_after_its_client_half_closes(
     node_and_request: tuple[Node, bytes],
 ) -> None:
     node, get = node_and_request
-    server = node.server._fast_server
+    context = node.server._fast_server.context
     reader, _, connection = await _connect(node)
     async with asyncio.timeout(10):
-        server.starts.add(0.0, ignore, ignore)  # so that the request must queue
+        context.starts.add(0.0, ignore, ignore)  # so that the request must queue
         connection.data_received(get)
         assert connection.eof_received()
         assert (await read_wire_response(reader)).status == 200
@@ -310,7 +310,9 @@ async def test_request_is_rejected_instead_of_queued_if_the_buffers_are_full(nod
     reader, _, connection = await _connect(node)
     admission = node.server.admission_control
     admission.body_bytes += admission.bytes_max
-    node.server._fast_server.starts.add(0.0, ignore, ignore)  # so that the request would queue
+    node.server._fast_server.context.starts.add(
+        0.0, ignore, ignore
+    )  # so that the request would queue
     connection.data_received(b"PUT /kv/a HTTP/1.1\r\nHost: h\r\nContent-Length: 1\r\n\r\nv")
     assert admission.body_bytes == admission.bytes_max
     assert (await read_wire_response(reader)).status == 429

@@ -45,7 +45,7 @@ class Source:
 
 def serve(node: Node, *routes: Route) -> None:
     """Add routes to a running server."""
-    node.server._fast_server.parser.router = Router((*node.server.router.routes, *routes))
+    node.server._fast_server.context.parser.router = Router((*node.server.router.routes, *routes))
 
 
 def stream_route(source: Source, *, endless: bool) -> Route:

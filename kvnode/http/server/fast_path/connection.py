@@ -1,0 +1,538 @@
+"""The state machine of a client connection: when requests start, backpressure, deadlines and closing."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final, cast
+
+from kvnode.errors import Overloaded
+from kvnode.http import errors
+from kvnode.http.admission import LINGER_S
+from kvnode.http.messages import Response
+from kvnode.http.router import RouteMatch
+from kvnode.http.server.delegation import DelegatedRequest
+from kvnode.http.server.fast_path.context import FastPathContext
+from kvnode.http.server.fast_path.exchange import ExchangeOwner, FastPathExchange, error_response
+from kvnode.http.server.fast_path.framing import (
+    check_partial_head,
+    count_line_ends,
+    parse_head,
+    piece,
+)
+from kvnode.http.server.fast_path.responses import ResponseQueue
+from kvnode.http.server.headers import SLOW, RequestHead, bad_request
+from kvnode.http.server.io_batching import is_batchable
+from kvnode.http.server.rate_limit import address_of
+from kvnode.http.server.screening import is_probe
+
+_METHODS: Final = frozenset({"GET", "PUT", "POST", "DELETE"})
+_BATCH_THRESHOLD: Final = 64
+"""Above this many requests in progress, new ones are batched, because thousands may arrive in one
+iteration.
+"""
+_BUFFER_PAUSE_BYTES: Final = 64 * 1024
+"""Reading pauses when more than this is buffered behind requests in progress."""
+_WRITE_HIGH_BYTES: Final = 64 * 1024
+_REJECTED_TIMEOUT_S = 5.0
+"""How long a connection above the limit stays open to receive its error."""
+_NEVER: Final = float("inf")
+_RESPONSE_S: Final = 0.000012
+"""The estimated CPU time that sending a response takes in a later event-loop iteration."""
+_DELEGATED_S: Final = 0.0002
+"""The estimated CPU time that aiohttp spends on a request in later iterations."""
+_MALFORMED_BODY: Final = bad_request("the request's body is malformed; nothing was stored")
+
+
+class FastPathConnection(ExchangeOwner):
+    """A client connection.
+
+    Pipelined reads may run concurrently. A write waits for all earlier requests and blocks all later
+    ones, so that a client sees its own writes in order (RFC 9112 §9.3.2). Responses are sent in request
+    order.
+    """
+
+    __slots__ = (
+        "_blocked", "_buffer", "_connections", "_consuming", "_delegated", "_eof", "_has_turn", "_held",
+        "_is_queued", "_lacks_certificate", "_last", "_leaving", "_need", "_reading_paused", "_received",
+        "_receiving", "_refusal", "_responses", "_transport", "_write_in_progress", "client", "deadline",
+    )  # fmt: skip
+
+    def __init__(self, context: FastPathContext, connections: set[FastPathConnection]) -> None:
+        """Create a connection that is a member of ``connections`` while it is open."""
+        super().__init__(context)
+        self._connections = connections
+        self._responses = ResponseQueue(context)
+        self.deadline = _NEVER
+        """The loop time after which ``expire`` is called."""
+        self._received = b""
+        """Received bytes that are processed in the next batch."""
+        self._buffer = bytearray()
+        """Received bytes that have not been consumed. They begin with a request line."""
+        self._need = 0
+        """The buffer size that is needed before parsing can make progress."""
+        self._held = 0
+        """This connection's contribution to ``AdmissionControl.body_bytes``."""
+        self._blocked = False
+        """True if the next request must wait for earlier ones, or for the client to read its responses."""
+        self._consuming = False
+        self._eof = False
+        """True after a half-close. Complete requests in the buffer are still served."""
+        self._delegated: DelegatedRequest | None = None
+        """The request that aiohttp is serving. No other request is in progress meanwhile."""
+        self._is_queued = False
+        """True while the next request waits in the server's ``StartQueue``."""
+        self._has_turn = False
+        """True if the ``StartQueue`` has granted the start of the next request."""
+        self._last = False
+        """True if no further request is accepted. The connection closes after the pending responses."""
+        self._leaving = False
+        """True while closing, when only the transport's buffer remains to be written."""
+        self._receiving = False
+        """True while a partial request is buffered. The deadline then counts from its first byte."""
+        self._reading_paused = False
+        self._write_in_progress = False
+        self._refusal: Overloaded | None = None
+        self._lacks_certificate = False
+        """The client lacks a required certificate, so the aiohttp server must check its requests."""
+        self.client = ""
+        """The client's address if the connection counts toward a per-client limit, otherwise empty."""
+        self._transport: asyncio.Transport = cast("asyncio.Transport", None)
+
+    # --- transport callbacks ---------------------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Count the connection. If it exceeds a limit, its first request gets an error."""
+        context = self.context
+        self._transport = self._responses.transport = cast("asyncio.Transport", transport)
+        self.address = address_of(transport)
+        self._connections.add(self)
+        self.deadline = context.time() + context.settings.idle_timeout_s
+        admission = context.admission_control
+        admission.connections += 1
+        self._transport.set_write_buffer_limits(high=_WRITE_HIGH_BYTES)
+        if context.settings.clients_verified:
+            self._lacks_certificate = not transport.get_extra_info("peercert")
+        self._refusal = admission.check_connection_limit()
+        if self._refusal is None and context.clients is not None:
+            self._refusal = context.clients.connect(self.address)
+            self.client = self.address if self._refusal is None else ""
+        if self._refusal is not None and admission.is_crowded:
+            self.abort()
+        elif self._refusal is not None:
+            self.deadline = context.time() + _REJECTED_TIMEOUT_S
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        """Release the connection. Writes in progress continue, and their responses are discarded."""
+        self.is_lost = True
+        self._received = b""
+        self._responses.discard()
+        self._drop_delegated()
+        self._connections.discard(self)
+        self.context.admission_control.connections -= 1
+        if self.client and self.context.clients is not None:
+            self.context.clients.disconnect(self.client)
+        self.context.admission_control.clear_slow(self)
+        self._count_received(0)
+
+    def data_received(self, data: bytes) -> None:
+        """Process received bytes, or defer them to a batch if many connections are active."""
+        context = self.context
+        is_crowded = (
+            context.batches.is_worthwhile or context.admission_control.requests > _BATCH_THRESHOLD
+        )
+        if is_crowded and not self._received and is_batchable(data):
+            self._received = data
+            context.batches.add(self._read, self.abort)
+        else:
+            data, self._received = self._received + data, b""
+            self._process(data)
+
+    def _read(self) -> None:
+        """Process the bytes that were deferred to a batch."""
+        if self._received:
+            data, self._received = self._received, b""
+            self._process(data)
+
+    def _process(self, data: bytes) -> None:
+        """Start the requests that these bytes complete."""
+        if self._last and self._delegated is None:
+            return
+        buffer = self._buffer
+        if not buffer:
+            self._consume(data)
+            return
+        buffer += data
+        if self._blocked or len(buffer) < self._need:
+            self._count_received(len(buffer))
+            if self._blocked and len(buffer) > _BUFFER_PAUSE_BYTES:
+                self.pause_reading()
+        else:
+            self._consume(buffer)
+
+    def eof_received(self) -> bool:
+        """After a half-close, respond to the requests that arrived completely."""
+        self._read()
+        self._responses.send()
+        self._eof = True
+        if self._is_busy():
+            self.check_half_close()
+        elif not (self._responses.is_paused or self._leaving):
+            # Closing takes 10 µs, and thousands of clients may disconnect at the same moment.
+            self.context.batches.add(self.finish, self.abort)
+        return not self._leaving
+
+    def _is_busy(self) -> bool:
+        """Return whether a request is in progress or waits for its start."""
+        return bool(self._responses.pending) or self._delegated is not None or self._is_queued
+
+    def check_half_close(self) -> None:
+        """Close a half-closed connection soon if its requests cannot finish or may take minutes.
+
+        A client that half-closes during a blocking query has most likely gone.
+        """
+        if not self._eof or self._is_queued or self._leaving or self.deadline != _NEVER:
+            return
+        delegated, pending = self._delegated, self._responses.pending
+        if delegated is not None and not delegated.has_arrived:
+            self._close_when_sent(self.context.time())
+        elif all(each.waits for each in pending) if delegated is None else delegated.waits:
+            self.deadline = self.context.time() + LINGER_S
+
+    def pause_writing(self) -> None:
+        """Apply backpressure: start no further requests while the client does not read."""
+        self._responses.is_paused = True
+        now = self.context.time()
+        self.deadline = now + self.context.settings.write_timeout_s
+        if self._delegated is not None:
+            self._delegated.pause_writing()  # the aiohttp server counts its own unsent bytes
+            return
+        self.context.admission_control.mark_slow(self, now, self.abort)
+        self._responses.count_unsent(self._transport.get_write_buffer_size())
+        self.pause_reading()
+
+    def resume_writing(self) -> None:
+        """Resume after the client has read its responses."""
+        self._responses.is_paused = False
+        if self._delegated is not None:
+            self._delegated.resume_writing()
+            if not self._leaving:
+                self.deadline = _NEVER
+                self.check_half_close()
+            return
+        self.context.admission_control.clear_slow(self)
+        self._responses.count_unsent(0)
+        if not self._leaving:
+            self._advance(self.context.time())
+
+    # --- requests --------------------------------------------------------------------------
+
+    def _consume(self, data: bytes | bytearray) -> None:
+        """Start every complete request that may start, and buffer the rest."""
+        self._consuming = True
+        self._blocked = False
+        self._need = used = 0
+        size = len(data)
+        while used < size:
+            step = self._start_request(data, used, size)
+            if not step:
+                break
+            used += step
+        self._consuming = False
+        if self._last or used == size:
+            self._buffer.clear()
+        elif data is self._buffer:
+            del self._buffer[:used]
+        else:
+            self._buffer = bytearray(data[used:] if used else data)
+        if self._held or self._buffer:
+            self._count_received(len(self._buffer))
+        if self._is_busy():
+            self.check_half_close()
+        elif not self.is_lost:
+            self._advance(self.context.time(), consumed=True)
+
+    def _start_request(self, data: bytes | bytearray, at: int, size: int) -> int:
+        """Start the request at offset ``at``. Return the number of bytes consumed, or 0 to wait."""
+        pending, context = self._responses.pending, self.context
+        settings = context.settings
+        if self._delegated is not None:
+            return self._feed(self._delegated, data, at, size)
+        if self._last:
+            return 0
+        if self._responses.is_paused or self._is_queued or len(pending) >= settings.pipeline_max:
+            return self._wait()
+        if data[at] == 13 or data[at] == 10:  # empty lines may precede a request (RFC 9112 §2.2)
+            return count_line_ends(data, at)
+        end = data.find(b"\r\n\r\n", at)
+        if end < 0:
+            error = check_partial_head(settings, data, at)
+            return self._admit_part(data, at) if error is None else self._reject_malformed(error)
+        head, body_at = parse_head(context, data, at, end), end + 4
+        if isinstance(head, Response):
+            return self._reject_malformed(head)
+        if self._refusal is not None and not is_probe(head.path):
+            return self._reject(error_response(self._refusal, head))
+        if not self._is_plain(head):
+            if pending or not self._may_start(head, at, _DELEGATED_S):
+                return self._wait()
+            return body_at - at if self._delegate(head) else self._wait()
+        if pending and (head.method != "GET" or self._write_in_progress):
+            return self._wait()
+        stop = body_at + head.headers.length
+        if stop > size:
+            self._need = stop - at
+            return self._admit_part(data, at)
+        if not self._may_start(head, at, _RESPONSE_S):
+            return self._wait()
+        self._begin(head, piece(data, body_at, stop) if stop > body_at else b"")
+        return stop - at
+
+    def _wait(self) -> int:
+        """Leave the next request in the buffer until ``_advance`` tries it again."""
+        self._blocked = True
+        return 0
+
+    def _is_plain(self, head: RequestHead) -> bool:
+        """Return whether the fast path can serve a request."""
+        context, headers, found = self.context, head.headers, head.found
+        if not (context.settings.fast_path and headers.is_plain and head.method in _METHODS):
+            return False
+        if head.is_http10 or self._lacks_certificate:
+            return False
+        if not isinstance(found, RouteMatch):
+            return not headers.length
+        # aiohttp discards an oversized body before it closes the connection.
+        fits = not headers.length or headers.length <= context.screening.body_bytes_max(found.route)
+        return fits and not found.may_stream
+
+    def _may_start(self, head: RequestHead, at: int, later_s: float) -> bool:
+        """Return whether this iteration has time to start the request at offset ``at``.
+
+        If not, the connection is queued, or rejected if too many bytes are buffered already (RC-67). A
+        health probe is exempt unless it is pipelined.
+        """
+        starts, admission = self.context.starts, self.context.admission_control
+        has_time = self._has_turn or starts.may_start(later_s)
+        if has_time or (not at and head.path.startswith(b"/health")):
+            self._has_turn = False
+            return True
+        if admission.body_bytes >= admission.bytes_max and not is_probe(head.path):
+            overload = admission.refusal()
+            assert overload is not None, "the limit has been reached"
+            self._reject(error_response(overload, head))
+            return False
+        self._is_queued = True
+        self.deadline = _NEVER
+        starts.add(later_s, self._take_turn, self.abort)
+        return False
+
+    def _take_turn(self) -> None:
+        """Start the request that has waited in the ``StartQueue``."""
+        self._is_queued = False
+        self._has_turn = True
+        if not self.is_lost:
+            self._advance(self.context.time())
+
+    def _admit_part(self, data: bytes | bytearray, at: int) -> int:
+        """Wait for the rest of a request, unless too many bytes are buffered already (RC-67)."""
+        admission = self.context.admission_control
+        if admission.body_bytes >= admission.bytes_max:
+            overload = admission.refusal()
+            if overload is not None and not self._responses.pending:
+                v1 = b" /kv/" not in data[at : at + len(b"DELETE /kv/")]
+                return self._reject(errors.error_response(overload, v1=v1, write=True))
+        return 0
+
+    def _open(self, head: RequestHead) -> None:
+        """Update the connection's state for a request that starts."""
+        self._write_in_progress = head.method != "GET"
+        self._receiving = False
+        self.deadline = _NEVER
+        if head.headers.close or self.context.closing or self._refusal is not None:
+            self._last = True
+
+    def _begin(self, head: RequestHead, body: bytes) -> None:
+        """Start a complete request, and reserve its place in the response order."""
+        context, found = self.context, head.found
+        overload = None if is_probe(head.path) else context.admission_control.refusal()
+        label = found.route.path if isinstance(found, RouteMatch) else found[0]
+        exchange = FastPathExchange(self, head, label, len(body))
+        self._responses.pending.append(exchange)
+        self._open(head)
+        try:
+            if overload is not None:
+                self._last = True
+                exchange.fail(overload)
+            elif isinstance(found, RouteMatch):
+                exchange.dispatch(found, body)
+            else:
+                exchange.respond(found[1])
+        except Exception as error:  # a bug must fail one request, not the whole connection
+            if exchange.response is not None:
+                raise  # sending the response failed
+            exchange.fail(error)
+        if label == "/health/live":
+            # A batch could delay the probe by several iterations of a busy loop.
+            self._responses.send()
+
+    # --- delegated requests ----------------------------------------------------------------
+
+    def _delegate(self, head: RequestHead) -> bool:
+        """Pass a request to the aiohttp server. Return False if the client must read responses first."""
+        self._responses.send()
+        if self._responses.is_paused:
+            return False
+        self._open(head)
+        self.resume_reading()
+        self._delegated = DelegatedRequest(self, self._transport, head, is_last=self._last)
+        self._delegated.start(self.context.make_delegate)
+        return True
+
+    def _feed(
+        self, delegated: DelegatedRequest, data: bytes | bytearray, at: int, size: int
+    ) -> int:
+        """Pass the body of a delegated request to aiohttp, and return the number of bytes consumed."""
+        if delegated.has_arrived:
+            return self._wait()
+        count = delegated.feed(piece(data, at, size))
+        if count >= 0:
+            return count
+        if delegated.has_responded:
+            self.end_delegation(keep_alive=False)
+            return 0
+        self._drop_delegated()
+        self.resume_reading()
+        return self._reject_malformed(_MALFORMED_BODY)
+
+    def end_delegation(self, *, keep_alive: bool) -> None:
+        """Continue with the next request after aiohttp has finished, or close the connection."""
+        self._drop_delegated()
+        self._last = self._last or not keep_alive
+        if self._responses.is_paused:
+            self.pause_writing()
+        elif not self._consuming:
+            self._advance(self.context.time())
+
+    def _drop_delegated(self) -> None:
+        delegated, self._delegated = self._delegated, None
+        if delegated is not None:
+            delegated.disconnect()
+            # Canceling a handler takes 40 µs, and thousands of clients may disconnect at the same moment.
+            self.context.starts.add(_DELEGATED_S / 4, delegated.release, self.abort)
+
+    # --- flow control ----------------------------------------------------------------------
+
+    def flush(self, now: float) -> None:
+        """Write the finished responses at the front of the queue, and continue with the next request."""
+        pending = self._responses.pending
+        if self.is_lost or not pending or pending[0].response is None:
+            return
+        self._responses.write_ready(self, self._last)
+        if not self._consuming:
+            self._advance(now)
+
+    def _advance(self, now: float, *, consumed: bool = False) -> None:
+        """Choose the connection's next action and deadline.
+
+        Args:
+            now: The loop time.
+            consumed: True if the buffer has just been parsed, so that its contents cannot start yet.
+        """
+        if self._responses.is_paused or self._leaving:
+            return
+        if self._buffer and self._blocked and not consumed:
+            self._consume(self._buffer)
+            return
+        if self._is_busy():
+            self.check_half_close()
+            return
+        if self._last or self._eof:
+            self._close_when_sent(now)
+            return
+        self.resume_reading()
+        if not self._buffer:
+            self._receiving = False
+            if self._refusal is None:
+                self.deadline = now + self.context.settings.idle_timeout_s
+        elif not self._receiving:
+            self._receiving = True
+            self.deadline = now + self.context.settings.receive_timeout_s
+
+    def resume_reading(self) -> None:
+        """Continue reading from the socket."""
+        if self._reading_paused and not self._leaving:
+            self._reading_paused = False
+            self._transport.resume_reading()
+
+    def pause_reading(self) -> None:
+        """Stop reading from the socket."""
+        if not self._reading_paused and not self._leaving:
+            self._reading_paused = True
+            self._transport.pause_reading()
+
+    def _count_received(self, size: int) -> None:
+        """Report the size of the receive buffer to admission control."""
+        self.context.admission_control.body_bytes += size - self._held
+        self._held = size
+
+    # --- closing ---------------------------------------------------------------------------
+
+    @property
+    def unsent_bytes(self) -> int:
+        """The number of response bytes that are still buffered."""
+        return self._responses.unsent_bytes
+
+    def _reject_malformed(self, response: Response) -> int:
+        """Count and reject a request that is not valid HTTP or has oversized headers."""
+        if not self._responses.pending:
+            self.context.recorder.observe("bad_request", "OTHER", response.status, 0.0)
+        return self._reject(response)
+
+    def _reject(self, response: Response) -> int:
+        """Send an error for a request that is not accepted at all, and close the connection."""
+        if self._responses.pending:
+            return self._wait()  # responses are sent in order
+        self.context.access_log.record_rejected(self.address, response.status)
+        self._last = True
+        self._leaving = True
+        self._responses.send()
+        transport = self._transport
+        transport.write(self.context.encode(response, last=True))
+        self.deadline = self.context.time() + LINGER_S
+        if transport.can_write_eof():
+            transport.write_eof()
+        else:
+            transport.close()
+        return 0
+
+    def _close_when_sent(self, now: float) -> None:
+        """Close once the transport has written everything, or at the latest after the write timeout."""
+        self._responses.send()
+        self._leaving = True
+        self.deadline = now + self.context.settings.write_timeout_s
+        self._transport.close()
+
+    def expire(self) -> None:
+        """Handle a deadline that had passed at the last sweep."""
+        if self._received or self.is_lost or self.deadline > self.context.time():
+            return  # the connection has been active or has closed since then
+        if self._leaving or self._responses.is_paused:
+            self.abort()
+        elif self._receiving:
+            self._reject(SLOW)
+        else:
+            self._close_when_sent(self.context.time())
+
+    def finish(self) -> None:
+        """Accept no further requests, and close after the pending responses."""
+        self._read()
+        if self._is_queued:
+            return  # a request has arrived, and the connection closes after its response
+        self._last = True
+        if not (self._is_busy() or self._leaving or self.is_lost):
+            self._close_when_sent(self.context.time())
+
+    def abort(self) -> None:
+        """Close the connection immediately, discarding buffered data."""
+        self._leaving = True
+        self._transport.abort()

@@ -1,0 +1,41 @@
+"""Builds requests as bytes, and sends them over real sockets."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from tests.conformance.wire import WireResponse, read_wire_response
+from tests.http.conftest import Node
+
+HOST = b"Host: x\r\n"
+
+
+def request(method: str, path: str, body: bytes | None = None, extra: bytes = b"") -> bytes:
+    length = b"" if body is None else b"Content-Length: %d\r\n" % len(body)
+    line = f"{method} {path} HTTP/1.1\r\n".encode()
+    return line + HOST + length + extra + b"\r\n" + (body or b"")
+
+
+STATUS = request("GET", "/v1/status/leader")
+
+
+async def talk(node: Node, data: bytes, responses: int = 1) -> list[WireResponse]:
+    reader, writer = await node.connect()
+    writer.write(data)
+    read = [await read_wire_response(reader) for _ in range(responses)]
+    writer.close()
+    return read
+
+
+async def until(condition: Callable[[], object]) -> None:
+    async with asyncio.timeout(10):
+        while not condition():  # noqa: ASYNC110  # there is no event to wait for
+            await asyncio.sleep(0)
+
+
+async def until_closed(reader: asyncio.StreamReader) -> bytes:
+    try:
+        return await asyncio.wait_for(reader.read(), 5)
+    except ConnectionResetError:
+        return b""
