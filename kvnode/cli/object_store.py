@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from datetime import timedelta
 from pathlib import Path
 from typing import IO, Any, Final
@@ -70,7 +70,6 @@ class Archives:
         self._url = f"{SCHEME}{bucket}/"
         self._timeout_s = timeout_s
         self._source = source
-        self._saved: Archive | None = None
         endpoint = os.environ.get("AWS_ENDPOINT_URL_S3") or os.environ.get("AWS_ENDPOINT_URL", "")
         options: Any = {
             "allow_http": endpoint.startswith("http://"),
@@ -87,29 +86,33 @@ class Archives:
                 retry_config={"max_retries": 4, "retry_timeout": retry_timeout},
             )
 
-    def put(self, file: IO[bytes]) -> str:
-        """Upload an archive atomically, and return its URL."""
-        self._saved = Archive(timestamp(), self._source)
-        path = self._path + (self._saved.name if self.is_folder else "")
-        with self._errors():
-            self._api.put(self._store, path, file)
-        if self._source:
-            self._put_copy(file, self._saved)
-        return self._url + path
+    def url_of(self, archive: Archive) -> str:
+        """Return the URL at which ``put`` stores an archive."""
+        return self._url + self._path_of(archive)
 
-    def _put_copy(self, file: IO[bytes], saved: Archive) -> None:
-        """Replace the source's anonymous copy, if version 0.2.0 would otherwise restore an older archive."""
-        copy = Archive(saved.time)
-        folder = None
-        with suppress(ObjectStoreFailed):  # the credentials may allow only uploads
-            folder = self._folder()
-        if folder is None or (folder.anonymous and copy not in folder.anonymous):
-            file.seek(0)
-            with self._errors():
-                self._api.put(self._store, self._path + copy.name, file)
-        if folder is not None:
-            with suppress(ObjectStoreFailed):  # as above; if retention is on, `prune` reports it
-                self._delete(folder.replaced_copies(saved))
+    def _path_of(self, archive: Archive) -> str:
+        return self._path + archive.name if self.is_folder else self._path
+
+    def put(self, file: IO[bytes]) -> Archive:
+        """Upload an archive atomically, and its anonymous copy if one is needed. This deletes nothing."""
+        saved = Archive(timestamp(), self._source)
+        self._upload(file, saved)
+        if saved.source and self._needs_copy(copy := Archive(saved.time)):
+            self._upload(file, copy)
+        return saved
+
+    def _upload(self, file: IO[bytes], archive: Archive) -> None:
+        file.seek(0)
+        with self._errors():
+            self._api.put(self._store, self._path_of(archive), file)
+
+    def _needs_copy(self, copy: Archive) -> bool:
+        """Return whether version 0.2.0 might restore an older archive unless ``copy`` is uploaded."""
+        try:
+            anonymous = self._folder().anonymous
+        except ObjectStoreFailed:  # the credentials may allow only uploads
+            return True
+        return bool(anonymous) and copy not in anonymous
 
     def get(self, into: IO[bytes]) -> str:
         """Download an archive into a file, and return its URL.
@@ -128,23 +131,29 @@ class Archives:
                 into.write(piece)
         return self._url + path
 
-    def prune(self, *, keep: int, days: int) -> list[str]:
-        """Delete the folder's expired archives after ``put``, and return their URLs."""
-        if not keep and not days:
+    def prune(self, saved: Archive, *, keep: int, days: int) -> list[Archive]:
+        """Delete the copies that ``saved`` replaces and the expired archives, and return the latter.
+
+        Raises:
+            ObjectStoreFailed: Only if ``keep`` or ``days`` is set. Without them, the credentials may allow
+                only uploads.
+        """
+        has_retention = bool(keep or days)
+        if not has_retention and not saved.source:
             return []
         assert self.is_folder, "checked by the caller"
-        assert self._saved is not None
-        folder = self._folder()
-        # Copies go first, because one that outlived its original would look like another cluster's archive.
-        old = folder.replaced_copies(self._saved)
-        old += folder.expired(self._saved, keep=keep, days=days)
-        self._delete(old)
-        return [self._url + self._path + archive.name for archive in old]
-
-    def _delete(self, archives: list[Archive]) -> None:
-        with self._errors():
-            for archive in archives:
-                self._api.delete(self._store, self._path + archive.name)
+        try:
+            folder = self._folder()
+            expired = folder.expired(saved, keep=keep, days=days)
+            # Copies go first, because one that outlived its original would look like another cluster's.
+            with self._errors():
+                for archive in folder.replaced_copies(saved) + expired:
+                    self._api.delete(self._store, self._path_of(archive))
+        except ObjectStoreFailed:
+            if has_retention:
+                raise
+            return []
+        return expired
 
     def _folder(self) -> ArchiveFolder:
         from obstore.exceptions import InvalidPathError

@@ -150,6 +150,7 @@ def save(
     if (keep or keep_days) and (remote is None or not remote.is_folder):
         fail("--keep and --keep-days require a folder in S3: s3://bucket/folder/", code=2)
     directory = None if remote or file == "-" else str(path(file).resolve().parent)
+    stored = None
     with _temporary_file(directory) as part:
         with progress("saving", None, in_bytes=True) as advance:
 
@@ -172,13 +173,14 @@ def save(
         if file == "-":
             _copy_out(part)
         elif remote:
-            print_message(f"Stored {remote.put(part)}")
+            stored = remote.put(part)
+            print_message(f"Stored {remote.url_of(stored)}")
         else:
             _rename_durably(part, path(file))
     _confirm(cluster)
-    if remote:
-        for old in remote.prune(keep=keep, days=keep_days):
-            print_message(f"Deleted {old}")
+    if remote and stored:
+        for old in remote.prune(stored, keep=keep, days=keep_days):
+            print_message(f"Deleted {remote.url_of(old)}")
     if output is Output.json and file != "-":
         emit_json(_document(found))
     else:
