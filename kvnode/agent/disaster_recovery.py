@@ -36,15 +36,9 @@ from kvnode.raft.types import Entry, EntryKind, HardState, Index, LogId, Member,
 from kvnode.replica.codec import decode, stamp_of
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.replica.state.recovery import recover
+from kvnode.replica.state.restored_state import RestoredState, can_defer_keys
 from kvnode.scheduling.steps import finish
-from kvnode.store.commands.restore import LEVELS as RESTORE_LEVELS
-from kvnode.store.commands.restore import (
-    Rebuild,
-    RestoreDrop,
-    RestoreFinish,
-    has_deferred_keys,
-    move_keys,
-)
+from kvnode.store.commands.restore import RestoreDrop, RestoreFinish
 from kvnode.store.commands.sessions import SessionDestroy
 from kvnode.store.engine import EngineFactory
 from kvnode.store.index_jump import jump_to
@@ -240,23 +234,16 @@ class Survivor:
         Keys are deferred if the feature level allows it, because the volume may not hold them twice.
         """
         store, old = self._store, self._store.engine
-        can_defer = store.level() >= RESTORE_LEVELS["MOVE_KEY"]
-        with ExitStack() as unused, closing(old.snapshot()) as source:
-            engine = unused.enter_context(closing(self._engines.create_next()))
-            rebuild = Rebuild(engine, store.data_index, defers_keys=can_defer)
-            if rebuild.finish(source, index, command):
+        with closing(RestoredState(self._engines, has_space=lambda: False)) as state:
+            since, can_defer = store.data_index, can_defer_keys(store)
+            engine, _ = state.switch(
+                old, old.snapshot(), since, index, command, can_defer=can_defer
+            )
+            if engine is None:
                 return False
-            engine.flush()
-            old.flush()  # after the switch, the log cannot replay lost pieces
-            unused.pop_all()  # closing would delete it, and a failed switch may have taken effect
-        self._engines.retain_previous(True)
-        self._engines.switch_to_next()
-        with ExitStack() as on_error:
-            on_error.callback(engine.close)
-            while has_deferred_keys(engine):
-                move_keys(old, engine, _MOVE_STEP_BYTES)
-            on_error.pop_all()
-        self._engines.retain_previous(False)
+            while state.is_moving:
+                if not state.move_step(old, _MOVE_STEP_BYTES):
+                    state.end_move()
         store.replace(engine).close()
         return True
 

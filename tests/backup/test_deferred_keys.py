@@ -13,10 +13,10 @@ import pytest
 from kvnode.disk.rocks.engine import RocksEngine
 from kvnode.disk.rocks.generations import RocksEngineFactory
 from kvnode.errors import CorruptLog
+from kvnode.replica.state.restored_state import RestoredState
 from kvnode.store.commands.restore import (
     PIECES,
     PIECES_END,
-    Rebuild,
     RestoreFinish,
     has_deferred_keys,
     header_row,
@@ -44,14 +44,9 @@ def switched(directory: Path) -> tuple[RocksEngine, RocksEngine]:
     *staging, finish = pieces(ROWS, 5)
     assert isinstance(finish, RestoreFinish)
     apply(store, staging, MemoryEngine)
-    new = engines.create_next()
-    with closing(old.snapshot()) as source:
-        rebuild = Rebuild(new, store.data_index, defers_keys=True)
-        assert rebuild.finish(source, store.applied_index + 1, finish) == ""
-    new.flush()
-    old.flush()
-    engines.switch_to_next()
-    engines.retain_previous(True)
+    state, index = RestoredState(engines, has_space=lambda: False), store.applied_index + 1
+    new, _ = state.switch(old, old.snapshot(), store.data_index, index, finish, can_defer=True)
+    assert isinstance(new, RocksEngine)
     return old, new
 
 

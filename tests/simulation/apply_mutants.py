@@ -8,7 +8,8 @@ from unittest import mock
 
 from kvnode.ports import Done
 from kvnode.replica.state.applier import Applier
-from kvnode.replica.state.restoring import Rebuilt, Restorer
+from kvnode.replica.state.restored_state import Rebuilt
+from kvnode.replica.state.restoring import Restorer
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.commands import restore_catalog

@@ -1,7 +1,8 @@
 """Maintains a node's store from the log, from snapshots and from restores.
 
 - ``applier``: applies committed entries in slices, and swaps the engine at the end of a restore.
-- ``restoring``: builds the restored state alongside the current store.
+- ``restoring``: schedules the work of a restore alongside the current store.
+- ``restored_state``: builds the engine of a restore and switches to it.
 - ``recovery``: rebuilds a consistent node from disk at startup, or refuses to start.
 - ``snapshots``: sends the whole state to a follower that is too far behind, and receives it.
 - ``housekeeping``: compacts the log, and reaps old tombstones and idempotency keys.

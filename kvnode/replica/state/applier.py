@@ -23,7 +23,8 @@ from kvnode.raft.types import Entry, EntryKind, Index, Role
 from kvnode.replica.codec import decode, stamp_of
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.pending import PendingRequests
-from kvnode.replica.state.restoring import Rebuilt, Restorer
+from kvnode.replica.state.restored_state import Rebuilt
+from kvnode.replica.state.restoring import Restorer
 from kvnode.scheduling.steps import Job, Steps
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvSet

@@ -1,4 +1,4 @@
-"""Builds the restored state in a new engine, alongside the store (decision 0009).
+"""Schedules the building of the restored state, alongside the running store (decision 0009).
 
 Writes pause while the final entry of a restore is applied, so most of the work is done before: each staged
 piece is written to the new engine while later pieces arrive. A node that restarted or received a snapshot in
@@ -20,19 +20,9 @@ from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index, NodeId
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.service import LEVELS
-from kvnode.store.commands.restore import LEVELS as RESTORE_LEVELS
-from kvnode.store.commands.restore import (
-    PIECES,
-    PIECES_END,
-    Rebuild,
-    RestoreFinish,
-    has_deferred_keys,
-    move_keys,
-)
-from kvnode.store.engine import Engine, EngineFactory, EngineSnapshot
-
-Rebuilt = tuple[Engine | None, str]
-"""The new engine, which is now current; or None and the reason why the staged rows are inconsistent."""
+from kvnode.replica.state.restored_state import Rebuilt, RestoredState, can_defer_keys
+from kvnode.store.commands.restore import PIECES, PIECES_END, RestoreFinish
+from kvnode.store.engine import Engine, EngineFactory
 
 UNPREPARED_PIECES_MAX: Final = 16
 """Maximum number of pieces (8 MiB) that a node may build in its reserved disk space."""
@@ -58,20 +48,17 @@ class Restorer:
     def __init__(self, node: NodeContext, engines: EngineFactory) -> None:
         """Start with nothing prepared. ``engines`` creates the engine for the restored state."""
         self._node = node
-        self._engines = engines
+        self._state = RestoredState(engines, self._has_space_for_copy)
+        """Only the worker thread builds it."""
         self.volume = Volume(lambda: 1 << 60, 1 << 30)
         """Unlimited until the agent sets it."""
         self._is_preparing = False
         self._is_behind = False
         """Whether pieces were staged after the last job began."""
         self._has_begun = False
-        """Whether a job may have created ``_rebuild``."""
-        self._rebuild: Rebuild | None = None
-        """The prepared state. Only the worker thread uses it."""
-        self._incomplete: Engine | None = None
-        """The new engine while deferred keys are moved into it."""
+        """Whether a job may have created an engine in ``_state``."""
         self._prepared = 0
-        """The number of pieces in ``_rebuild``. The event loop reads this copy instead of ``_rebuild``."""
+        """The number of pieces in ``_state``. The event loop reads this copy instead of ``_state``."""
         self._ran_out_of_space = False
         self._discards = 0
         """Incremented when a restore ends, so that a late job's result is not attributed to the next
@@ -92,7 +79,7 @@ class Restorer:
             self._node.worker.submit(compact, lambda _value, error: self._stop_if_fatal(error))
 
     def _can_defer(self) -> bool:
-        return self._node.store.level() >= RESTORE_LEVELS["MOVE_KEY"]
+        return can_defer_keys(self._node.store)
 
     def _stop_if_fatal(self, error: KvnodeError | None) -> None:
         if isinstance(error, MustStop) and not isinstance(error, DiskFull):
@@ -110,15 +97,6 @@ class Restorer:
         source, since = node.store.engine.snapshot(), node.store.data_index
         discards = self._discards
 
-        def job() -> int:
-            try:
-                rebuild = self._prepare_pieces(source, since, can_defer=can_defer)
-                rebuild.engine.flush()  # otherwise the final entry would have to sync all of it
-            except BaseException:
-                self.close()  # the engine is half written, and the next job must not reuse it
-                raise
-            return rebuild.prepared
-
         def done(prepared: int | None, error: KvnodeError | None) -> None:
             source.close()
             self._is_preparing = False
@@ -131,26 +109,11 @@ class Restorer:
             self._stop_if_fatal(error)
             self._notify_waiting()
 
-        node.worker.submit(job, done)
-
-    def _prepare_pieces(self, source: EngineSnapshot, since: int, *, can_defer: bool) -> Rebuild:
-        """Prepare all staged pieces. If space runs short, start again and defer the keys. Blocks."""
-        if self._rebuild is None:
-            self._rebuild = Rebuild(self._engines.create_next(), since)
-        if not can_defer or self._rebuild.defers_keys:
-            self._rebuild.prepare(source)
-        elif not self._rebuild.prepare(source, self._has_space_for_copy):
-            self.close()
-            self._rebuild = Rebuild(self._engines.create_next(), since, defers_keys=True)
-            self._rebuild.prepare(source)
-        return self._rebuild
-
-    def _unsettled_bytes(self) -> int:
-        return 0 if self._rebuild is None else self._rebuild.unsettled_bytes
+        node.worker.submit(partial(self._state.prepare, source, since, can_defer=can_defer), done)
 
     def _has_space_for_copy(self) -> bool:
         # With twice the reserve, the second copy does not cause writes to be rejected.
-        return self.volume.free_bytes() - self._unsettled_bytes() >= 2 * self.volume.reserve
+        return self.volume.free_bytes() - self._state.unsettled_bytes >= 2 * self.volume.reserve
 
     def _fits(self, pieces: int) -> bool:
         """Return whether the rows that the final entry writes fit. A small restore may use the reserve."""
@@ -158,7 +121,7 @@ class Restorer:
         margin = self.volume.reserve
         if pieces <= min(UNPREPARED_PIECES_MAX, max(1, margin // _RESERVE_BYTES_PER_PIECE)):
             margin = min(margin, free // 2)
-        return free - self._unsettled_bytes() >= margin
+        return free - self._state.unsettled_bytes >= margin
 
     def when_prepared(self, done: Done[Any]) -> None:
         """Call ``done`` once this node is no longer preparing the pieces that it has applied.
@@ -202,12 +165,7 @@ class Restorer:
 
         Call this on the worker thread, or after that thread has ended.
         """
-        rebuild, self._rebuild = self._rebuild, None
-        if rebuild is not None:
-            rebuild.engine.close()
-        incomplete, self._incomplete = self._incomplete, None
-        if incomplete is not None:
-            incomplete.close()
+        self._state.close()
 
     def finish(self, index: Index, command: RestoreFinish, done: Done[Rebuilt]) -> None:
         """Finish building the restored state as of log index ``index``, and make it current on disk."""
@@ -215,39 +173,18 @@ class Restorer:
         self._reset_progress()
         old, can_defer = self._node.store.engine, self._can_defer()
         source, since = old.snapshot(), self._node.store.data_index
-
-        def job() -> Rebuilt:
-            try:
-                rebuild = self._prepare_pieces(source, since, can_defer=can_defer)
-                if problem := rebuild.finish(source, index, command):
-                    self.close()
-                    return None, problem
-                rebuild.engine.flush()
-                if rebuild.defers_keys:
-                    old.flush()  # after the switch, the log cannot replay lost pieces
-            except BaseException:
-                self.close()
-                raise
-            finally:
-                source.close()
-            # A switch that fails may have taken effect, so the new engine must not be deleted.
-            self._rebuild = None
-            self._engines.switch_to_next()
-            if rebuild.defers_keys:
-                self._engines.retain_previous(True)
-                self._incomplete = rebuild.engine
-            return rebuild.engine, ""
+        job = partial(self._state.switch, old, source, since, index, command, can_defer=can_defer)
 
         def switched(rebuilt: Rebuilt | None, error: KvnodeError | None) -> None:
-            if self._incomplete is None:
+            if rebuilt is None or not self._state.is_moving:
                 done(rebuilt, error)
             else:
                 self._node.trace("restore_moving_keys", {"index": index, "pieces": command.pieces})
-                self._move_keys(old, self._incomplete, _SPACE_RETRIES, done)
+                self._move_keys(old, rebuilt, _SPACE_RETRIES, done)
 
         self._node.worker.submit(job, switched)
 
-    def _move_keys(self, old: Engine, new: Engine, retries: int, done: Done[Rebuilt]) -> None:
+    def _move_keys(self, old: Engine, rebuilt: Rebuilt, retries: int, done: Done[Rebuilt]) -> None:
         """Move the deferred keys, one job per step so that the worker's other jobs can run in between.
 
         A running compaction or a save of the old state delays the release of space, so the move pauses while
@@ -262,22 +199,20 @@ class Restorer:
             """Return whether keys remain, or None to pause."""
             if retries and volume.free_bytes() < volume.reserve // 2:
                 return None
-            move_keys(old, new, max(1, volume.reserve // 16))
-            return has_deferred_keys(new)
+            return self._state.move_step(old, max(1, volume.reserve // 16))
 
         def moved(has_more: bool | None, error: KvnodeError | None) -> None:
             if error is not None:
                 done(None, error)
             elif has_more is None:
                 node.scheduler.call_later(
-                    _SPACE_RETRY_S, self._move_keys, old, new, retries - 1, done
+                    _SPACE_RETRY_S, self._move_keys, old, rebuilt, retries - 1, done
                 )
             elif has_more:
-                self._move_keys(old, new, retries, done)
+                self._move_keys(old, rebuilt, retries, done)
             elif not node.stopped:
-                self._incomplete = None
-                self._engines.retain_previous(False)
-                done((new, ""), None)
+                self._state.end_move()
+                done(rebuilt, None)
 
         node.worker.submit(job, moved)
 
