@@ -25,7 +25,10 @@ VOLUME_MIB = 32
 
 
 async def snapshot(node: Node, *words: str) -> subprocess.CompletedProcess[str]:
-    """Run the command in its own process, because a rejected upload leaves its socket open until exit."""
+    """Run the command in its own process, because a rejected upload leaves its socket open until exit.
+
+    aiohttp closes the connection gracefully, and does not wait for the unsent part of the body.
+    """
     command = [sys.executable, "-m", "kvnode", "snapshot", *words, "--http-addr", node.url]
     return await asyncio.to_thread(
         subprocess.run, command, stdin=subprocess.DEVNULL, capture_output=True, text=True
