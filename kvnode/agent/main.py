@@ -25,6 +25,7 @@ from kvnode.agent.agent import Agent, Observer
 from kvnode.agent.process import Process
 from kvnode.config import Config, LoadedConfig, SettingError
 from kvnode.errors import BadRequest, CorruptLog, MustStop
+from kvnode.process.event_loop import loop_factory
 from kvnode.process.logs import Logs
 
 _LOG = structlog.get_logger("kvnode.agent")
@@ -64,7 +65,7 @@ def run_agent(
         try:
             _tune_interpreter()
             _tune_allocator()
-            with _pid_file(config.pid_file), asyncio.Runner(loop_factory=_new_loop()) as runner:
+            with _pid_file(config.pid_file), asyncio.Runner(loop_factory=loop_factory()) as runner:
                 process = Process(config, logs)
                 agent = Agent(config, process, logs, read_again, loaded.definitions, observer)
                 try:
@@ -83,15 +84,6 @@ def run_agent(
         finally:
             logs.close()
     return 1
-
-
-def _new_loop() -> Callable[[], asyncio.AbstractEventLoop] | None:
-    """Return uvloop's loop factory if it is installed. It is about twice as fast on the hot path."""
-    try:
-        import uvloop
-    except ImportError:
-        return None
-    return uvloop.new_event_loop
 
 
 def _tune_interpreter() -> None:

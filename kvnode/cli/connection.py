@@ -33,6 +33,12 @@ CommandTimeout = Annotated[
 ]
 """The ``--timeout`` of commands that make several requests, or long ones."""
 
+ReadmitAfter = Annotated[
+    float,
+    duration_option(
+        "--readmit-after", most=3600, help="How long the removed nodes are barred from rejoining."
+    ),
+]
 
 Stale = Annotated[
     bool,

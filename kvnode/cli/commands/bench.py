@@ -27,6 +27,7 @@ from kvnode.cli.output import (
 )
 from kvnode.client.routes import base_url
 from kvnode.errors import BadRequest, PeerUnreachable
+from kvnode.process.event_loop import loop_factory
 
 _PROGRESS_INTERVAL_S = 1.0
 _LOST_WRITES_PRINTED_MAX = 10
@@ -174,16 +175,8 @@ def run(plan: BenchPlan, *, verify: bool, keep: bool, quiet: bool) -> BenchRepor
 
     An interrupt cancels the run and deletes its keys.
     """
-    with asyncio.Runner(loop_factory=_loop_factory()) as runner:
+    with asyncio.Runner(loop_factory=loop_factory()) as runner:
         return runner.run(_phases(plan, verify=verify, keep=keep, quiet=quiet))
-
-
-def _loop_factory() -> Any:
-    try:
-        import uvloop
-    except ImportError:
-        return None
-    return uvloop.new_event_loop
 
 
 async def _phases(plan: BenchPlan, *, verify: bool, keep: bool, quiet: bool) -> BenchReport:

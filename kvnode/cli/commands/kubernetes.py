@@ -7,8 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from kvnode.cli.connection import Cluster, CommandTimeout
-from kvnode.cli.durations import duration_option
+from kvnode.cli.connection import Cluster, CommandTimeout, ReadmitAfter
 from kvnode.cli.output import Output, OutputOption, emit_json, fail, finish, print_message
 from kvnode.config import SETTINGS, Config
 from kvnode.kubernetes import ApiServer
@@ -146,14 +145,7 @@ def scale_down_command(
     cluster: Cluster,
     statefulset: Annotated[str, typer.Option("--statefulset", help="Name of the StatefulSet.")],
     to: Annotated[int, typer.Option("--to", min=1, help="Number of pods after the scale-down.")],
-    readmit_after: Annotated[
-        float,
-        duration_option(
-            "--readmit-after",
-            most=3600,
-            help="How long the removed nodes are barred from rejoining.",
-        ),
-    ] = 300.0,
+    readmit_after: ReadmitAfter = 300.0,
     api: _Api = "",
     folder: _Credentials = _ACCOUNT,
     namespace: _Namespace = "",

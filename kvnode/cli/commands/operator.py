@@ -7,8 +7,7 @@ from typing import Annotated
 
 import typer
 
-from kvnode.cli.connection import Cluster, CommandTimeout, Stale
-from kvnode.cli.durations import duration_option
+from kvnode.cli.connection import Cluster, CommandTimeout, ReadmitAfter, Stale
 from kvnode.cli.formatting import format_members
 from kvnode.cli.output import (
     Output,
@@ -148,14 +147,7 @@ def scale(
             help="Lowest ordinal of the StatefulSet (spec.ordinals.start).",
         ),
     ] = 0,
-    readmit_after: Annotated[
-        float,
-        duration_option(
-            "--readmit-after",
-            most=3600,
-            help="How long the removed nodes are barred from rejoining.",
-        ),
-    ] = 300.0,
+    readmit_after: ReadmitAfter = 300.0,
     timeout: CommandTimeout = 120.0,
     output: OutputOption = Output.text,
 ) -> None:
