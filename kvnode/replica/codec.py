@@ -17,7 +17,7 @@ import msgpack
 
 from kvnode.errors import BadRequest, InvariantBroken, RemoteProtocolError, VersionTooOld
 from kvnode.feature_levels import as_written, may_need_level
-from kvnode.scheduling.steps import Steps, finish
+from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.acl import Permitted
 from kvnode.store.commands.base import Command, check_command
 from kvnode.store.commands.idempotency import Idempotent
@@ -175,11 +175,6 @@ def encoding_result(result: Result) -> Steps[tuple[Any, int, int]]:
         parts.append(b"".join(map(_pack, pairs[at : at + PAIRS_PER_STEP])))
     yield
     return b"".join([*parts, *map(_pack, rest)]), result.index, result.modify_index
-
-
-def decode_result(value: Any) -> Result:
-    """Decode a result received from a peer, without yielding."""
-    return finish(decoding_result(value))
 
 
 def decoding_result(value: Any) -> Steps[Result]:

@@ -29,8 +29,9 @@ from kvnode.raft.types import (
     SnapshotMeta,
     Term,
 )
-from kvnode.replica.codec import decode_foreign, decode_result, encode
+from kvnode.replica.codec import decode_foreign, decoding_result, encode
 from kvnode.replica.membership.bootstrap import Pledge
+from kvnode.scheduling.steps import finish
 from kvnode.store.commands.base import check_command
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
 from kvnode.transport import framing
@@ -273,7 +274,7 @@ def response_case(rng: random.Random) -> None:
     """Fuzz the leader's results and errors, and the cluster formation messages."""
     item = as_tuples(value(rng, 4))
     try:
-        result = decode_result(item)
+        result = finish(decoding_result(item))
         assert type(result.index) is int
     except RemoteProtocolError:
         pass

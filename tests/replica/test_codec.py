@@ -10,7 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvnode.errors import BadRequest, RemoteProtocolError, VersionTooOld
-from kvnode.replica.codec import decode, decode_foreign, decode_result, encode, encode_result
+from kvnode.replica.codec import decode, decode_foreign, decoding_result, encode, encode_result
+from kvnode.scheduling.steps import finish
 from kvnode.store.commands.acl import AclPut, AclWrite, Permitted
 from kvnode.store.commands.base import Command, adds_data, check_command
 from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
@@ -249,14 +250,14 @@ RESULTS = [
 @pytest.mark.parametrize("result", RESULTS, ids=repr)
 def test_every_result_round_trips(result: Result) -> None:
     wire = msgpack.unpackb(msgpack.packb(encode_result(result)), use_list=False)
-    decoded = decode_result(wire)
+    decoded = finish(decoding_result(wire))
     assert decoded == result
     assert type(decoded.value) is type(result.value)
 
 
 def test_result_with_more_pairs_than_the_array_limit_round_trips() -> None:
     outcome = TxnOutcome((PAIR,) * 20_000, ())
-    assert decode_result(encode_result(Result(outcome, 7))).value == outcome
+    assert finish(decoding_result(encode_result(Result(outcome, 7)))).value == outcome
 
 
 @pytest.mark.parametrize(
@@ -279,7 +280,7 @@ def test_result_with_more_pairs_than_the_array_limit_round_trips() -> None:
 )
 def test_malformed_result_is_rejected(value: Any) -> None:
     with pytest.raises(RemoteProtocolError):
-        decode_result(value)
+        finish(decoding_result(value))
 
 
 @given(st.binary(max_size=60))

@@ -25,6 +25,7 @@ from kvnode.replica import codec
 from kvnode.replica.facade import Consistency, ReadView
 from kvnode.replica.replica import Replica
 from kvnode.replica.settings import ReplicaSettings
+from kvnode.scheduling.steps import finish
 from kvnode.store.commands.base import Command
 from kvnode.store.results import Result
 from tests.simulation.network import over_the_wire
@@ -144,7 +145,9 @@ def _released_replica() -> type[Any]:
 
             def on_response(result: Any, error: Any) -> None:
                 if result is not None:
-                    result = codec.decode_result(over_the_wire(old_codec.encode_result(result)))
+                    result = finish(
+                        codec.decoding_result(over_the_wire(old_codec.encode_result(result)))
+                    )
                 done(result, error)
 
             super().write(old_codec.decode(codec.encode(command)), on_response)

@@ -75,7 +75,7 @@ def test_sliced_encoding_produces_the_same_bytes(
     result = Result(TxnOutcome(PAIRS[:count], (), records), 7)
     encoded = finish(codec.encoding_result(result))
     assert encoded == codec.encode_result(result)
-    assert codec.decode_result(encoded) == result
+    assert finish(codec.decoding_result(encoded)) == result
 
 
 @pytest.mark.parametrize(
@@ -90,4 +90,4 @@ def test_sliced_encoding_produces_the_same_bytes(
 )
 def test_malformed_data_after_the_first_slice_is_detected(data: bytes) -> None:
     with pytest.raises(RemoteProtocolError):
-        codec.decode_result((data, 7, 0))
+        finish(codec.decoding_result((data, 7, 0)))

@@ -7,7 +7,8 @@ from unittest.mock import Mock
 import pytest
 
 from kvnode.feature_levels import level_of
-from kvnode.replica.codec import decode, decode_result, encode, encode_result
+from kvnode.replica.codec import decode, decoding_result, encode, encode_result
+from kvnode.scheduling.steps import finish
 from kvnode.store.commands import catalog_txn
 from kvnode.store.commands.base import check_command
 from kvnode.store.commands.catalog import Register
@@ -39,7 +40,7 @@ def run(store: Store, *ops: TxnOp) -> TxnOutcome:
     assert decode(encode(command)) == command
     [result] = store.apply_batch([(store.applied_index + 1, command)])
     assert audit(store) == []
-    assert decode_result(encode_result(result)) == result
+    assert finish(decoding_result(encode_result(result))) == result
     assert isinstance(result.value, TxnOutcome)
     return result.value
 
