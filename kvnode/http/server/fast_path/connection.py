@@ -449,7 +449,8 @@ class FastPathConnection(ExchangeOwner):
         if self._last or self._eof:
             self._close_when_sent(now)
             return
-        self.resume_reading()
+        if self._reading_paused:
+            self.resume_reading()
         if not self._buffer:
             self._receiving = False
             if self._refusal is None:
