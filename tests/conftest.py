@@ -17,6 +17,14 @@ from hypothesis.internal.conjecture import providers
 from tests.reruns import TRANSIENT_FAILURES
 from tests.source import source_base
 
+# A failed assertion in these helpers then shows the status code, which ``TRANSIENT_FAILURES`` requires.
+pytest.register_assert_rewrite(
+    "tests.chaos.guarantees",
+    "tests.chaos.processes",
+    "tests.conformance.wire",
+    "tests.consul_clients.programs",
+)
+
 # Always cache bytecode. Without it, collection takes three times as long, and each process that a test
 # starts recompiles kvnode.
 sys.dont_write_bytecode = False

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import re
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
 from kvnode import errors
 from kvnode.http.errors import error_response
+from tests.chaos.processes import Cluster
 from tests.reruns import TRANSIENT_FAILURES
 
 
@@ -38,6 +40,15 @@ def test_failed_request_is_rerun_only_after_a_timeout_or_an_election(
     with pytest.raises(AssertionError) as failure:
         assert response.status == 200, response.body.decode()
     assert is_rerun(failure) == expected
+
+
+async def test_unavailable_node_in_a_helper_is_rerun() -> None:
+    session = MagicMock()
+    response = session.get.return_value.__aenter__.return_value
+    response.status, response.text = 500, AsyncMock(return_value="No cluster leader")
+    with pytest.raises(AssertionError) as failure:
+        await Cluster([], session).dump(MagicMock())
+    assert is_rerun(failure)
 
 
 def test_lost_write_is_not_rerun_even_if_the_log_mentions_a_timeout() -> None:
