@@ -108,7 +108,7 @@ def parse_stored_rules(text: str) -> ParsedRules:
 
 
 class _RuleReader:
-    """Extracts the rules from a decoded document, and records what is wrong with it."""
+    """Extracts the rules from a decoded document, and records its errors."""
 
     def __init__(self) -> None:
         self.problems: list[str] = []

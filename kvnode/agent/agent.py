@@ -408,7 +408,7 @@ class Agent:
         """Transfer leadership and complete the open requests, within the shutdown timeout."""
         _LOG.info("node_stopping", role=replica.status().role.value)
         config, stopped = self._config, asyncio.Event()
-        patient = self._process.waits_for_majority
+        awaits_quorum = self._process.waits_for_majority
         http.start_draining()
         closed: list[asyncio.Task[None]] = []
 
@@ -416,11 +416,11 @@ class Agent:
             closed.append(self._loop.create_task(http.close(), name="close HTTP"))
             closed[0].add_done_callback(lambda _task: then())
 
-        replica.stop(stopped.set, leave=self._leaving, patient=patient, drain=drain)
+        replica.stop(stopped.set, leave=self._leaving, awaits_quorum=awaits_quorum, drain=drain)
         removal_s = (
             config.removal_timeout_s if config.kubernetes_statefulset or self._leaving else 0
         )
-        limit = config.shutdown_s + max(removal_s, config.majority_wait_s if patient else 0)
+        limit = config.shutdown_s + max(removal_s, config.majority_wait_s if awaits_quorum else 0)
         try:
             async with asyncio.timeout(limit):
                 await stopped.wait()

@@ -50,7 +50,7 @@ _MOVE_STEP_BYTES: Final = 16 << 20
 
 
 class SurvivorReport(NamedTuple):
-    """What a survivor's data directory contains."""
+    """A summary of a survivor's data directory."""
 
     name: str
     cluster_id: str

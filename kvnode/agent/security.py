@@ -149,12 +149,12 @@ class Security(Collector):
             return
         self._warn_after = now + _WARN_EVERY_S
 
-    def http_handshake_failed(self, refusal: HandshakeRejection) -> None:
+    def http_handshake_failed(self, rejection: HandshakeRejection) -> None:
         """Count a failed TLS handshake on the HTTP port, and log it subject to a rate limit."""
         self.http_refused += 1
-        if self._log_limiter.allows(refusal.host, time.monotonic()):
+        if self._log_limiter.allows(rejection.host, time.monotonic()):
             _LOG.info(
-                "http_tls_refused", host=refusal.host, plain=refusal.plain, why=refusal.reason
+                "http_tls_refused", host=rejection.host, plain=rejection.plain, why=rejection.reason
             )
 
     def collect(self) -> Iterator[Metric]:

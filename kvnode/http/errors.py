@@ -191,16 +191,16 @@ def key_too_long(length: int, settings: HttpSettings) -> str:
     return f"Key is too long ({length} > {settings.key_bytes_max} bytes). The setting is key_bytes_max."
 
 
-def rejected_write_response(refusal: Refused, command: Command, *, v1: bool) -> Response:
+def rejected_write_response(rejection: Refused, command: Command, *, v1: bool) -> Response:
     """Build the response for a write that the store rejected because of its current state."""
-    status, message = _describe_rejected(refusal, command)
-    code = _REJECTION_CODES.get(refusal.reason) or default_code(status)
+    status, message = _describe_rejected(rejection, command)
+    code = _REJECTION_CODES.get(rejection.reason) or default_code(status)
     return (text if v1 else own_text)(status, message, head=error_head(code))
 
 
-def _describe_rejected(refusal: Refused, command: Command) -> tuple[int, str]:
-    key = quote(refusal.key.decode("utf-8", "replace"))
-    match refusal.reason:
+def _describe_rejected(rejection: Refused, command: Command) -> tuple[int, str]:
+    key = quote(rejection.key.decode("utf-8", "replace"))
+    match rejection.reason:
         case RefusalReason.NOT_A_NUMBER:
             return 409, "not changed: the key's value is not a decimal number that fits in 64 bits"
         case RefusalReason.OVERFLOW:
@@ -224,14 +224,14 @@ def _describe_rejected(refusal: Refused, command: Command) -> tuple[int, str]:
                 f"{command.key_bytes_max} bytes (setting key_bytes_max)"
             )
         case RefusalReason.REGISTRY:
-            return 500, refusal.key.decode()
+            return 500, rejection.key.decode()
         case RefusalReason.OTHER_REQUEST:
             return 422, (
                 "nothing was changed: this Idempotency-Key was used for another request, at index "
-                f"{refusal.number}"
+                f"{rejection.number}"
             )
         case _:
             return 409, (
-                f"this write was executed before, at index {refusal.number}; its result was too large "
+                f"this write was executed before, at index {rejection.number}; its result was too large "
                 "to retain"
             )

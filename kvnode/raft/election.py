@@ -171,7 +171,7 @@ def was_heard(core: Core, progress: Progress) -> bool:
 
 def responsive_members(core: Core) -> frozenset[NodeId]:
     """Leader: return the reachable members, except those that have never responded to this leader."""
-    silent = {node for node, progress in core.progress.items() if not progress.answered}
+    silent = {node for node, progress in core.progress.items() if not progress.has_responded}
     return reachable(core) - silent
 
 

@@ -29,8 +29,8 @@ class Progress:
     """The leader's view of one follower. Its memory use is bounded, however slow the follower is."""
 
     __slots__ = (
-        "answered",
         "commit_sent",
+        "has_responded",
         "heard_tick",
         "inflight",
         "inflight_bytes",
@@ -67,7 +67,7 @@ class Progress:
         self.inflight_bytes = 0
         self.heard_tick = tick
         """Tick at which the leader last heard from the follower (RC-17)."""
-        self.answered = False
+        self.has_responded = False
         """Whether the follower has responded to this leader. Until then ``heard_tick`` is a grace
         period.
         """
@@ -119,7 +119,7 @@ class Progress:
     def heard(self, tick: int) -> None:
         """Record that the follower sent a message in the leader's term."""
         self.heard_tick = tick
-        self.answered = True
+        self.has_responded = True
 
     def sent(self, last_index: Index, size: int, count: int, tick: int) -> None:
         """Record a sent AppendEntries with ``count`` entries that ends at ``last_index``."""

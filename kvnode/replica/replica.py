@@ -295,7 +295,7 @@ class Replica:
             self.pending,
             node.transport,
             node.wake,
-            self.upgrade.refusal,
+            self.upgrade.level_error,
             self.deletions.is_large,
             WorkQueue(0.0, node.scheduler).begin,
         )
@@ -304,7 +304,7 @@ class Replica:
             self.pending,
             self.forwarder,
             self.deletions,
-            refusal=self.upgrade.refusal,
+            check_level=self.upgrade.level_error,
             check_lock=self.sessions.delays.check,
             is_overloaded=self.housekeeper.is_overloaded,
             wall_clock=wall_clock,

@@ -88,7 +88,7 @@ class TlsListener:
         self._waiting: dict[asyncio.Task[None], float] = {}
         """The handshakes in progress with their start times, oldest first."""
         self._canceled: set[asyncio.Task[None]] = set()
-        """Handshakes that were canceled to make room for newer ones but have not finished yet."""
+        """Handshakes that were canceled in favor of newer ones but have not finished yet."""
         self._open_sockets = 0
         """Number of sockets held by ``_waiting`` and ``_canceled`` together."""
         self._pause_timer: asyncio.TimerHandle | None = None

@@ -424,9 +424,9 @@ class PeerConnection(asyncio.Protocol):
         self._queue.append(frame)
         self._queued_bytes += len(frame)
 
-    def refuse(self, refusal: RejectReason, text: str) -> None:
+    def refuse(self, cause: RejectReason, text: str) -> None:
         """Send a ``REFUSED`` frame with the reason, and close the connection."""
-        frame = pack_frame(refused_frame(refusal, text, self.owner.hello))
+        frame = pack_frame(refused_frame(cause, text, self.owner.hello))
         self._write(frame if self.dialed else self._with_proof(frame))
         self.close(f"refused: {text}")
 

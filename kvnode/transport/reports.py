@@ -62,12 +62,12 @@ class Reports:
 
     # -- handshakes --------------------------------------------------------------------------------
 
-    def handshake_failed(self, refusal: HandshakeRejection) -> None:
+    def handshake_failed(self, rejection: HandshakeRejection) -> None:
         """Report a failed TLS handshake."""
         self.metrics.tls_refused += 1
-        if self._may_log(f"tls {refusal.host}"):
-            why = PLAIN_REFUSED if refusal.plain else refusal.reason
-            log.error("peer_tls_refused", host=refusal.host, plain=refusal.plain, why=why)
+        if self._may_log(f"tls {rejection.host}"):
+            why = PLAIN_REFUSED if rejection.plain else rejection.reason
+            log.error("peer_tls_refused", host=rejection.host, plain=rejection.plain, why=why)
 
     def secret_refused(self, host: str, expected: str, text: str) -> None:
         """Report that a peer did not prove the peer secret."""
@@ -76,13 +76,13 @@ class Reports:
         if self._may_log(f"unproven {who}"):
             log.error("peer_secret_refused", peer=who, host=host, why=text)
 
-    def refused(self, host: str, theirs: Hello, refusal: RejectReason, text: str) -> None:
+    def refused(self, host: str, theirs: Hello, rejection: RejectReason, text: str) -> None:
         """Report that this node rejected a peer's ``Hello``."""
         self.metrics.refused += 1
-        if refusal in {RejectReason.SELF, RejectReason.IDENTITY}:
+        if rejection in {RejectReason.SELF, RejectReason.IDENTITY}:
             return  # routine: addresses move, and the next candidate is tried
-        self.metrics.tls_refused += refusal in {RejectReason.CERTIFICATE, RejectReason.TLS}
-        conflict = refusal is RejectReason.DUPLICATE
+        self.metrics.tls_refused += rejection in {RejectReason.CERTIFICATE, RejectReason.TLS}
+        conflict = rejection is RejectReason.DUPLICATE
         self.metrics.identity_conflicts += conflict
         if self._may_log(f"refused {theirs.node_id} {host}"):
             event = "identity_conflict_seen" if conflict else "peer_refused"

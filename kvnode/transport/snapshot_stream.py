@@ -179,8 +179,8 @@ class SnapshotStreamReceiver:
         self._bytes = 0
         self._written = 0
 
-    def begin(self, frame: tuple[Any, ...], refusal: str) -> None:
-        """Handle the BEGIN frame. A non-empty ``refusal`` rejects the stream with that reason.
+    def begin(self, frame: tuple[Any, ...], rejection: str) -> None:
+        """Handle the BEGIN frame. A non-empty ``rejection`` rejects the stream with that reason.
 
         Raises:
             RemoteProtocolError: The frame is malformed.
@@ -190,12 +190,12 @@ class SnapshotStreamReceiver:
             raise RemoteProtocolError("malformed term")
         meta = decode_meta(tuple(raw_meta))
         self.term = term
-        if not refusal and not self._handler.on_snapshot_begin(self.sender, term, meta):
-            refusal = "not accepting a snapshot now"
-        if refusal:
+        if not rejection and not self._handler.on_snapshot_begin(self.sender, term, meta):
+            rejection = "not accepting a snapshot now"
+        if rejection:
             self._over = True
-            self._send((framing.SNAPSHOT_ACCEPTED, False, refusal))
-            self.connection.close(f"snapshot rejected: {refusal}")
+            self._send((framing.SNAPSHOT_ACCEPTED, False, rejection))
+            self.connection.close(f"snapshot rejected: {rejection}")
             self._finished(self, False)
         else:
             self._begun = True

@@ -42,7 +42,7 @@ def without_policy(token: dict[str, Any]) -> AclWrite:
 
 
 @pytest.mark.parametrize(
-    ("asked", "name"),
+    ("request_line", "name"),
     [
         ("PUT /v1/acl/token", "read"),
         ("PUT /v1/acl/token", "write"),
@@ -52,10 +52,10 @@ def without_policy(token: dict[str, Any]) -> AclWrite:
     ],
 )
 async def test_permission_that_is_revoked_during_a_request_is_not_used(
-    acl_client: AclClient, monkeypatch: pytest.MonkeyPatch, asked: str, name: str
+    acl_client: AclClient, monkeypatch: pytest.MonkeyPatch, request_line: str, name: str
 ) -> None:
     """Otherwise a token that is being revoked could create its own replacement."""
-    method, _, path = asked.partition(" ")
+    method, _, path = request_line.partition(" ")
     token = await acl_client.token(MANAGES)
     changed = before(acl_client, monkeypatch, name, without_policy(token))
     response = await acl_client.request(method, path, b"{}", token["SecretID"])

@@ -10,8 +10,8 @@ from kvnode.acl.rules import Access, Rule, parse_rules, parse_stored_rules
 READ, LIST, WRITE = Access.READ, Access.LIST, Access.WRITE
 
 
-def allows(text, *asked, default_allow=False):
-    return Authorizer(parse_rules(text), default_allow=default_allow).allows(*asked)
+def allows(text, *permission, default_allow=False):
+    return Authorizer(parse_rules(text), default_allow=default_allow).allows(*permission)
 
 
 HCL = """

@@ -84,7 +84,7 @@ async def test_registrations_follow_their_files(replica: FakeReplica, tmp_path: 
         await until(lambda: found(replica)[1] == {*CHECKS, "room"} - {"disk"})
     check = replica.store.catalog().check(NODE, "service:db:1")
     assert check is not None
-    assert check.status == "passing", "reading files again says nothing about a service"
+    assert check.status == "passing", "rereading the files does not affect a service"
     services = ConfiguredServices(replica, NODE, str(tmp_path), read("", tmp_path))
     async with background(services.run(), "second run"):
         await until(lambda: found(replica) == ({"api"}, set()))
@@ -126,7 +126,7 @@ async def test_definition_that_waits_for_an_upgrade_does_not_block_others(
     async with background(services.run(), "services"):
         await until(lambda: len(tried) > 2)
         assert found(replica)[0] == {"old"}
-        assert len(replica.commands) == 1, "what is registered is not registered again"
+        assert len(replica.commands) == 1, "a registered service is not registered again"
         finished = True
         await until(lambda: found(replica)[0] == {"old", "new"})
 

@@ -73,7 +73,7 @@ def world() -> tuple[Loop, Volume, list[str], DiskSpaceMonitor]:
 def run_next_check(loop: Loop) -> float:
     """Run the next check, and return the delay that was scheduled for it."""
     delay, again = loop.later.pop(0)
-    assert not loop.later, "one look at a time"
+    assert not loop.later, "only one poll runs at a time"
     again()
     return delay
 
@@ -87,7 +87,7 @@ def test_writes_are_rejected_below_the_reserve_with_hysteresis(
         volume.free = free
         run_next_check(loop)
         assert bool(messages and messages[-1]) == rejected, free
-    assert len(messages) == 2, "said once each, not at every look"
+    assert len(messages) == 2, "each is logged once, not at every poll"
     assert "nearly full" in messages[0]
 
 
@@ -101,7 +101,7 @@ def test_full_volume_pauses_the_log_until_there_is_space(
         run_next_check(loop)
         assert watch.full == full, free
     assert volume.paused == [True, False, True, False]
-    assert len(messages) == 2, "writes were refused all the time in between"
+    assert len(messages) == 2, "writes were rejected throughout"
 
 
 def test_checks_are_more_frequent_when_space_is_low(

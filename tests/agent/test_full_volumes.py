@@ -114,7 +114,7 @@ async def test_leader_with_a_nearly_full_volume_transfers_leadership(tmp_path: P
 
         await cluster.until(handed_over, "another node leads")
         await cluster.write(other, "k", "v")
-        assert await cluster.get(leader, "k") == "v", "it goes on to take part"
+        assert await cluster.get(leader, "k") == "v", "the node keeps participating"
 
 
 async def test_node_whose_write_fails_on_a_full_volume_waits_for_space(tmp_path: Path) -> None:
@@ -136,7 +136,7 @@ async def test_node_whose_write_fails_on_a_full_volume_waits_for_space(tmp_path:
                     return "the volume is full" in await text_of(cluster, victim, "/health/ready")
                 return False
 
-            await cluster.until(waits, "the node says what it waits for")
+            await cluster.until(waits, "the node reports why it waits")
             await cluster.write(other, "k", "v")
             await cluster.until(waits, "it still does")
         relieve(victim)

@@ -36,7 +36,9 @@ def test_newest_copy_is_kept_for_the_retention_time(tmp_path: Path) -> None:
     assert (newest / "state" / "file").exists()
     assert data.remove(NOW) == []
     assert data.remove(NOW + 1) == [str(newest)]
-    assert list(tmp_path.iterdir()) == [newest], "else this node might found a cluster of its own"
+    assert list(tmp_path.iterdir()) == [newest], (
+        "otherwise this node might bootstrap a second cluster"
+    )
     assert list(newest.iterdir()) == []
     assert data.remove(NOW + 1e9) == []
 

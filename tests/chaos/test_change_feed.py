@@ -115,8 +115,8 @@ class Writers:
             await session.delete(f"{url}/v1/kv/{key[:2]}?recurse")
         else:
             ops = [
-                {"KV": {"Verb": "set", "Key": f"{room}/{rng.randrange(4)}", "Value": "dHhu"}}
-                for room in "aabb"
+                {"KV": {"Verb": "set", "Key": f"{folder}/{rng.randrange(4)}", "Value": "dHhu"}}
+                for folder in "aabb"
             ]
             await session.put(f"{url}/v1/txn", data=json.dumps(ops))
 

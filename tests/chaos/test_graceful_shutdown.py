@@ -13,7 +13,7 @@ from tests.chaos.processes import Node, Writers, check_no_write_lost, running_cl
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(180)]
 
-PATIENT = ["--majority-wait-s=30"]
+LONG_QUORUM_WAIT = ["--majority-wait-s=30"]
 
 
 async def wait_for_exit(node: Node, timeout_s: float) -> int:
@@ -23,7 +23,7 @@ async def wait_for_exit(node: Node, timeout_s: float) -> int:
 
 async def test_a_node_is_restarted_while_another_is_down(tmp_path: Path) -> None:
     """The leader is restarted in the way that the controller of a ``Parallel`` StatefulSet does it."""
-    async with running_cluster(tmp_path, flags=PATIENT) as cluster:
+    async with running_cluster(tmp_path, flags=LONG_QUORUM_WAIT) as cluster:
         await cluster.ready()
         going = await cluster.leader()
         dead, staying = (node for node in cluster.nodes if node is not going)
@@ -50,7 +50,7 @@ async def test_a_node_is_restarted_while_another_is_down(tmp_path: Path) -> None
 
 @pytest.mark.parametrize("dead", [0, 1])
 async def test_nodes_stopped_together_exit_promptly(tmp_path: Path, dead: int) -> None:
-    async with running_cluster(tmp_path, flags=PATIENT) as cluster:
+    async with running_cluster(tmp_path, flags=LONG_QUORUM_WAIT) as cluster:
         await cluster.ready()
         for node in cluster.nodes[:dead]:
             node.kill()
@@ -67,7 +67,7 @@ async def test_nodes_stopped_together_exit_promptly(tmp_path: Path, dead: int) -
 
 async def test_sigint_or_second_signal_skips_the_wait_for_quorum(tmp_path: Path) -> None:
     """SIGINT shuts down gracefully without waiting. A second signal after SIGTERM forces an exit."""
-    async with running_cluster(tmp_path, flags=PATIENT) as cluster:
+    async with running_cluster(tmp_path, flags=LONG_QUORUM_WAIT) as cluster:
         await cluster.ready()
         dead, first, second = cluster.nodes
         dead.kill()

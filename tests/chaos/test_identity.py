@@ -38,17 +38,17 @@ async def voters(cluster: Cluster, node: Node) -> dict[str, str]:
 
 async def remove(cluster: Cluster, via: Node, member: str) -> None:
     """Remove a member. Retry on errors, because removal is rejected while another voter lags."""
-    deadline, asked_before = time.monotonic() + 20.0, False
+    deadline, is_retry = time.monotonic() + 20.0, False
     while True:
         async with cluster.session.delete(
             f"{via.url}/v1/operator/raft/peer", params={"id": member}
         ) as response:
             text = await response.text()
         # An earlier attempt with an unknown outcome may have succeeded.
-        if response.status == 200 or (asked_before and "was not found" in text):
+        if response.status == 200 or (is_retry and "was not found" in text):
             return
         assert time.monotonic() < deadline, (response.status, text)
-        asked_before = True
+        is_retry = True
         await asyncio.sleep(0.1)
 
 

@@ -333,10 +333,10 @@ async def synchronised(consul: Wire) -> None:
             await asyncio.sleep(0.1)
 
 
-async def compare(consul: Wire, ours: Wire, asked: Iterator[tuple[str, str, str]]) -> list[str]:
+async def compare(consul: Wire, ours: Wire, requests: Iterator[tuple[str, str, str]]) -> list[str]:
     sides = [CatalogSide(Wire(consul.host, consul.port)), CatalogSide(ours)]
     differences = []
-    for method, target, body in asked:
+    for method, target, body in requests:
         (theirs, a), (mine, b) = [
             await side.request(method, target, body.encode()) for side in sides
         ]

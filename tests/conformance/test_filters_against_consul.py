@@ -63,10 +63,10 @@ def random_expression(rng: random.Random, path: str) -> str:
     return rng.choice([" and ", " or "]).join(parts)
 
 
-def names(answer: WireResponse) -> list[str]:
+def names(response: WireResponse) -> list[str]:
     """Return the names of the items in a response, without the servers' own entries."""
     found = []
-    for item in answer.json:
+    for item in response.json:
         node = item["Node"]["Node"] if isinstance(item["Node"], dict) else item["Node"]
         service = item.get("ServiceID") or item.get("Service", {}).get("ID", "")
         if not node.startswith("kvnode"):

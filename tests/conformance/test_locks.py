@@ -8,7 +8,7 @@ import pytest
 
 from tests.conformance.wire import Kv, Sessions, WireResponse
 
-NOBODY = "6f1c2c1e-8a2b-4c37-9d55-0f9a6f0f8f11"
+UNKNOWN_SESSION = "6f1c2c1e-8a2b-4c37-9d55-0f9a6f0f8f11"
 
 
 async def acquire(kv: Kv, key: str, session: str, value: str = "v", more: str = "") -> WireResponse:
@@ -83,14 +83,14 @@ async def test_acquire_by_another_session_is_false_and_changes_nothing(
     [
         ("", "missing session"),
         ("short", "failed session lookup: index error: UUID must be 36 characters"),
-        (NOBODY, f'invalid session "{NOBODY}"'),
+        (UNKNOWN_SESSION, f'invalid session "{UNKNOWN_SESSION}"'),
         (
-            "z" + NOBODY[1:],
+            "z" + UNKNOWN_SESSION[1:],
             "failed session lookup: index error: Invalid UUID: encoding/hex: invalid byte: "
             "U+007A 'z'",
         ),
         (
-            "-" + NOBODY[1:],
+            "-" + UNKNOWN_SESSION[1:],
             'failed session lookup: index error: UUID should have maximum of 4 "-"; got 5',
         ),
     ],
@@ -142,7 +142,7 @@ async def test_release_by_a_session_that_is_not_the_holder_is_false(
     await kv.put("free", "1")
     before = await kv.entry("a")
     for key in ("a", "free", "missing"):
-        for session in (other, NOBODY, "any%20text"):
+        for session in (other, UNKNOWN_SESSION, "any%20text"):
             response = await release(kv, key, session, "2")
             assert (response.status, response.body) == (200, b"false"), (key, session)
     assert await kv.entry("a") == before
@@ -153,7 +153,7 @@ async def test_release_by_a_session_that_is_not_the_holder_is_false(
 async def test_pretty_adds_a_newline_to_lock_results(kv: Kv, sessions: Sessions) -> None:
     session = await sessions.create()
     assert (await acquire(kv, "a", session, "1", "&pretty")).body == b"true\n"
-    assert (await release(kv, "a", NOBODY, "1", "&pretty")).body == b"false\n"
+    assert (await release(kv, "a", UNKNOWN_SESSION, "1", "&pretty")).body == b"false\n"
     assert (await release(kv, "a", "x", "1", "&pretty")).body == b"false\n"
 
 
@@ -289,6 +289,6 @@ async def test_the_plain_route_locks_and_releases(kv: Kv, sessions: Sessions) ->
         assert (rejected.status, rejected.text.split(":")[0]) == (409, "not released")
     released = await kv.wire("PUT", f"{path}?release={holder}", "w")
     assert (released.status, released.body) == (200, b"released\n")
-    for session in ("", "x", NOBODY):
+    for session in ("", "x", UNKNOWN_SESSION):
         response = await kv.wire("PUT", f"{path}?acquire={session}", "v")
         assert response.status == 400, session

@@ -21,7 +21,7 @@ from tests.conformance.wire import Wire, WireResponse
 pytestmark = pytest.mark.chaos
 
 KEYS = ["a", "b", "c", "d/x", "d/y"]
-NOBODY = "6f1c2c1e-8a2b-4c37-9d55-0f9a6f0f8f11"
+UNKNOWN_SESSION = "6f1c2c1e-8a2b-4c37-9d55-0f9a6f0f8f11"
 INDEX = re.compile(rb'("CreateIndex"|"ModifyIndex"): ?(\d+)')
 UUID = re.compile(rb"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
 VERBS = [
@@ -49,7 +49,7 @@ class LockSide(Side):
     def __init__(self, wire: Wire) -> None:
         super().__init__(wire)
         self.sessions: list[str] = []
-        self.ids: dict[bytes, bytes] = {NOBODY.encode(): b"nobody"}
+        self.ids: dict[bytes, bytes] = {UNKNOWN_SESSION.encode(): b"nobody"}
 
     def concrete(self, text: str) -> str:
         """Substitute this system's IDs and indexes: ``$3`` is the fourth session, and ``@a`` is a key's
@@ -59,7 +59,7 @@ class LockSide(Side):
         return re.sub(r'"?@([\w/]+)"?', lambda match: str(self.current.get(match[1], 1)), text)
 
     def session(self, number: int) -> str:
-        return self.sessions[number] if number < len(self.sessions) else NOBODY
+        return self.sessions[number] if number < len(self.sessions) else UNKNOWN_SESSION
 
     async def request(self, method: str, target: str, body: bytes) -> tuple[WireResponse, object]:
         response = await self.wire(
@@ -125,7 +125,8 @@ def operation(rng: random.Random, sessions: int) -> dict[str, Any]:
 
 def who(rng: random.Random, sessions: int) -> str:
     if not sessions or rng.random() < 0.1:
-        return rng.choice(["", "short", NOBODY, "z" + NOBODY[1:], "-" + NOBODY[1:], "a" * 36])
+        tail = UNKNOWN_SESSION[1:]
+        return rng.choice(["", "short", UNKNOWN_SESSION, "z" + tail, "-" + tail, "a" * 36])
     return f"${sessions - 1 - min(int(rng.expovariate(0.7)), sessions - 1)}"
 
 

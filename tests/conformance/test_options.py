@@ -101,7 +101,7 @@ async def test_cached_reads_work_without_a_leader(wire: Wire, fake: FakeReplica,
     ],
 )
 async def test_peer_parameter_selects_nothing(wire: Wire, path: str, nothing: object) -> None:
-    """Kvnode has no cluster peering, so no entry is imported."""
+    """There is no cluster peering, so no entry is imported."""
     assert (await wire("GET", f"/v1/{path}")).json
     response = await wire("GET", f"/v1/{path}?peer=other")
     assert (response.status, response.json) == (200, nothing)

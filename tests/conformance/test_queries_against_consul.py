@@ -18,7 +18,7 @@ pytestmark = pytest.mark.chaos
 
 STEPS = 600
 NAMES = ["", "web", "Web", "geo-", "geo-db", "x.y"]
-ASKED = [*NAMES[1:], "geo-db-a", "geo-web-b", "GEO-db", "none", "geo-db/x"]
+LOOKUP_NAMES = [*NAMES[1:], "geo-db-a", "geo-web-b", "GEO-db", "none", "geo-db/x"]
 SERVICES = ["web", "db", "none", "", "${name.suffix}", "${match(1)}", "${match(9)}db", "$${x}", "${bad}",
             "${name.full}"]  # fmt: skip
 REGISTERED = [
@@ -117,9 +117,9 @@ def request(rng: random.Random, made: int) -> tuple[str, str, str]:
         case 4:
             return "GET", rng.choice(["/v1/query", f"/v1/query/{known}"]), ""
         case 5:
-            return "GET", f"/v1/query/{quote(rng.choice([*ASKED, known]))}/explain", ""
+            return "GET", f"/v1/query/{quote(rng.choice([*LOOKUP_NAMES, known]))}/explain", ""
         case _:
-            sent = rng.choice([*ASKED, *ASKED, known])
+            sent = rng.choice([*LOOKUP_NAMES, *LOOKUP_NAMES, known])
             option = rng.choice(["", "", "", "?near=n2", "?limit=x", "?limit=9", "?limit=-1"])
             return "GET", f"/v1/query/{quote(sent, safe='#')}/execute{option}", ""
 

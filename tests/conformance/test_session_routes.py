@@ -14,7 +14,7 @@ from tests.conformance.conftest import TTL_MIN_MS, Target
 from tests.conformance.wire import Kv, Sessions, Wire, WireResponse
 from tests.http.fake_replica import FakeReplica
 
-NOBODY = "6f1c2c1e-8a2b-4c37-9d55-0f9a6f0f8f11"
+UNKNOWN_SESSION = "6f1c2c1e-8a2b-4c37-9d55-0f9a6f0f8f11"
 MEMBERS = [
     "ID",
     "Name",
@@ -258,9 +258,13 @@ async def test_pretty_indents_session_responses(wire: Wire, sessions: Sessions) 
     [
         ("", 400, "Missing session"),
         ("foo", 500, "failed session lookup: index error: UUID must be 36 characters"),
-        (f"{NOBODY}/x", 500, "failed session lookup: index error: UUID must be 36 characters"),
         (
-            "z" + NOBODY[1:],
+            f"{UNKNOWN_SESSION}/x",
+            500,
+            "failed session lookup: index error: UUID must be 36 characters",
+        ),
+        (
+            "z" + UNKNOWN_SESSION[1:],
             500,
             "failed session lookup: index error: Invalid UUID: encoding/hex: invalid byte: "
             "U+007A 'z'",
@@ -277,11 +281,11 @@ async def test_malformed_session_ids_are_rejected(
 
 
 async def test_unknown_sessions(sessions: Sessions) -> None:
-    destroyed = await sessions.destroy(NOBODY)
+    destroyed = await sessions.destroy(UNKNOWN_SESSION)
     assert (destroyed.status, destroyed.text) == (200, "true")
-    renewed = await sessions.renew(NOBODY)
-    assert (renewed.status, renewed.text) == (404, f"Session id '{NOBODY}' not found")
-    info = await sessions.info(NOBODY)
+    renewed = await sessions.renew(UNKNOWN_SESSION)
+    assert (renewed.status, renewed.text) == (404, f"Session id '{UNKNOWN_SESSION}' not found")
+    info = await sessions.info(UNKNOWN_SESSION)
     assert (info.status, info.text) == (200, "[]")
     assert info.index >= 1
 
@@ -326,7 +330,7 @@ async def test_reads_carry_the_sessions_index(kv: Kv, sessions: Sessions) -> Non
     session = await sessions.create()
     created = (await sessions.info(session)).json[0]["CreateIndex"]
     await kv.put("a", "1")
-    for path in (f"info/{session}", f"info/{NOBODY}", "list", "node/nobody"):
+    for path in (f"info/{session}", f"info/{UNKNOWN_SESSION}", "list", "node/nobody"):
         for query in ("", "?consistent", "?stale"):
             response = await kv.wire("GET", f"/v1/session/{path}{query}")
             assert response.index == created
@@ -353,8 +357,8 @@ async def test_agent_self_reports_the_minimum_ttl(wire: Wire) -> None:
     [
         ("GET", "create", "OPTIONS,PUT"),
         ("POST", "create", "OPTIONS,PUT"),
-        ("DELETE", f"destroy/{NOBODY}", "OPTIONS,PUT"),
-        ("PUT", f"info/{NOBODY}", "OPTIONS,GET"),
+        ("DELETE", f"destroy/{UNKNOWN_SESSION}", "OPTIONS,PUT"),
+        ("PUT", f"info/{UNKNOWN_SESSION}", "OPTIONS,GET"),
         ("HEAD", "list", "OPTIONS,GET"),
     ],
 )
@@ -387,11 +391,11 @@ async def test_trailing_slashes_are_handled_as_in_consul(wire: Wire) -> None:
 async def test_invalid_options_are_rejected(
     wire: Wire, sessions: Sessions, query: str, status: int, text: str
 ) -> None:
-    for path in ("list", f"info/{NOBODY}", "node/n"):
+    for path in ("list", f"info/{UNKNOWN_SESSION}", "node/n"):
         response = await wire("GET", f"/v1/session/{path}?{query}")
         assert (response.status, response.text) == (status, text)
     reading = query.startswith(("stale", "index", "wait"))
-    for path in ("create", f"destroy/{NOBODY}"):
+    for path in ("create", f"destroy/{UNKNOWN_SESSION}"):
         response = await wire("PUT", f"/v1/session/{path}?{query}")
         if reading:
             assert response.status == 200, "a write ignores this option"

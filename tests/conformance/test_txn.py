@@ -12,7 +12,7 @@ from kvnode.errors import LeadershipLost, NoLeader
 from tests.conformance.wire import Kv, Sessions, Wire, WireResponse, read_wire_response
 from tests.http.fake_replica import FakeReplica
 
-NOBODY = "6f1c2c1e-8a2b-4c37-9d55-0f9a6f0f8f11"
+UNKNOWN_SESSION = "6f1c2c1e-8a2b-4c37-9d55-0f9a6f0f8f11"
 TAIL = '"Index":0,"LastContact":0,"KnownLeader":true,"ConsistencyLevel":""}'
 HEX = "failed session lookup: index error: Invalid UUID: encoding/hex: invalid byte: U+007A 'z'"
 
@@ -150,19 +150,19 @@ async def test_an_identical_set_keeps_its_index(txn: Txn) -> None:
         ("cas", "a", {"Index": 1}, 'failed to set key "a", index is stale'),
         ("cas", "none", {"Index": 1}, 'failed to set key "none", index is stale'),
         ("lock", "a", {}, "missing session"),
-        ("lock", "a", {"Session": NOBODY}, f'invalid session "{NOBODY}"'),
+        ("lock", "a", {"Session": UNKNOWN_SESSION}, f'invalid session "{UNKNOWN_SESSION}"'),
         (
             "lock",
             "a",
             {"Session": "x"},
             "failed session lookup: index error: UUID must be 36 characters",
         ),
-        ("lock", "a", {"Session": "z" + NOBODY[1:]}, HEX),
+        ("lock", "a", {"Session": "z" + UNKNOWN_SESSION[1:]}, HEX),
         ("unlock", "a", {}, "missing session"),
         (
             "unlock",
             "a",
-            {"Session": NOBODY},
+            {"Session": UNKNOWN_SESSION},
             'failed to unlock key "a", lock isn\'t held, or is held by another session',
         ),
         (

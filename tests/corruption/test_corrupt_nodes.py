@@ -253,7 +253,7 @@ async def test_no_new_cluster_is_bootstrapped_when_all_nodes_are_corrupt(tmp_pat
         async def waiting() -> bool:
             return all(len(node.events("founding_ruled_out")) == 1 for node in cluster.nodes)
 
-        await cluster.until(waiting, "all of them say that they found nothing")
+        await cluster.until(waiting, "all nodes report that they found no peer")
         await asyncio.sleep(4.0)  # Several discovery rounds.
         for node in cluster.nodes:
             facts = await cluster.status(node)

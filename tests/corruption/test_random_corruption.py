@@ -157,7 +157,7 @@ def recovered_pairs(directory: Path) -> dict[bytes, bytes]:
 EXPECTED = {b"k%d" % number: value_of(number) for number in range(KEYS + 60)}
 
 
-def says_where(error: KvnodeError, directory: Path) -> None:
+def assert_error_names_file(error: KvnodeError, directory: Path) -> None:
     """Assert that the error names a file, or reports a mismatch between store and log."""
     text = str(error)
     assert str(directory) in text or "the store has applied" in text, text
@@ -170,7 +170,7 @@ def attack(source: Path, scratch: Path, damage: Callable[[Path], str]) -> tuple[
     try:
         pairs = recovered_pairs(scratch)
     except (CorruptLog, ForeignDirectory) as error:
-        says_where(error, scratch)
+        assert_error_names_file(error, scratch)
         return what, "refused"
     except KvnodeError as error:
         raise AssertionError(f"{what}: error does not allow healing: {error!r}") from error

@@ -173,13 +173,13 @@ def test_roles_grant_least_privilege(name: str) -> None:
                 or rule["verbs"] == ["create"]
                 or (rule["resources"] == ["pods"] and rule["verbs"] == ["patch"])
             )
-    asks = [o for o in objects if o["kind"] == "Role" and o["metadata"]["name"] == "kvnode"]
+    scale_roles = [o for o in objects if o["kind"] == "Role" and o["metadata"]["name"] == "kvnode"]
     if name == "by-hand":
-        assert not asks
+        assert not scale_roles
     for o in objects:
-        if o["kind"] == "StatefulSet" and asks:
+        if o["kind"] == "StatefulSet" and scale_roles:
             assert any(
-                o["metadata"]["name"] in r.get("resourceNames", []) for r in asks[0]["rules"]
+                o["metadata"]["name"] in r.get("resourceNames", []) for r in scale_roles[0]["rules"]
             )
 
 

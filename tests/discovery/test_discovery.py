@@ -17,17 +17,17 @@ def found(*hosts, ttl_s=0.0):
 
 
 class Script:
-    """Fake DNS rounds with preset results. ``gate`` delays them."""
+    """Fake DNS rounds with preset results. ``unblocked`` delays them."""
 
     def __init__(self, *results):
         self.results = list(results)
         self.rounds = 0
-        self.gate = asyncio.Event()
-        self.gate.set()
+        self.unblocked = asyncio.Event()
+        self.unblocked.set()
 
     async def __call__(self, settings):
         self.rounds += 1
-        await self.gate.wait()
+        await self.unblocked.wait()
         return self.results.pop(0) if len(self.results) > 1 else self.results[0]
 
 
@@ -80,13 +80,13 @@ async def test_result_is_cached_for_its_clamped_ttl(monkeypatch):
 
 async def test_rounds_never_overlap():
     script = Script(found("a"))
-    script.gate.clear()
+    script.unblocked.clear()
     discovery = Discovery(DNS, query_dns=script)
     waiting = [asyncio.create_task(discovery.lookup()) for _ in range(5)]
     await asyncio.sleep(0)
     waiting[0].cancel()
     await asyncio.sleep(0)
-    script.gate.set()
+    script.unblocked.set()
     results = await asyncio.gather(*waiting[1:])
     assert script.rounds == 1
     assert all(len(result) == 1 for result in results)
@@ -102,7 +102,7 @@ async def test_discover_calls_back_later_with_addresses():
 
 async def test_close_cancels_pending_lookups():
     script = Script(found("a"))
-    script.gate.clear()
+    script.unblocked.clear()
     discovery = Discovery(DNS, query_dns=script)
     got = []
     discovery.discover(lambda value, error: got.append((value, error)))

@@ -22,41 +22,44 @@ def pod(ordinal):
 async def test_srv_records_are_sorted_by_ordinal(server, settings):
     """The server returns the records in random order."""
     server.pods("kvnode", 11)
-    answer = await look_up(settings())
-    assert [str(seed) for seed in answer.seeds] == [pod(n) for n in range(11)]
-    assert [seed.host.partition(".")[0] for seed in answer.seeds][:2] == ["kvnode-0", "kvnode-1"]
-    assert (answer.reason, answer.failed, answer.ttl_s) == ("", False, 5.0)
+    discovered = await look_up(settings())
+    assert [str(seed) for seed in discovered.seeds] == [pod(n) for n in range(11)]
+    assert [seed.host.partition(".")[0] for seed in discovered.seeds][:2] == [
+        "kvnode-0",
+        "kvnode-1",
+    ]
+    assert (discovered.reason, discovered.failed, discovered.ttl_s) == ("", False, 5.0)
     assert server.queries == [("udp", "_raft._tcp.kvnode.default.svc.cluster.local", "SRV")]
 
 
 async def test_service_name_queries_the_named_port(server, settings):
     server.pods("kvnode", 2)
-    answer = await look_up(settings("kvnode.default.svc.cluster.local"))
-    assert [str(seed) for seed in answer.seeds] == [pod(0), pod(1)]
+    discovered = await look_up(settings("kvnode.default.svc.cluster.local"))
+    assert [str(seed) for seed in discovered.seeds] == [pod(0), pod(1)]
 
 
 @pytest.mark.parametrize("name", ["kvnode", "kvnode.default", "_raft._tcp.kvnode"])
 async def test_short_names_are_completed_by_the_search_path(server, settings, name):
     """The search path is applied by kvnode, because aiodns ignores it."""
     server.pods("kvnode", 2)
-    answer = await look_up(settings(name))
-    assert [str(seed) for seed in answer.seeds] == [pod(0), pod(1)]
+    discovered = await look_up(settings(name))
+    assert [str(seed) for seed in discovered.seeds] == [pod(0), pod(1)]
 
 
 async def test_the_bare_name_counts_only_the_peer_port(server, settings):
     """The server returns one record per port, so three pods with two ports give six."""
     full = server.pods("kvnode", 3)
     del server.zone[f"_raft._tcp.{full}", "SRV"]
-    answer = await look_up(settings())
-    assert [str(seed) for seed in answer.seeds] == [pod(0), pod(1), pod(2)]
+    discovered = await look_up(settings())
+    assert [str(seed) for seed in discovered.seeds] == [pod(0), pod(1), pod(2)]
 
 
 async def test_addresses_are_the_fallback(server, settings):
     """A and AAAA records are combined with the peer port."""
     server.add("kvnode.default.svc.cluster.local", "A", "10.0.0.2", "10.0.0.1")
     server.add("kvnode.default.svc.cluster.local", "AAAA", "fd00::1")
-    answer = await look_up(settings())
-    assert {str(seed) for seed in answer.seeds} == {
+    discovered = await look_up(settings())
+    assert {str(seed) for seed in discovered.seeds} == {
         "10.0.0.1:8300",
         "10.0.0.2:8300",
         "[fd00::1]:8300",
@@ -65,16 +68,16 @@ async def test_addresses_are_the_fallback(server, settings):
 
 async def test_nxdomain_is_not_a_failure(server, settings):
     """A Service without endpoints returns NXDOMAIN, like a missing Service."""
-    answer = await look_up(settings())
-    assert answer.seeds == []
-    assert not answer.failed
-    assert "yet" in answer.reason
+    discovered = await look_up(settings())
+    assert discovered.seeds == []
+    assert not discovered.failed
+    assert "yet" in discovered.reason
 
 
 async def test_empty_response_is_not_a_failure(server, settings):
     server.add("kvnode.default.svc.cluster.local", "A")
-    answer = await look_up(settings())
-    assert (answer.seeds, answer.failed) == ([], False)
+    discovered = await look_up(settings())
+    assert (discovered.seeds, discovered.failed) == ([], False)
 
 
 async def test_negative_results_are_not_cached(server, settings):
@@ -88,24 +91,24 @@ async def test_negative_results_are_not_cached(server, settings):
 async def test_server_failure_is_a_failure(server, settings, rcode):
     server.pods("kvnode", 1)
     server.rcode = rcode
-    answer = await look_up(settings())
-    assert (answer.seeds, answer.failed) == ([], True)
-    assert "failed" in answer.reason or "refused" in answer.reason
+    discovered = await look_up(settings())
+    assert (discovered.seeds, discovered.failed) == ([], True)
+    assert "failed" in discovered.reason or "refused" in discovered.reason
 
 
 @pytest.mark.slow
 async def test_a_silent_server_times_out(server, settings):
     server.silent = True
-    answer = await look_up(settings(query_timeout_s=0.1))
-    assert (answer.seeds, answer.failed) == ([], True)
-    assert "in time" in answer.reason
+    discovered = await look_up(settings(query_timeout_s=0.1))
+    assert (discovered.seeds, discovered.failed) == ([], True)
+    assert "in time" in discovered.reason
 
 
 async def test_round_respects_its_timeout(server, settings):
     server.silent = True
     started = time.monotonic()
-    answer = await look_up(settings(query_timeout_s=60, round_timeout_s=0.5))
-    assert (answer.seeds, answer.failed) == ([], True)
+    discovered = await look_up(settings(query_timeout_s=60, round_timeout_s=0.5))
+    assert (discovered.seeds, discovered.failed) == ([], True)
     assert time.monotonic() - started < 30
 
 
@@ -117,8 +120,8 @@ async def test_a_slow_server_is_waited_for(server, settings):
 
 async def test_garbage_is_a_failure(server, settings):
     server.garbage = True
-    answer = await look_up(settings(query_timeout_s=0.1, round_timeout_s=0.5))
-    assert (answer.seeds, answer.failed) == ([], True)
+    discovered = await look_up(settings(query_timeout_s=0.1, round_timeout_s=0.5))
+    assert (discovered.seeds, discovered.failed) == ([], True)
 
 
 async def test_closed_port_is_a_failure(server, settings):
@@ -126,8 +129,10 @@ async def test_closed_port_is_a_failure(server, settings):
         unused.bind(("127.0.0.1", 0))
         port = unused.getsockname()[1]
     nobody = (f"127.0.0.1:{port}",)
-    answer = await look_up(settings(dns_servers=nobody, query_timeout_s=0.3, round_timeout_s=0.5))
-    assert (answer.seeds, answer.failed) == ([], True)
+    discovered = await look_up(
+        settings(dns_servers=nobody, query_timeout_s=0.3, round_timeout_s=0.5)
+    )
+    assert (discovered.seeds, discovered.failed) == ([], True)
 
 
 async def test_truncated_response_is_retried_over_tcp(server, settings):
@@ -142,16 +147,16 @@ async def test_foreign_targets_are_kept_and_unusable_ones_dropped(server, settin
     """The handshake identifies a foreign pod. A record without a host or port is not a seed."""
     name = "_raft._tcp.kvnode.default.svc.cluster.local"
     server.add_srv(name, ("other-0.other.svc", 8300), (".", 8300), ("kvnode-0.k", 0))
-    answer = await look_up(settings())
-    assert [str(seed) for seed in answer.seeds] == ["other-0.other.svc:8300"]
+    discovered = await look_up(settings())
+    assert [str(seed) for seed in discovered.seeds] == ["other-0.other.svc:8300"]
 
 
 @pytest.mark.parametrize("name", ["a" * 300, "..", "ü" * 70, "bad name", ""])
 async def test_invalid_name_is_reported_without_raising(server, settings, name):
     """The name comes from the settings, and the node keeps running."""
-    answer = await look_up(settings(name))
-    assert answer.seeds == []
-    assert answer.reason
+    discovered = await look_up(settings(name))
+    assert discovered.seeds == []
+    assert discovered.reason
 
 
 def test_names_are_completed_like_a_stub_resolver_does():
@@ -178,9 +183,9 @@ async def test_name_server_may_be_given_by_host_name(server, settings):
     server.pods("kvnode", 2)
     assert (await look_up(settings(dns_servers=(f"localhost:{port}",)))).seeds
     for unknown in ("nobody.invalid:53", "a..b"):
-        answer = await look_up(settings(dns_servers=(unknown,)))
-        assert answer.failed
-        assert answer.reason.startswith("--dns-servers: the system does not know")
+        discovered = await look_up(settings(dns_servers=(unknown,)))
+        assert discovered.failed
+        assert discovered.reason.startswith("--dns-servers: the system does not know")
 
 
 def test_every_error_code_has_a_description():
@@ -194,8 +199,8 @@ async def test_discovery_works_with_dnsmasq(tmp_path, settings):
     async with asyncio.timeout(30):
         process, port = await start_dnsmasq(tmp_path, settings)
     try:
-        answer = await look_up(settings(dns_servers=(f"127.0.0.1:{port}",)))
-        assert [str(seed) for seed in answer.seeds] == [pod(0), pod(1), pod(2)]
+        discovered = await look_up(settings(dns_servers=(f"127.0.0.1:{port}",)))
+        assert [str(seed) for seed in discovered.seeds] == [pod(0), pod(1), pod(2)]
         nobody = await look_up(settings("missing", dns_servers=(f"127.0.0.1:{port}",)))
         assert (nobody.seeds, nobody.failed) == ([], False)
     finally:

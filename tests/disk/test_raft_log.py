@@ -124,7 +124,7 @@ def test_spare_segment_makes_a_roll_cheap() -> None:
     assert not log.wants_spare
     before = disk.syncs["spare.tmp"]
     log.append([entry(2, 1, SEGMENT_BYTES_MIN // 2)])
-    assert disk.syncs["spare.tmp"] - before == 1, "only its header; the zeros are there already"
+    assert disk.syncs["spare.tmp"] - before == 1, "only the header; the file is already zeroed"
     assert len(segments(disk)) == 2
 
 

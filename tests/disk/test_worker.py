@@ -80,15 +80,15 @@ async def test_exception_in_a_callback_stops_the_node(error: Exception) -> None:
 async def test_close_finishes_queued_jobs_and_rejects_new_ones() -> None:
     worker = ThreadWorker(asyncio.get_running_loop(), jobs_max=3)
     results: asyncio.Queue[tuple[int | None, KvnodeError | None]] = asyncio.Queue()
-    gate = threading.Event()
+    unblocked = threading.Event()
 
     def put(value: int | None, error: KvnodeError | None) -> None:
         results.put_nowait((value, error))
 
-    worker.submit(lambda: int(gate.wait(10)), put)
+    worker.submit(lambda: int(unblocked.wait(10)), put)
     for number in range(20):
         worker.submit(lambda number=number: number, put)  # type: ignore[misc]
-    gate.set()
+    unblocked.set()
     worker.close()
     worker.submit(lambda: 99, put)
     async with asyncio.timeout(10):

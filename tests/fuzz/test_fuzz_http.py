@@ -360,12 +360,12 @@ def run_connections(seed: int, cases: int) -> None:
             split = await lean.talk(pieces(rng, data))
             other = await full.talk([data]) if rng.random() < 0.3 else whole
             parts = [part for each in requests for part in pieces(rng, each)]
-            patient = (
+            with_pauses = (
                 await lean.talk(parts, waits_for_majority=True) if len(requests) > 2 else whole
             )
             shown = f"{data[:1500]!r}"
-            assert agree(whole, patient), f"waiting changed what is stored: {shown}"
-            for result in (whole, split, other, patient):
+            assert agree(whole, with_pauses), f"waiting changed what is stored: {shown}"
+            for result in (whole, split, other, with_pauses):
                 check(result, shown, bodiless=b"HEAD" in data)
             stored += len(whole.stored)
             lean_only += whole.is_lean

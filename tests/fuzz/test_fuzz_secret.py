@@ -68,7 +68,7 @@ class Pipe:
 
 
 class Watcher:
-    """A fake hub that records every message that passes authentication."""
+    """A fake connection owner that records every message that passes authentication."""
 
     def __init__(self, secrets: PeerSecrets) -> None:
         self.hello = OURS
@@ -205,9 +205,9 @@ def test_unauthenticated_input_is_never_processed_long_run(case) -> None:
 
 def test_harness_accepts_a_peer_with_the_secret() -> None:
     """A harness that rejected every peer would pass the fuzz tests trivially."""
-    dialler, their_hub, out = end(dialed=True)
-    listener, our_hub, back = end(dialed=False)
-    their_hub.hello = THEIRS
+    dialler, their_owner, out = end(dialed=True)
+    listener, our_owner, back = end(dialed=False)
+    their_owner.hello = THEIRS
     for _ in range(3):
         for connection, pipe in ((listener, out), (dialler, back)):
             data = bytes(pipe.written)
@@ -215,4 +215,4 @@ def test_harness_accepts_a_peer_with_the_secret() -> None:
             with suppress(RemoteProtocolError):
                 if data:
                     connection.data_received(data)
-    assert (our_hub.through, their_hub.through) == (["greet", "greeted"], ["greet", "greeted"])
+    assert (our_owner.through, their_owner.through) == (["greet", "greeted"], ["greet", "greeted"])

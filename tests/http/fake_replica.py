@@ -110,7 +110,7 @@ class FakeReplica:
         self.transferred: list[NodeId | None] = []
         self.admin_error: KvnodeError | None = None
         self.pod_rows: list[PodStatus] = []
-        self.asked: tuple[str, ...] = ()
+        self.queried_addresses: tuple[str, ...] = ()
         self.state = Status(
             node_id=ME,
             name="kvnode-0",
@@ -242,11 +242,11 @@ class FakeReplica:
         return self.state
 
     def pods(self, addresses: tuple[str, ...], done: Any) -> None:
-        self.asked = addresses
+        self.queried_addresses = addresses
         self._complete(lambda: done(self.pod_rows, None))
 
     def pod_values(self, key: bytes, addresses: tuple[str, ...], done: Any) -> None:
-        self.asked = addresses
+        self.queried_addresses = addresses
         pair = self.store.get(key)
         value = None if pair is None else pair.value
         self._complete(lambda: done([PodValue(row.address, value) for row in self.pod_rows], None))

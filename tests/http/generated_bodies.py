@@ -85,8 +85,8 @@ def large_body(operation: Operation, example: Any, rng: random.Random) -> tuple[
         sorted(chosen, key=lambda each: (-len(each[0]), str(each))),
         strict=True,
     ):
-        room = (BODY_BYTES - len(json.dumps(body))) // left
-        value = _inflated(_at(body, path), kind, rng.choice(_COUNTS), room, rng)
+        bytes_max = (BODY_BYTES - len(json.dumps(body))) // left
+        value = _inflated(_at(body, path), kind, rng.choice(_COUNTS), bytes_max, rng)
         body = replaced(body, path, value)
         description.append(f"{'.'.join(map(str, path))} x{len(value)}")
     return body, ", ".join(description)
@@ -100,16 +100,16 @@ def _at(body: Any, path: Path) -> Any:
     return body
 
 
-def _inflated(value: Any, kind: str, count: int, room: int, rng: random.Random) -> Any:
+def _inflated(value: Any, kind: str, count: int, bytes_max: int, rng: random.Random) -> Any:
     if kind == "string":
         text = rng.choice(_TEXTS)
-        return text * min(count, room // (len(json.dumps(text)) - 2))
+        return text * min(count, bytes_max // (len(json.dumps(text)) - 2))
     if kind == "array":
         item = value[0] if value else "t"
-        count = max(1, min(count, room // (len(json.dumps(item)) + 16)))
+        count = max(1, min(count, bytes_max // (len(json.dumps(item)) + 16)))
         return [_numbered(item, number) for number in range(count)]
     item = (value or {}).get("key", "v")
-    count = min(count, room // (len(json.dumps(item)) + 14))
+    count = min(count, bytes_max // (len(json.dumps(item)) + 14))
     return {**(value or {}), **{f"k{number}": item for number in range(count)}}
 
 

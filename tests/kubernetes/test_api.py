@@ -89,7 +89,7 @@ async def test_the_token_and_the_ca_are_read_again_for_each_call(
 
 
 @pytest.mark.parametrize(
-    ("spec", "said"),
+    ("spec", "expected_message"),
     [
         ({"replicas": None}, "has no valid replica count"),
         ({"replicas": -1}, "has no valid replica count"),
@@ -99,11 +99,11 @@ async def test_the_token_and_the_ca_are_read_again_for_each_call(
     ],
 )
 async def test_invalid_replica_count_is_an_error(
-    server: api_server.ApiServer, spec: dict[str, object], said: str
+    server: api_server.ApiServer, spec: dict[str, object], expected_message: str
 ) -> None:
     server.statefulset("kvnode", 3)
     server.objects["statefulsets", "kvnode"]["spec"] = spec
-    assert said in await failure(settings_for(server, GET))
+    assert expected_message in await failure(settings_for(server, GET))
 
 
 async def test_statefulset_that_is_being_deleted_has_no_size(server: api_server.ApiServer) -> None:

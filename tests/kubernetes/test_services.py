@@ -131,7 +131,7 @@ async def test_rejected_service_does_not_block_others(monkeypatch: pytest.Monkey
         written = len(replica.commands)
         api.services.append("of another shape")
         await asyncio.sleep(0.05)
-        assert len(replica.commands) == written, "what is the same is not written again"
+        assert len(replica.commands) == written, "an unchanged service is not written again"
         api.services.pop()
         good["metadata"]["annotations"][SYNC + "name"] = "good"
         await until("good")
@@ -177,7 +177,7 @@ async def test_node_syncs_services_and_keeps_them_during_an_api_outage(
             del api.objects["services", "db"]
             request_count = len(api.requests)
             await cluster.until(
-                lambda: asyncio.sleep(0, len(api.requests) > request_count), "it asks again"
+                lambda: asyncio.sleep(0, len(api.requests) > request_count), "the next request"
             )
             assert await is_("db", "192.0.2.7")
             api.fault = 0

@@ -85,16 +85,16 @@ async def test_read_is_rejected_with_retry_after_when_response_buffers_are_full(
     assert (await node.wire("GET", "/v1/kv/big?raw")).body == VALUE
 
 
-@pytest.mark.parametrize("patient", [False, True])
+@pytest.mark.parametrize("long_linger", [False, True])
 async def test_slow_headers_time_out(
-    start: Start, monkeypatch: pytest.MonkeyPatch, patient: bool
+    start: Start, monkeypatch: pytest.MonkeyPatch, long_linger: bool
 ) -> None:
     """Otherwise slow clients could use up all connections.
 
     Further bytes must not trigger a connection reset, or the client might never see the response.
     """
     monkeypatch.setattr(
-        "kvnode.http.server.fast_path.connection.LINGER_S", 60.0 if patient else 0.1
+        "kvnode.http.server.fast_path.connection.LINGER_S", 60.0 if long_linger else 0.1
     )
     node = await start(receive_timeout_s=0.3)
     reader, writer = await node.connect()
@@ -108,7 +108,7 @@ async def test_slow_headers_time_out(
     task = asyncio.create_task(drip())
     response = await asyncio.wait_for(reader.read(), 10)
     assert response.startswith(b"HTTP/1.1 408 "), response
-    if patient:
+    if long_linger:
         for _ in range(5):
             await asyncio.sleep(0.05)
             assert not writer.is_closing()

@@ -111,9 +111,9 @@ def test_a_probe_is_repeated_once_per_interval() -> None:
 def test_initial_grace_period_does_not_count_as_a_response() -> None:
     """RC-45."""
     progress = Progress(Index(5), 3)
-    assert (progress.heard_tick, progress.answered) == (3, False)
+    assert (progress.heard_tick, progress.has_responded) == (3, False)
     progress.heard(4)
-    assert (progress.heard_tick, progress.answered) == (4, True)
+    assert (progress.heard_tick, progress.has_responded) == (4, True)
 
 
 class ProgressModel(RuleBasedStateMachine):

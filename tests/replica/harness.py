@@ -142,14 +142,14 @@ class FakeWorker:
 
     def __init__(self, clock: NodeClock) -> None:
         self.queue = CallbackQueue(clock)
-        self.refusal: KvnodeError | None = None
+        self.submit_error: KvnodeError | None = None
 
     def submit(self, job: Callable[[], Any], done: Done[Any]) -> None:
         self.queue.later(self._run, job, done)
 
     def _run(self, job: Callable[[], Any], done: Done[Any]) -> None:
-        if self.refusal is not None:
-            done(None, self.refusal)
+        if self.submit_error is not None:
+            done(None, self.submit_error)
             return
         try:
             value = job()

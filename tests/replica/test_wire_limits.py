@@ -117,15 +117,15 @@ def test_row_of_the_largest_entry_fits_in_a_snapshot_chunk() -> None:
     store = Store(MemoryEngine())
     store.apply_batch([(Index(1), KvSet(b"small", bytes(250_000)))])
     command = KvSet(b"k" * 1000, b"")
-    room = wire_limits.ENTRY_BYTES_MAX - len(encode(command)) - 4
-    command = command._replace(value=bytes(room))
+    value_bytes = wire_limits.ENTRY_BYTES_MAX - len(encode(command)) - 4
+    command = command._replace(value=bytes(value_bytes))
     assert len(encode(command)) <= wire_limits.ENTRY_BYTES_MAX
     store.apply_batch([(Index(2), command)])
     dump = store.dump()
     assert isinstance(dump, Dump)
     largest = max(map(len, dump))
     dump.close()
-    assert room < largest <= wire_limits.FRAME_BYTES_MAX - CHUNK_SLACK_BYTES
+    assert value_bytes < largest <= wire_limits.FRAME_BYTES_MAX - CHUNK_SLACK_BYTES
     assert largest <= snapshots.CHUNK_BYTES_MAX
 
 

@@ -89,14 +89,14 @@ APPLY_MUTANTS: tuple[Mutant, ...] = (
         replacing(MemoryEngine, "writing", _shows_half),
     ),
     Mutant(
-        "a prepared deletion misses what has changed since",
+        "a precomputed delete misses later changes",
         "RC-28",
         "cluster",
         20,
         replacing(PrecomputedTree, "track_writes", _notices_nothing),
     ),
     Mutant(
-        "a prepared end of a session misses what has changed since",
+        "a precomputed session invalidation misses later changes",
         "RC-28",
         "cluster",
         20,
@@ -104,7 +104,7 @@ APPLY_MUTANTS: tuple[Mutant, ...] = (
         workloads=("sessions",),
     ),
     Mutant(
-        "a slice without a bound",
+        "an unlimited slice",
         "RC-69",
         "cluster",
         12,

@@ -79,7 +79,7 @@ class Bench:
         self.recorder = Recorder()
         self.winding_down = False
         """Whether clients have stopped starting new operations."""
-        self.asked = 0
+        self.request_count = 0
         """Number of requests sent by all workloads."""
         self.clock_steps: list[tuple[float, str]] = []
         """True time and node name of each forward clock jump."""
@@ -184,7 +184,7 @@ class Bench:
             on_response: Called once with a value or an error (``GaveUp`` if there was no response).
             timeout_s: Client timeout.
         """
-        self.asked += 1
+        self.request_count += 1
         self.trace(f"{client.name} asks {node.name} {text}")
         over = False
 
@@ -223,7 +223,7 @@ class Bench:
     def _pause(self, client: Client) -> float:
         """Return the think time, which is longer when clients are ahead of the seed's operation rate."""
         pause = client.think_s * client.rng.uniform(0.5, 1.5)
-        if self.asked > self.swarm.operations * self.now / self.swarm.seconds:
+        if self.request_count > self.swarm.operations * self.now / self.swarm.seconds:
             pause += client.rng.uniform(0.0, 1.0)
         return pause
 

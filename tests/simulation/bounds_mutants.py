@@ -37,7 +37,7 @@ def _by_bytes_only() -> Iterator[None]:
 
 BOUNDS_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
-        "cut what is sent by bytes only",
+        "limit messages by bytes only",
         "RC-68",
         "cluster",
         5,

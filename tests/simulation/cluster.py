@@ -227,7 +227,7 @@ class Simulation:
             trace_hash=self._hash.hexdigest(),
             events=self.world.events,
             frames=self.network.frames,
-            operations=self.bench.asked,
+            operations=self.bench.request_count,
             committed=self.invariants.frontier,
             leaders=len(self.invariants.leaders),
             seconds=self.world.now,

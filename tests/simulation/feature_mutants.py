@@ -186,7 +186,7 @@ FEATURE_MUTANTS: tuple[Mutant, ...] = (
         workloads=("registry",),
     ),
     Mutant(
-        "nobody notices an old copy of a volume",
+        "a rolled-back volume is not detected",
         "RC-54",
         "cluster",
         60,
@@ -202,7 +202,7 @@ FEATURE_MUTANTS: tuple[Mutant, ...] = (
         workloads=("sessions",),
     ),
     Mutant(
-        "a leader goes on with old clocks",
+        "a new leader keeps old session timers",
         "RC-61",
         "cluster",
         60,
@@ -211,7 +211,7 @@ FEATURE_MUTANTS: tuple[Mutant, ...] = (
         ("sessions",),
     ),
     Mutant(
-        "renew without being confirmed",
+        "renew without confirming leadership",
         "RC-61",
         "cluster",
         80,
@@ -237,7 +237,7 @@ FEATURE_MUTANTS: tuple[Mutant, ...] = (
         ("sessions",),
     ),
     Mutant(
-        "a lock judged before its lock-delay",
+        "a lock is granted during a new lock-delay",
         "RC-62",
         "cluster",
         60,
@@ -245,7 +245,7 @@ FEATURE_MUTANTS: tuple[Mutant, ...] = (
         workloads=("sessions",),
     ),
     Mutant(
-        "a lock for whoever asks",
+        "a held lock can be acquired",
         "RC-63",
         "cluster",
         10,
@@ -301,7 +301,7 @@ FEATURE_MUTANTS: tuple[Mutant, ...] = (
         workloads=("keys", "blocking queries"),
     ),
     Mutant(
-        "a shared answer outlives its state",
+        "a cached response outlives its state",
         "RC-35",
         "cluster",
         10,
@@ -309,7 +309,7 @@ FEATURE_MUTANTS: tuple[Mutant, ...] = (
         workloads=("keys", "blocking queries"),
     ),
     Mutant(
-        "who finds no place in a turn is forgotten",
+        "woken queries beyond the time budget are dropped",
         "RC-65",
         "cluster",
         20,
@@ -317,7 +317,7 @@ FEATURE_MUTANTS: tuple[Mutant, ...] = (
         workloads=("keys", "blocking queries"),
     ),
     Mutant(
-        "a permit outlives its token",
+        "an authorization outlives its token",
         "access rules",
         "cluster",
         20,
@@ -329,12 +329,12 @@ FEATURE_MUTANTS: tuple[Mutant, ...] = (
         "levels",
         "cluster",
         10,
-        replacing(Upgrade, "refusal", lambda *_: None),
+        replacing(Upgrade, "level_error", lambda *_: None),
         ("version",),
         ("keys", "upgrades"),
     ),
     Mutant(
-        "whoever is too old is not noticed",
+        "an outdated member is not detected",
         "levels",
         "cluster",
         10,

@@ -27,13 +27,13 @@ def _records_every_step(
     batch: Batch, index: int, key: bytes, old: bytes | None, cause: int
 ) -> bool:
     """Record the value before an entry's last step instead of the value before the entry."""
-    has_room = _real_record(batch, index, key, old, cause)
+    is_recorded = _real_record(batch, index, key, old, cause)
     raw = revision_key(key, index)
     if batch.overlay.get(raw):
         batch.overlay[raw] = encode_revision(raw, cause, old or b"")
     elif batch.overlay.get(raw := change_key(index, key)):
         batch.overlay[raw] = encode_inline(raw, cause, old or b"", batch.stamp)
-    return has_room
+    return is_recorded
 
 
 def _keeps_the_floor(batch: Batch, index: int, command: TrimHistory) -> Result:

@@ -62,7 +62,7 @@ def _leaves_the_source(batch: Batch, index: int, command: KvCopy) -> Steps[Resul
 
 KV_EXTENSION_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
-        "a leader goes on with old times of keys",
+        "a new leader keeps old key timers",
         "RC-61",
         "cluster",
         60,
@@ -71,7 +71,7 @@ KV_EXTENSION_MUTANTS: tuple[Mutant, ...] = (
         ("beyond consul",),
     ),
     Mutant(
-        "a key's time begins at the last tick",
+        "a key's TTL starts at the last tick",
         "RC-61",
         "cluster",
         20,
@@ -79,7 +79,7 @@ KV_EXTENSION_MUTANTS: tuple[Mutant, ...] = (
         workloads=("beyond consul",),
     ),
     Mutant(
-        "a key that was renewed expires all the same",
+        "a renewed key still expires",
         "RC-61",
         "cluster",
         20,
@@ -87,7 +87,7 @@ KV_EXTENSION_MUTANTS: tuple[Mutant, ...] = (
         workloads=("beyond consul",),
     ),
     Mutant(
-        "a key expires whatever was written since",
+        "a key expires despite a later write",
         "RC-61",
         "cluster",
         60,
@@ -95,7 +95,7 @@ KV_EXTENSION_MUTANTS: tuple[Mutant, ...] = (
         workloads=("beyond consul",),
     ),
     Mutant(
-        "a write sent again is done again",
+        "a retried write is applied twice",
         "RC-58",
         "cluster",
         10,

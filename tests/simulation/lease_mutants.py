@@ -19,7 +19,7 @@ _real_tick, _real_holds = LeaderLease.tick, LeaderLease.holds
 
 
 @contextmanager
-def _looks_at_each_tick() -> Iterator[None]:
+def _checks_at_each_tick() -> Iterator[None]:
     """Check the lease once per tick instead of on every read, even if the next tick is late."""
     held: dict[int, bool] = {}
 
@@ -93,10 +93,10 @@ def _mutant(name: str, patch: Callable[[], Any], fault: str) -> Mutant:
 
 
 LEASE_MUTANTS = (
-    _mutant("look at the lease before the read has come", _looks_at_each_tick, "usurp_pause"),
-    _mutant("count a lease from the answer", _counts_from_the_response, "usurp_delay"),
+    _mutant("check the lease before the read arrives", _checks_at_each_tick, "usurp_pause"),
+    _mutant("start a lease at the response", _counts_from_the_response, "usurp_delay"),
     _mutant(
-        "forget at a restart what was promised",
+        "forget the lease promise at a restart",
         replacing(rawnode.RawNode, "__init__", _forgets),
         "usurp_restart",
     ),

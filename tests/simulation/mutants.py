@@ -229,7 +229,7 @@ def _releases_early(pending: pending.PendingRequests, _applied: Index) -> Any:
 _real_pre_vote_reply = election.handle_pre_vote_reply
 
 
-def _counts_polls(core: Core, message: PreVoteReply) -> None:
+def _counts_pre_votes(core: Core, message: PreVoteReply) -> None:
     """Count a late pre-vote response as a vote (RC-16)."""
     if core.role is Role.CANDIDATE and message.granted and message.term == core.term:
         core.votes.setdefault(message.sender, True)
@@ -447,7 +447,13 @@ MUTANTS: tuple[Mutant, ...] = (
         100,
         replacing(election, "handle_vote", _votes_again),
     ),
-    Mutant("say before it is durable", "RC-1", "core", 10, replacing(Core, "send", _never_holds)),
+    Mutant(
+        "send before the state is durable",
+        "RC-1",
+        "core",
+        10,
+        replacing(Core, "send", _never_holds),
+    ),
     Mutant(
         "count entries of earlier terms",
         "RC-21",
@@ -477,7 +483,7 @@ MUTANTS: tuple[Mutant, ...] = (
         replacing(RaftLog, "append_after", _always_truncates),
     ),
     Mutant(
-        "commit what is not known to match",
+        "commit entries that are not known to match",
         "RC-25",
         "core",
         100,
@@ -491,7 +497,7 @@ MUTANTS: tuple[Mutant, ...] = (
         replacing(read_index, "confirm_rounds", _confirms_alone),
     ),
     Mutant(
-        "count whom a read round asks, not who answers",
+        "count the previous read round's responses",
         "RC-31",
         "core",
         300,
@@ -534,7 +540,7 @@ MUTANTS: tuple[Mutant, ...] = (
         replacing(_SimFile, "sync", _syncs_nothing),
     ),
     Mutant(
-        "answer a read before its index is applied",
+        "serve a read before its index is applied",
         "RC-30",
         "cluster",
         20,
@@ -548,11 +554,11 @@ MUTANTS: tuple[Mutant, ...] = (
         replacing(watches.Watches, "changed", _sleeps_through_trees),
     ),
     Mutant(
-        "count a poll's answer as a vote",
+        "count a pre-vote as a vote",
         "RC-16",
         "core",
         300,
-        replacing(election, "handle_pre_vote_reply", _counts_polls),
+        replacing(election, "handle_pre_vote_reply", _counts_pre_votes),
     ),
     Mutant(
         "a heartbeat commits beyond the match",
@@ -583,7 +589,7 @@ MUTANTS: tuple[Mutant, ...] = (
         replacing(RaftLog, "take_committed", _applies_unsynced),
     ),
     Mutant(
-        "acknowledge what is in memory",
+        "acknowledge unsynced entries",
         "RC-3",
         "core",
         20,
@@ -613,7 +619,7 @@ MUTANTS: tuple[Mutant, ...] = (
         replacing(read_index, "start_round", _joins_open_round),
     ),
     Mutant(
-        "answer reads when deposed",
+        "serve reads when deposed",
         "RC-32",
         "core",
         100,
@@ -627,7 +633,7 @@ MUTANTS: tuple[Mutant, ...] = (
         replacing(RaftLog, "matches", _matches_anything),
     ),
     Mutant(
-        "hear what is for another node",
+        "accept messages for another node",
         "RC-27",
         "core",
         20,
@@ -672,7 +678,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("crash", "cut_isolate", "cut_one_way"),
     ),
     Mutant(
-        "compact what is not flushed",
+        "compact entries that are not flushed",
         "RC-39",
         "cluster",
         40,

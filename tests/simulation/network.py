@@ -158,7 +158,7 @@ class Connection:
         self.on_lost: list[Callable[[], None]] = []
         """Called on the dialler's side once the connection is gone."""
         self.on_lost_listener: list[Callable[[], None]] = []
-        self.asked: dict[int, tuple[Done[Any], Event]] = {}
+        self.pending_requests: dict[int, tuple[Done[Any], Event]] = {}
         self._numbers = 0
         self._last: dict[tuple[SimTransport, bool], float] = {}
         self._stalled: dict[tuple[SimTransport, bool], list[Callable[[], None]]] = {}
@@ -260,7 +260,7 @@ class Connection:
 
     def _lost_dialler(self, reason: str) -> None:
         self.dialler.boots.leave(self.listener_hello)
-        pending, self.asked = self.asked, {}
+        pending, self.pending_requests = self.pending_requests, {}
         for done, timer in pending.values():
             timer.cancel()
             done(None, PeerUnreachable(reason, took_effect="unknown"))
@@ -282,11 +282,11 @@ class Connection:
         self._numbers += 1
         number = self._numbers
         timer = self.dialler.clock.call_later(timeout_s, self._expire, number)
-        self.asked[number] = (done, timer)
+        self.pending_requests[number] = (done, timer)
         self.transmit(self.dialler, lambda: self._serve(number, method, sent))
 
     def _expire(self, number: int) -> None:
-        found = self.asked.pop(number, None)
+        found = self.pending_requests.pop(number, None)
         if found is not None:
             found[0](None, Timeout("the peer did not answer in time", took_effect="unknown"))
 
@@ -317,7 +317,7 @@ class Connection:
         )
 
     def _on_response(self, number: int, value: Any, error: tuple[Any, ...]) -> None:
-        found = self.asked.pop(number, None)
+        found = self.pending_requests.pop(number, None)
         if found is not None:
             done, timer = found
             timer.cancel()

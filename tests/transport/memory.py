@@ -85,7 +85,7 @@ class MemoryTransport:
         self._hello = hello
         self._peers: dict[NodeId, tuple[str, ...]] = {}
         self._boots = BootTracker()
-        self._told: dict[NodeId, Hello] = {}
+        self._announced: dict[NodeId, Hello] = {}
         self._waiting: dict[int, Done[Any]] = {}
         self._last_id = 0
         self._streaming: dict[NodeId, Callable[[KvnodeError | None], None]] = {}
@@ -215,10 +215,10 @@ class MemoryTransport:
 
         def respond(_: int, value: Any, error: KvnodeError | None) -> None:
             if error is None:
-                answer_frame = pack_frame((framing.ANSWER, value))
+                response_frame = pack_frame((framing.ANSWER, value))
             else:
-                answer_frame = pack_frame((framing.FAILURE, *encode_error(error)))
-            self.network.later(back, answer_frame)
+                response_frame = pack_frame((framing.FAILURE, *encode_error(error)))
+            self.network.later(back, response_frame)
 
         _, method, payload = unpack_frame(frame[HEADER_BYTES:])
         responder = Responder(0, respond)
@@ -241,8 +241,8 @@ class MemoryTransport:
             self._refuse(sender, rejection[0])
             return False
         self._boots.leave(sender)
-        if self._told.get(sender.node_id) != sender and sender.node_id != self._hello.node_id:
-            self._told[sender.node_id] = sender
+        if self._announced.get(sender.node_id) != sender and sender.node_id != self._hello.node_id:
+            self._announced[sender.node_id] = sender
             assert self.handler is not None, "started"
             self.handler.on_peer_hello(sender)
         return True
@@ -256,29 +256,29 @@ class MemoryTransport:
 
     def lost(self, node_id: NodeId) -> None:
         """Handle the loss of the connection to a node."""
-        self._told.pop(node_id, None)
+        self._announced.pop(node_id, None)
         finish = self._streaming.get(node_id)
         if finish is not None:
             self.network.later(finish, PeerUnreachable("snapshot transfer interrupted"))
         if self._up and node_id in self._peers and self.handler is not None:
             self.network.scheduler.call_soon(self.handler.on_unreachable, node_id)
 
-    def told(self, refusal: RejectReason, cluster_id: str) -> None:
+    def on_rejected(self, cause: RejectReason, cluster_id: str) -> None:
         """Handle a peer's rejection of this node as removed or rolled back."""
         if self._up and cluster_id and self._hello.cluster_id in ("", cluster_id):
             assert self.handler is not None, "started"
-            if refusal is RejectReason.REMOVED:
+            if cause is RejectReason.REMOVED:
                 self.handler.on_removed(cluster_id)
             else:
                 self.handler.on_rolled_back()
 
     # --- helpers ----------------------------------------------------------------------------------
 
-    def _refuse(self, sender: Hello, refusal: RejectReason) -> None:
-        if refusal in {RejectReason.REMOVED, RejectReason.ROLLED_BACK}:
+    def _refuse(self, sender: Hello, cause: RejectReason) -> None:
+        if cause in {RejectReason.REMOVED, RejectReason.ROLLED_BACK}:
             origin = self.network.by_address.get(sender.address)
             if origin is not None and origin.hello.node_id == sender.node_id:
-                self.network.later(origin.told, refusal, self._hello.cluster_id)
+                self.network.later(origin.on_rejected, cause, self._hello.cluster_id)
 
     def _find(self, node_id: NodeId) -> MemoryTransport | None:
         """Return the peer if it is reachable at one of its addresses."""

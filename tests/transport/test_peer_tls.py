@@ -22,14 +22,14 @@ from kvnode.transport.tcp import TcpTransport
 from tests.tls.conftest import Files
 from tests.transport.conftest import QUICK
 
-PATIENT = replace(QUICK, greet_timeout_s=5.0, connect_timeout_s=5.0)
+LONG_TIMEOUTS = replace(QUICK, greet_timeout_s=5.0, connect_timeout_s=5.0)
 """On a busy machine, an early timeout would otherwise suppress other log lines for ten seconds."""
 SERVICE = "*.kvnode.test.svc.cluster.local"
 
 
 @pytest.fixture
 def net(net):
-    net.start = partial(net.start, settings=PATIENT)
+    net.start = partial(net.start, settings=LONG_TIMEOUTS)
     return net
 
 
@@ -52,7 +52,7 @@ def node_files(tmp_path):
     return make
 
 
-async def refusals(net, *nodes, seconds=5.0):
+async def rejections(net, *nodes, seconds=5.0):
     await net.until(lambda: any(n.metrics.tls_refused for n in nodes), seconds)
 
 

@@ -12,26 +12,26 @@ from kvnode.transport.resolve import LOOKUPS_MAX, ThreadResolver, parse_candidat
 
 @pytest.fixture
 def lookups(monkeypatch):
-    """Replace ``getaddrinfo`` with lookups that block until ``gate`` is set."""
+    """Replace ``getaddrinfo`` with lookups that block until ``unblocked`` is set."""
 
     class Lookups:
-        gate = threading.Event()
+        unblocked = threading.Event()
         names: list[str] = []  # noqa: RUF012 - fresh for each test
         result: object = [(0, 0, 0, "", ("10.0.0.1", 0)), (0, 0, 0, "", ("10.0.0.1", 0))]
 
         def getaddrinfo(self, host, *args, **kwargs):
             self.names.append(host)
-            self.gate.wait(5)
+            self.unblocked.wait(5)
             if isinstance(self.result, Exception):
                 raise self.result
             return self.result
 
     made = Lookups()
     made.names = []
-    made.gate = threading.Event()
+    made.unblocked = threading.Event()
     monkeypatch.setattr(module.socket, "getaddrinfo", made.getaddrinfo)
     yield made
-    made.gate.set()
+    made.unblocked.set()
 
 
 async def test_ip_literals_are_not_resolved(lookups):
@@ -46,7 +46,7 @@ async def test_lookups_of_one_name_share_one_thread(lookups):
     resolver = ThreadResolver()
     waiting = [asyncio.create_task(resolver(Address("h", port))) for port in (1, 2)]
     await asyncio.sleep(0)
-    lookups.gate.set()
+    lookups.unblocked.set()
     assert await asyncio.gather(*waiting) == [[Address("10.0.0.1", 1)], [Address("10.0.0.1", 2)]]
     assert lookups.names == ["h"]
     await resolver(Address("h", 1))
@@ -60,14 +60,14 @@ async def test_number_of_stuck_lookups_is_limited(lookups):
     await asyncio.sleep(0)
     with pytest.raises(PeerUnreachable):
         await resolver(Address("one more", 1))
-    lookups.gate.set()
+    lookups.unblocked.set()
     await asyncio.gather(*waiting)
 
 
 @pytest.mark.parametrize("error", [socket.gaierror(-2, "unknown"), UnicodeError("label too long")])
 async def test_unknown_names_are_unreachable_peers(lookups, error):
     lookups.result = error
-    lookups.gate.set()
+    lookups.unblocked.set()
     with pytest.raises(PeerUnreachable, match="cannot resolve"):
         await ThreadResolver()(Address("h", 1))
 
@@ -78,7 +78,7 @@ async def test_canceled_caller_does_not_affect_the_others(lookups):
     await asyncio.sleep(0)
     one.cancel()
     await asyncio.sleep(0)
-    lookups.gate.set()
+    lookups.unblocked.set()
     assert await other
 
 

@@ -17,7 +17,7 @@ from kvnode.transport.handshake import Lane, RejectReason, hello_frame, parse_re
 from kvnode.transport.secret import PeerSecrets, Proof, challenge_frame, parse_proof, parse_secrets
 from tests.transport.conftest import QUICK
 
-PATIENT = replace(QUICK, greet_timeout_s=5.0, connect_timeout_s=5.0)
+LONG_TIMEOUTS = replace(QUICK, greet_timeout_s=5.0, connect_timeout_s=5.0)
 """On a busy machine, an early timeout would otherwise suppress other log lines for ten seconds."""
 ONE, TWO = "first-secret-0123456789", "second-secret-0123456789"
 FRAME = pack_frame((framing.HELLO, "who I am"))
@@ -25,7 +25,7 @@ FRAME = pack_frame((framing.HELLO, "who I am"))
 
 @pytest.fixture
 def net(net):
-    net.start = partial(net.start, settings=PATIENT)
+    net.start = partial(net.start, settings=LONG_TIMEOUTS)
     return net
 
 
@@ -244,7 +244,7 @@ async def test_removal_without_a_proof_is_ignored(net):
     assert a.metrics.refused
     assert a.recorder.removed == 0
     assert all(frame[0] == framing.CHALLENGE for frame in fake.got), (
-        "nothing was told to a stranger"
+        "an unauthenticated peer must get no data"
     )
 
 

@@ -23,10 +23,10 @@ class Source:
     def __init__(self, chunks, error=None):
         self.chunks = list(chunks)
         self.error = error
-        self.asked = 0
+        self.chunks_requested = 0
 
     def __call__(self, done):
-        self.asked += 1
+        self.chunks_requested += 1
         loop = asyncio.get_running_loop()
         if self.chunks:
             loop.call_soon(done, self.chunks.pop(0), None)
@@ -69,7 +69,7 @@ async def test_a_slow_receiver_holds_the_sender_back(net):
     for _ in range(20):
         await asyncio.sleep(0.002)
     assert len(b.recorder.chunks) == 1, "the handler gets one chunk at a time"
-    assert source.asked <= a.settings.snapshot_window + 1
+    assert source.chunks_requested <= a.settings.snapshot_window + 1
     while not future.done():
         while b.recorder.held_chunks:
             b.recorder.held_chunks.pop()(None)
@@ -91,10 +91,10 @@ async def test_window_depends_on_the_receivers_level_and_the_chunk_size(
     b.recorder.held_chunks = []
     source = Source([bytes(chunk_bytes)] * (window + 3))
     future = stream(a, "b", source)
-    await net.until(lambda: b.recorder.held_chunks and source.asked > window)
+    await net.until(lambda: b.recorder.held_chunks and source.chunks_requested > window)
     a.send("b", [Heartbeat("a", "b", 7, 0, 1)])  # takes longer than sending one more chunk would
     await net.until(lambda: b.recorder.messages)
-    assert source.asked == window + 1
+    assert source.chunks_requested == window + 1
     held, b.recorder.held_chunks = b.recorder.held_chunks, None
     held.pop()(None)
     assert await future is None

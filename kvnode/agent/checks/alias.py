@@ -21,7 +21,7 @@ _SEVERITY: Final = {CRITICAL: 0, WARNING: 1}
 
 
 class AliasEvaluator:
-    """Evaluates the alias checks of one node. It caches what it reads, so use it only briefly."""
+    """Evaluates the alias checks of one node. It caches its reads, so use it only briefly."""
 
     def __init__(self, node: str, local: LocalHealth) -> None:
         self._node = node

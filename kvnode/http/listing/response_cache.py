@@ -36,7 +36,7 @@ class ResponseCache:
         return None if found is None else found[0]
 
     def keep(self, data_version: DataVersion, key: Hashable, response: Any, size: int) -> None:
-        """Cache a response, unless a newer version has been seen. The oldest ones make room for it."""
+        """Cache a response, unless a newer version has been seen. The oldest ones are evicted."""
         index, viewer, _ = data_version
         if index > self._index:
             self._responses.clear()

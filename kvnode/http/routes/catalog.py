@@ -95,7 +95,7 @@ class CatalogRead(NamedTuple):
     ignored, as it is there.
     """
     missing: str = ""
-    """What the name in the path denotes, for the error message if it is missing."""
+    """The kind of name in the path, for the error message if it is missing."""
 
 
 # -- the reads ------------------------------------------------------------------------------------

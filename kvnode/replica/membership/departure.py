@@ -103,7 +103,7 @@ class Departure:
         done: Callable[[], None],
         *,
         leave: bool = False,
-        patient: bool = True,
+        awaits_quorum: bool = True,
         drain: Drain = drain_nothing,
     ) -> None:
         """Start the shutdown.
@@ -111,7 +111,7 @@ class Departure:
         Args:
             done: Called once, after the node has stopped.
             leave: Leave the cluster regardless of the StatefulSet, at an operator's request.
-            patient: Wait until the other voters have a quorum without this node.
+            awaits_quorum: Wait until the other voters have a quorum without this node.
             drain: Called once as the last step, while requests are still being served.
         """
         node = self._node
@@ -120,7 +120,7 @@ class Departure:
         node.state, node.reason = "stopping", _STOPPING
         node.transport.hello = node.transport.hello._replace(stopping=True)
         now = node.scheduler.time()
-        self._wait_max_s = node.settings.majority_wait_s if patient else 0.0
+        self._wait_max_s = node.settings.majority_wait_s if awaits_quorum else 0.0
         self._fetch_scale()
         known_by = now + SCALE_WAIT_S if self._scaling.is_on and node.cluster_id else now
         self._await_scale(known_by)

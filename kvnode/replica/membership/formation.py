@@ -78,7 +78,7 @@ class Formation:
         self._saved = 0
         """Total number of identity writes started."""
         self.reason = "looking for peers"
-        """What the node is waiting for, as a message for operators."""
+        """The reason that the node is waiting, as a message for operators."""
 
     def may_start_over(self, removed_by: str) -> bool:
         """Whether this node is empty and has no pledge to a cluster other than ``removed_by``.

@@ -149,7 +149,7 @@ class Upgrade:
 
     # -- feature gates --------------------------------------------------------------------------------
 
-    def refusal(self, command: Command, reader: NodeId | None = None) -> LevelTooLow | None:
+    def level_error(self, command: Command, reader: NodeId | None = None) -> LevelTooLow | None:
         """Return the error that explains why a command cannot be appended yet, or None if it can.
 
         Args:

@@ -89,7 +89,7 @@ class Dispatcher:
         forwarder: Forwarder,
         deletions: LargeDeletions,
         *,
-        refusal: Callable[[Command], KvnodeError | None],
+        check_level: Callable[[Command], KvnodeError | None],
         check_lock: Callable[[KvLock | Txn | KvPut | Idempotent], Result | Command],
         is_overloaded: Callable[[], bool],
         has_lease: Callable[[], bool],
@@ -102,7 +102,7 @@ class Dispatcher:
             pending: The request queues.
             forwarder: Sends requests to the leader.
             deletions: Defers large deletes while they are precomputed.
-            refusal: Returns an error if a ``MAY_BE_NEW`` command exceeds the cluster's feature level.
+            check_level: Returns an error if a ``MAY_BE_NEW`` command exceeds the cluster's feature level.
             check_lock: Applies lock-delays to a command. Returns the command to propose, or its result.
             is_overloaded: Whether the apply backlog is too large for further proposals.
             has_lease: Whether this leader currently holds a read lease.
@@ -112,7 +112,7 @@ class Dispatcher:
         self._pending = pending
         self._forwarder = forwarder
         self._deletions = deletions
-        self._refusal = refusal
+        self._check_level = check_level
         self._check_lock = check_lock
         self._is_overloaded = is_overloaded
         self._has_lease = has_lease
@@ -287,7 +287,7 @@ class Dispatcher:
         for request in batch:
             command = request.command
             if type(command) in MAY_BE_NEW:
-                error = self._refusal(command)
+                error = self._check_level(command)
                 if error is not None:
                     pending.finish(request, None, error)
                     continue
@@ -327,7 +327,7 @@ class Dispatcher:
         except NotNow as error:
             node.scheduler.call_soon(done, None, error)
             return
-        level_error = self._refusal(command) if type(command) in MAY_BE_NEW else None
+        level_error = self._check_level(command) if type(command) in MAY_BE_NEW else None
         if level_error is not None:
             pending.finish(request, None, level_error)
             return

@@ -110,13 +110,15 @@ class Forwarder:
         pending: PendingRequests,
         transport: Transport,
         on_progress: Callable[[], None],
-        refusal: Callable[[Command, NodeId], KvnodeError | None] = lambda _command, _leader: None,
+        check_level: Callable[[Command, NodeId], KvnodeError | None] = lambda _command, _leader: (
+            None
+        ),
         is_large_deletion: Callable[[WriteRequest], bool] = lambda _request: False,
         run_sliced: Callable[[Steps[None]], None] = finish,
     ) -> None:
         """Create a forwarder for the queues of ``pending``.
 
-        ``refusal`` returns an error if a ``MAY_BE_NEW`` command is too new for a leader.
+        ``check_level`` returns an error if a ``MAY_BE_NEW`` command is too new for a leader.
         ``is_large_deletion`` identifies writes that the leader may defer. ``run_sliced`` runs the sliced
         decoding of results. ``on_progress`` is called when the window has capacity again.
 
@@ -127,7 +129,7 @@ class Forwarder:
         self._pending = pending
         self._transport = transport
         self._on_progress = on_progress
-        self._refusal = refusal
+        self._check_level = check_level
         self._is_large_deletion = is_large_deletion
         self._window = _Window(None)
         self._run_sliced = run_sliced
@@ -197,7 +199,7 @@ class Forwarder:
             if not self._pending.is_open(request):
                 continue
             if type(request.command) in MAY_BE_NEW:
-                error = self._refusal(request.command, leader)
+                error = self._check_level(request.command, leader)
                 if error is not None:
                     self._pending.finish(request, None, error)
                     continue

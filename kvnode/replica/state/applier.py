@@ -3,7 +3,7 @@
 Most cycles have a few short commands, which are applied immediately. A command whose cost grows with
 the data (deleting a tree, or destroying a session that holds thousands of keys) can take seconds, and
 so can thousands of short ones. Heartbeats, health probes and reads of the previous state then run
-between the slices. Later entries wait, and the core hands over no more.
+between the slices. Later entries wait, and the core delivers no more.
 
 A leader applies immediately, because its clients are waiting. A follower usually has no waiting client,
 so it leaves entries in the core until the next tick and applies them together, which is cheaper. It

@@ -30,8 +30,8 @@ async def register(node: Node, *names: str) -> None:
         )
 
 
-async def found(node: Node, asked: str) -> list[str]:
-    response = await send_request(node, "GET", f"/v1/query/{asked}")
+async def found(node: Node, suffix: str) -> list[str]:
+    response = await send_request(node, "GET", f"/v1/query/{suffix}")
     return [item["Node"]["Node"] for item in response["Nodes"]]
 
 

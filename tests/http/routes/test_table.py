@@ -88,7 +88,7 @@ async def test_pods_route_survives_failing_or_hanging_discovery(start: Start) ->
 
     node = await start({"pod_addresses": finds})
     await node.wire("GET", "/pods")
-    assert node.replica.asked == ("a:8300", "b:8300")
+    assert node.replica.queried_addresses == ("a:8300", "b:8300")
 
 
 async def test_reload_and_leave_call_the_agents_hooks(start: Start) -> None:

@@ -121,10 +121,13 @@ def test_two_nodes_that_stop_together_exit_one_after_the_other() -> None:
 
 
 def test_node_does_not_wait_after_sigint_or_if_waiting_is_disabled() -> None:
-    for patient, wait_s in ((False, 30.0), (True, 0.0)):
+    for awaits_quorum, wait_s in ((False, 30.0), (True, 0.0)):
         cluster = led(3, majority_wait_s=wait_s)
         cluster.machines[1].kill()
         cluster.run(1.0)
         ended: list[int] = []
-        cluster.machines[2].replica.stop(lambda ended=ended: ended.append(1), patient=patient)  # type: ignore[misc]
+        cluster.machines[2].replica.stop(
+            lambda ended=ended: ended.append(1),  # type: ignore[misc]
+            awaits_quorum=awaits_quorum,
+        )
         cluster.until(lambda ended=ended: ended, 5.0)  # type: ignore[misc]

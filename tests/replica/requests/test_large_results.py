@@ -50,7 +50,7 @@ def test_neither_node_handles_more_than_one_slice_per_iteration(
         read[iteration] += 1
         return pair(fields)
 
-    def is_answered() -> bool:
+    def has_response() -> bool:
         nonlocal iteration
         iteration += 1
         return all(completion.calls for completion in waiting)
@@ -59,7 +59,7 @@ def test_neither_node_handles_more_than_one_slice_per_iteration(
     monkeypatch.setattr(codec, "_pair", reading)
     txn = Txn((TxnOp(Verb.DELETE, b"x"), TxnOp(Verb.GET_TREE, b"tree")), 10_000)
     waiting = [follower.submit(txn) for _ in range(3)]
-    cluster.until(is_answered)
+    cluster.until(has_response)
     for completion in waiting:
         assert [each.key for each in completion.value.value.pairs] == KEYS
     for counted in (written, read):

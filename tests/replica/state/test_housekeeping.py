@@ -138,11 +138,11 @@ def test_a_failed_flush_stops_the_node_and_compacts_nothing() -> None:
 
 def test_flush_that_did_not_run_is_retried() -> None:
     cluster, node = start()
-    node.worker.refusal = Overloaded("busy")
+    node.worker.submit_error = Overloaded("busy")
     fill(cluster, node, 40)
     cluster.run(3.0)
     assert node.replica.raft.log.base.index == 0
-    node.worker.refusal = None
+    node.worker.submit_error = None
     cluster.until(lambda: node.replica.raft.log.base.index)
 
 

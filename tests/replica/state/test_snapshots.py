@@ -157,11 +157,11 @@ def test_disk_failure_while_receiving_stops_the_node(step: str) -> None:
 
 def test_rejected_worker_job_ends_only_the_stream() -> None:
     cluster, leader, late = behind()
-    late.worker.refusal = Overloaded("too many jobs")
+    late.worker.submit_error = Overloaded("too many jobs")
     cluster.network.heal()
     cluster.until(lambda: leader.events("snapshot_send_failed"))
     assert late.fatal is None
-    late.worker.refusal = None
+    late.worker.submit_error = None
     cluster.until(lambda: caught_up(leader, late))
 
 

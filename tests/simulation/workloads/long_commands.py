@@ -57,7 +57,7 @@ class LongCommands(Workload):
         if self._planner is None:
             self._planner = client
         if client is not self._planner:
-            command: Command = KvSet(b"w/%d" % rng.randrange(4), b"%d" % self.bench.asked)
+            command: Command = KvSet(b"w/%d" % rng.randrange(4), b"%d" % self.bench.request_count)
             self.bench.write(client, node, command, _ignore)
             return
         if not self._plan:

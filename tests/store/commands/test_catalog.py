@@ -158,7 +158,7 @@ def test_renamed_service_is_not_listed_under_its_old_name(applied: Applied) -> N
 
 
 @pytest.mark.parametrize(
-    ("command", "refusal"),
+    ("command", "message"),
     [
         (Register("n2", service=WEB._replace(node="n2")), "Missing node registration"),
         (
@@ -173,11 +173,11 @@ def test_renamed_service_is_not_listed_under_its_old_name(applied: Applied) -> N
     ],
 )  # fmt: skip
 def test_rejected_registration_changes_nothing(
-    applied: Applied, command: Register, refusal: str
+    applied: Applied, command: Register, message: str
 ) -> None:
     applied(ALL)
     before = applied.store.digest
-    assert applied(command) == Refused(RefusalReason.REGISTRY, key=refusal.encode())
+    assert applied(command) == Refused(RefusalReason.REGISTRY, key=message.encode())
     assert applied.store.digest == before
 
 
@@ -240,7 +240,7 @@ def test_conditional_deregistration_requires_a_critical_check(applied: Applied) 
 
 
 @pytest.mark.parametrize(
-    ("command", "refusal"),
+    ("command", "message"),
     [
         (session(ONE)._replace(node="n2"), "Missing node registration"),
         (session(ONE, "serfHealth", "zz"), "Missing check 'zz' registration"),
@@ -249,10 +249,10 @@ def test_conditional_deregistration_requires_a_critical_check(applied: Applied) 
     ],
 )
 def test_session_requires_its_node_and_healthy_checks(
-    applied: Applied, command: SessionCreate, refusal: str
+    applied: Applied, command: SessionCreate, message: str
 ) -> None:
     applied(ALL._replace(checks=(SERF, TTL, SERF._replace(check_id="bad", status=CRITICAL))))
-    assert applied(command) == Refused(RefusalReason.REGISTRY, key=refusal.encode())
+    assert applied(command) == Refused(RefusalReason.REGISTRY, key=message.encode())
     assert applied.store.session(ONE) is None
 
 

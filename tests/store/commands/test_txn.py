@@ -16,12 +16,12 @@ from tests.store.reads import list_held, list_pairs, list_tombstones
 
 A = "aaaaaaaa-0c4d-4a44-8e0e-5d6f3f1f0a77"
 B = "bbbbbbbb-0c4d-4a44-8e0e-5d6f3f1f0a77"
-NOBODY = "00000000-0c4d-4a44-8e0e-5d6f3f1f0a77"
+UNKNOWN_SESSION = "00000000-0c4d-4a44-8e0e-5d6f3f1f0a77"
 
 
-def run(store: Store, *ops: TxnOp, room: int = 10_000, as_of: int = 0) -> TxnOutcome:
+def run(store: Store, *ops: TxnOp, read_bytes_max: int = 10_000, as_of: int = 0) -> TxnOutcome:
     index = store.applied_index + 1
-    [result] = store.apply_batch([(index, Txn(ops, room, as_of))])
+    [result] = store.apply_batch([(index, Txn(ops, read_bytes_max, as_of))])
     assert check(store) == []
     assert isinstance(result.value, TxnOutcome)
     assert result == Result(result.value, index)
@@ -97,7 +97,7 @@ def test_each_successful_verb_returns_its_pairs(
         (op(Verb.CAS, b"a", index=0), TxnErrorReason.STALE_SET, 0),
         (op(Verb.CAS, b"n", index=3), TxnErrorReason.STALE_SET, 0),
         (op(Verb.LOCK, b"held", session=B), TxnErrorReason.LOCK_HELD, 0),
-        (op(Verb.LOCK, b"a", session=NOBODY), TxnErrorReason.INVALID_SESSION, 0),
+        (op(Verb.LOCK, b"a", session=UNKNOWN_SESSION), TxnErrorReason.INVALID_SESSION, 0),
         (op(Verb.LOCK, b"a", session="x"), TxnErrorReason.INVALID_SESSION, 0),
         (op(Verb.LOCK, b"a"), TxnErrorReason.MISSING_SESSION, 0),
         (op(Verb.UNLOCK, b"held", session=B), TxnErrorReason.LOCK_NOT_HELD, 0),
@@ -199,14 +199,14 @@ def test_one_batch_may_hold_transactions_that_build_on_each_other(filled: Store)
 def test_reads_are_limited_by_read_bytes_max(filled: Store) -> None:
     """The limit is part of the command, so it is the same on every node and in every version."""
     tree = op(Verb.GET_TREE, b"b/")
-    assert run(filled, tree, room=2 * (64 + 4)).errors == ()
-    assert run(filled, tree, room=2 * (64 + 4) - 1).errors == (
+    assert run(filled, tree, read_bytes_max=2 * (64 + 4)).errors == ()
+    assert run(filled, tree, read_bytes_max=2 * (64 + 4) - 1).errors == (
         TxnError(0, TxnErrorReason.TOO_LARGE),
     )
-    assert run(filled, op(Verb.GET, b"a"), tree, room=200).errors == (
+    assert run(filled, op(Verb.GET, b"a"), tree, read_bytes_max=200).errors == (
         TxnError(1, TxnErrorReason.TOO_LARGE),
     )
-    assert run(filled, op(Verb.SET, b"a", value=b"x" * 300), room=0).errors == ()
+    assert run(filled, op(Verb.SET, b"a", value=b"x" * 300), read_bytes_max=0).errors == ()
 
 
 def test_lock_proposed_before_a_session_was_destroyed_fails(filled: Store) -> None:
