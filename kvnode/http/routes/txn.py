@@ -97,6 +97,22 @@ class TxnRoute:
         return builder.operation(request.options)
 
 
+def is_read_only(body: bytes) -> bool:
+    """Whether a request body is a transaction whose operations are all known not to write."""
+    try:
+        for item in _items(load(body)):
+            fields = JsonFields(item, "", "api.TxnOp")
+            for kind in ("KV", *_RECORDS):
+                value = fields.get(kind)
+                if value is not None:
+                    verb = _VERBS.get(JsonFields(value, "", kind).text("Verb"), _UNKNOWN)
+                    if verb is _UNKNOWN or verb in WRITING_VERBS:
+                        return False
+    except (ValueError, ApiError):
+        return False
+    return True
+
+
 def _items(document: Any) -> list[Any]:
     if document is None:
         return []

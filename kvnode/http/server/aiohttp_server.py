@@ -212,6 +212,7 @@ class AiohttpHandler:
         try:
             if len(body) > _LONG_BODY_BYTES:
                 await self._budget.wait()
+            self._screening.check_body(found.path, body, secret, address)
             return await self._run(route, parsed._replace(body=body))
         finally:
             self._admission_control.body_bytes -= len(body)

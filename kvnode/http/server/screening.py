@@ -7,6 +7,7 @@ from typing import Final
 from kvnode.http.context import HttpSettings
 from kvnode.http.query_options import parse_options
 from kvnode.http.router import Route
+from kvnode.http.routes.txn import is_read_only
 from kvnode.http.server.headers import RequestHead
 from kvnode.http.server.perimeter import READS_BY_POST, Perimeter
 from kvnode.http.server.rate_limit import ClientLimits
@@ -22,6 +23,9 @@ _UNLIMITED: Final = (
 """Paths that are exempt from rate limits: probes, operator requests and session renewals."""
 _READS: Final = (*READS_BY_POST, b"/v1/acl/templated-policy/preview/")
 """Paths that count as reads although their method is POST."""
+_TXN: Final = b"/v1/txn"
+_READ_TXN_BYTES_MAX: Final = 128 * 1024
+"""A larger transaction counts as a write, so that rejecting it costs no parsing."""
 
 
 def is_probe(path: bytes) -> bool:
@@ -59,12 +63,24 @@ class Screening:
     def check(self, head: RequestHead, path: bytes, secret: str, address: str) -> None:
         """Check a request, and count it toward its client's rate limit. ``path`` is decoded and normalized.
 
+        A transaction is counted by ``check_body`` instead.
+
         Raises:
             ApiError: The node's settings forbid the request.
             LimitExceeded: The client has exceeded its rate limit.
         """
         if self._is_restricted or head.headers.is_from_browser:
             self._perimeter.check(head.method, path, head.headers.fields, address)
-        if self._clients is not None and not path.startswith(_UNLIMITED):
+        if self._clients is not None and path != _TXN and not path.startswith(_UNLIMITED):
             is_write = head.method in WRITES and not path.startswith(_READS)
+            self._clients.admit(address, secret, write=is_write)
+
+    def check_body(self, path: bytes, body: bytes, secret: str, address: str) -> None:
+        """Count a transaction as a read or a write, which only its body shows.
+
+        Raises:
+            LimitExceeded: The client has exceeded its rate limit.
+        """
+        if self._clients is not None and path == _TXN:
+            is_write = len(body) > _READ_TXN_BYTES_MAX or not is_read_only(body)
             self._clients.admit(address, secret, write=is_write)

@@ -82,6 +82,30 @@ async def test_query_by_post_counts_as_a_read(start: Start, path: str) -> None:
     assert node.server.recorder.exceeded == {"connections": 0, "read": 1, "write": 0}
 
 
+async def test_only_a_transaction_that_writes_counts_as_a_write(
+    start: Start, fast_path: bool
+) -> None:
+    node = await start(
+        client_requests_mode="enforcing",
+        client_writes_per_s=0.001,
+        client_reads_per_s=0.001,
+        fast_path=fast_path,
+    )
+    read = b'[{"KV":{"Verb":"get-or-empty","Key":"a"}}]'
+    writes = (
+        b'[{"KV":{"Verb":"set","Key":"a"}}]',
+        b'[{"KV":{"Verb":"get","Key":"a"}},{"kv":{"Verb":"get","verb":"delete","Key":"a"}}]',
+        b'[{"Node":{"Verb":"delete","Node":{"Node":"n"}}}]',
+        b"[1]",
+    )
+    statuses = [
+        (await talk(node, request("PUT", "/v1/txn", body)))[0].status
+        for body in (read, read, *writes)
+    ]
+    assert statuses == [200, 429, 200, 429, 429, 429]
+    assert node.server.recorder.exceeded == {"connections": 0, "read": 1, "write": 3}
+
+
 async def test_token_bucket_refills(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
     node = await start(client_requests_mode="enforcing", client_reads_per_s=1.0)
     loop = asyncio.get_running_loop()

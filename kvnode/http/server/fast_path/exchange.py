@@ -73,6 +73,7 @@ class FastPathExchange:
         runner, headers = context.runner, head.headers
         secret = secret_of(head.query, headers.secret) if head.query else headers.secret
         context.screening.check(head, found.path, secret, address)
+        context.screening.check_body(found.path, body, secret, address)
         request = named(Request, (
             head.method, found.path, head.query, headers.fields, body, None, found.rest, secret,
             runner.store_of(secret), address, self.label,
