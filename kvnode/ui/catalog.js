@@ -81,7 +81,7 @@ async function nodeList() {
   return {
     title: "Nodes",
     badge: quiet(nodes.length.toLocaleString()),
-    filter: "Filter by name, address, metadata or health",
+    filter: "Filter by name, address or health",
     note: catalogNote(),
     body: () => [table(columns, filtered(nodes, textOf), absent("No nodes are registered."))],
   };

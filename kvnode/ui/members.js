@@ -7,20 +7,20 @@ const ROLES = { pre_candidate: "candidate" };
 // Returns the `members` as the serving node reaches them, the `leader`, the number of further voter failures that
 // the cluster survives (`tolerance`), and whether the members' data `differs`.
 export async function readCluster() {
-  const [members, { Servers: servers }] = await Promise.all([
-    getJson("../pods?format=json"), getJson("../v1/operator/raft/configuration?stale"),
-  ]);
+  // Unlike the Raft configuration, /pods is served however long the cluster has been without a leader.
+  const members = await getJson("../pods?format=json");
   for (const member of members) {
-    const server = servers.find(({ ID }) => ID === member.node_id);
-    member.isVoter = Boolean(server?.Voter);
+    member.membership ??= member.role === "read-replica" ? "" : "voter"; // older versions omit it
+    member.isVoter = member.membership === "voter";
     if (!member.reachable) member.role = "unreachable";
-    else if (server?.Voter === false && member.role !== "read-replica") member.role = "learner";
+    else if (member.membership === "learner") member.role = "learner";
     else member.role = ROLES[member.role] ?? member.role;
     member.name ||= member.address;
   }
   const leader = members.find(({ role }) => role === "leader");
   const reachable = members.filter((member) => member.reachable);
-  const quorum = Math.floor(servers.filter(({ Voter }) => Voter).length / 2) + 1;
+  const voters = members[0]?.voters ?? members.filter(({ isVoter }) => isVoter).length;
+  const quorum = Math.floor(voters / 2) + 1;
   return {
     members,
     reachable,

@@ -12,6 +12,9 @@ export const ownToken = () => token;
 export const isSigningIn = () => !$("sign-in").hidden;
 
 const isUnknownToken = (error) => error.status === 403 && error.message.includes("ACL not found");
+// A stale read fails for lack of a leader only if ACLs are enabled and the node cannot confirm them. Such a node
+// still serves its members and metrics to a token, so signing in must remain possible.
+const isUnconfirmed = (error) => error.message.startsWith("No cluster leader");
 
 function showScreen(shown, problem = "") {
   $("sign-in").hidden = !shown;
@@ -24,18 +27,23 @@ function showScreen(shown, problem = "") {
 // Rereads the token's permissions. Opens the sign-in screen if the token is no longer valid, or if there is
 // none and anonymous requests may read nothing.
 export async function loadAccess() {
+  let isOutage = false;
   try {
     await loadPermissions();
     if (hasAcls() && secret()) token ??= await getJson("../v1/acl/token/self?stale");
   } catch (error) {
-    if (!isUnknownToken(error) || !secret()) return; // other requests report the failure
-    setSecret("");
-    token = null;
-    showScreen(true, "Your token has expired or was deleted. Sign in again.");
+    isOutage = isUnconfirmed(error);
+    if (isUnknownToken(error) && secret()) {
+      setSecret("");
+      token = null;
+      showScreen(true, "Your token has expired or was deleted. Sign in again.");
+    } else if (!isOutage) return; // other requests report the failure
   }
-  $("access").hidden = !hasAcls();
+  $("access").hidden = !hasAcls() && !isOutage;
   $("access").textContent = secret() ? token?.Description || "Signed in" : "Sign in";
-  if (!secret() && !isSkipped && !isSigningIn() && !Object.values(may).includes(true)) showScreen(true);
+  if (secret() || isSkipped || isSigningIn()) return;
+  if (isOutage && hasAcls() === null) showScreen(true, "The cluster has no leader. Sign in to see its members.");
+  else if (!Object.values(may).includes(true)) showScreen(true);
 }
 
 async function use(value) {
@@ -55,9 +63,11 @@ async function signIn(event) {
     if (!/^[ -~]+$/.test(value)) throw new Error("A secret ID contains only ASCII characters. Check what you pasted.");
     await getJson("../v1/acl/token/self?stale", undefined, value);
   } catch (error) {
-    $("token-problem").textContent = isUnknownToken(error)
-      ? "This token does not exist or has expired. Enter its secret ID, not its accessor ID." : error.message;
-    return;
+    if (!isUnconfirmed(error)) {
+      $("token-problem").textContent = isUnknownToken(error)
+        ? "This token does not exist or has expired. Enter its secret ID, not its accessor ID." : error.message;
+      return;
+    }
   }
   await use(value);
 }

@@ -79,6 +79,20 @@ async def test_sign_in_opens_the_link_and_applies_only_to_its_tab(
     assert not await tab.run("sessionStorage.length || document.body.innerHTML.includes('hush')")
 
 
+_UNCONFIRMED_ACLS = """
+const send = window.fetch;
+window.fetch = async (path, options) => (/[?&]stale/.test(path)
+  ? new Response("No cluster leader has confirmed this node's ACLs", { status: 500 }) : send(path, options));
+"""
+"""Rejects stale reads, as a node with ACLs does after 31 s without a leader."""
+
+
+async def test_operator_can_sign_in_and_see_the_members_during_a_long_outage(site: Site) -> None:
+    await site.tab.call("Page.addScriptToEvaluateOnNewDocument", source=_UNCONFIRMED_ACLS)
+    await sign_in(site, MANAGEMENT, "#cluster")
+    await site.tab.wait_for_text("1 of 1")
+
+
 async def test_policy_role_and_token_are_created_with_the_keyboard(site: Site) -> None:
     tab, text = site.tab, "<b>deploy</b>"
     await sign_in(site, MANAGEMENT, "#acls/policies")
