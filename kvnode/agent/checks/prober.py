@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import importlib
+import os
+import ssl
 from typing import Final
 
 from kvnode.agent.checks import http
@@ -40,6 +42,20 @@ def no_response(check: Check, waited_s: float, note: str = "") -> ProbeResult:
     return _truncated(CRITICAL, f"{describe(check)}: no response within {waited_s:g} s{note}")
 
 
+def _reason(error: Exception) -> str:
+    """Describe a failed probe without error numbers and OpenSSL's source locations."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"certificate verify failed: {error.verify_message}"
+    if isinstance(error, ssl.SSLError):
+        reason = getattr(error, "reason", None) or "handshake failed"
+        if reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
+            return "the server does not use TLS"
+        return f"TLS error: {reason.replace('_', ' ').lower()}"
+    if isinstance(error, OSError) and (error.errno or 0) > 0:
+        return os.strerror(error.errno or 0).lower()
+    return str(error) or type(error).__name__
+
+
 def _truncated(status: str, output: str) -> ProbeResult:
     return ProbeResult(status, output[:OUTPUT_LENGTH_MAX])
 
@@ -70,7 +86,7 @@ class Prober:
         except (OSError, ValueError) as error:
             if deadline.expired():
                 return no_response(check, limit_s)
-            return _truncated(CRITICAL, f"{describe(check)}: {str(error) or type(error).__name__}")
+            return _truncated(CRITICAL, f"{describe(check)}: {_reason(error)}")
 
     async def _probe(self, check: Check, deadline: asyncio.Timeout) -> ProbeResult:
         definition, dialer = check.definition, self._dialer

@@ -89,5 +89,7 @@ async def test_certificate_is_verified_against_the_configured_name(
     assert await status() == "critical"
     assert await status(tls_server_name="db.example") == "passing"
     assert await status(tls_skip_verify=True) == "passing"
-    assert await status(tls_server_name="other.example") == "critical"
+    rejected = check(kind, address, tcp_use_tls=True, tls_server_name="other.example")
+    result, output = await prober.probe(rejected)
+    assert (result, output.endswith("is not valid for 'other.example'.")) == ("critical", True)
     server.close()
