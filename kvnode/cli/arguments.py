@@ -200,7 +200,8 @@ class Command(_PlainHelp, TyperCommand):
         try:
             return super().invoke(ctx)
         except KvnodeError as error:
-            raise typer.Exit(report(error)) from error
+            code = report(error, offer_stale=ctx.params.get("stale") is False)
+            raise typer.Exit(code) from error
 
     def _sorted(self, ctx: Any, args: list[str]) -> SortedWords:
         options = _options(self, ctx)

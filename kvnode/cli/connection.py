@@ -221,7 +221,8 @@ def _read_token(token: str, file: str) -> str:
     try:
         return trim(decode_text(Path(path).read_bytes()))
     except (OSError, ValueError) as error:
-        raise typer.BadParameter(f"--token-file {path}: {error}") from error
+        reason = getattr(error, "strerror", None) or error
+        raise typer.BadParameter(f"--token-file {path}: {reason}") from error
 
 
 def add_cluster_options(app: typer.Typer) -> None:

@@ -18,6 +18,8 @@ _LAG_MAX: Final = 1000
 _FREE_FRACTION_MIN: Final = 0.1
 _FREE_BYTES_ENOUGH: Final = 10 * 2**30
 _ADDRESSES_MAX: Final = 16
+_TLS_WORDS: Final = ("certificate", "speak TLS", "HTTPS server")
+"""Parts of the messages that mean a server responded, but not with the expected TLS setup."""
 
 
 class Problem(NamedTuple):
@@ -86,6 +88,8 @@ def problems_from_probe(address: str, report: str, error: KvnodeError) -> Iterat
     """Explain the ``report`` of a node's readiness probe, after ``/pods`` failed with ``error``."""
     if not report.startswith(("ready", "not ready")):
         action = "Start the node, or pass the address of another one with --http-addr."
+        if any(word in str(error) for word in _TLS_WORDS):
+            action = "The node is running. Check the scheme of --http-addr and the TLS options."
         yield Problem(f"{str(error).rstrip('.')}.", action, is_outage=True)
         return
     # A node stays ready for a while after it has lost its leader.

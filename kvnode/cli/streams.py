@@ -87,17 +87,22 @@ def print_message(message: str) -> None:
     sys.stderr.flush()
 
 
-def report(error: KvnodeError) -> int:
-    """Print an error with a hint. Return the exit code: 2 for an invalid or denied request, else 1."""
+def report(error: KvnodeError, *, offer_stale: bool = False) -> int:
+    """Print an error with a hint. Return the exit code: 2 for an invalid or denied request, else 1.
+
+    ``offer_stale`` means that the command has the option ``--stale`` and ran without it.
+    """
     caveat = "; it may still have taken effect" if is_outcome_unknown(error) else ""
     hint = ""
     if isinstance(error, ConnectionRefused) and error.address in _DEFAULT_ADDRESSES:
         hint = "; is a node running there? kvnode dev starts a local cluster"
+    elif "ACL support disabled" in str(error):
+        hint = "; start every node with --acl-enabled"
     elif isinstance(error, PermissionDenied):
         hint = _permission_hint(str(error))
     elif "No cluster leader" in str(error):
         hint = "; kvnode status shows why"
-        if "stale reads" not in str(error):
+        if offer_stale:
             hint += ", and --stale reads without a leader"
     print_message(f"kvnode: {error}{caveat}{hint}")
     return 2 if isinstance(error, BadRequest) else 1
@@ -108,9 +113,11 @@ def _permission_hint(message: str) -> str:
         return "; present one with --client-cert and --client-key"
     if message.startswith("the auth method"):
         return "; the node logs the reason as access_refused"
+    if message == "ACL not found":
+        return "; set KVNODE_HTTP_TOKEN to the SecretID of a token that exists and has not expired"
     return (
-        "; the token in KVNODE_HTTP_TOKEN or --token-file is missing or lacks a permission, which "
-        "the node logs as access_refused"
+        "; set KVNODE_HTTP_TOKEN or --token-file to a token with the permission that the node logs "
+        "as access_refused"
     )
 
 

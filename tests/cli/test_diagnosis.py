@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import ssl
 from typing import Any
 
 import pytest
 
 from kvnode.cli.commands.status import as_text, traffic
 from kvnode.cli.diagnosis import analyze, problems_from_probe
+from kvnode.client.failures import not_connected
 from kvnode.errors import PermissionDenied
 from kvnode.replica.pods import UNREACHABLE
 
@@ -68,6 +70,18 @@ def test_nodes_of_an_earlier_release_are_shown_without_their_reports() -> None:
 def test_probe_shows_an_outage_without_a_token(report: str, outages: list[bool]) -> None:
     problems = problems_from_probe("n1", report, PermissionDenied("Permission denied"))
     assert [problem.is_outage for problem in problems] == outages
+
+
+@pytest.mark.parametrize(
+    ("error", "is_down"),
+    [
+        (ConnectionRefusedError(111, "refused"), True),
+        (ssl.SSLCertVerificationError("unknown issuer"), False),
+    ],
+)
+def test_tls_error_is_not_reported_as_a_stopped_node(error: OSError, is_down: bool) -> None:
+    [problem] = problems_from_probe("n1", "", not_connected(error, "https://n1"))
+    assert problem.action.startswith("Start the node") is is_down
 
 
 def test_traffic_is_the_difference_between_samples_unless_the_node_restarted() -> None:

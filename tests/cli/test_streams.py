@@ -15,7 +15,7 @@ import pytest
 from kvnode.cli.streams import print_message, report, write
 from kvnode.client import SyncKvnodeClient
 from kvnode.client.failures import not_connected
-from kvnode.errors import PermissionDenied
+from kvnode.errors import NoLeader, PermissionDenied
 
 KVNODE = f"{sys.executable} -m kvnode"
 
@@ -178,3 +178,11 @@ def test_only_kv_get_prints_control_characters_on_a_terminal(cluster_of_one: str
     os.close(theirs)
     os.close(ours)
     assert (shown.count(b"tty/\\x1b[1m"), shown.count(b"\x1b"), b"\x1b[2m" in shown) == (2, 1, True)
+
+
+@pytest.mark.parametrize("offer_stale", [True, False])
+def test_stale_is_suggested_only_for_a_command_that_has_it(
+    capsys: pytest.CaptureFixture[str], offer_stale: bool
+) -> None:
+    report(NoLeader("No cluster leader"), offer_stale=offer_stale)
+    assert ("--stale" in capsys.readouterr().err) is offer_stale

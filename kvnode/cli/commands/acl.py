@@ -9,7 +9,7 @@ import typer
 from kvnode.cli.acl_objects import Format, FormatOption, show
 from kvnode.cli.connection import Cluster
 from kvnode.cli.inputs import argument_text
-from kvnode.cli.output import Output, OutputOption, confirm, fail
+from kvnode.cli.output import Output, OutputOption, confirm, fail, print_message
 from kvnode.client.routes import path_segment
 from kvnode.errors import PermissionDenied
 from kvnode.text.decoding import trim
@@ -60,4 +60,6 @@ def set_agent_token(
     """
     path, body = f"/v1/agent/token/{path_segment(kind, 'kind')}", {"Token": argument_text(secret)}
     cluster.call(lambda kv: kv.request("PUT", path, json=body))
+    if kind not in ("default", "acl_token", "dns", "dns_token"):
+        print_message(f'warning: the "{kind}" token has no effect; only default and dns are used')
     confirm(output, f'ACL token "{kind}" set successfully')

@@ -156,13 +156,18 @@ def purge(
     """Erase the earlier values of a key from the history, such as a leaked secret. This cannot be undone.
 
     The current value stays, so overwrite or delete the key first. Times and authors stay too. Backups are
-    not changed, and the bytes remain in the data directories until they are compacted.
+    not changed, and the bytes remain in the data directories until they are compacted. Exits with 1 if
+    there was no earlier value.
 
     Examples: kvnode kv purge app/password · kvnode kv purge --recurse app/secrets/
     """
     count = cluster.call(lambda kv: kv.purge_history(key, recurse=recurse))
     erased = f"{count} earlier value{'' if count == 1 else 's'}"
-    finish(output, f"purged {erased} of {key or 'all keys'}; current values stay", purged=count)
+    name = key or "all keys"
+    hint = "" if recurse else ", and pass --recurse for a prefix"
+    failure = f"no earlier value of {name} to purge; overwrite or delete a key first{hint}"
+    done = f"purged {erased} of {name}; current values stay"
+    finish(output, done, "" if count else failure, purged=count)
 
 
 def rollback(

@@ -29,7 +29,7 @@ _STATUSES: Final = ("critical", "warning", "passing")
 _CONCURRENT_REQUESTS: Final = 8
 _POOL_ABOVE_SERVICES: Final = 50
 """With more services, reusing connections saves more time than importing aiohttp takes."""
-_OUTPUT_CHARACTERS: Final = 160
+_OUTPUT_CHARACTERS: Final = 200
 
 
 def health(
@@ -120,7 +120,7 @@ def _as_json(instance: ServiceInstance) -> dict[str, Any]:
 
 
 def _print_instances(found: Sequence[ServiceInstance]) -> None:
-    rows = []
+    rows: list[tuple[str, ...]] = []
     for each in sorted(found, key=lambda instance: _STATUSES.index(instance.status)):
         host = f"[{each.address}]" if ":" in each.address else each.address
         reasons = [
@@ -128,7 +128,8 @@ def _print_instances(found: Sequence[ServiceInstance]) -> None:
             for check in each.checks
             if check.status != "passing"
         ]
-        reason = "; ".join(text[:_OUTPUT_CHARACTERS] for text in reasons)
+        first, *others = [text[:_OUTPUT_CHARACTERS] for text in reasons] or [""]
         address = f"{host}:{each.port}" if each.port else host
-        rows.append((each.service_id, each.node, address, each.status, reason))
+        rows.append((each.service_id, each.node, address, each.status, first))
+        rows += [("", "", "", "", reason) for reason in others]
     emit_table(("id", "node", "address", "status", "reason"), rows)

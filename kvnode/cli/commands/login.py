@@ -13,6 +13,7 @@ import typer
 from kvnode.cli.connection import Cluster
 from kvnode.cli.inputs import file_bytes, key_values, path
 from kvnode.cli.output import Output, OutputOption, emit_json, fail
+from kvnode.errors import PermissionDenied
 from kvnode.text.decoding import decode_text, trim
 
 _POD_TOKEN: Final = "/var/run/secrets/kubernetes.io/serviceaccount/token"  # a path
@@ -69,6 +70,11 @@ def logout(cluster: Cluster, output: OutputOption = Output.text) -> None:
     """
     if not cluster.token:
         fail("there is no token to revoke; pass --token-file or set KVNODE_HTTP_TOKEN", code=2)
-    cluster.call(lambda kv: kv.logout())
+    try:
+        cluster.call(lambda kv: kv.logout())
+    except PermissionDenied as error:
+        if str(error) != "Permission denied":
+            raise
+        fail("this token is not from a login; revoke it with kvnode acl token delete", code=2)
     if output is Output.json:
         emit_json({"success": True})

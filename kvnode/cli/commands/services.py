@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import Annotated, Any, NamedTuple
 
@@ -63,6 +64,7 @@ def register(
     Examples: kvnode services register --name web --port 8080 --check-http http://localhost:8080/ ·
     kvnode services register web.hcl
     """
+    _validate_targets(address, check_http, check_tcp)
     probes = {"HTTP": check_http, "TCP": check_tcp}
     options = {
         "Name": name, "ID": service_id, "Address": address, "Port": port, "Tags": tag, "Kind": kind,
@@ -163,6 +165,16 @@ def maint(
         node, instance = f"Node:\n  Name:   {each['node']}", each["service_id"]
         heading = f"Service:\n  ID:     {instance}" if instance else node
         emit_text(f"{heading}\n  Reason: {each['reason']}\n\n")
+
+
+def _validate_targets(address: str, check_http: str, check_tcp: str) -> None:
+    """Reject values that the API accepts, as Consul's does, but that can never be reached."""
+    if re.fullmatch(r"(\[.*\]|[^:]*):\d+", address):
+        fail(f"--address {address}: pass only the host, and the port with --port", code=2)
+    if check_http and not check_http.strip().lower().startswith(("http://", "https://")):
+        fail(f"--check-http {check_http}: the URL must start with http:// or https://", code=2)
+    if check_tcp and not re.fullmatch(r"[^/]*:\d+", check_tcp.strip()):
+        fail(f"--check-tcp {check_tcp}: expected HOST:PORT, such as localhost:5432", code=2)
 
 
 def _tagged_address(text: str) -> dict[str, Any]:

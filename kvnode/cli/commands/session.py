@@ -8,7 +8,15 @@ from typing import Annotated
 import typer
 
 from kvnode.cli.connection import Cluster
-from kvnode.cli.output import Output, OutputOption, emit_json, emit_table, fail, finish
+from kvnode.cli.output import (
+    Output,
+    OutputOption,
+    emit_json,
+    emit_table,
+    fail,
+    finish,
+    print_message,
+)
 from kvnode.client import KvnodeClient
 
 app = typer.Typer(help="List and destroy sessions, which hold locks.", no_args_is_help=True)
@@ -27,6 +35,8 @@ def list_(
     if output is Output.json:
         emit_json([dataclasses.asdict(session) for session in found])
         return
+    if not found:
+        print_message("There are no sessions, or the token may not read them.")
     rows = [
         (s.session_id, s.node, s.ttl or "-", f"{s.lock_delay_s:g}s", s.behavior, s.name)
         for s in found

@@ -64,7 +64,7 @@ def run(words: Sequence[str]) -> int | None:
     except _Unsupported:
         return None
     except KvnodeError as error:
-        return report(error)
+        return report(error, offer_stale="--stale" in switches and "--stale" not in words)
 
 
 # -- the commands -----------------------------------------------------------------------------------

@@ -57,6 +57,8 @@ def test_diff_shows_a_change_until_its_old_value_is_purged(run: Run) -> None:
     assert run("kv", "diff", "leak", str(old - 1), str(old)).stdout.startswith("--- /dev/null")
     assert run("kv", "diff", "never").exit_code == 1
 
+    missed = run("kv", "purge", "lea")
+    assert (missed.exit_code, "--recurse" in missed.stderr) == (1, True)
     assert "purged 1 earlier value of leak" in run("kv", "purge", "leak").stderr
     assert "(purged)" in run("kv", "history", "leak").stdout
     for words in (("diff", "leak"), ("rollback", "leak", str(old))):

@@ -27,6 +27,7 @@ def test_login_writes_a_private_token_that_logout_revokes(admin: Run, tmp_path: 
     assert admin(login, token="an expired token").output == ""
     assert sink.stat().st_mode & 0o777 == 0o600
     assert "web (Datacenters" in admin(f"acl token read -self -token-file {sink}", token="").stdout
+    assert "not from a login" in admin("logout", 2).stderr
     admin("logout", token=sink.read_text())
     admin("acl token read -self", 2, token=sink.read_text())
     assert (

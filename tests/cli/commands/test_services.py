@@ -54,3 +54,27 @@ def test_files_register_and_deregister_services_with_their_checks(
 
 def test_hidden_services_are_not_reported_as_healthy(admin: Run) -> None:
     assert "service:read" in admin("health", 1, token="").stderr
+
+
+@pytest.mark.parametrize(
+    "option",
+    [
+        "--address 10.0.0.1:80", "--address [::1]:80", "--check-http localhost:80/health",
+        "--check-tcp 5432", "--check-tcp tcp://db:5432",
+    ],
+)  # fmt: skip
+def test_target_that_can_never_be_reached_is_rejected(admin: Run, option: str) -> None:
+    assert option in admin(f"services register --name never {option}", 2).stderr
+
+
+def test_each_failing_check_has_its_own_line(admin: Run) -> None:
+    admin("services register --name two --address ::1")
+    admin("maint --enable --service two --reason deploy")
+    admin("maint --enable --reason reboot")
+    try:
+        _, first, second = admin("health two", 1).stdout.splitlines()
+    finally:
+        admin("maint --disable")
+        admin("services deregister --id two")
+    assert (first.split()[0], second[0]) == ("two", " ")
+    assert {first.split()[-1], second.split()[-1]} == {"deploy", "reboot"}

@@ -235,7 +235,7 @@ def test_permission_error_is_the_same_as_with_typer(
     server.responses = [(403, b"Permission denied"), (403, b"Permission denied")]
     output = by_fast_start(address(server), "get a")
     assert output[:2] == (2, b"")
-    assert output[2].startswith(b"kvnode: Permission denied; the token in KVNODE_HTTP_TOKEN")
+    assert output[2].startswith(b"kvnode: Permission denied; set KVNODE_HTTP_TOKEN")
     assert output[2].endswith(b"the node logs as access_refused\n")
     assert output == by_typer(address(server), "get a")
 
