@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
 import typer
 
@@ -22,6 +22,7 @@ Files = Annotated[
     typer.Argument(help="HCL, JSON or TOML files with service definitions, or directories."),
 ]
 ServiceId = Annotated[str, typer.Option("--id", metavar="ID", help="ID of the instance.")]
+_CHECK_INTERVAL_S: Final = 10.0
 
 
 class _Definition(NamedTuple):
@@ -56,7 +57,7 @@ def register(
     ] = "",
     check_interval: Annotated[
         float, duration_option(least=0.001, help="Time between health checks.")
-    ] = 10.0,
+    ] = _CHECK_INTERVAL_S,
     output: OutputOption = Output.text,
 ) -> None:
     """Register a service from options, or the services and checks in files. The ID defaults to the name.
@@ -65,6 +66,8 @@ def register(
     kvnode services register web.hcl
     """
     _validate_targets(address, check_http, check_tcp)
+    if check_interval != _CHECK_INTERVAL_S and not (check_http or check_tcp):
+        fail("--check-interval requires --check-http or --check-tcp", code=2)
     probes = {"HTTP": check_http, "TCP": check_tcp}
     options = {
         "Name": name, "ID": service_id, "Address": address, "Port": port, "Tags": tag, "Kind": kind,

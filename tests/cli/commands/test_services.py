@@ -67,6 +67,10 @@ def test_target_that_can_never_be_reached_is_rejected(admin: Run, option: str) -
     assert option in admin(f"services register --name never {option}", 2).stderr
 
 
+def test_interval_without_a_check_is_rejected(admin: Run) -> None:
+    assert "--check-http" in admin("services register --name never --check-interval 3s", 2).stderr
+
+
 def test_each_failing_check_has_its_own_line(admin: Run) -> None:
     admin("services register --name two --address ::1")
     admin("maint --enable --service two --reason deploy")
