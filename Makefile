@@ -91,7 +91,7 @@ lowest: # separate, so that `make test` can install it while lint runs
 	@$(INSTALL) --lowest $(LOWEST) test
 
 test-lowest: lowest ## test with the lowest dependency versions that pyproject.toml allows
-	$(LOWEST)/bin/pytest -q -n auto -p no:cacheprovider $(USING) $(PYTEST_ARGS)
+	$(LOWEST)/bin/pytest -q -n auto -p no:cacheprovider $(RERUN_TIMEOUTS) $(USING) $(PYTEST_ARGS)
 
 .PHONY: compiled
 compiled: install-dev ## compile kvnode, as in a release, into .cache/compiled (needs a C compiler)

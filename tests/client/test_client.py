@@ -165,7 +165,8 @@ async def test_client_fails_over_to_the_next_address() -> None:
 
 async def test_retries_stop_at_the_deadline() -> None:
     async with client(refused_address(), timeout_s=0.3) as kv:
-        with pytest.raises(PeerUnreachable) as caught:
+        # The deadline may also pass during an attempt to connect.
+        with pytest.raises((PeerUnreachable, Timeout)) as caught:
             await kv.put("k", b"v")
     assert caught.value.took_effect == "no"
 
