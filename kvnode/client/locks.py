@@ -70,7 +70,10 @@ class Lease:
         loop = asyncio.get_running_loop()
         began = loop.time()
         body = json.dumps(self._document).encode()
-        reply = await self.client.requester.request("PUT", "/v1/session/create", body=body)
+        # A retry may create a second session, which holds nothing and expires.
+        reply = await self.client.requester.request(
+            "PUT", "/v1/session/create", body=body, safe=True
+        )
         self.session_id = parse_session(reply.body)
         self.valid_until = began + self._ttl_s
         if loop.time() > began + self._ttl_s / 3:  # retries used up much of the TTL

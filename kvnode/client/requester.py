@@ -8,6 +8,7 @@ import math
 import sys
 import uuid
 from collections.abc import Sequence
+from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -17,6 +18,7 @@ from kvnode.client.failures import OutcomeUnknown, error_from_response
 from kvnode.client.origin import is_denied_list, is_from_consul, is_not_found, is_success
 from kvnode.client.plain import PlainSender
 from kvnode.client.routes import Outgoing, Reply, base_url, route_url
+from kvnode.client.stalls import StallDetector
 from kvnode.client.tls import ClientTls
 from kvnode.errors import (
     BadRequest,
@@ -97,6 +99,12 @@ class Requester:
         """Whether the servers are kvnode and support idempotency keys. None until the first response."""
         self._detecting = asyncio.Lock()
         self._preferred = 0
+        self._stalls = [
+            StallDetector(str(base.origin()), partial(self._probe, base))
+            for base in self.bases
+            if len(self.bases) > 1
+        ]
+        """One for each address, or none if there is no other address to fail over to."""
         self._connections: Connections | None = None
         self._plain: PlainSender | None = None
         self._logs_retries = True
@@ -196,10 +204,11 @@ class Requester:
             url = route_url(self.bases[number], path, query)
             request = Outgoing(method, url, body, headers)
             left_s = deadline - loop.time()
-            if len(self.bases) > 1:
-                left_s = min(left_s, try_s)
+            attempt = self._once(request, min(left_s, try_s) if self._stalls else left_s)
+            if self._stalls and retry and (safe or (once and self._is_kvnode is not False)):
+                attempt = self._stalls[number].watch(attempt, wait_s * 17 / 16)
             try:
-                reply = _unless_denied(url, await self._once(request, left_s))
+                reply = _unless_denied(url, await attempt)
                 succeeded = is_success(reply.status, reply.headers)
                 if succeeded or (allow_missing and is_not_found(*reply)):
                     if reply.headers.get("X-Consul-KnownLeader") == "false":
@@ -277,6 +286,11 @@ class Requester:
         if is_from_consul(reply.headers):
             raise BadRequest(f"{feature} requires a kvnode server, but this is Consul")
         return reply
+
+    async def _probe(self, base: URL, timeout_s: float) -> None:
+        """Send a request to which a running node responds immediately, even without a leader."""
+        url = route_url(base, "/v1/status/leader", [("stale", "")])
+        await self._once(Outgoing("GET", url, None, {}), timeout_s)
 
     async def _once(self, request: Outgoing, timeout_s: float) -> Reply:
         sender: Sender = self._plain or await self.open()
