@@ -20,6 +20,7 @@ import json
 import logging
 import os
 from collections.abc import Callable, ItemsView, Iterable, KeysView, Mapping, ValuesView
+from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, ClassVar, Final
@@ -124,6 +125,16 @@ class _Member:
         self.client = KvnodeClient(**client_options(self.process.settings, self.process.http_port))
         self._task = asyncio.create_task(self._follow_role(self.client))
 
+    def stop(self) -> None:
+        self.process.stop()
+        # The task ends by itself, unless the application has left its event loop and will close it next.
+        if self._task is not None and not (loop := self._task.get_loop()).is_running():
+            with suppress(
+                RuntimeError, asyncio.CancelledError
+            ):  # the loop is closed, or another one runs
+                self._task.cancel()
+                loop.run_until_complete(self._task)
+
     async def _follow_role(self, client: KvnodeClient) -> None:
         was_leader = None
         async with client:
@@ -177,7 +188,7 @@ async def register(
 def stop() -> None:
     """Stop the registered nodes, and wait for them. A leader transfers its leadership first."""
     while _members:
-        _members.pop().process.stop()
+        _members.pop().stop()
 
 
 def get_leader() -> str | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,15 @@ from tests.ports import free_ports
 def test_unknown_setting_is_rejected() -> None:
     with pytest.raises(SettingError, match="on_leadr: not a setting"):
         raftos.configure({"on_leadr": print, "step_down_missed_heartbeats": 3})
+
+
+def test_stop_leaves_no_task_in_a_loop_that_is_not_running(monkeypatch: pytest.MonkeyPatch) -> None:
+    member = raftos._Member("127.0.0.1:1", [])
+    monkeypatch.setattr(raftos, "_members", [member])
+    with closing(asyncio.new_event_loop()) as loop:
+        member._task = loop.create_task(asyncio.Event().wait())
+        raftos.stop()
+        assert not asyncio.all_tasks(loop)
 
 
 @pytest.mark.slow

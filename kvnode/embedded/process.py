@@ -13,6 +13,7 @@ import os
 import signal
 import subprocess
 import sys
+import sysconfig
 import threading
 import time
 from collections.abc import Callable
@@ -117,7 +118,10 @@ class NodeProcess:
         while not condition():
             self.check()
             if timeout_s is not None and time.monotonic() - began >= timeout_s:
-                raise TimeoutError(f"the node did not reach the state within {timeout_s:g} s")
+                raise TimeoutError(
+                    f"the node did not reach the expected state within {timeout_s:g} s; "
+                    "the logger kvnode.embedded has its events at level INFO"
+                )
             time.sleep(POLL_S)
 
     def send_signal(self, number: signal.Signals) -> None:
@@ -166,7 +170,7 @@ class NodeProcess:
         environ = {
             **self.settings.environ,
             FLAGS_VARIABLE: json.dumps(self.settings.flags + port),
-            "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path)),
+            "PYTHONPATH": os.pathsep.join(_module_path()),
         }
         environ.pop("PYTHONOPTIMIZE", None)  # the node relies on its assertions
         error = last_output = ""
@@ -197,6 +201,15 @@ class NodeProcess:
                 _log(event)
         code = self._child.returncode
         return error or (f"signal {-code}" if code < 0 else f"exit code {code}") + last_output
+
+
+def _module_path() -> list[str]:
+    """Return the application's ``sys.path`` with the standard library first.
+
+    The node imports more of it than the application does, so a ``secrets.py`` or ``calendar.py`` next to
+    the application's script would otherwise break only the node.
+    """
+    return [sysconfig.get_path("stdlib"), *map(os.path.abspath, sys.path)]
 
 
 def _parse(line: bytes) -> dict[str, Any]:

@@ -94,8 +94,15 @@ def _cluster_defaults(address: str, given: LoadedConfig) -> dict[str, Any]:
             "bootstrap_expect: set it to the number of nodes, which these settings do not show"
         )
     if not members:
-        defaults = {"bind": "127.0.0.1", "peer_port": 0}
-    return defaults | {"bootstrap_expect": max(1, len(members))}
+        # The host name, which is the agent's default, changes with every new container.
+        defaults = {"bind": "127.0.0.1", "peer_port": 0, "node_name": "embedded"}
+    return defaults | {"bootstrap_expect": max(1, len(set(map(_canonical, members))))}
+
+
+def _canonical(address: Address) -> Address:
+    """Return one spelling of an address, so that a node is not counted twice."""
+    host = address.host.lower()
+    return Address("127.0.0.1" if host == "localhost" else host, address.port)
 
 
 def _parse(name: str, address: str, default_port: int) -> Address:

@@ -7,6 +7,7 @@ import gc
 import logging
 import os
 import signal
+import sys
 from pathlib import Path
 from uuid import uuid4
 
@@ -26,7 +27,11 @@ def host_state() -> object:
     return handlers, list(logging.root.handlers), gc.get_threshold(), gc.get_freeze_count() > 0
 
 
-async def test_failures_of_the_node_are_exceptions_in_the_application(tmp_path: Path) -> None:
+async def test_failures_of_the_node_are_exceptions_in_the_application(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "secrets.py").write_text("raise ImportError('a module of the application')")
+    monkeypatch.setattr("sys.path", [str(tmp_path), *sys.path])
     before, pid_file = host_state(), tmp_path / "pid"
 
     async def application() -> None:

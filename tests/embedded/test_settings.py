@@ -21,6 +21,13 @@ def test_node_without_peers_is_a_cluster_of_one_on_loopback() -> None:
     found = config()
     assert (found.bootstrap_expect, found.bind, found.client) == (1, "127.0.0.1", "127.0.0.1")
     assert (found.http_port, found.peer_port, found.dns_port) == (0, 0, -1)
+    assert found.node_name == "embedded"
+
+
+def test_own_address_is_counted_once_in_another_spelling() -> None:
+    assert (
+        config("Localhost:1", ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]).bootstrap_expect == 3
+    )
 
 
 @pytest.mark.parametrize("peers", [["a:1", "b:1", "c:1"], ("b:1", "c:1"), "b:1, c:1"])
