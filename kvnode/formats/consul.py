@@ -15,6 +15,7 @@ _FIELDS: Final = frozenset({
     "key", "value", "value_base64", "flags", "createindex", "modifyindex", "lockindex", "create_index",
     "modify_index", "lock_index", "session", "namespace", "partition", "ttl",
 })  # fmt: skip
+_ARRAY_HINT: Final = 'an array is read as a Consul export, so write other lists as {"name": […]}'
 
 
 def is_entry(document: Any) -> bool:
@@ -60,11 +61,11 @@ def _exported_item(row: Any) -> Item | None:
 
 def _item(row: Any, at: int) -> Item:
     if not isinstance(row, dict):
-        raise ValueError(f"entry {at} is not an object")  # noqa: TRY004
+        raise ValueError(f"entry {at} is not an object; {_ARRAY_HINT}")  # noqa: TRY004
     fields = JsonFields(row, "", "")
     key = fields.get("key")
     if not isinstance(key, str) or not key:
-        raise ValueError(f"entry {at} has no key")
+        raise ValueError(f"entry {at} has no key; {_ARRAY_HINT}")
     # In the output of `kvnode kv list -o json`, "value" is text and "value_base64" has the bytes.
     name = "value_base64" if "value_base64" in fields else "value"
     if name not in fields:

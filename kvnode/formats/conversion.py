@@ -59,7 +59,9 @@ _SUFFIXES: Final = {
 _HEADER: Final = re.compile(r"\[\[?[^\[\]{},]+\]\]?[ \t]*([;#].*)?(\n|$)")
 """A section header in INI or TOML."""
 _COLON: Final = re.compile(r"^[^\n=#;!\[]*:([ \t]|$)", re.MULTILINE)
-"""A ``name: value`` line, which indicates YAML."""
+"""A ``name: value`` line, which indicates YAML unless the file begins with a section header."""
+_EXPORT_FIELD: Final = re.compile(r'(?:flags|index|_base64)"\s*:', re.IGNORECASE)
+"""A field that every generated export has, unlike other lists of keys and values."""
 _NO_OPTIONS: Final = ReadOptions()
 
 
@@ -116,14 +118,27 @@ def _format_of(name: str) -> FileFormat | None:
 def _read_json(text: str, options: ReadOptions, *, is_tree: bool = False) -> list[Item]:
     if text.lstrip().startswith("["):
         with suppress(ValueError):  # an export has no comments, and searching for them is slow
-            return consul.parse(text.encode())
+            return _read_array(text)
     text = json_format.to_standard(text)
     if text.lstrip().startswith("["):
-        return consul.parse(text.encode())
+        return _read_array(text)
     document = json_format.load(text)
     if consul.is_entry(document):
         return consul.parse(text.encode())
     return _read_documents([document], options, is_tree=is_tree)
+
+
+def _read_array(text: str) -> list[Item]:
+    """Read an array as a Consul export, unless its values are evidently not base64."""
+    items = consul.parse(text.encode())
+    if not _EXPORT_FIELD.search(text):
+        for item in items:
+            if item.value.decode(errors="ignore").encode() != item.value:
+                raise AmbiguousInput(
+                    f"{item.key}: an array is read as a Consul export, but this value is not text in "
+                    'base64; use --format consul if it is binary, or else write {"name": "value"}'
+                )
+    return items
 
 
 def _read_documents(
@@ -156,11 +171,16 @@ def _read_unnamed(text: str, options: ReadOptions) -> list[Item]:
     start = text.lstrip()
     if start.startswith(("{", "[", "//", "/*")) and not _HEADER.match(start):
         return _read_json(text, options)
+    if start.startswith("<"):  # its attributes would pass for name=value lines
+        raise ValueError("XML is not supported; to store the file as one value, use kvnode kv put")
     if ini.is_marked(text) or options.ini_dialect:
         return ini.load(text, options)
     if options.variables:
         return env.load(text, options)
-    if _COLON.search(text):
+    first_line = next(
+        (s for line in text.split("\n") if (s := line.strip()) and s[0] not in "#;"), ""
+    )
+    if _COLON.search(text) and not _HEADER.match(first_line):
         return _read_documents(yaml_format.load(text), options)
     found: dict[FileFormat, list[Item]] = {}
     for form, load in {**_LINE_READERS, FileFormat.properties: _read_like_properties}.items():
@@ -256,8 +276,8 @@ def export_warnings(items: Sequence[Item], form: FileFormat) -> Iterator[str]:
         padded := [item for item in items if ini.needs_quotes(item.value.decode())]
     ):
         yield (
-            f"values are quoted to keep the whitespace around {_names(padded)}; Python's "
-            "configparser does not remove quotes"
+            f"values are quoted to keep the whitespace around {_names(padded)}; so is any that looks "
+            "quoted or commented, and Python's configparser does not remove quotes"
         )
 
 

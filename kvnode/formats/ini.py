@@ -59,6 +59,11 @@ def unquoted(value: str, dialect: IniDialect | None = None) -> str:
     return _COMMENT.sub(strip, value)
 
 
+def _opens_block(value: str) -> bool:
+    """Whether indented assignments may belong to this value, as in tox's ``setenv = A=1``."""
+    return not value or (_STATEMENT.match(value) is not None and not re.search("[;#]|^\\[", value))
+
+
 class _Lines:
     """Feeds lines to configparser, and replaces its pattern for ``name = value``.
 
@@ -75,7 +80,7 @@ class _Lines:
     def __iter__(self) -> Iterator[str]:
         """Yield the lines, of which only the continuations of a value are still indented."""
         depth: int | None = None  # the indentation of the current option
-        is_block = False  # whether its value is empty so far, or has several lines
+        is_block = False  # whether its value has several lines, or looks like the first of several
         in_section = False  # without this condition, any list of words would be an .ini file
         for self.number, line in enumerate(self._lines):  # noqa: B020
             content, indent = line.strip(), len(line) - len(line.lstrip())
@@ -90,7 +95,9 @@ class _Lines:
             else:
                 in_section |= content[0] == "[" and self.number > 0
                 option = None if content[0] == "[" else _OPTION.fullmatch(content)
-                depth, is_block = (indent, not option["value"]) if option else (None, False)
+                depth, is_block = (
+                    (indent, _opens_block(option["value"])) if option else (None, False)
+                )
                 yield content
 
     def _continues(self, content: str, is_block: bool) -> bool:
@@ -132,9 +139,13 @@ def load(text: str, options: ReadOptions) -> list[Item]:
     try:
         parser.read_file(lines)
     except configparser.DuplicateSectionError as error:
-        raise ValueError(f"line {lines.number}: [{error.section}] appears twice") from None
+        raise ValueError(
+            f"line {lines.number}: [{error.section}] appears twice; merge the two sections"
+        ) from None
     except configparser.DuplicateOptionError as error:
-        raise ValueError(f"line {lines.number}: {error.option} appears twice") from None
+        raise ValueError(
+            f"line {lines.number}: {error.option} appears twice; rename or remove one"
+        ) from None
     sections: trees.Tree = {}
     for section in parser.sections():
         for name, value in parser.items(section):

@@ -66,8 +66,18 @@ def load(text: str, options: ReadOptions, *, require_separator: bool = False) ->
             rf"line {at + 1}: \u is not followed by four hexadecimal digits; write a backslash as \\"
         ) from None
     chosen = options.select([document for document in documents if document])
-    merged = {name: value for document in chosen for name, value in document.items()}
+    merged: dict[str, str] = {}
+    for document in chosen:
+        replaced = {
+            _list_name(name) for name in document
+        }  # as in Spring, a later list wins as a whole
+        merged = {k: v for k, v in merged.items() if _list_name(k) not in replaced} | document
     return [text_item(name, value) for name, value in merged.items()]
+
+
+def _list_name(name: str) -> str:
+    """Return ``hosts`` for ``hosts[0].port``, and any other name unchanged."""
+    return re.split(r"\[\d+\]", name, maxsplit=1)[0]
 
 
 def _stands_alone(lines: Sequence[str], at: int) -> bool:

@@ -9,12 +9,12 @@ from kvnode.text.toml import parse_toml
 
 
 def load(text: str) -> Tree:
-    """Parse TOML, keeping floats as their literal text.
+    """Parse TOML, keeping floats as their literal text without digit separators.
 
     Raises:
         ValueError: The text is not valid TOML.
     """
-    return parse_toml(text, parse_float=str)
+    return parse_toml(text, parse_float=lambda literal: literal.replace("_", ""))
 
 
 def dump(tree: Tree) -> str:

@@ -41,6 +41,8 @@ def load(text: str) -> list[Any]:
             why += "; YAML is indented with spaces, not tabs"
         elif "cannot start any token" in why:
             why += "; quote a value that begins with @, % or `"
+        elif "unhashable key" in why:
+            why = "a mapping or list cannot be a name; quote a value that begins with {{"
         elif "could not determine a constructor" in why:
             why += "; a key cannot store a tag, so remove it or quote it with the value"
         raise ValueError(f"{where}{why}") from None  # the error quotes the line

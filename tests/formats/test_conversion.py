@@ -146,6 +146,10 @@ def test_key_round_trips_or_is_rejected_by_name(form: FileFormat) -> None:
         ),
         ("a.yaml", "apiVersion: v1\nkind: List\nitems: secret\n", "items is not a list"),
         ("a.json", '{"b": 0, "a": 1, "a": 2}', "a appears twice"),
+        ("a.json", '[{"key": "license", "value": "abcd"}]', "use --format consul"),
+        ("a.json", '[{"name": "a"}]', "an array is read as a Consul export"),
+        ("a.xml", '<?xml version="1.0"?>\n<a b="secret"/>\n', "XML is not supported"),
+        ("a.yaml", "a: {{ secret }}\n", "line 1: .* quote a value"),
         ("a.json", '{"a": "\\ud800"}', "a: the value is not valid Unicode"),
         ("a.json", '// a\n{"a": secret}', "line 2, column 7"),
         ("a.ini", "[a]\nb = 1\nb = 2\n", "line 3: b appears twice"),
@@ -183,3 +187,10 @@ def test_lists_are_indexed_and_scalars_stay_literal() -> None:
         "a/1": b"1.50",
         "a/2": b"1e3",
     }
+
+
+def test_toml_numbers_lose_their_digit_separators() -> None:
+    assert [item.value for item in read(b"a = 1_000\nb = 1_000.50", "a.toml")] == [
+        b"1000",
+        b"1000.50",
+    ]

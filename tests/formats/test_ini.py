@@ -39,6 +39,7 @@ def test_indented_option_is_a_key() -> None:
     [
         ("a = 1 ;old", {"a": "1 ;old"}, {"a": "1"}),
         ("a = x=1 ; y=2", {"a": "x=1 ; y=2"}, {"a": "x=1"}),
+        ("a = X=1\n  Y=2", {"a": "X=1\nY=2"}, {"a": "X=1", "Y": "2"}),
         ("a =\n  b = 1", {"a": "\nb = 1"}, {"a": "", "b": "1"}),
     ],
 )
@@ -74,3 +75,8 @@ def test_surrounding_whitespace_is_quoted_with_a_warning() -> None:
     items = [Item("prompt", b"> "), Item("c", b"a ; b"), Item("d", b"x")]
     assert write(items, FileFormat.ini) == b'prompt = "> "\nc = "a ; b"\nd = x\n'
     assert "around prompt;" in next(export_warnings(items, FileFormat.ini))
+
+
+def test_colon_in_a_file_with_sections_does_not_make_it_yaml() -> None:
+    items = read(b"# setuptools\n[metadata]\nname: a\nversion = attr: a.V\n", "setup.cfg")
+    assert [item.value for item in items] == [b"a", b"attr: a.V"]

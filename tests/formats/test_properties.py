@@ -42,3 +42,9 @@ def test_spring_documents_need_a_choice() -> None:
 def test_export_escapes_only_what_java_requires() -> None:
     items = [Item("a b", " x://ü\\ = #".encode()), Item("%2Fd", b"")]
     assert write(items, FileFormat.properties) == b"a\\ b=\\ x://\\u00fc\\\\ = #\n/d=\n"
+
+
+def test_later_document_replaces_a_whole_list() -> None:
+    text = b"h[0].a=1\nh[1].a=2\nh.size=3\n#---\nh[0].b=4\n"
+    items = read(text, "a.properties", options=ReadOptions(documents="all"))
+    assert {item.key: item.value for item in items} == {"h.size": b"3", "h[0].b": b"4"}
