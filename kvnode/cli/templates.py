@@ -69,7 +69,7 @@ class _Functions:
 
     def key(self, name: str, default: Any = _NO_DEFAULT) -> Any:
         """Return the value of a key."""
-        target = WatchTarget(name, is_prefix=False)
+        target = WatchTarget(str(name), is_prefix=False)  # str() raises for an undefined variable
         found = self._watcher.known(target)
         if found is None:
             raise _Unread(lambda: self._watcher.read(target))
@@ -81,6 +81,7 @@ class _Functions:
 
     def keys(self, prefix: str) -> dict[str, str]:
         """Map the keys under a prefix, without the prefix, to their values."""
+        prefix = str(prefix)
         items = self._watcher.known_items(prefix)
         if items is None:
             raise _Unread(lambda: self._watcher.items(prefix))
@@ -120,35 +121,71 @@ class _ShadowingValue(str):
         return self.method(*arguments)
 
 
+class _MissingEntry(jinja2.StrictUndefined):
+    """A missing key that is named like a method: ``c.items`` is undefined, and ``c.items()`` the call."""
+
+    __slots__ = ("_method",)
+    jinja_pass_arg = None  # Jinja2 looks this up before a call
+
+    def __init__(self, name: str, method: Callable[..., Any]) -> None:
+        super().__init__(_is_function(name))
+        self._method = method
+
+    def __call__(self, *arguments: Any, **options: Any) -> Any:
+        return self._method(*arguments, **options)
+
+
 class _Environment(jinja2.Environment):
     """Prefers the entries of a mapping to its methods."""
 
     def getattr(self, obj: Any, attribute: str) -> Any:
         """Evaluate ``obj.attribute``."""
         found = super().getattr(obj, attribute)
-        if isinstance(obj, dict) and callable(found) and isinstance(obj.get(attribute), str):
-            value = _ShadowingValue(obj[attribute])
-            value.method = found
-            return value
-        return found
+        if not (isinstance(obj, dict) and inspect.isbuiltin(found)):
+            return found
+        if not isinstance(obj.get(attribute), str):
+            return _MissingEntry(attribute, found)
+        value = _ShadowingValue(obj[attribute])
+        value.method = found
+        return value
+
+    def getitem(self, obj: Any, argument: Any) -> Any:
+        """Evaluate ``obj[argument]``, which Jinja2 also resolves to a method if the entry is missing."""
+        found = super().getitem(obj, argument)
+        return (
+            self.getattr(obj, argument)
+            if isinstance(obj, dict) and inspect.isbuiltin(found)
+            else found
+        )
+
+
+def _is_function(name: str) -> str:
+    return f"{name!r} is a function, and no key has this name"
 
 
 def _reject_function(value: Any) -> Any:
-    """Keep ``<built-in method items …>`` out of the output when a key with such a name is missing."""
+    """Keep ``<built-in method upper …>`` out of the output when the parentheses are missing."""
     if inspect.isbuiltin(value) or inspect.ismethod(value):
-        raise jinja2.UndefinedError(f"{value.__name__!r} is a function, and no key has this name")
+        raise jinja2.UndefinedError(_is_function(value.__name__))
     return value
+
+
+def _source(template: Path) -> str:
+    try:
+        return decode_text(template.read_bytes())
+    except ValueError as error:
+        raise ValueError(f"{template}: {error}") from None
 
 
 def _environment(template: Path) -> jinja2.Environment:
     """Return an environment that loads the templates next to this one, and keeps its line endings."""
-    source = decode_text(template.read_bytes())
+    source = _source(template)
 
     def load(name: str) -> str | None:
         if name == template.name:
             return source
         try:
-            return decode_text((template.parent / name).read_bytes())
+            return _source(template.parent / name)
         except (FileNotFoundError, NotADirectoryError):
             return None
 

@@ -29,7 +29,7 @@ def environments(run: Run, monkeypatch: pytest.MonkeyPatch) -> list[dict[bytes, 
 def test_commands_agree(
     run: Run, environments: list, tmp_path: Path, prefix: str, expected: dict[str, str]
 ) -> None:
-    run("exec", "--pristine", prefix, "env")
+    assert ("no keys under" in run("exec", "--pristine", prefix, "env").stderr) == (not expected)
     assert environments == [{name.encode(): value.encode() for name, value in expected.items()}]
     assert json.loads(run("kv", "export", "--format", "json", prefix).stdout or "{}") == expected
     (tmp_path / "t").write_text(f"{{{{ keys('{prefix}') | tojson }}}}")

@@ -18,6 +18,11 @@ from tests.cli.conftest import Run
     ("template", "expected"),
     [
         ("{% set c = keys('t/') %}{{ c.items }} {{ c.items() | length }}", "5 1"),
+        (
+            "{% set c = keys('t/') %}{{ c.values | d(0) }}{{ c['keys'] | d(1) }}{{ c.get('a', 2) }}",
+            "012",
+        ),
+        ("{{ key(404, 'none') }}", "none"),
         ("{% import 'macros' as m %}{{ m.show() }}", "5"),
         ("a{% include 'none' ignore missing %}b", "ab"),
     ],

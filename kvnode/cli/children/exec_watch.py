@@ -54,6 +54,8 @@ def run_watched(
                 present = await current()
             except ValueError as error:
                 fail(str(error), code=2)
+            if not present:
+                print_message(f"kvnode: warning: no keys under {', '.join(map(repr, prefixes))}")
             program = Program(command)
             await _start(program, command, {**base, **present})
             while await _wait_for_change_or_exit(watcher, program):

@@ -44,6 +44,7 @@ def render(
     Examples: kvnode render app.conf.j2 ·
     kvnode render --watch --run 'nginx -s reload' site.j2 /etc/nginx/site.conf
     """
+    output = "" if output == "-" else output
     if not output and (watch or command):
         fail("--watch and --run require an output file", code=2)
     if watch:
@@ -115,6 +116,8 @@ def replace(file: Path, content: bytes) -> bool:
                 os.fchmod(out.fileno(), before.st_mode & 0o7777)
             out.write(content)
         fresh.replace(file)
+    except OSError as error:
+        raise OSError(error.errno, error.strerror, str(file)) from error  # not the temporary name
     finally:
         fresh.unlink(missing_ok=True)
     return True

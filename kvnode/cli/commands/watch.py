@@ -172,6 +172,8 @@ def exec_(
         found = variables(items, upper=upper)
     except ValueError as error:
         fail(str(error), code=2)
+    if not found:
+        print_message(f"kvnode: warning: no keys under {', '.join(map(repr, prefixes))}")
     sys.stdout.flush()
     try:
         os.execvpe(words[0], words, base | found)

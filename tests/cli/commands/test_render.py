@@ -50,6 +50,11 @@ def test_service_account_runs_commands_with_sh(shell: str, monkeypatch: pytest.M
     assert command_line(["true"]) == ["/bin/sh", "-c", "true"]
 
 
+def test_missing_directory_is_named(tmp_path: Path) -> None:
+    with pytest.raises(FileNotFoundError, match=r"none/a\.conf"):
+        replace(tmp_path / "none" / "a.conf", b"x")
+
+
 def test_a_pipe_is_not_replaced(tmp_path: Path) -> None:
     """The same check protects /dev/null, which root could replace."""
     os.mkfifo(tmp_path / "pipe")
@@ -64,6 +69,8 @@ def test_a_pipe_is_not_replaced(tmp_path: Path) -> None:
         ("{{ env.NOTHING_LIKE_IT }}", "no attribute 'NOTHING_LIKE_IT'"),
         ("{{ key('tpl/missing') }}", "no such key: tpl/missing"),
         ("{{ keys('tpl/').values }}", "'values' is a function"),
+        ("{{ 'a' ~ keys('tpl/').values }}", "'values' is a function"),
+        ("{{ key(name) }}", "'name' is undefined"),
         ("{% include 'none' %}", "no such template: none"),
         ("\n{% for %}", "line 2: "),
         ("{{ 1 // (key('tpl/missing', '0') | int) }}", "ZeroDivisionError"),
