@@ -60,8 +60,6 @@ _HEADER: Final = re.compile(r"\[\[?[^\[\]{},]+\]\]?[ \t]*([;#].*)?(\n|$)")
 """A section header in INI or TOML."""
 _COLON: Final = re.compile(r"^[^\n=#;!\[]*:([ \t]|$)", re.MULTILINE)
 """A ``name: value`` line, which indicates YAML unless the file begins with a section header."""
-_EXPORT_FIELD: Final = re.compile(r'(?:flags|index|_base64)"\s*:', re.IGNORECASE)
-"""A field that every generated export has, unlike other lists of keys and values."""
 _NO_OPTIONS: Final = ReadOptions()
 
 
@@ -118,27 +116,14 @@ def _format_of(name: str) -> FileFormat | None:
 def _read_json(text: str, options: ReadOptions, *, is_tree: bool = False) -> list[Item]:
     if text.lstrip().startswith("["):
         with suppress(ValueError):  # an export has no comments, and searching for them is slow
-            return _read_array(text)
+            return consul.parse(text.encode())
     text = json_format.to_standard(text)
     if text.lstrip().startswith("["):
-        return _read_array(text)
+        return consul.parse(text.encode())
     document = json_format.load(text)
     if consul.is_entry(document):
         return consul.parse(text.encode())
     return _read_documents([document], options, is_tree=is_tree)
-
-
-def _read_array(text: str) -> list[Item]:
-    """Read an array as a Consul export, unless its values are evidently not base64."""
-    items = consul.parse(text.encode())
-    if not _EXPORT_FIELD.search(text):
-        for item in items:
-            if item.value.decode(errors="ignore").encode() != item.value:
-                raise AmbiguousInput(
-                    f"{item.key}: an array is read as a Consul export, but this value is not text in "
-                    'base64; use --format consul if it is binary, or else write {"name": "value"}'
-                )
-    return items
 
 
 def _read_documents(

@@ -66,13 +66,14 @@ def load(text: str, options: ReadOptions, *, require_separator: bool = False) ->
             rf"line {at + 1}: \u is not followed by four hexadecimal digits; write a backslash as \\"
         ) from None
     chosen = options.select([document for document in documents if document])
-    merged: dict[str, str] = {}
-    for document in chosen:
-        replaced = {
-            _list_name(name) for name in document
-        }  # as in Spring, a later list wins as a whole
-        merged = {k: v for k, v in merged.items() if _list_name(k) not in replaced} | document
-    return [text_item(name, value) for name, value in merged.items()]
+    # As in Spring, a later document replaces a list as a whole.
+    last = {_list_name(name): at for at, document in enumerate(chosen) for name in document}
+    return [
+        text_item(name, value)
+        for at, document in enumerate(chosen)
+        for name, value in document.items()
+        if last[_list_name(name)] == at
+    ]
 
 
 def _list_name(name: str) -> str:

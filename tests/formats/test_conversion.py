@@ -146,7 +146,6 @@ def test_key_round_trips_or_is_rejected_by_name(form: FileFormat) -> None:
         ),
         ("a.yaml", "apiVersion: v1\nkind: List\nitems: secret\n", "items is not a list"),
         ("a.json", '{"b": 0, "a": 1, "a": 2}', "a appears twice"),
-        ("a.json", '[{"key": "license", "value": "abcd"}]', "use --format consul"),
         ("a.json", '[{"name": "a"}]', "an array is read as a Consul export"),
         ("a.xml", '<?xml version="1.0"?>\n<a b="secret"/>\n', "XML is not supported"),
         ("a.yaml", "a: {{ secret }}\n", "line 1: .* quote a value"),
@@ -187,6 +186,11 @@ def test_lists_are_indexed_and_scalars_stay_literal() -> None:
         "a/1": b"1.50",
         "a/2": b"1e3",
     }
+
+
+def test_handwritten_export_may_have_binary_values_and_no_flags() -> None:
+    (item,) = read(b'[{"key": "logo", "value": "/wD+"}]', "a.json")
+    assert item.value == b"\xff\x00\xfe"
 
 
 def test_toml_numbers_lose_their_digit_separators() -> None:
