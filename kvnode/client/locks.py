@@ -143,13 +143,12 @@ class Lease:
         The deadline is short enough to fail over from a hung node and learn of a loss before another
         client can acquire the lock.
         """
-        wait_s = min(WAIT_S, self._ttl_s / 2)
-        held_s = 0.0 if index is None else wait_s * 17 / 16
+        wait_s = 0.0 if index is None else min(WAIT_S, self._ttl_s / 2)
         if index is not None:
             query = [*query, ("index", str(index)), ("wait", f"{round(wait_s * 1000)}ms")]
         return await self.client.requester.request(
-            "GET", path, query, safe=True, allow_missing=True,
-            deadline=asyncio.get_running_loop().time() + held_s + self._ttl_s / 4,
+            "GET", path, query, safe=True, wait_s=wait_s, allow_missing=True,
+            deadline=asyncio.get_running_loop().time() + wait_s * 17 / 16 + self._ttl_s / 4,
         )  # fmt: skip
 
     async def end(self) -> None:

@@ -290,7 +290,12 @@ class Requester:
     async def _probe(self, base: URL, timeout_s: float) -> None:
         """Send a request to which a running node responds immediately, even without a leader."""
         url = route_url(base, "/v1/status/leader", [("stale", "")])
-        await self._once(Outgoing("GET", url, None, {}), timeout_s)
+        request = Outgoing("GET", url, None, {})
+        if self._login is None:
+            await self._once(request, timeout_s)
+        else:  # the pool would wait for the login, which may be the slow request
+            sender = PlainSender(self.ssl, self.server_name, self.connect_timeout_s, "")
+            await sender.send(request, timeout_s)
 
     async def _once(self, request: Outgoing, timeout_s: float) -> Reply:
         sender: Sender = self._plain or await self.open()

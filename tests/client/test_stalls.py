@@ -4,12 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from collections.abc import Awaitable
+from pathlib import Path
 
 import pytest
+from aiohttp import web
 
 from kvnode.client import KvnodeClient, stalls
+from kvnode.client.locks import Lease
 from kvnode.client.routes import Reply
 from kvnode.errors import PeerUnreachable
+from tests.client.test_client import serving
+from tests.client.test_login_failures import TOKEN
 
 
 @pytest.fixture(autouse=True)
@@ -41,3 +47,44 @@ async def test_slow_request_is_not_abandoned(is_listening: bool) -> None:
         return reply
 
     assert await stalls.StallDetector("node", probe).watch(respond_after_two_probes(), 0) is reply
+
+
+async def test_slow_login_is_not_abandoned(tmp_path: Path) -> None:
+    """A probe that needed the token would wait for the login, and time out."""
+    probed, proof = asyncio.Event(), tmp_path / "token"
+    proof.write_text("proof")
+
+    async def handler(request: web.Request) -> web.StreamResponse:
+        if request.path.endswith("/login"):
+            await probed.wait()
+            return web.json_response(TOKEN)
+        if "stale" in request.query:
+            probed.set()
+        return web.json_response("leader")
+
+    async with (
+        serving(handler) as url,
+        KvnodeClient([url, url], timeout_s=10, auth_method="m", auth_token_file=str(proof)) as kv,
+    ):
+        assert await kv.leader() == "leader"
+
+
+async def test_blocking_query_of_a_session_is_not_overdue_during_its_wait(
+    address: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    waits: asyncio.Queue[float] = asyncio.Queue()
+
+    def watch(_self: object, request: Awaitable[Reply], wait_s: float) -> Awaitable[Reply]:
+        waits.put_nowait(wait_s)
+        return request
+
+    async with KvnodeClient([address, address]) as kv:
+        lease = Lease(kv, name="stalls", ttl_s=20, delete=False, lock_delay_s=0)
+        await lease.begin()
+        monkeypatch.setattr(stalls.StallDetector, "watch", watch)
+        ended = asyncio.create_task(lease.ended())
+        first, second = await waits.get(), await waits.get()
+        await lease.end()
+        await ended
+    assert first == 0
+    assert second >= 10
