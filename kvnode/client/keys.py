@@ -145,9 +145,8 @@ class Keys:
         await self.requester.require_kvnode("purging the history")
         path = "/history/" + kv_path(key if recurse else require_key(key)).removeprefix("/v1/kv/")
         query = make_query(recurse=recurse)
-        return results.parse_purged(
-            (await self.requester.request("DELETE", path, query, safe=True)).body
-        )
+        # Not retried after an unknown outcome, because a second purge would return 0.
+        return results.parse_purged((await self.requester.request("DELETE", path, query)).body)
 
     def changes(
         self,

@@ -204,3 +204,13 @@ async def test_retried_increments_are_applied_once(kv: KvnodeClient) -> None:
     await asyncio.gather(*[kv.add("n") for _ in range(40)])
     assert await kv.add("n", 0) == 40
     assert calls > 41
+
+
+async def test_purge_with_an_unknown_outcome_is_not_retried() -> None:
+    """A retry would report that there was nothing to purge."""
+    server = Server("hang up", headers=KVNODE)
+    async with serving(server) as kv:
+        with pytest.raises(NotNow) as caught:
+            await kv.purge_history("a")
+    assert caught.value.took_effect == "unknown"
+    assert len(server.writes) == 1
