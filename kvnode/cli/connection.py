@@ -17,6 +17,7 @@ from typing import Annotated, Any, TypeVar, get_type_hints
 import typer
 
 from kvnode.cli.durations import duration_option
+from kvnode.cli.output import fail
 from kvnode.client import ClientTls, KvnodeClient
 from kvnode.client.environment import base_addresses, boolean_variable
 from kvnode.client.results import parse_object
@@ -85,6 +86,11 @@ class Cluster:
                 return await call(client)
 
         return asyncio.run(run())
+
+    def require_one_address(self) -> None:
+        """Exit if failover could apply the command to another node than the intended one."""
+        if len(self.addresses) > 1:
+            fail("this command acts on one node; select it with --http-addr", code=2)
 
 
 async def request_object(kv: KvnodeClient, path: str, method: str = "GET") -> dict[str, Any]:

@@ -58,6 +58,7 @@ def set_agent_token(
 
     Examples: kvnode acl set-agent-token dns @dns-token
     """
+    cluster.require_one_address()
     path, body = f"/v1/agent/token/{path_segment(kind, 'kind')}", {"Token": argument_text(secret)}
     cluster.call(lambda kv: kv.request("PUT", path, json=body))
     if kind not in ("default", "acl_token", "dns", "dns_token"):

@@ -55,7 +55,7 @@ def monitor(
 
 def reload(cluster: Cluster, output: OutputOption = Output.text) -> None:
     """Reload one node's certificates, secrets, log level and service definitions, like SIGHUP."""
-    _require_one_address(cluster)
+    cluster.require_one_address()
     cluster.call(lambda kv: kv.request("PUT", "/v1/agent/reload"))
     confirm(output, "Configuration reload triggered")
 
@@ -66,7 +66,7 @@ def join(
     output: OutputOption = Output.text,
 ) -> None:
     """Join a new node to the cluster at an address, or invite the new node at that address."""
-    _require_one_address(cluster)
+    cluster.require_one_address()
 
     async def run(kv: KvnodeClient) -> int:
         joined = 0
@@ -86,7 +86,7 @@ def join(
 
 def leave(cluster: Cluster, output: OutputOption = Output.text) -> None:
     """Remove one node from the cluster and shut it down."""
-    _require_one_address(cluster)
+    cluster.require_one_address()
     cluster.call(lambda kv: kv.request("PUT", "/v1/agent/leave"))
     confirm(output, "Graceful leave complete")
 
@@ -105,9 +105,3 @@ def force_leave(
         fail(f"{name} is alive and was not removed; use kvnode operator raft remove-peer")
     if output is Output.json:
         emit_json({"success": True})
-
-
-def _require_one_address(cluster: Cluster) -> None:
-    """Exit if failover could apply the command to another node than the intended one."""
-    if len(cluster.addresses) > 1:
-        fail("this command acts on one node; select it with --http-addr", code=2)

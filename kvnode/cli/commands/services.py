@@ -65,6 +65,7 @@ def register(
     Examples: kvnode services register --name web --port 8080 --check-http http://localhost:8080/ ·
     kvnode services register web.hcl
     """
+    cluster.require_one_address()
     _validate_targets(address, check_http, check_tcp)
     if check_interval != _CHECK_INTERVAL_S and not (check_http or check_tcp):
         fail("--check-interval requires --check-http or --check-tcp", code=2)
@@ -110,6 +111,7 @@ def deregister(
 
     Examples: kvnode services deregister --id web · kvnode services deregister web.hcl
     """
+    cluster.require_one_address()
     if bool(files) == bool(service_id):
         fail("pass either --id or files", code=2)
     definitions = _read(files) if files else [_Definition("service", {"ID": service_id})]
@@ -151,6 +153,7 @@ def maint(
     if (reason and not enable) or (service is not None and not (enable or disable)):
         fail("--reason requires --enable, and --service requires --enable or --disable", code=2)
     if enable or disable:
+        cluster.require_one_address()
         cluster.call(lambda kv: kv.set_maintenance(enable, service_id=service, reason=reason))
         state = f"maintenance is now {'enabled' if enable else 'disabled'}"
         confirm(output, f'Service {state} for "{service}"' if service else f"Node {state}")
