@@ -43,7 +43,7 @@ _ROUTES: Final = {
 _LOG_BYTES_MAX: Final = 16 * 2**20
 _REDACTED: Final = "[redacted]"
 _CREDENTIALS: Final = re.compile(
-    r"(?<=://)[^/\s\"@]+(?=@)"  # the user and password of a URL
+    r"(?<=://)[^/\s\"]+(?=@)"  # the user and password of a URL
     r"|(?<=\?)[\w.%-]+=[^\s\"\\]*"  # a query string
     r"|\beyJ[\w-]+\.[\w-]+\.[\w-]*"  # a JWT
 )

@@ -71,7 +71,7 @@ def test_bundle_contains_no_secret(admin: Run, node_with_acls: str, tmp_path: Pa
 
 
 def test_credentials_in_text_are_redacted() -> None:
-    text = '{"a": "GET https://u:p@h/x?k=v&l=w failed", "b": "eyJa.b.c", "c": "mine"}'
+    text = '{"a": "GET https://u:p@ss@h/x?k=v&l=w failed", "b": "eyJa.b.c", "c": "mine"}'
     assert redact(text, ["mine", ""]) == (
         '{"a": "GET https://[redacted]@h/x?[redacted] failed", "b": "[redacted]", "c": "[redacted]"}'
     )
