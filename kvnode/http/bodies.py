@@ -8,6 +8,7 @@ import tempfile
 from collections.abc import AsyncGenerator
 from typing import IO, NamedTuple
 
+from kvnode.acl.permissions import Permission
 from kvnode.errors import DiskNearlyFull
 from kvnode.http.context import HttpSettings
 
@@ -34,6 +35,8 @@ class Stream(NamedTuple):
     """An endless stream ends only on disconnect or shutdown. It counts toward ``streams_max`` instead
     of ``requests_max``.
     """
+    needs: tuple[Permission, ...] = ()
+    """Permissions that the content of an endless stream requires in addition to those of its route."""
 
 
 class Upload(NamedTuple):

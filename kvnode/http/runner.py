@@ -216,14 +216,14 @@ class Runner:
         )
 
     def _guarded(self, stream: Stream, route: Route, request: Request) -> Stream:
-        """End an endless stream when its token loses the permissions that the route declares.
+        """End an endless stream when its token loses a permission that the route or the stream declares.
 
         A route that declares none, such as the change feed, authorizes each read of the store instead.
         """
         access, revocations = self._access, self._revocations
         if access is None or revocations is None or route.needs is None or not stream.endless:
             return stream
-        needs = tuple(route.needs(request, self._replica.store))
+        needs = tuple(route.needs(request, self._replica.store)) + stream.needs
         if not needs:
             return stream
         chunks = while_allowed(stream.chunks, access, revocations, request.caller, needs)

@@ -122,3 +122,13 @@ async def test_changes_of_other_tokens_do_not_end_a_request(tenant, monkeypatch)
         assert b'"Value":"Mg=="' in await query.readuntil(b"}]")
         tenant.log.lines.put_nowait(b"second\n")
         await monitor.readuntil(b"second\n")
+
+
+async def test_monitor_with_audit_events_ends_when_only_agent_read_remains(tenant):
+    async with asyncio.timeout(10):
+        monitor = await tenant.get("/v1/agent/monitor")
+        await monitor.readuntil(b"first\n")
+        rules = 'agent_prefix "" { policy = "read" }'
+        await tenant.acl_client.make(f"policy/{tenant.policy['ID']}", Name="p", Rules=rules)
+        tenant.log.lines.put_nowait(b"late\n")
+        assert await monitor.readexactly(7) == b"\r\n0\r\n\r\n"

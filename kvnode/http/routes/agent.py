@@ -317,9 +317,11 @@ class AgentRoutes:
             raise ApiError(400, f"Unknown log level: {requested}")
         if self._follow_log is None:
             raise ApiError(500, "log streaming is not available on this node")
-        with_audit = has_permission(request.store(), Permission("operator", Access.READ))
+        reads_audit = Permission("operator", Access.READ)
+        with_audit = has_permission(request.store(), reads_audit)
         chunks = self._follow_log(level, "logjson" in options.values, with_audit)
-        return Stream(200, VARY + TEXT_TYPE, chunks, endless=True)
+        needs = (reads_audit,) if with_audit else ()
+        return Stream(200, VARY + TEXT_TYPE, chunks, endless=True, needs=needs)
 
     def _member(self, member: MemberStatus) -> dict[str, Any]:
         host, port = _host_port(member.address)
