@@ -133,8 +133,11 @@ class Authorizer:
         inherited = names.find_prefix(prefix)
         if self._default_allow if inherited is None else inherited >= access:
             return True
-        rules = (*names.exact.items(), *names.prefixes.items())
-        return any(granted >= access and name.startswith(prefix) for name, granted in rules)
+        for rules in (names.exact, names.prefixes):
+            for name, granted in rules.items():
+                if granted >= access and name.startswith(prefix):
+                    return True
+        return False
 
     def unaudited(self) -> Authorizer:
         """Return the same rules without the audit of default accesses, to check without accessing."""

@@ -368,9 +368,9 @@ def _authorizer_of(source: ReadableStore | View) -> Authorizer | None:
     return source.authorizer if isinstance(source, _FilteredView) else None
 
 
-def unaudited_authorizer(store: ReadableStore) -> Authorizer | None:
-    """Return the rules of the token behind a store (see ``Authorizer.unaudited``), or None without ACLs."""
-    authorizer = _authorizer_of(store)
+def unaudited_authorizer(view: View) -> Authorizer | None:
+    """Return the rules of the token behind a view (see ``Authorizer.unaudited``), or None without ACLs."""
+    authorizer = _authorizer_of(view)
     return None if authorizer is None else authorizer.unaudited()
 
 

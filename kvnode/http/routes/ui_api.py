@@ -17,7 +17,6 @@ from kvnode.acl.authorizer import Authorizer
 from kvnode.acl.filtered_store import unaudited_authorizer, unfiltered_catalog
 from kvnode.acl.rules import NAMED, UNNAMED, Access
 from kvnode.http.listing.json_stream import Document, Items
-from kvnode.http.messages import Response, json_response
 from kvnode.http.operations import Listing, Read, Request
 from kvnode.http.parameters import STALE
 from kvnode.http.route_permissions import data_permissions_only
@@ -25,7 +24,6 @@ from kvnode.http.router import Route
 from kvnode.net.api_error import ApiError
 from kvnode.store.encoding.catalog import CRITICAL, PASSING, WARNING, fold
 from kvnode.store.encoding.records import KV, decode_key
-from kvnode.store.readable import ReadableStore
 from kvnode.store.view import View
 
 NAMES_MAX: Final = 200
@@ -76,14 +74,19 @@ def previews(request: Request) -> Read:
 
 def permissions(request: Request) -> Read:
     """Check which of several permissions the request's token has (internal to the web UI)."""
-    checks = [_parse_permission(text) for text in _strings(request)]
+    texts = _strings(request)
+    checks = [_parse_permission(text) for text in texts]
 
-    def respond(store: ReadableStore, *_: object) -> Response:
-        rules = unaudited_authorizer(store)
-        allowed = [rules is None or check(rules) for check in checks]
-        return json_response({"ACLs": rules is not None, "Allowed": allowed})
+    def read(view: View) -> tuple[int, Items]:
+        """Run one check per step, because each may scan all rules of a large policy."""
+        rules = unaudited_authorizer(view)
+        return view.meta.data_index, Items(
+            (rules is None or check(rules) for check in checks),
+            around=lambda allowed: {"ACLs": rules is not None, "Allowed": allowed},
+        )
 
-    return Read(request.options.validated(), respond)
+    document = Document(("permissions", texts), read)
+    return Read(request.options.validated(), lambda *_: Listing(document))
 
 
 def _strings(request: Request) -> tuple[bytes, ...]:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from base64 import b64decode
 
+from kvnode.http.routes import ui_api
 from tests.acl.conftest import acl_client
 from tests.http.conftest import Start
 
@@ -67,6 +69,8 @@ async def test_permissions_are_checked_for_a_name_or_a_prefix(acl_client):
     response = await acl_client.request("POST", "/ui/api/permissions", body, token["SecretID"])
     assert response.json == {"ACLs": True, "Allowed": list(expected.values())}
     assert (await acl_client.request("POST", "/ui/api/permissions", body, "unknown")).status == 403
+    response = await acl_client.request("POST", "/ui/api/permissions", body)  # the management token
+    assert response.json == {"ACLs": True, "Allowed": [True] * len(expected)}
 
 
 async def test_invalid_bodies_are_rejected(start: Start):
@@ -77,3 +81,20 @@ async def test_invalid_bodies_are_rejected(start: Start):
         assert (await node.wire("POST", "/ui/api/permissions", body)).status == 400
     response = await node.wire("POST", "/ui/api/permissions", b'["acl:write:one:"]')
     assert response.json == {"ACLs": False, "Allowed": [True]}
+
+
+async def test_other_work_runs_between_permission_checks(start: Start, monkeypatch):
+    """Each check may scan all rules of a large policy."""
+    node = await start(acl_enabled=True, list_budget_s=0.0)
+    loop, iterations, seen = asyncio.get_running_loop(), [], []
+
+    def check(*_) -> bool:
+        seen.append(len(iterations))
+        loop.call_soon(iterations.append, None)
+        return True
+
+    monkeypatch.setitem(ui_api._SCOPES, "any", check)
+    body = json.dumps(["key:write:any:"] * 20).encode()
+    response = await node.wire("POST", "/ui/api/permissions", body)
+    assert response.json == {"ACLs": True, "Allowed": [True] * 20}
+    assert len(set(seen)) > 1
