@@ -12,6 +12,7 @@ from contextlib import closing
 from kvnode.errors import CorruptLog
 from kvnode.store.encoding.history import (
     INDEX_MAX,
+    REVISION_HEAD,
     Revision,
     Stamp,
     change_bytes,
@@ -99,12 +100,14 @@ class RevisionReader:
             self.links += 1
         return found
 
-    def last_indexed(self, key: bytes, before: int) -> int:
-        """Return the index of a key's last indexed change below ``before``, or 0 if there is none."""
+    def last_deletion(self, key: bytes, before: int) -> int:
+        """Return the index at which a key that is absent just below ``before`` was deleted, or 0."""
         start, stop = revision_key(key, 0), revision_key(key, before)
         with closing(self._engine.scan(start, stop, reverse=True)) as rows:
-            last = next(rows, None)
-        return 0 if last is None else decode_revision_key(last[0])[1]
+            for raw, row in rows:
+                if len(row) != REVISION_HEAD.size:  # otherwise one entry created and deleted it
+                    return decode_revision_key(raw)[1]
+        return 0
 
 
 def _modify_index(record: bytes) -> int:

@@ -148,3 +148,20 @@ def test_corrupt_inline_change_is_detected(store: Store) -> None:
     store.engine.write([(raw, row[:-1] + b"\x01")])
     with pytest.raises(CorruptLog, match="checksum"):
         all_changes(store)
+
+
+def test_history_skips_changes_without_an_effect_in_one_scan(
+    store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    no_effect = Txn((TxnOp(Verb.SET, b"a", b"2"), TxnOp(Verb.DELETE, b"a")), 0)
+    apply(store, RaiseLevel(2), KvSet(b"a", b"1"), KvDelete(b"a"), *[no_effect] * 50)
+    scan, scans = type(store.engine).scan, []
+
+    def counting(*args: Any, **options: Any) -> Any:
+        scans.append(args)
+        return scan(*args, **options)
+
+    monkeypatch.setattr(type(store.engine), "scan", counting)
+    revisions = store.history(b"a", limit=9, bytes_max=1 << 20)
+    assert [revision.index for revision in revisions.found] == [3, 2]
+    assert len(scans) <= 2

@@ -316,16 +316,15 @@ def history(
     found: list[KeyRevision] = []
     size, index = 0, INDEX_MAX
     while True:
-        index = reader.last_indexed(key, index) if pair is None else pair.modify_index
+        index = reader.last_deletion(key, index) if pair is None else pair.modify_index
         if index <= floor(meta):
             break  # its row may await trimming, but changes after it may be missing
         revision = reader.read(key, index)
-        if pair is not None or revision.record:
-            if len(found) >= limit or (found and size > bytes_max):
-                return Revisions(tuple(found), False)
-            stamp = reader.stamp(index, revision)
-            found.append(KeyRevision(index, revision.cause, pair, stamp, is_purged))
-            size += len(pair.value) if pair is not None else 0
+        if len(found) >= limit or (found and size > bytes_max):
+            return Revisions(tuple(found), False)
+        stamp = reader.stamp(index, revision)
+        found.append(KeyRevision(index, revision.cause, pair, stamp, is_purged))
+        size += len(pair.value) if pair is not None else 0
         pair, is_purged = _pair(key, revision.record), revision.is_purged
     if pair is not None:
         if len(found) >= limit:
