@@ -75,6 +75,8 @@ async def test_a_follower_whose_volume_fills_up_stays_and_catches_up(tmp_path: P
         assert victim.process is not None
         async with Writers(cluster, 3, "w") as writers:
             await writers.first_after(0.0, 30.0)
+            await cluster.write(leader, "early", "1")
+            assert await cluster.get(victim, "early") == "1"  # the node has now applied it
             fill(victim, leave=1 << 20)
 
             async def noticed() -> bool:
@@ -85,20 +87,20 @@ async def test_a_follower_whose_volume_fills_up_stays_and_catches_up(tmp_path: P
                     and facts["applied_index"] == facts["last_log_index"]
                 )
 
-            await cluster.until(noticed, "the node takes no more entries, and has applied all")
+            await cluster.until(noticed, "the node stops accepting entries and has applied its log")
             fill(victim)
             for number in range(100):
                 await cluster.write(other, f"big/{number}", "x" * 100_000)
             assert free_bytes(victim) == 0
             assert "the volume is full" in await text_of(cluster, victim, "/health/ready")
             assert "kvnode_volume_full 1.0" in await text_of(cluster, victim, "/metrics")
-            assert await cluster.get(victim, "w/0/0", "&stale") == "0-0"
+            assert await cluster.get(victim, "early", "&stale") == "1"
         relieve(victim)
 
         async def caught_up() -> bool:
             return await cluster.get(victim, "big/99", "&stale") is not None
 
-        await cluster.until(caught_up, "the node has what it missed")
+        await cluster.until(caught_up, "the node has caught up")
         assert victim.process.poll() is None, "it is the same process"
         check_no_write_lost(writers, await cluster.dump(victim, "w/"))
 
@@ -171,6 +173,6 @@ async def test_compactions_fit_into_the_reserve_of_a_small_volume(
             assert node.process.poll() is None
             assert not node.events("volume_full")
             logs = list(node.data.glob("state/*/LOG*"))
-            assert logs, "RocksDB's own"
+            assert logs, "RocksDB's log files are missing"
             for log in logs:
                 assert "No space left" not in log.read_text()

@@ -346,6 +346,8 @@ class Writers:
         self.unknown: dict[str, str] = {}
         self.broken: list[str] = []
         """The error of each connection that broke or failed to open. Its write also counts as unknown."""
+        self.timeouts = 0
+        """The number of writes that got no response in time. They also count as unknown."""
         self.times: list[float] = []
         """When each acknowledgement arrived, ``time.monotonic``."""
         self._stop = asyncio.Event()
@@ -374,7 +376,7 @@ class Writers:
             try:
                 outcome = await self._cluster.put_once(node, key, value, timeout_s=4.0)
             except TimeoutError:
-                pass
+                self.timeouts += 1
             except (aiohttp.ClientError, OSError) as error:
                 self.broken.append(f"{node.name}: {error!r}")
             if outcome:
@@ -388,13 +390,15 @@ class Writers:
                 await asyncio.sleep(0.01)
 
     async def first_after(self, moment: float, timeout_s: float) -> float:
-        """Wait for the first acknowledgement after ``moment`` and return the delay in seconds."""
-        deadline = time.monotonic() + timeout_s
-        while time.monotonic() < deadline:
+        """Wait for the first acknowledgement after ``moment`` and return the delay in seconds.
+
+        The timeout is counted in polls, so a pause of this process does not use it up.
+        """
+        for _ in range(round(timeout_s / POLL_S) + 1):
             later = [at for at in self.times[-4096:] if at > moment]
             if later:
                 return later[0] - moment
-            await asyncio.sleep(0.01)
+            await asyncio.sleep(POLL_S)
         raise AssertionError(f"no write in {timeout_s} s\n{self._cluster.tails()}")
 
     def longest_gap(self, since: float) -> float:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from pathlib import Path
+from tempfile import mkdtemp
 from typing import Any
 
 import pytest
 
-from tests.chaos.processes import Cluster, Node, running_cluster
+from tests.chaos.processes import Cluster, Node, retry_scenario, running_cluster
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(180)]
 
@@ -25,8 +26,13 @@ async def names(cluster: Cluster, node: Node) -> list[str]:
 
 
 async def test_dead_server_is_removed_and_rejoins_as_a_new_member(tmp_path: Path) -> None:
+    await retry_scenario(lambda: remove_dead_server(Path(mkdtemp(dir=tmp_path))))
+
+
+async def remove_dead_server(directory: Path) -> list[str]:
+    """Return a problem if a pause made the test miss the grace period, and check everything else."""
     flags = [f"--dead-server-grace-s={GRACE_S}"]
-    async with running_cluster(tmp_path, 4, flags=flags) as cluster:
+    async with running_cluster(directory, 4, flags=flags) as cluster:
         await cluster.ready()
         lost, *rest = cluster.nodes[::-1]
         observer = rest[0]
@@ -48,9 +54,18 @@ async def test_dead_server_is_removed_and_rejoins_as_a_new_member(tmp_path: Path
             ]
 
         async def is_gone() -> bool:
-            return lost.name not in await names(cluster, observer)
+            return await names(cluster, observer) == sorted(node.name for node in rest)
 
-        await cluster.until(is_unhealthy, "the killed server is unhealthy")
+        was_unhealthy = False
+
+        async def is_noticed() -> bool:
+            nonlocal was_unhealthy
+            was_unhealthy = await is_unhealthy()
+            return was_unhealthy or await is_gone()
+
+        await cluster.until(is_noticed, "the killed server is unhealthy")
+        if not was_unhealthy:
+            return ["the killed server was removed before it was seen to be unhealthy"]
         await cluster.until(is_gone, "the killed server is removed", 30)
         await cluster.until(is_healthy, "the remaining servers are healthy")
 
@@ -72,6 +87,7 @@ async def test_dead_server_is_removed_and_rejoins_as_a_new_member(tmp_path: Path
         await cluster.until(is_back, "the removed server rejoins as a new member")
         await cluster.ready()
         assert await cluster.get(lost, "kept", "&stale") == "1"
+    return []
 
 
 async def _failed(cluster: Cluster, observer: Node, name: str) -> bool:

@@ -208,9 +208,18 @@ async def test_reader_behind_the_history_gets_compacted_and_can_start_over(
         writing = [group.create_task(writers.run(number)) for number in range(4)]
         async with KvnodeClient(leader.url) as client, client.changes(since=0) as feed:
             away = (await anext(feed)).event_id
-        await asyncio.sleep(2.0)
+
+        async def wait_for_writes(count: int) -> None:
+            goal = len(writers.acknowledged) + count
+
+            async def is_reached() -> bool:
+                return len(writers.acknowledged) >= goal
+
+            await cluster.until(is_reached, f"{count} more writes are acknowledged")
+
+        await wait_for_writes(300)  # more than the history holds
         leader.kill()
-        await asyncio.sleep(2.0)
+        await wait_for_writes(100)
         leader.start()
         await cluster.ready()
         urls = [node.url for node in cluster.nodes]

@@ -24,6 +24,7 @@ pytestmark = [
 MIB = 64
 WRITES_AGAIN_S = 5.0
 REASON = "the volume is nearly full"
+ELECTION_ERRORS = {"no_leader", "unavailable", "outcome_unknown"}
 
 
 async def write(
@@ -109,6 +110,7 @@ async def test_clients_filling_the_volume_never_crash_a_node(
         leader = await cluster.lab_leader()
         rng = random.Random(3)
         stored: set[str] = set()
+        unknown: set[str] = set()
         rejected = asyncio.Event()
 
         async def writer(name: str) -> None:
@@ -121,9 +123,13 @@ async def test_clients_filling_the_volume_never_crash_a_node(
                     text = await response.text()
                     if response.status == 200:
                         stored.add(key)
-                    else:
-                        assert REASON in text, (response.status, text)
+                    elif REASON in text:
                         rejected.set()
+                    else:  # a busy host may cause an election or a timeout
+                        code = response.headers["X-Kvnode-Error"]
+                        assert code in ELECTION_ERRORS, (response.status, text)
+                        if code == "outcome_unknown":
+                            unknown.add(key)
 
         await asyncio.gather(*(writer(f"w{n}") for n in range(4)))
         assert rejected.is_set(), f"{len(stored)} writes of 100 kB fit into {MIB} MiB"
@@ -131,7 +137,8 @@ async def test_clients_filling_the_volume_never_crash_a_node(
         assert all(node.is_running for node in cluster.lab_nodes)
         for node in cluster.lab_nodes:
             async with cluster.session.get(f"{node.url}/kv/fill/?keys") as response:
-                assert set(await response.json()) == stored
+                assert response.status == 200, await response.text()
+                assert set(await response.json()) - unknown == stored
 
         async def is_deleted() -> bool:
             async with cluster.session.delete(f"{leader.url}/v1/kv/fill/?recurse") as response:

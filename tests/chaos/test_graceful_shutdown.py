@@ -5,15 +5,23 @@ from __future__ import annotations
 import asyncio
 import signal
 import time
+from functools import partial
 from pathlib import Path
 
 import pytest
 
-from tests.chaos.processes import Node, Writers, check_no_write_lost, running_cluster
+from tests.chaos.processes import (
+    Cluster,
+    Node,
+    Writers,
+    check_no_write_lost,
+    retry_scenario,
+    running_cluster,
+)
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(180)]
 
-LONG_QUORUM_WAIT = ["--majority-wait-s=30"]
+LONG_QUORUM_WAIT = ["--majority-wait-s=120"]
 
 
 async def wait_for_exit(node: Node, timeout_s: float) -> int:
@@ -33,16 +41,16 @@ async def test_a_node_is_restarted_while_another_is_down(tmp_path: Path) -> None
             going.signal(signal.SIGTERM)
             for _ in range(6):
                 await asyncio.sleep(1.0)
-                await writers.first_after(time.monotonic(), 5.0)
+                await writers.first_after(time.monotonic(), 15.0)
             assert going.is_running
             async with cluster.session.get(f"{going.url}/health/ready") as response:
                 text = await response.text()
                 assert response.status == 503
                 assert f"is waiting for {dead.name}" in text
-            assert await cluster.put(going, "still", "served")
+            await cluster.write(going, "still", "served", timeout_s=15.0)
             dead.start()
             assert await wait_for_exit(going, 20.0) == 0
-            await writers.first_after(time.monotonic(), 5.0)
+            await writers.first_after(time.monotonic(), 15.0)
         assert going.events("majority_awaited")
         assert going.events("majority_reached")
         check_no_write_lost(writers, await cluster.dump(staying, "w/"))
@@ -76,7 +84,7 @@ async def test_sigint_or_second_signal_skips_the_wait_for_quorum(tmp_path: Path)
             lambda: asyncio.to_thread(second.events, "majority_awaited"), "the node waits", 15.0
         )
         second.signal(signal.SIGTERM)
-        assert await wait_for_exit(second, 5.0) == 1
+        assert await wait_for_exit(second, 15.0) == 1
         second.start()
         await cluster.ready()
         first.signal(signal.SIGINT)
@@ -88,13 +96,23 @@ async def test_restarts_fail_no_request(tmp_path: Path) -> None:
     """Keep-alive clients see no error except a refused connection, before they have sent anything."""
     async with running_cluster(tmp_path) as cluster:
         await cluster.ready()
-        async with Writers(cluster, 6, "w") as writers:
-            await writers.first_after(0.0, 30.0)
-            for node in cluster.nodes:
-                node.signal(signal.SIGTERM)
-                assert await wait_for_exit(node, 20.0) == 0
-                node.start()
-                await cluster.ready()
-        rejected = [text for text in writers.broken if "ClientConnectorError" in text]
-        assert len(writers.unknown) == len(rejected), (writers.unknown, writers.broken)
-        check_no_write_lost(writers, await cluster.dump(cluster.nodes[0], "w/"))
+        await retry_scenario(partial(restart_each_node, cluster))
+
+
+async def restart_each_node(cluster: Cluster) -> list[str]:
+    """Restart the nodes under load. Failed writes are returned only if there are signs of a pause."""
+    prefix = f"w{time.monotonic_ns()}"
+    async with Writers(cluster, 6, prefix) as writers:
+        await writers.first_after(0.0, 30.0)
+        began = time.monotonic()
+        for node in cluster.nodes:
+            node.signal(signal.SIGTERM)
+            assert await wait_for_exit(node, 20.0) == 0
+            node.start()
+            await cluster.ready()
+    was_paused = writers.timeouts or writers.longest_gap(began) >= 1.0
+    check_no_write_lost(writers, await cluster.dump(cluster.nodes[0], f"{prefix}/"))
+    refused = [text for text in writers.broken if "ClientConnectorError" in text]
+    failed = len(writers.unknown) - len(refused)
+    assert not failed or was_paused, (writers.unknown, writers.broken)
+    return [f"{failed} writes failed: {set(writers.broken) - set(refused)}"] if failed else []

@@ -43,7 +43,7 @@ class Node:
         self.process: subprocess.Popen[bytes] | Launched
         with self.log.open("wb") as sink:
             if python is None:
-                environ["PYTHONFAULTHANDLER"] = "1"  # as the nodes of clusters have it
+                environ["PYTHONFAULTHANDLER"] = "1"  # lets it share a launcher with cluster nodes
                 self.process = launch(["agent", *flags], sink.fileno(), environ, directory=cwd)
                 return
             self.process = subprocess.Popen(

@@ -74,10 +74,13 @@ def test_page_secures_three_hosts(tmp_path: Path) -> None:
 
         def await_status(expected: str) -> None:
             deadline = time.monotonic() + START_S
-            while expected not in (text := run_example("kvnode status", admin, tmp_path).stdout):
+            while True:
+                text = run_example("kvnode status", admin, tmp_path).stdout
+                shows_disk_space = text.count("%)") == 3 - text.count("is unreachable")
+                if expected in text and shows_disk_space:
+                    return
                 assert time.monotonic() < deadline, text
                 time.sleep(0.2)
-            assert text.count("%)") == 3 - text.count("is unreachable"), text  # the disk space
 
         await_status("1 voter can fail")
         for token, key, code in (

@@ -179,6 +179,7 @@ async def test_impatient_client_tries_each_address_once() -> None:
             await kv.get("k")
 
 
+@pytest.mark.usefixtures("pause_free_clock")
 async def test_write_that_times_out_has_an_unknown_outcome() -> None:
     async def handler(request: web.Request) -> web.StreamResponse:
         await asyncio.sleep(30)
@@ -249,6 +250,7 @@ async def test_the_raft_group_is_read_and_changed() -> None:
 
 
 @pytest.mark.parametrize("writing", [False, True])
+@pytest.mark.usefixtures("pause_free_clock")
 async def test_timeout_mentions_an_earlier_missing_leader(writing: bool) -> None:
     """A node without a leader holds each attempt for seven seconds, so the last attempt usually times
     out.
@@ -276,6 +278,7 @@ async def test_leader_is_empty_without_a_leader() -> None:
         assert await kv.leader() == ""
 
 
+@pytest.mark.usefixtures("pause_free_clock")
 async def test_persistent_lack_of_a_leader_raises_no_leader(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -289,6 +292,7 @@ async def test_persistent_lack_of_a_leader_raises_no_leader(
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("pause_free_clock")
 async def test_no_retry_after_sleeping_past_the_deadline(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

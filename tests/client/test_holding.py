@@ -169,6 +169,7 @@ async def both(kv: KvnodeClient) -> AsyncIterator[KvnodeClient]:
         closed.set()
 
 
+@pytest.mark.usefixtures("pause_free_clock")
 async def test_renewal_fails_over_from_a_silent_node(both: KvnodeClient) -> None:
     lease = Lease(both, name="", ttl_s=2, delete=False, lock_delay_s=0)
     await lease.begin()
@@ -192,6 +193,7 @@ async def test_loss_is_noticed_despite_a_silent_node(kv: KvnodeClient, both: Kvn
         ]
 
 
+@pytest.mark.usefixtures("pause_free_clock")
 async def test_slow_session_creation_is_followed_by_a_renewal(
     kv: KvnodeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -102,6 +102,7 @@ async def test_write_to_consul_is_not_retried(failure: str) -> None:
     assert server.probes <= 1
 
 
+@pytest.mark.usefixtures("pause_free_clock")
 async def test_unknown_outcome_is_kept_despite_later_definite_failures() -> None:
     server = Server("hang up", *["No cluster leader"] * 50, headers=KVNODE)
     async with serving(server, timeout_s=1.5) as kv:

@@ -196,12 +196,18 @@ async def test_ttl_is_reported_on_request(kv: Kv) -> None:
 
 @pytest.mark.slow
 async def test_rewriting_a_key_renews_or_removes_its_ttl(kv: Kv) -> None:
-    await kv.put("renewed", "1", "ttl=2s")
-    await kv.put("ended", "1", "ttl=2s")
-    before = await kv.entry("renewed")
-    await kv.put("renewed", "1", "ttl=30s")
-    await kv.put("ended", "1")
-    assert await kv.entry("renewed") == before, "a renewal changes nothing else"
+    loop = asyncio.get_running_loop()
+    for _ in range(3):  # retry if a pause lets the keys expire before they are rewritten
+        began = loop.time()
+        await kv.put("renewed", "1", "ttl=2s")
+        await kv.put("ended", "1", "ttl=2s")
+        before = await kv.get("renewed")
+        await kv.put("renewed", "1", "ttl=30s")
+        await kv.put("ended", "1")
+        if loop.time() - began < 2:
+            break
+        await kv.wire("DELETE", f"/v1/kv/{kv.prefix}renewed")
+    assert [await kv.entry("renewed")] == before.json, "a renewal changes nothing else"
     await kv.put("last", "1", "ttl=2s")
     index = (await kv.get("last")).index
     response = await kv.get("last", f"index={index}&wait=10s")

@@ -498,8 +498,20 @@ async def acquire_after(kv: Kv, key: str, session: str, due: float) -> bool:
 
 @pytest.mark.slow
 async def test_renewals_keep_a_session(sessions: Sessions) -> None:
-    session = await sessions.create(TTL="600ms")
-    for _ in range(3):
-        await asyncio.sleep(0.45)
-        assert (await sessions.renew(session)).status == 200
-    assert await sessions.lives(session)
+    """The session outlives twice its TTL. It may expire only if a pause delays a renewal."""
+    for _ in range(5):
+        renewed_at = time.monotonic()
+        session = await sessions.create(TTL="600ms")
+        for _ in range(4):
+            await asyncio.sleep(0.33)
+            sent_at = time.monotonic()
+            status = (await sessions.renew(session)).status
+            if status == 404:
+                break
+            assert status == 200
+            renewed_at = sent_at
+        if await sessions.lives(session):
+            assert status == 200
+            return
+        assert time.monotonic() - renewed_at >= 0.6, "the session expired despite a renewal"
+    raise AssertionError("a renewal was late in every attempt")

@@ -86,9 +86,15 @@ def corrupt_tables(node: Node) -> None:
 
 
 async def written(cluster: Cluster, seconds: float = 1.5, prefix: str = "w") -> Writers:
+    """Write for ``seconds``, or longer if a busy host has produced too little data to corrupt."""
     async with Writers(cluster, 6, prefix) as writers:
         await writers.first_after(0.0, 10.0)
         await asyncio.sleep(seconds)
+
+        async def is_enough() -> bool:
+            return len(writers.acknowledged) >= 200 * seconds
+
+        await cluster.until(is_enough, "enough writes are acknowledged")
     return writers
 
 
@@ -115,7 +121,7 @@ async def settled(cluster: Cluster) -> None:
         now = {node_id(node) for node in cluster.nodes}
         return {m["ID"] for m in members} == {m["ID"] for m in members if m["Voter"]} == now
 
-    await cluster.until(current, "the members are the nodes that run")
+    await cluster.until(current, "the running nodes are the voters")
 
 
 async def test_corrupt_node_does_not_start_and_logs_advice(tmp_path: Path) -> None:
@@ -209,7 +215,7 @@ async def test_corruption_found_by_a_read_stops_the_node_and_is_recorded(tmp_pat
                     break
             return bool(victim.events("damaged_data_set_aside"))
 
-        await cluster.until(met, "the damage was met and the data set aside")
+        await cluster.until(met, "the corruption is found and the data is quarantined")
         await wait_until_replaced(cluster, victim, old_id)
         check_no_write_lost(writers, await cluster.dump(victim, "w/"))
 
@@ -224,6 +230,7 @@ async def test_corrupt_majority_is_not_quarantined(tmp_path: Path) -> None:
         for victim in victims:
             victim.kill()
             corrupt_log(victim)
+            victim.module = ("tests.corruption.short_leader_wait",)
         # Restart immediately, before the old leader steps down.
         for victim in victims:
             victim.start()

@@ -55,7 +55,7 @@ class Watch:
     late: list[str] = field(default_factory=list)
     terms: set[tuple[int, str]] = field(default_factory=set)
 
-    async def look(self) -> None:
+    async def probe_nodes(self) -> None:
         """Probe each node over a new connection, as a kubelet does."""
         for node in self.cluster.nodes:
             self.rss[node.name] = max(self.rss.get(node.name, 0), rss_mib(node))
@@ -77,8 +77,13 @@ class Watch:
 
     async def run(self) -> None:
         while True:
-            await self.look()
+            await self.probe_nodes()
             await asyncio.sleep(0.25)
+
+    async def put(self, node: Node, key: str, value: str, timeout_s: float = 15.0) -> None:
+        """Write a key. As with a probe, a failure is excused only if the machine stalled."""
+        if not await self.cluster.put(node, key, value, timeout_s):
+            self.failed.append(f"{node.name} did not acknowledge {key}")
 
     def check(self, elections_before: int) -> None:
         print(json.dumps({"rss_mib": self.rss, "probe_s_max": round(self.slowest_s, 3),
@@ -118,6 +123,9 @@ async def watched(cluster: Cluster) -> AsyncIterator[Watch]:
         finally:
             task.cancel()
             await asyncio.wait([task])
+        for _ in range(2):  # a short operation may end before enough probes were sent
+            if watch.probes <= 10:
+                await watch.probe_nodes()
     watch.check(before)
 
 
@@ -140,7 +148,10 @@ async def generate(
 
 async def names(cluster: Cluster, node: Node, prefix: str) -> set[str]:
     async with cluster.session.get(f"{node.url}/v1/kv/{prefix}/?keys") as response:
-        return set(await response.json()) if response.status == 200 else set()
+        if response.status == 404:
+            return set()
+        assert response.status == 200, await response.text()
+        return set(await response.json())
 
 
 async def back_to_normal(cluster: Cluster, seconds: float = 10.0) -> float:
@@ -194,18 +205,19 @@ async def test_idle_and_slow_clients_use_little_memory_and_time_out(tmp_path: Pa
         for number in range(4):
             await cluster.write(leader, f"big/{number}", "x" * 500_000)
         at_rest = rss_mib(leader)
-        async with watched(cluster):
+        async with watched(cluster) as watch:
             idle_sockets = Crowd(leader)
             with closing(idle_sockets):
-                await idle_sockets.gather()
                 began = time.monotonic()
+                await idle_sockets.gather()
                 done = 0
-                while time.monotonic() - began < 36.0:
+                while idle_sockets.alive(idle_sockets.dripping) and time.monotonic() - began < 55:
                     for node in cluster.nodes:
-                        assert await cluster.put(node, f"k/{done}", "1", timeout_s=HEALTH_S_MAX)
+                        await watch.put(node, f"k/{done}", "1", timeout_s=HEALTH_S_MAX)
                         done += 1
                     idle_sockets.drip()
                     await asyncio.sleep(0.5)
+                assert time.monotonic() - began >= 30, "slow headers timed out too early"
                 dripping = idle_sockets.alive(idle_sockets.dripping)
                 idle = idle_sockets.alive(idle_sockets.idle)
         print(

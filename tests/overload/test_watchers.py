@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.chaos, pytest.mark.timeout(240)]
 WATCHERS = 2_000
 KEYS = 100
 WRITES = 500
-A_SECOND = 50
+WRITES_PER_S = 50
 
 
 async def test_thousands_of_watchers_see_the_last_change_without_disrupting_the_cluster(
@@ -28,7 +28,7 @@ async def test_thousands_of_watchers_see_the_last_change_without_disrupting_the_
         await cluster.ready()
         leader = await cluster.leader()
         for number in range(KEYS):
-            assert await cluster.put(leader, f"w/{number:03}", "v" * 100)
+            await cluster.write(leader, f"w/{number:03}", "v" * 100)
         process = await asyncio.create_subprocess_exec(
             sys.executable, "-m", "tests.overload.watchers",
             "--target", f"{leader.host}:{leader.http_port}", "--path", "/v1/kv/w/?recurse",
@@ -38,11 +38,11 @@ async def test_thousands_of_watchers_see_the_last_change_without_disrupting_the_
         assert process.stdout is not None
         assert await process.stdout.readline() == b"watching\n"
         try:
-            async with watched(cluster):
+            async with watched(cluster) as watch:
                 began = time.monotonic()
                 for number in range(WRITES):
-                    assert await cluster.put(leader, f"w/{number % KEYS:03}", str(number))
-                    await asyncio.sleep(max(0.0, began + number / A_SECOND - time.monotonic()))
+                    await watch.put(leader, f"w/{number % KEYS:03}", str(number))
+                    await asyncio.sleep(max(0.0, began + number / WRITES_PER_S - time.monotonic()))
                 async with cluster.session.get(f"{leader.url}/v1/kv/w/?recurse") as response:
                     newest = int(response.headers["X-Consul-Index"])
                 out, _ = await process.communicate(b"%d\n" % newest)

@@ -199,8 +199,7 @@ async def test_leadership_transfer_member_failure_and_quorum_loss(
     async with running_cluster(tmp_path, 3) as cluster, browser.tab() as tab:
         await cluster.ready()
         url = cluster.nodes[0].url
-        async with cluster.session.put(f"{url}/v1/kv/x", data=b"known") as response:
-            assert response.status == 200
+        await cluster.write(cluster.nodes[0], "x", "known")
         await tab.open(f"{url}/ui/#cluster")
         await tab.wait_for_text("tolerates 1 failure")
         leader = await cluster.leader()
@@ -213,7 +212,9 @@ async def test_leadership_transfer_member_failure_and_quorum_loss(
         cluster.nodes[2].kill()
         await tab.click(".views a[href='#overview']")
         await tab.wait_for_text("Member kvnode-2 is unreachable")
-        assert await tab.texts("#health") == ["2 of 3 members reachable"]
+        await tab.until(
+            "document.getElementById('health').textContent === '2 of 3 members reachable'"
+        )
 
         cluster.nodes[1].kill()
         await tab.open("about:blank")

@@ -102,8 +102,13 @@ def test_lock_is_mutually_exclusive(start: Start, tmp_path: Path) -> None:
 
 def test_semaphore_admits_as_many_as_its_limit(start: Start, tmp_path: Path) -> None:
     log = tmp_path / "order"
-    script = f"echo in >> {log}; sleep 1.5; echo out >> {log}"
-    three = [start("lock", "-n", "2", "run/two", script) for _ in range(3)]
+    log.touch()
+    script = f"echo in >> {log}; until [ -e release ]; do sleep 0.05; done; echo out >> {log}"
+    three = [start("lock", "-v", "-n", "2", "run/two", script) for _ in range(3)]
+    until(lambda: (tmp_path / "out").read_text().count("waiting for the lock") == 3, "all contend")
+    until(lambda: log.read_text().count("in") >= 2, "two commands run")
+    time.sleep(0.5)  # gives the third a chance to enter wrongly
+    (tmp_path / "release").touch()
     assert [process.wait(40) for process in three] == [0, 0, 0]
     inside = most = 0
     for word in log.read_text().split():
@@ -116,7 +121,7 @@ def test_lost_lock_terminates_the_command_and_its_children(
     start: Start, cluster_of_one: str, tmp_path: Path
 ) -> None:
     done = tmp_path / "done"
-    process = start("lock", "run/lost", f"echo inside; sleep 8 && touch {done}; touch {done}")
+    process = start("lock", "run/lost", f"echo inside; sleep 60 && touch {done}; touch {done}")
     until(lambda: "inside" in (tmp_path / "out").read_text(), "the command runs")
     session = holder(cluster_of_one, "run/lost")
     call_api(cluster_of_one, "PUT", f"/v1/session/destroy/{session}")
@@ -147,19 +152,24 @@ def test_next_holder_never_overlaps_a_worker_that_ignores_sigterm(
     start: Start, cluster_of_one: str, tmp_path: Path, event: str
 ) -> None:
     (tmp_path / "worker.sh").write_text(STUBBORN)
-    name = f"run/stubborn-{event}"
     timing = ("--lock-delay=1",) if event == "destroy" else ("--lock-delay=0", "--ttl=2")
-    first = start("lock", *timing, name, "sh worker.sh; echo done")
-    pid = worker_pid(tmp_path)
-    if event == "destroy":
-        call_api(cluster_of_one, "PUT", f"/v1/session/destroy/{holder(cluster_of_one, name)}")
-    else:
-        first.send_signal(signal.Signals[event])
-    try:
-        assert start("lock", name, f"! kill -0 {pid}").wait(30) == 0
-    finally:
-        first.send_signal(signal.SIGCONT)
-    assert first.wait(20) == (128 + signal.SIGTERM if event == "SIGTERM" else 1)
+    expected = 128 + signal.SIGTERM if event == "SIGTERM" else 1
+    for attempt in range(3):  # a pause longer than the TTL loses the lock, which exits with 1
+        name = f"run/stubborn-{event}-{attempt}"
+        (tmp_path / "pid").unlink(missing_ok=True)
+        first = start("lock", *timing, name, "sh worker.sh; echo done")
+        pid = worker_pid(tmp_path)
+        if event == "destroy":
+            call_api(cluster_of_one, "PUT", f"/v1/session/destroy/{holder(cluster_of_one, name)}")
+        else:
+            first.send_signal(signal.Signals[event])
+        try:
+            assert start("lock", name, f"! kill -0 {pid}").wait(30) == 0
+        finally:
+            first.send_signal(signal.SIGCONT)
+        if first.wait(20) == expected or first.returncode != 1:
+            break
+    assert first.returncode == expected
 
 
 def test_command_gets_its_session_and_a_rising_fencing_token(
@@ -325,16 +335,21 @@ def test_burst_of_changes_restarts_the_command_once(
     script = "trap 'echo end; exit 3' TERM; echo is $NUMBER; while :; do sleep 0.05; done"
     process = start("exec", "--watch", "run/again/", "--", "sh", "-c", script)
     until(lambda: "is 0" in out.read_text())
-    for number in range(1, 6):
-        call_api(cluster_of_one, "PUT", "/v1/kv/run/again/number", str(number).encode())
-    until(lambda: "is 5" in out.read_text())
-    assert re.findall(r"is \d|end", out.read_text()) == ["is 0", "end", "is 5"]
-    call_api(cluster_of_one, "PUT", "/v1/kv/run/again/number", b"5")  # unchanged value
+    lines = ["is 0"]
+    for last in (5, 10, 15):  # retry if a pause splits the burst
+        for number in range(last - 4, last + 1):
+            call_api(cluster_of_one, "PUT", "/v1/kv/run/again/number", str(number).encode())
+        until(lambda last=last: f"is {last}" in out.read_text())
+        expected = [*lines, "end", f"is {last}"]
+        if (lines := re.findall(r"is \d+|end", out.read_text())) == expected:
+            break
+    assert lines == expected
+    call_api(cluster_of_one, "PUT", "/v1/kv/run/again/number", b"%d" % last)  # unchanged value
     call_api(cluster_of_one, "PUT", "/v1/kv/run/again/bad", b"\0")  # no variable can hold it
     until(lambda: "the command keeps its current environment" in out.read_text())
     process.terminate()
     assert process.wait(20) == 3
-    assert re.findall(r"is \d|end", out.read_text()) == ["is 0", "end", "is 5", "end"]
+    assert re.findall(r"is \d+|end", out.read_text()) == [*lines, "end"]
 
 
 def test_watched_command_can_be_signalled_instead_of_restarted(

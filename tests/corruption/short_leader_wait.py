@@ -1,0 +1,10 @@
+"""Runs kvnode with a shorter search for a leader to heal from, for which there is no setting."""
+
+from unittest import mock
+
+from kvnode.agent import heal_corruption
+from kvnode.cli.main import main
+
+if __name__ == "__main__":
+    with mock.patch.object(heal_corruption, "LEADER_WAIT_S", 6.0):
+        main()
