@@ -39,7 +39,7 @@ def scrape(http_port: int, peer_port: int) -> str:
 
         def dev(*arguments: str) -> None:
             command = [sys.executable, "-m", "kvnode", "dev", *arguments, f"--data-dir={folder}"]
-            subprocess.run(command, env=environment, check=True, capture_output=True)
+            subprocess.run(command, env=environment, check=True, stdout=subprocess.DEVNULL)
 
         dev(
             "--detach", "--tls", "--nodes=1", f"--http-port={http_port}", f"--peer-port={peer_port}"

@@ -182,7 +182,9 @@ def dev(
                 make_token(plan)
         except OSError as error:
             fail(f"{error.filename or plan.tls_dir}: {error.strerror}")
-    raise typer.Exit(_detached(plan) if detach else _foreground(plan, to_files=to_files))
+    if detach:
+        raise typer.Exit(_detached(plan, is_dns_optional=dns_port is None))
+    raise typer.Exit(_foreground(plan, to_files=to_files))
 
 
 Node = Annotated[str, typer.Argument(help="Name of the node, such as kvnode-2.")]
@@ -369,7 +371,7 @@ async def _announce(plan: DevClusterPlan) -> None:
     _print_addresses(state_of(plan), plan.data_dir, leader)
 
 
-def _detached(plan: DevClusterPlan) -> int:
+def _detached(plan: DevClusterPlan, *, is_dns_optional: bool) -> int:
     """Start a detached supervisor, or restart the stopped nodes of a running one. Wait for a leader."""
     state = running_cluster(plan.data_dir)
     if state is not None:
@@ -391,9 +393,12 @@ def _detached(plan: DevClusterPlan) -> int:
     command = [
         sys.executable, "-m", "kvnode", "dev", "--log-to-files",
         f"--nodes={plan.nodes}", f"--data-dir={plan.data_dir}",
-        f"--http-port={plan.http_port}", f"--peer-port={plan.peer_port}", f"--dns-port={plan.dns_port}",
+        f"--http-port={plan.http_port}", f"--peer-port={plan.peer_port}",
         *(["--tls"] if plan.tls else []),
     ]  # fmt: skip
+    # The default port may be taken by the time the supervisor starts, which must not stop it.
+    if not is_dns_optional or plan.dns_port < 0:
+        command.append(f"--dns-port={plan.dns_port}")
     with log.open("ab") as sink:
         supervisor = subprocess.Popen(
             [*command, "--", *plan.agent_flags],
@@ -412,7 +417,7 @@ def _detached(plan: DevClusterPlan) -> int:
             print_message(_last_line(plan.data_dir / f"kvnode-{ordinal}.log"))
         return 1
     supervisor.returncode = 0  # it outlives this process on purpose, so Popen must not warn
-    _print_addresses(state_of(plan), plan.data_dir, leader)
+    _print_addresses(running_cluster(plan.data_dir) or state_of(plan), plan.data_dir, leader)
     print_message(
         f"logs: {plan.data_dir}/*.log; to stop: kvnode dev stop --data-dir {plan.data_dir}"
     )

@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import typer
@@ -136,6 +137,20 @@ def test_dns_is_served_if_its_default_port_is_free(
         assert f"DNS is off; port {port}: Address already in use" in capsys.readouterr().err
         with pytest.raises(typer.Exit):
             dev._choose_dns_port(plan(tmp_path), port)
+
+
+@pytest.mark.parametrize("is_optional", [True, False])
+def test_detached_supervisor_requires_only_a_requested_dns_port(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_optional: bool
+) -> None:
+    """Another process may take the default port while the supervisor starts."""
+    start = Mock(side_effect=InterruptedError)
+    monkeypatch.setattr(subprocess, "Popen", start)
+    http, peer, dns = free_ports(9)[::3]
+    planned = replace(plan(tmp_path), http_port=http, peer_port=peer, dns_port=dns)
+    with pytest.raises(InterruptedError):
+        dev._detached(planned, is_dns_optional=is_optional)
+    assert (f"--dns-port={dns}" in start.call_args.args[0]) != is_optional
 
 
 @pytest.fixture
