@@ -80,12 +80,10 @@ async def test_a_follower_whose_volume_fills_up_stays_and_catches_up(tmp_path: P
             fill(victim, leave=1 << 20)
 
             async def noticed() -> bool:
+                if not victim.events("volume_full"):  # only then has the log stopped growing
+                    return False
                 facts = await cluster.status(victim)
-                return (
-                    bool(victim.events("volume_full"))
-                    and facts is not None
-                    and facts["applied_index"] == facts["last_log_index"]
-                )
+                return facts is not None and facts["applied_index"] == facts["last_log_index"]
 
             await cluster.until(noticed, "the node stops accepting entries and has applied its log")
             fill(victim)
