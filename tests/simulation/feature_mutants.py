@@ -136,8 +136,12 @@ def _walk_without_tombstones(self: View, prefix: bytes, visit: Any) -> Any:
 
 def _parks_later(self: blocking.BlockingQueryManager, parked: blocking.BlockingQuery) -> None:
     """Register a blocking query some time after its read (RC-65)."""
-    if not parked.settled:
-        self._loop.call_later(0.02, _real_park, self, parked)
+
+    def park() -> None:
+        if not parked.settled:
+            _real_park(self, parked)
+
+    self._loop.call_later(0.02, park)
 
 
 _real_park = blocking.BlockingQueryManager._park
@@ -150,7 +154,8 @@ def _permits_for_ever(batch: Batch, index: int, command: Permitted) -> Result | 
 
 def _finds_any_state(self: ResponseCache, data_version: DataVersion, question: Any) -> Any:
     """Serve a cached response that was built from an older state (RC-35)."""
-    return self._responses.get((data_version.viewer, question))
+    found = self._responses.get((data_version.viewer, question))
+    return None if found is None else found[0]
 
 
 def _forgets_the_rest(

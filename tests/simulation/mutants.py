@@ -7,6 +7,7 @@ simulator that must detect it (the core fuzzer or the cluster simulation), and t
 from __future__ import annotations
 
 import json
+import re
 import sys
 import time
 from collections.abc import Iterator
@@ -718,8 +719,8 @@ MUTANTS: tuple[Mutant, ...] = (
 )
 
 
-_BROKEN_MUTANT_ERRORS = (TypeError, AttributeError, NameError, ImportError)
-"""Exceptions that indicate a broken mutant rather than a detected bug."""
+_BROKEN_MUTANT = re.compile(r"(Type|Attribute|Name|UnboundLocal|Import|ModuleNotFound)Error")
+"""Exceptions that indicate a broken mutant rather than a detected bug. A violation may quote them."""
 
 
 class Found(NamedTuple):
@@ -743,10 +744,11 @@ def find(mutant: Mutant) -> Found | None:
                     CoreFuzz(seed).run()
                 else:
                     _cluster(mutant, seed).run()
-            except _BROKEN_MUTANT_ERRORS:
-                raise
-            except Exception as error:  # noqa: BLE001  # any other failure is a detection
-                return Found(seed, f"{type(error).__name__}: {error}".split("\n")[0])
+            except Exception as error:
+                how = f"{type(error).__name__}: {error}".split("\n")[0]
+                if _BROKEN_MUTANT.search(how):
+                    raise
+                return Found(seed, how)
     return None
 
 
