@@ -3,8 +3,8 @@
 Usage: python scripts/compile.py [--quick] FOLDER
 
 To use the build, set ``PYTHONPATH=FOLDER`` and ``PYTHONSAFEPATH=1``. The build runs on a copy of the
-source, so the checkout stays interpreted. ``--quick`` compiles the same C code with fewer optimizations,
-which takes a third less time and suits tests, but not benchmarks.
+source, so the checkout stays interpreted. ``--quick`` compiles the same C code without optimizations,
+which takes half the time and suits tests, but not benchmarks.
 """
 
 from __future__ import annotations
@@ -28,18 +28,18 @@ def main(folder: Path, *, quick: bool) -> None:
         run("hatchling", "build", "--target", "sdist", "--directory", copy)
         (source,) = Path(copy).glob("*.tar.gz")
         if quick:
-            source = with_fewer_optimizations(source)
+            source = without_optimizations(source)
         options = ["--no-deps", "--no-index", "--no-build-isolation", "--target", str(folder)]
         run("pip", "install", "--quiet", *options, str(source))
 
 
-def with_fewer_optimizations(archive: Path) -> Path:
-    """Unpack a source distribution, make it compile with ``-Og``, and return its directory."""
+def without_optimizations(archive: Path) -> Path:
+    """Unpack a source distribution, make it compile with ``-O0``, and return its directory."""
     with tarfile.open(archive) as opened:
         opened.extraction_filter = getattr(tarfile, "data_filter", None)  # since Python 3.11.4
         opened.extractall(archive.parent)
     (settings,) = archive.parent.glob("*/pyproject.toml")
-    settings.write_text(re.sub(r'opt_level = "\d"', 'opt_level = "g"', settings.read_text()))
+    settings.write_text(re.sub(r'opt_level = "\d"', 'opt_level = "0"', settings.read_text()))
     return settings.parent
 
 
