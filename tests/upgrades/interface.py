@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from tests.chaos.processes import Cluster, running
+from tests.ports import free_ports
 from tests.upgrades import released
 from tests.upgrades.volumes import Record, nodes_on, unpack
 
@@ -135,7 +136,9 @@ async def seen(version: str = "", commands: str | None = None) -> dict[str, list
     metrics: set[str] = set()
     with tempfile.TemporaryDirectory() as folder:
         unpack(VOLUME, Path(folder))
-        environment = released.environment(version) if version else {}
+        # The fields of DebugConfig must not depend on whether the default DNS port is free.
+        dns = {"KVNODE_DNS_PORT": str(free_ports(1)[0])}
+        environment = released.environment(version) if version else dns
         async with running(nodes_on(Path(folder), record, environment)) as cluster:
             leader = await cluster.leader()
             await cluster.ready()
