@@ -38,8 +38,10 @@ FormatOption = Annotated[
 ]
 Meta = Annotated[bool, typer.Option("--meta", help="Also print the hash and the indexes.")]
 Id = Annotated[str, typer.Option("--id", metavar="ID", help="ID, or a unique prefix of it.")]
-Name = Annotated[str, typer.Option("--name", metavar="NAME", help="Name.")]
-Description = Annotated[str | None, typer.Option("--description", help="Description.")]
+Name = Annotated[str, typer.Option("--name", metavar="NAME", help="Unique name of the object.")]
+Description = Annotated[
+    str | None, typer.Option("--description", help="Free text that describes the object.")
+]
 NoMerge = Annotated[bool, typer.Option("--no-merge", help="Clear the fields that are not given.")]
 
 

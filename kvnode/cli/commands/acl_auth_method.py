@@ -31,9 +31,15 @@ MaxTokenTtl = Annotated[
     float | None, duration_option("--max-token-ttl", help="Lifetime of the tokens from a login.")
 ]
 Locality = Annotated[_Text, typer.Option("--token-locality", help="local or global.")]
-Host = Annotated[_Text, typer.Option("--kubernetes-host", metavar="URL", help="API server.")]
+Host = Annotated[
+    _Text,
+    typer.Option("--kubernetes-host", metavar="URL", help="URL of the Kubernetes API server."),
+]
 CaCert = Annotated[
-    _Text, typer.Option("--kubernetes-ca-cert", metavar="PEM", help="Its CA certificate, or @FILE.")
+    _Text,
+    typer.Option(
+        "--kubernetes-ca-cert", metavar="PEM", help="CA certificate of the API server, or @FILE."
+    ),
 ]
 Jwt = Annotated[
     _Text,

@@ -18,7 +18,7 @@ app = typer.Typer(
     help="Manage binding rules, which decide the permissions of a login.", no_args_is_help=True
 )
 
-Method = Annotated[str, typer.Option("--method", metavar="NAME", help="Auth method.")]
+Method = Annotated[str, typer.Option("--method", metavar="NAME", help="Name of the auth method.")]
 BindType = Annotated[
     str, typer.Option("--bind-type", help="service, node, role, policy or templated-policy.")
 ]

@@ -21,7 +21,7 @@ _POD_TOKEN: Final = "/var/run/secrets/kubernetes.io/serviceaccount/token"  # a p
 
 def login(
     cluster: Cluster,
-    method: Annotated[str, typer.Option(metavar="NAME", help="Auth method.")],
+    method: Annotated[str, typer.Option(metavar="NAME", help="Name of the auth method.")],
     token_sink_file: Annotated[
         Path, typer.Option(help="File to write the secret to.", dir_okay=False, callback=path)
     ],
