@@ -13,7 +13,7 @@ class FakeLeaderClock(LeaderClock):
     """A ``LeaderClock`` driven by ``time``. The node is the leader until ``lose`` is called."""
 
     def __init__(self, time: Callable[[], float]) -> None:
-        log = SimpleNamespace(commit_index=0)
+        log = SimpleNamespace(commit_index=0, last_index=0)
         self.raft = SimpleNamespace(term=1, has_term_commit=True, log=log)
         self.node = SimpleNamespace(
             is_leader=True,

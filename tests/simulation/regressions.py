@@ -33,6 +33,7 @@ REGRESSIONS: dict[int, str] = {
     717647990364: "a volume was wiped while another voter had an undetected rollback",
     324703084363: "a single node bootstrapped again on a wiped volume (decision 0006)",
     220: "two new nodes bootstrapped a second cluster while the first was down",
+    766970672: "a new leader expired a check before it had applied an inherited, longer TTL",
 }
 
 

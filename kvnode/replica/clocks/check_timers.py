@@ -133,6 +133,8 @@ class CheckTimers:
         """Propose the expiries and deregistrations that are due."""
         if self._walked is not None:
             self._walk(self._walked)
+        if self._notified_index() < self._clock.inherited_index:
+            return  # an entry of an earlier leader may update any check
         for key in self._ttl.take_due(self._clock.now, EXPIRY_BATCH_MAX):
             if self._reported_at.get(key, 0) > self._notified_index():
                 # If the update succeeds, it will restart the TTL.

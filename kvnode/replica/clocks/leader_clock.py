@@ -47,6 +47,7 @@ class LeaderClock:
 
     Attributes:
         term: The term in which this node is the leader, or None if it is not the leader.
+        inherited_index: The end of the log when that term began. The store may not have applied it yet.
         now: The seconds counted up to the last ``advance``.
     """
 
@@ -55,6 +56,7 @@ class LeaderClock:
         self._node = node
         self._timers: tuple[Timers, ...] = ()
         self.term: Term | None = None
+        self.inherited_index = 0
         self.now = 0.0
         self._advanced_at = 0.0
         self._applied = 0
@@ -72,7 +74,7 @@ class LeaderClock:
         term = node.raft.term if node.is_leader else None
         if term == self.term:
             return
-        self.term = term
+        self.term, self.inherited_index = term, node.raft.log.last_index
         self._advanced_at = self._moved_at = node.scheduler.time()
         for timers in self._timers:
             if term is None:

@@ -59,6 +59,28 @@ def test_applied_update_prevents_expiry_before_the_store_reports_it() -> None:
     assert [type(command) for command in proposed] == [UpdateCheck]
 
 
+def test_new_leader_applies_inherited_updates_before_it_expires_a_check() -> None:
+    now = 100.0
+    proposed: list[Command] = []
+    store = Store(MemoryEngine())
+    clock = FakeLeaderClock(lambda: now)
+    timers = CheckTimers(
+        store, clock, lambda command, _done: proposed.append(command), lambda: store.applied_index
+    )
+    store.listeners[CheckChange] = timers.changed
+    store.apply_batch([(1, Register("n", Node("", "n", "10.0.0.1"), checks=(CHECK,)))])
+    clock.raft.log.last_index = 2
+    clock.lead(timers)
+    now += 1.0
+    clock.tick()
+    longer = CHECK._replace(definition=CheckDefinition(ttl_ns=3 * 10**9))
+    store.apply_batch([(2, Register("n", checks=(longer,)))])
+    for expiries in (0, 0, 1):
+        now += 1.0
+        clock.tick()
+        assert len(proposed) == expiries
+
+
 def test_new_leader_scans_one_page_of_checks_per_tick() -> None:
     """An update also protects a check that the scan has not reached yet."""
     now = 100.0
