@@ -36,6 +36,10 @@ REGRESSIONS: dict[int, str] = {
     766970672: "a new leader expired a check before it had applied an inherited, longer TTL",
 }
 
+MIXED_VERSION_REGRESSIONS: dict[int, str] = {
+    966562772: "the upgrades workload counted a member whose removal preceded the new level in the log",
+}
+
 
 class Case(NamedTuple):
     """A regression seed with its own faults and settings."""

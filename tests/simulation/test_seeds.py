@@ -15,7 +15,13 @@ from collections.abc import Callable
 import pytest
 
 from tests.simulation.cluster import run_seed
-from tests.simulation.regressions import CASES, REGRESSIONS, Case, run_case
+from tests.simulation.regressions import (
+    CASES,
+    MIXED_VERSION_REGRESSIONS,
+    REGRESSIONS,
+    Case,
+    run_case,
+)
 from tests.simulation.soak import Coverage, run_many
 from tests.simulation.swarm import draw
 from tests.source import ROOT, source_base
@@ -35,7 +41,9 @@ def test_cluster_invariants_hold(seed: int) -> None:
     run_seed(seed, mixed=False)
 
 
-@pytest.mark.parametrize("seed", [16, *(pytest.param(seed, marks=LATER) for seed in (3, 9))])
+@pytest.mark.parametrize(
+    "seed", [16, *(pytest.param(seed, marks=LATER) for seed in (3, 9, *MIXED_VERSION_REGRESSIONS))]
+)
 def test_mixed_version_cluster_invariants_hold(seed: int) -> None:
     """Nodes start on the released build, and are upgraded and downgraded under faults."""
     run_seed(seed, mixed=True)

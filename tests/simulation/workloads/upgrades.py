@@ -44,13 +44,25 @@ class Upgrades(Workload):
 
     def _writing(self, node_id: NodeId, entries: Iterable[Entry]) -> None:
         entries = tuple(entries)
-        if any(entry.data == _RAISED for entry in entries) and not self.bench.oracle.level():
-            self._check_versions()
+        for entry in entries:
+            if entry.data == _RAISED and not self.bench.oracle.level():
+                self._check_versions(self._removed_before(entry))
         self._inner(node_id, entries)
 
-    def _check_versions(self) -> None:
+    def _removed_before(self, entry: Entry) -> set[NodeId]:
+        """Return the members whose removal precedes ``entry``, and so commits whenever it does."""
+        logs = (node.replica.raft.log for node in self.bench.nodes if node.replica is not None)
+        return {
+            removed
+            for log in logs
+            if log.matches(entry.id)
+            for removed in log.membership_at(entry.index).removed
+        }
+
+    def _check_versions(self, removed: set[NodeId]) -> None:
         membership = self.bench.invariants.membership
-        names = {member.name for member in membership.members} if membership is not None else set()
+        members = membership.members if membership is not None else ()
+        names = {member.name for member in members if member.node_id not in removed}
         for node in self.bench.nodes:
             since = self.bench.now - node.version_since
             if node.name in names and not node.build.is_current and since > self._unnoticed_s:
