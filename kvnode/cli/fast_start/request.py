@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
+import socket
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext, suppress
 from http.client import HTTPConnection, HTTPException, HTTPMessage
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -12,6 +14,9 @@ if TYPE_CHECKING:
     from kvnode.client.tls import ClientTls
 
 CONNECT_S: Final = 3.0
+# These equal the intervals in ``client.stalls``, which is too slow to import.
+OVERDUE_S: Final = 3.0
+PROBE_S: Final = 2.0
 
 
 class Target(NamedTuple):
@@ -95,10 +100,43 @@ class FastRequest:
         try:
             connection.sock.settimeout(max(0.1, self.deadline - time.monotonic()))
             path = f"{self.path}?{query}" if query else self.path
-            connection.request(self.method, path, self.body, headers)
-            response = connection.getresponse()
-            return FastResponse(response.status, response.headers, response.read())
+            can_fail_over = len(target.addresses) > 1
+            with _abort_if_stalled(target, connection.sock) if can_fail_over else nullcontext():
+                connection.request(self.method, path, self.body, headers)
+                response = connection.getresponse()
+                return FastResponse(response.status, response.headers, response.read())
         except (OSError, HTTPException) as error:
             return Failure(error, connected=True)
         finally:
             connection.close()
+
+
+@contextmanager
+def _abort_if_stalled(target: Target, connection: socket.socket) -> Iterator[None]:
+    """Probe the node while the request is overdue, as the full client does (``client.stalls``).
+
+    Raises:
+        TimeoutError: The probe timed out too, and the connection was shut down.
+    """
+    from threading import Event, Thread
+
+    finished, stalled = Event(), Event()
+    alone = target._replace(addresses=target.addresses[:1], timeout_s=PROBE_S)
+
+    def watch() -> None:
+        while not finished.wait(OVERDUE_S):
+            probed = FastRequest(alone, "GET", "/v1/status/leader", [("stale", "")]).send()
+            if isinstance(probed, Failure) and isinstance(probed.error, TimeoutError):
+                stalled.set()
+                with suppress(OSError):
+                    # The override in SSLSocket would discard the TLS state of the reading thread.
+                    socket.socket.shutdown(connection, socket.SHUT_RDWR)
+                return
+
+    Thread(target=watch, daemon=True).start()
+    try:
+        yield
+    finally:
+        finished.set()
+        if stalled.is_set():  # even after a response, because its body may be incomplete
+            raise TimeoutError

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import socket
 import threading
 from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -14,7 +15,8 @@ from typer.testing import CliRunner
 
 from kvnode.cli.app import app
 from kvnode.cli.connection import CONNECTION_OPTIONS
-from kvnode.cli.fast_start import commands
+from kvnode.cli.fast_start import commands, request
+from kvnode.client import stalls
 
 FastStart = Callable[[str, str], tuple[int | None, bytes, bytes]]
 
@@ -147,6 +149,8 @@ class Server(ThreadingHTTPServer):
     daemon_threads = True
     responses: list[tuple[int, bytes] | None]
     seen: list[tuple[str, str | None]]
+    probed: threading.Semaphore
+    probes_before_response = 0
     kvnode = True
 
 
@@ -155,9 +159,12 @@ class Handler(BaseHTTPRequestHandler):
 
     def respond(self) -> None:
         self.rfile.read(int(self.headers.get("Content-Length") or 0))
-        if self.path == "/v1/status/leader":
+        if self.path.startswith("/v1/status/leader"):
+            self.server.probed.release()
             status, body = 200, b'""'
         else:
+            for _ in range(self.server.probes_before_response):
+                assert self.server.probed.acquire(timeout=30)
             self.server.seen.append((self.command, self.headers["Idempotency-Key"]))
             response = self.server.responses.pop(0)
             if response is None:
@@ -179,7 +186,7 @@ class Handler(BaseHTTPRequestHandler):
 @pytest.fixture
 def server() -> Iterator[Server]:
     with Server(("127.0.0.1", 0), Handler) as server:
-        server.seen = []
+        server.seen, server.probed = [], threading.Semaphore(0)
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         yield server
         server.shutdown()
@@ -208,6 +215,29 @@ def test_write_is_not_retried_if_the_server_is_not_kvnode(
     code, _, output = by_fast_start(address(server), "put a b")
     assert (code, len(server.seen)) == (1, 1)
     assert b"it may still have taken effect" in output
+
+
+def test_commands_fail_over_from_a_frozen_node(
+    cluster_of_one: str, by_fast_start: FastStart, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert (request.OVERDUE_S, request.PROBE_S) == (stalls.OVERDUE_S, stalls.PROBE_S)
+    monkeypatch.setattr(request, "OVERDUE_S", 0.02)
+    monkeypatch.setattr(request, "PROBE_S", 0.1)
+    with socket.create_server(("127.0.0.1", 0)) as frozen:
+        addresses = f"http://127.0.0.1:{frozen.getsockname()[1]},{cluster_of_one}"
+        assert by_fast_start(addresses, "put frozen/a 1") == (0, b"", b"stored frozen/a\n")
+        assert by_fast_start(addresses, "get frozen/a") == (0, b"1", b"")
+
+
+def test_slow_request_is_not_abandoned(
+    server: Server, by_fast_start: FastStart, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(request, "OVERDUE_S", 0.02)
+    monkeypatch.setattr(request, "PROBE_S", 30)
+    server.responses, server.probes_before_response = [(200, b"true")], 2
+    addresses = f"{address(server)},{address(server)}"
+    assert by_fast_start(addresses, "put a b") == (0, b"", b"stored a\n")
+    assert len(server.seen) == 1
 
 
 def test_json_object_is_not_accepted_as_a_key_list(
