@@ -35,13 +35,15 @@ _REDIRECTS: Final = (301, 302, 303, 307, 308)
 _CREDENTIAL_HEADERS: Final = ("authorization", "proxy-authorization", "cookie")
 _FRAMING_HEADERS: Final = ("content-length", "transfer-encoding")
 _PASSWORD: Final = re.compile(r"^([^/?#]*//[^/?#:]*:)[^/?#]*@")
+_UNESCAPED_PASSWORD: Final = re.compile(r"^([^/?#]*//[^/?#:\[]*:)(?![0-9]*[/?#])(?![^/?#]*@).*@")
+"""A password with ``/``, ``?`` or ``#``, whose start the URL parser would take for an invalid port."""
 _is_token: Final = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII).fullmatch
 _has_control_character: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]").search
 
 
 def describe(definition: CheckDefinition) -> str:
     """Return the start of a check's output. It hides the URL's password, because outputs are public."""
-    url = _PASSWORD.sub(r"\1***@", definition.http)
+    url = _UNESCAPED_PASSWORD.sub(r"\1***@", _PASSWORD.sub(r"\1***@", definition.http))
     return f"HTTP {(definition.method or 'GET').upper()} {url}"
 
 
@@ -113,6 +115,8 @@ class _Request(NamedTuple):
         Raises:
             ValueError: The URL, the method or a header is invalid.
         """
+        if _UNESCAPED_PASSWORD.match(self.url):
+            raise ValueError("write /, ? and # in the URL's password as %2F, %3F and %23")
         url = urlsplit(self.url)
         user_info, _, host = url.netloc.rpartition("@")
         if url.scheme not in _PORTS or not host:
@@ -230,9 +234,8 @@ class _Response:
                 raise ValueError(f"the response is not valid HTTP: {error}") from None
             self._is_done = True
         if len(data) == _READ_BYTES:
-            await asyncio.sleep(
-                0
-            )  # reading buffered data never yields, and tiny chunks parse slowly
+            # Reading buffered data never yields, and tiny chunks parse slowly.
+            await asyncio.sleep(0)
 
     def on_status(self, part: bytes) -> None:
         if not self.code:

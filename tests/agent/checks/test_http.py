@@ -59,6 +59,26 @@ async def test_url_password_is_hidden_and_yields_to_a_header(
     assert sent in target.requests[0]
 
 
+@pytest.mark.parametrize("password", ["top/secret", "top?secret", "top#secret"])
+async def test_unescaped_password_is_hidden_and_reported(
+    prober: Prober, target: Target, password: str
+) -> None:
+    result = await prober.probe(check("http", target.url.replace("//", f"//u:{password}@")))
+    assert result == (
+        "critical",
+        f"HTTP GET http://u:***@127.0.0.1:{target.port}/: "
+        "write /, ? and # in the URL's password as %2F, %3F and %23",
+    )
+
+
+async def test_at_sign_in_the_path_is_not_a_password(prober: Prober, target: Target) -> None:
+    url = f"http://127.0.0.1:{target.port}/users/@me"
+    assert await prober.probe(check("http", url)) == (
+        "passing",
+        f"HTTP GET {url}: 200 OK Output: ok",
+    )
+
+
 @pytest.mark.parametrize(
     ("headers", "first", "rest", "output"),
     [
