@@ -38,11 +38,15 @@ def validate(
         loaded = load(flags, {}, require_data_dir=False)
     except SettingError as error:
         fail(f"invalid configuration: {error}")
+    is_valid = True
     for definition in loaded.definitions:
         try:
             registration_of(definition, "node")
         except (ApiError, BadRequest, TypeError, ValueError) as error:
-            fail(f"invalid {definition.kind} in {definition.where}: {error}")
+            print_message(f"kvnode: invalid {definition.kind} in {definition.where}: {error}")
+            is_valid = False
+    if not is_valid:
+        raise typer.Exit(1)
     if not quiet:
         warnings = [notice.detail for notice in loaded.notices]
         for warning in warnings:

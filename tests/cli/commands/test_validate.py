@@ -31,3 +31,10 @@ def test_file_is_validated(
         (tmp_path / name).write_text(text)
     done = CliRunner().invoke(app, ["validate", str(tmp_path / name)])
     assert (done.exit_code, message in done.output) == (code, True), done.output
+
+
+def test_every_invalid_definition_is_reported(tmp_path: Path) -> None:
+    (tmp_path / "a.hcl").write_text("service { port = 1 }")
+    (tmp_path / "b.hcl").write_text("service { port = 2 }")
+    done = CliRunner().invoke(app, ["validate", str(tmp_path)])
+    assert (done.exit_code, done.output.count("Missing service name")) == (1, 2), done.output
