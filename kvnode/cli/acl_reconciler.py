@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 from kvnode.acl.builtin import ANONYMOUS_ID
 from kvnode.cli.acl_objects import id_of
 from kvnode.cli.acl_text import Item
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import Cluster, expect_requests
 from kvnode.client import KvnodeClient
 from kvnode.client.acl import AclKind
 from kvnode.errors import BadRequest, PermissionDenied
@@ -81,8 +81,9 @@ class Reconciler:
             or document.get(name)
             or (kind == "binding-rule" and document.get("AuthMethods"))
         }
+        index = self._index(listed)
         steps = [
-            _Step(kind, item, await self._find(kind, item, listed[kind]))
+            _Step(kind, item, await self._find(kind, item, index))
             for name, kind in KINDS.items()
             for item in map(_normalized, document.get(name, ()))
         ]
@@ -95,16 +96,31 @@ class Reconciler:
                 raise BadRequest(
                     "--prune would delete the token that runs this command; use another token"
                 )
+        expect_requests(self._kv, len(steps) + len(obsolete))
         for step in steps:
             yield await self._write(step)
         for kind, item in obsolete:
             await self._kv.acl_delete(kind, id_of(kind, item))
             yield Change(kind.replace("-", " "), _name(kind, item), "deleted")
 
-    async def _find(self, kind: AclKind, item: Item, listed: tuple[Item, ...]) -> Item | None:
+    def _index(self, listed: Mapping[AclKind, tuple[Item, ...]]) -> dict[tuple[str, ...], Item]:
+        """Index the objects by each key that ``_find`` uses. The newest token with a description wins."""
+        index: dict[tuple[str, ...], Item] = {}
+        for kind, items in listed.items():
+            if kind != "token":
+                index.update(((kind, *_key(kind, item)), item) for item in reversed(items))
+        for token in sorted(listed.get("token", ()), key=lambda each: each["CreateIndex"]):
+            index["accessor", token["AccessorID"]] = token
+            if _owner_of(token) in (self._owner or _NO_OWNER, _NO_OWNER):
+                index["description", _description(token)] = token
+        return index
+
+    async def _find(
+        self, kind: AclKind, item: Item, index: Mapping[tuple[str, ...], Item]
+    ) -> Item | None:
         """Return the existing object that ``item`` describes, or None."""
         if kind != "token":
-            return next((each for each in listed if _key(kind, each) == _key(kind, item)), None)
+            return index.get((kind, *_key(kind, item)))
         if item.get("SecretID"):
             async with replace(self._cluster, token=item["SecretID"]).client(patient=False) as kv:
                 try:
@@ -112,14 +128,8 @@ class Reconciler:
                 except PermissionDenied:
                     return None
         if item.get("AccessorID"):
-            return next((each for each in listed if each["AccessorID"] == item["AccessorID"]), None)
-        matches = [
-            each
-            for each in listed
-            if _owner_of(each) in (self._owner or _NO_OWNER, _NO_OWNER)
-            and _description(each) == _description(item)
-        ]
-        return max(matches, key=lambda each: each["CreateIndex"], default=None)
+            return index.get(("accessor", item["AccessorID"]))
+        return index.get(("description", _description(item)))
 
     def _validate(self, steps: list[_Step]) -> None:
         tokens = [wanted for kind, wanted, _ in steps if kind == "token"]

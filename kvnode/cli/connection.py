@@ -25,6 +25,7 @@ from kvnode.text.decoding import decode_text, trim
 
 T = TypeVar("T")
 _METAVARS = {"--client-cert": "FILE", "--client-key": "FILE", "--auth-method": "NAME"}
+_POOL_ABOVE_REQUESTS = 50
 
 CommandTimeout = Annotated[
     float,
@@ -91,6 +92,12 @@ class Cluster:
         """Exit if failover could apply the command to another node than the intended one."""
         if len(self.addresses) > 1:
             fail("this command acts on one node; select it with --http-addr", code=2)
+
+
+def expect_requests(kv: KvnodeClient, count: int) -> None:
+    """Reuse connections if that saves more time over ``count`` requests than importing aiohttp takes."""
+    if count > _POOL_ABOVE_REQUESTS:
+        kv.requester.use_pool()
 
 
 async def request_object(kv: KvnodeClient, path: str, method: str = "GET") -> dict[str, Any]:

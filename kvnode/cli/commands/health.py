@@ -11,7 +11,7 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from kvnode.cli.connection import Cluster, Stale
+from kvnode.cli.connection import Cluster, Stale, expect_requests
 from kvnode.cli.output import (
     Output,
     OutputOption,
@@ -27,8 +27,6 @@ from kvnode.client.routes import Consistency
 
 _STATUSES: Final = ("critical", "warning", "passing")
 _CONCURRENT_REQUESTS: Final = 8
-_POOL_ABOVE_SERVICES: Final = 50
-"""With more services, reusing connections saves more time than importing aiohttp takes."""
 _OUTPUT_CHARACTERS: Final = 200
 
 
@@ -79,8 +77,7 @@ def health(
 async def _count(kv: KvnodeClient, consistency: Consistency) -> dict[str, Counter[str]]:
     """Count the visible instances of each service by status."""
     names = list(await kv.services(consistency=consistency))
-    if len(names) > _POOL_ABOVE_SERVICES:
-        kv.requester.use_pool()
+    expect_requests(kv, len(names))
     slots = asyncio.Semaphore(_CONCURRENT_REQUESTS)
 
     async def count(name: str) -> Counter[str]:

@@ -229,3 +229,14 @@ def test_bench_sends_the_token(url: str) -> None:
     done = run(url, MANAGEMENT, *words)
     assert done.exit_code == 0, done.output
     assert run(url, "", *words).exit_code != 0
+
+
+def test_large_document_is_applied_and_pruned_over_pooled_connections(
+    url: str, tmp_path: Path
+) -> None:
+    file = tmp_path / "many.json"
+    words = ("acl", "apply", "--owner", "many", "--prune", str(file))
+    for count, action in ((60, "created"), (60, "unchanged"), (0, "deleted")):
+        file.write_text(json.dumps({"Tokens": [{"Description": f"t{n}"} for n in range(count)]}))
+        done = run(url, MANAGEMENT, *words)
+        assert (done.exit_code, done.output.count(f": {action}\n")) == (0, 60), done.output
