@@ -24,6 +24,7 @@ from kvnode.disk.quarantine import QUARANTINE_PREFIX, TARGET_NAME
 _LOG = structlog.get_logger("kvnode.agent")
 
 INTERVAL_S = 600.0
+CATCH_UP_POLL_S = 5.0
 
 
 class QuarantineCleaner:
@@ -42,17 +43,22 @@ class QuarantineCleaner:
         self._is_complete = is_complete
 
     async def run(self) -> None:
-        """Clean up every ``INTERVAL_S`` until cancelled."""
+        """Clean up as soon as the node has caught up, and then every ``INTERVAL_S`` until cancelled.
+
+        Waiting for the interval first would let repeated scaling fill the volume with copies.
+        """
         while True:
+            if not self._is_complete():
+                await asyncio.sleep(CATCH_UP_POLL_S)
+                continue
+            try:
+                removed = await asyncio.to_thread(self.remove, time.time())
+            except OSError as error:
+                _LOG.warning("old_data_not_removed", error=str(error))
+            else:
+                if removed:
+                    _LOG.info("old_data_removed", paths=removed)
             await asyncio.sleep(INTERVAL_S)
-            if self._is_complete():
-                try:
-                    removed = await asyncio.to_thread(self.remove, time.time())
-                except OSError as error:
-                    _LOG.warning("old_data_not_removed", error=str(error))
-                else:
-                    if removed:
-                        _LOG.info("old_data_removed", paths=removed)
 
     def remove(self, now: float) -> list[str]:
         """Delete the data that is no longer kept, and return its paths. This call blocks.

@@ -49,10 +49,10 @@ def test_corrupt_and_current_data_are_never_deleted(tmp_path: Path) -> None:
     assert all((directory / "identity.json").exists() for directory in kept)
 
 
-async def test_nothing_is_deleted_before_the_node_has_caught_up(
+async def test_data_is_deleted_as_soon_as_the_node_has_caught_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(quarantine_cleanup, "INTERVAL_S", 0.001)
+    monkeypatch.setattr(quarantine_cleanup, "CATCH_UP_POLL_S", 0.001)
     old = make_quarantine(tmp_path, "set-aside-a", 1e6)
     request_count = 0
 

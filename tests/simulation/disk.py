@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from typing import cast
 
 from kvnode.disk.files import SECTOR, File
+from kvnode.disk.quarantine import QUARANTINE_PREFIX
 from kvnode.errors import DiskFailed, DiskFull
 
 
@@ -220,8 +221,9 @@ class SimDisk:
     # -- for the simulator ------------------------------------------------------------------
 
     def used_bytes(self) -> int:
-        """Return the total size of all files."""
-        return sum(len(inode.data) for _, inode in self._files(self._root, ""))
+        """Return the total size of all files, except quarantined data: no simulated node deletes that."""
+        files = self._files(self._root, "")
+        return sum(len(inode.data) for path, inode in files if QUARANTINE_PREFIX not in path)
 
     def crash(self, *, lost: bool = True) -> None:
         """Simulate a power loss, or a process crash that keeps the page cache if ``lost`` is false.

@@ -34,6 +34,7 @@ REGRESSIONS: dict[int, str] = {
     324703084363: "a single node bootstrapped again on a wiped volume (decision 0006)",
     220: "two new nodes bootstrapped a second cluster while the first was down",
     766970672: "a new leader expired a check before it had applied an inherited, longer TTL",
+    572030599069: "quarantined copies filled the volume of a node that was removed repeatedly",
 }
 
 MIXED_VERSION_REGRESSIONS: dict[int, str] = {
