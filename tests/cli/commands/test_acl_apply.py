@@ -231,9 +231,7 @@ def test_bench_sends_the_token(url: str) -> None:
     assert run(url, "", *words).exit_code != 0
 
 
-def test_large_document_is_applied_and_pruned_over_pooled_connections(
-    url: str, tmp_path: Path
-) -> None:
+def test_large_document_is_applied_and_pruned(url: str, tmp_path: Path) -> None:
     file = tmp_path / "many.json"
     words = ("acl", "apply", "--owner", "many", "--prune", str(file))
     for count, action in ((60, "created"), (60, "unchanged"), (0, "deleted")):
