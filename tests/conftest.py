@@ -14,10 +14,9 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
-from tests.reruns import TRANSIENT_FAILURES
-from tests.source import source_base
+from tests.support.seeds import BASE_SEED
 
-# A failed assertion in these helpers then shows the status code, which ``TRANSIENT_FAILURES`` requires.
+# A failed assertion in these helpers then shows its values.
 pytest.register_assert_rewrite(
     "tests.chaos.guarantees",
     "tests.chaos.processes",
@@ -63,13 +62,9 @@ LONG_S = 300
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
-    """Restrict ``--reruns`` to transient failures, and seed Hypothesis from the source.
-
-    Examples then differ between commits but not between runs.
-    """
-    config.option.only_rerun = TRANSIENT_FAILURES
+    """Seed Hypothesis like the other random tests."""
     if config.option.hypothesis_seed is None:
-        config.option.hypothesis_seed = str(source_base())
+        config.option.hypothesis_seed = str(BASE_SEED)
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
@@ -106,7 +101,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """
     allowed: dict[Path, float] = {}
     for item in items:
-        long = any(item.get_closest_marker(name) for name in ("slow", "chaos", "simulation"))
+        long = any(item.get_closest_marker(name) for name in ("slow", "integration", "soak"))
         if long and item.get_closest_marker("timeout") is None:
             item.add_marker(pytest.mark.timeout(LONG_S))
         marker = item.get_closest_marker("timeout")

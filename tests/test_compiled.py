@@ -16,7 +16,7 @@ ROOT = Path(__file__).parent.parent
 HEADER = Path(sysconfig.get_path("include"), "Python.h")
 
 pytestmark = [
-    pytest.mark.slow,
+    pytest.mark.integration,
     pytest.mark.timeout(1800),
     pytest.mark.skipif(
         shutil.which("cc") is None or not HEADER.exists(), reason="no C compiler, or no Python.h"

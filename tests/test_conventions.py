@@ -143,14 +143,12 @@ def test_every_cited_rule_exists() -> None:
     assert cited - set(rules) == set()
 
 
-def test_simulations_are_in_their_folder() -> None:
-    """``scripts/long_tests.sh`` collects them only from there."""
-    tests = [path for path in FILES if ROOT / "tests" in path.parents]
-    elsewhere = [path for path in tests if ROOT / "tests/simulation" not in path.parents]
-    assert found(r"mark\.simulation\b", elsewhere) == []
+def test_no_module_imports_a_test_module() -> None:
+    """Shared code belongs in ``tests/support/``, or in a helper module next to its users."""
+    assert found(r"^\s*(from|import) tests\.\S*\btest_", SOURCES) == []
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_no_reference_to_documents_outside_the_repository() -> None:
     assert found(r"\b(spec|specification|design|guide|style) §", TEXTS, re.IGNORECASE) == []
 

@@ -16,10 +16,10 @@ import pytest
 
 from kvnode.client import SyncKvnodeClient
 from tests.client.conftest import address, shared_server
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 __all__ = ["address", "shared_server"]
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.integration
 EXAMPLES = Path(__file__).parents[1] / "examples"
 
 

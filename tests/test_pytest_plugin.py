@@ -59,7 +59,7 @@ def test_failover(kvnode_cluster):
 """
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_fixtures(tmp_path: Path) -> None:
     (tmp_path / "test_application.py").write_text(APPLICATION_TESTS)
     environ = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "KVNODE_ACL_ENABLED": "true"}
@@ -82,7 +82,7 @@ def test_cost():
 """
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_unused_plugin_neither_imports_nor_rewrites_the_package(tmp_path: Path) -> None:
     (tmp_path / "test_unrelated.py").write_text(UNRELATED_TEST)
     # pytest does this for a distribution with an entry point, unless it is installed as editable.

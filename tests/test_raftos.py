@@ -10,7 +10,7 @@ import pytest
 
 from kvnode import raftos
 from kvnode.errors import SettingError
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 
 def test_unknown_setting_is_rejected() -> None:
@@ -27,7 +27,7 @@ def test_stop_leaves_no_task_in_a_loop_that_is_not_running(monkeypatch: pytest.M
         assert not asyncio.all_tasks(loop)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 async def test_replicated_objects_and_callbacks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

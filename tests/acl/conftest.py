@@ -6,9 +6,10 @@ import json
 
 import pytest
 
+from tests.acl.logins import serve
 from tests.http.conftest import Node, start
 
-__all__ = ["start"]
+__all__ = ["serve", "start"]
 MANAGEMENT = "11111111-1111-4111-8111-111111111111"
 
 
@@ -35,7 +36,9 @@ class AclClient:
         return await self.make("token", Policies=[{"ID": policy["ID"]}])
 
 
-@pytest.fixture(params=[True, pytest.param(False, marks=pytest.mark.slow)], ids=["fast", "aiohttp"])
+@pytest.fixture(
+    params=[True, pytest.param(False, marks=pytest.mark.integration)], ids=["fast", "aiohttp"]
+)
 async def acl_client(start, request):
     node = await start(
         acl_enabled=True,

@@ -13,7 +13,7 @@ from tests.conformance.conftest import consul
 from tests.http.conftest import start
 
 __all__ = ["consul", "start"]
-pytestmark = pytest.mark.chaos
+pytestmark = pytest.mark.integration
 
 MANAGEMENT = "11111111-1111-4111-8111-111111111111"
 ROUNDS, REQUESTS = 50, 110

@@ -15,7 +15,7 @@ from tests.conformance.wire import Wire, WireResponse
 from tests.http.conftest import Start, start
 
 __all__ = ["consul", "start"]
-pytestmark = pytest.mark.chaos
+pytestmark = pytest.mark.integration
 
 RULES = 'key_prefix "shop/" { policy = "write" }'
 KINDS = ("tokens", "policies", "roles", "auth-methods", "binding-rules")

@@ -2,7 +2,7 @@
 
 from kvnode.acl.authorizer import Authorizer
 from kvnode.acl.rules import parse_rules
-from tests.acl.test_rules import READ, WRITE, allows
+from tests.acl.decisions import READ, WRITE, allows
 
 
 def test_exact_rule_takes_precedence_over_the_longest_prefix():

@@ -9,7 +9,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from kvnode.acl.builtin import READ_ONLY_ID
-from tests.acl.test_login import CONFIG, login, signed
+from tests.acl.logins import CONFIG, login, signed
 from tests.auth.conftest import finalize_upgrade, secret_for, start_with_acls
 
 READ_ONLY = "builtin/global-read-only"

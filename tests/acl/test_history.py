@@ -5,7 +5,7 @@ from __future__ import annotations
 from kvnode.acl.builtin import MANAGEMENT_ID
 from kvnode.store.commands.acl import Permitted
 from kvnode.store.commands.cluster import RaiseLevel
-from tests.http.routes.test_kv_history import apply
+from tests.http.history import apply
 
 WRITER = 'key_prefix "app/" { policy = "write" }'
 

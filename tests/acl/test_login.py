@@ -4,12 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
-import time
 
-import jwt
 import pytest
-from aiohttp import web
-from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from structlog.testing import capture_logs
 
@@ -18,69 +14,7 @@ from kvnode.acl.models import Token, hashed, token_rows
 from kvnode.auth.key_sets import KeySets, KeySource
 from kvnode.store.commands.acl import AclWrite
 from kvnode.tls.authority import make_ca
-
-KEY = ec.generate_private_key(ec.SECP256R1())
-PUBLIC = KEY.public_key().public_bytes(
-    serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
-)
-CONFIG = {
-    "JWTValidationPubKeys": [PUBLIC.decode()],
-    "BoundIssuer": "me",
-    "BoundAudiences": ["kv"],
-    "ClaimMappings": {"team": "team", "/place/city": "city"},
-    "ListClaimMappings": {"groups": "groups"},
-}
-
-
-def signed(key=KEY, algorithm="ES256", **claims) -> str:
-    now = int(time.time())
-    usual = {"iss": "me", "aud": "kv", "iat": now, "nbf": now, "exp": now + 600, "team": "red"}
-    chosen = {name: value for name, value in (usual | claims).items() if value is not None}
-    return jwt.encode(chosen, key, algorithm=algorithm, headers={"kid": "k1"})
-
-
-@pytest.fixture
-async def serve():
-    """Serve documents on loopback, as an identity provider."""
-    runners = []
-
-    async def start(responses) -> tuple[str, list]:
-        requests = []
-
-        async def handle(request: web.Request) -> web.Response:
-            requests.append((request.headers.get("Authorization"), await request.text()))
-            found = responses[request.path]
-            return web.json_response(found(requests[-1][1]) if callable(found) else found)
-
-        app = web.Application()
-        app.router.add_route("*", "/{path:.*}", handle)
-        runner = web.AppRunner(app)
-        await runner.setup()
-        site = web.TCPSite(runner, "127.0.0.1", 0)
-        await site.start()
-        runners.append(runner)
-        return f"http://127.0.0.1:{runner.addresses[0][1]}", requests
-
-    yield start
-    for runner in runners:
-        await runner.cleanup()
-
-
-async def prepare(
-    acl_client, config, selector="value.team==red", name="team-${value.team}", **method
-):
-    await acl_client.make("policy", Name="shop", Rules='key_prefix "shop/" { policy = "write" }')
-    await acl_client.make("role", Name="team-red", Policies=[{"Name": "shop"}])
-    await acl_client.make(
-        "auth-method", **({"Name": "m", "Type": "jwt", "Config": config} | method)
-    )
-    rule = {"AuthMethod": "m", "BindType": "role", "BindName": name, "Selector": selector}
-    await acl_client.make("binding-rule", **rule)
-
-
-async def login(acl_client, bearer, **more):
-    body = {"AuthMethod": "m", "BearerToken": bearer, **more}
-    return await acl_client.request("POST", "/v1/acl/login", json.dumps(body).encode(), "")
+from tests.acl.logins import CONFIG, JWK, PUBLIC, WITHOUT_KEYS, login, prepare, signed
 
 
 async def test_jwt_login_grants_the_bound_role_until_logout(acl_client):
@@ -133,10 +67,6 @@ async def test_public_key_is_not_accepted_as_an_hmac_secret(acl_client):
     mac = hmac.new(PUBLIC, f"{head}.{body}".encode(), hashlib.sha256).digest()
     forged = f"{head}.{body}.{base64.urlsafe_b64encode(mac).decode().rstrip('=')}"
     assert (await login(acl_client, forged)).status == 500
-
-
-JWK = json.loads(jwt.algorithms.ECAlgorithm.to_jwk(KEY.public_key())) | {"kid": "k1"}
-WITHOUT_KEYS = {name: value for name, value in CONFIG.items() if name != "JWTValidationPubKeys"}
 
 
 async def test_keys_are_fetched_from_a_jwks_url(acl_client, serve, monkeypatch):

@@ -6,13 +6,7 @@ import pytest
 
 from kvnode.acl.authorizer import Authorizer
 from kvnode.acl.rules import Access, Rule, parse_rules, parse_stored_rules
-
-READ, LIST, WRITE = Access.READ, Access.LIST, Access.WRITE
-
-
-def allows(text, *permission, default_allow=False):
-    return Authorizer(parse_rules(text), default_allow=default_allow).allows(*permission)
-
+from tests.acl.decisions import READ, WRITE, allows
 
 HCL = """
 # what the shop may do

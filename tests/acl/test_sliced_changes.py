@@ -32,8 +32,8 @@ from kvnode.net.api_error import ApiError
 from kvnode.store.commands.acl import AclPut, AclWrite, read_acl_rows
 from tests.acl.conftest import AclClient
 from tests.http.fake_replica import FakeReplica
-from tests.http.test_sliced_reads import ROWS, ROWS_MAX, Counted, measure
 from tests.store import memory
+from tests.support.work import ROWS, ROWS_MAX, Counted, measure
 
 
 def write(replica: FakeReplica, *puts: AclPut) -> None:

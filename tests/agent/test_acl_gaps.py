@@ -14,7 +14,7 @@ from kvnode.raft.types import Index, NodeId
 from kvnode.replica.facade import MemberStatus
 from kvnode.transport.secret import PeerSecrets, parse_secrets
 from tests.chaos.processes import Node, running
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 SECRET = "0123456789abcdef"
 DENY: dict[str, Any] = {"acl_enabled": True, "acl_default_policy": "deny"}
@@ -80,7 +80,7 @@ def test_each_finding_is_logged_once() -> None:
     assert events == ["peer_port_unprotected", "member_acl_unknown", "member_acl_weaker"]
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 async def test_server_reports_an_agent_without_acls_and_stays_ready(tmp_path: Path) -> None:
     ports = free_ports(4)
     legacy = 'acl_datacenter = "dc1"\nacl_default_policy = "deny"\nacl_master_token = "root"'

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 
 import pytest
 
@@ -14,6 +14,7 @@ from kvnode.catalog.serializers import node_meta
 from kvnode.errors import NoLeader
 from kvnode.store.commands.catalog import Deregister
 from tests.http.fake_replica import REGISTERED, FakeReplica
+from tests.support.waiting import until
 
 NODE = "kvnode-0"
 ALL = {"consul-network-segment": "", "why": "a:b", "zone": "a"}
@@ -28,12 +29,6 @@ async def replica(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[FakeReplica]
     fake.write_error = NoLeader("nobody leads", took_effect="no")
     async with background(entry.run(), "catalog entry"):
         yield fake
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(10):
-        while not condition():  # noqa: ASYNC110  # another task changes the condition
-            await asyncio.sleep(0.005)
 
 
 async def test_metadata_is_written_once_and_restored_when_lost(replica: FakeReplica) -> None:

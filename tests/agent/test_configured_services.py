@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +16,7 @@ from kvnode.errors import BadRequest, LevelTooLow, NoLeader
 from kvnode.store.commands.catalog import Register, UpdateCheck
 from kvnode.store.encoding.catalog import Check, Service
 from tests.http.fake_replica import FakeReplica
+from tests.support.waiting import until
 
 NODE = "kvnode-0"
 HCL = """
@@ -60,12 +60,6 @@ def found(replica: FakeReplica) -> tuple[set[str], set[str]]:
     services = {service.service_id for service in catalog.services(NODE)}
     checks = {check.check_id for check in catalog.checks(NODE)}
     return services - {"consul"}, checks - {"serfHealth"}
-
-
-async def until(condition: Callable[[], Any]) -> None:
-    async with asyncio.timeout(10):
-        while not condition():  # noqa: ASYNC110  # another task changes the condition
-            await asyncio.sleep(0.005)
 
 
 async def test_registrations_follow_their_files(replica: FakeReplica, tmp_path: Path) -> None:

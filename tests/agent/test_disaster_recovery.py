@@ -184,7 +184,7 @@ def test_unapplied_restore_needs_no_space_for_a_second_copy_of_the_keys(
     assert outcome(killed) == outcome(data)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_recovery_that_is_killed_at_any_step_ends_the_same(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -233,7 +233,7 @@ def start_old_version(data: Path) -> str:
     return ended.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize("name", ["0.1.0-power-cut", "0.2.0-power-cut"])
 async def test_released_version_serves_its_recovered_directory(name: str, tmp_path: Path) -> None:
     """The directory keeps its feature level, so a recovery does not force an upgrade."""

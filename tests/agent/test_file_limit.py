@@ -12,7 +12,7 @@ import pytest
 from kvnode.agent.file_limit import file_bounds
 from kvnode.http.admission import REJECTED_CONNECTIONS_MAX
 from tests.chaos.processes import Node, running
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 from tests.tls.conftest import Files
 
 
@@ -37,7 +37,7 @@ class LowFileLimitNode(Node):
         resource.prlimit(self.process.pid, resource.RLIMIT_NOFILE, (256, 400))
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize("secure", [False, True], ids=["plain", "tls"])
 async def test_idle_clients_do_not_stop_a_node_with_few_files(tmp_path: Path, secure: bool) -> None:

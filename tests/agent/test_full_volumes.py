@@ -5,51 +5,19 @@ The nodes are real processes on loopback, each with its own small file system.
 
 from __future__ import annotations
 
-import os
 import signal
-import subprocess
-from collections.abc import AsyncIterator, Iterator
-from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
+from collections.abc import AsyncIterator
+from contextlib import ExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from random import Random
 
 import aiohttp
 import pytest
 
-from tests.chaos.processes import Cluster, Node, Writers, check_no_write_lost, running_cluster
+from tests.agent.small_volumes import MIB, fill, free_bytes, relieve, text_of, volume
+from tests.chaos.processes import Cluster, Writers, check_no_write_lost, running_cluster
 
-pytestmark = pytest.mark.slow
-MIB = 64
-
-
-@contextmanager
-def volume(path: Path, size_mib: int = MIB) -> Iterator[None]:
-    """Mount a small in-memory file system for the duration of the block."""
-    path.mkdir(parents=True)
-    command = ["mount", "-t", "tmpfs", "-o", f"size={size_mib}m", "tmpfs", str(path)]
-    done = subprocess.run(command, capture_output=True, check=False, text=True)
-    if done.returncode:
-        pytest.skip(f"no volumes can be mounted here: {done.stderr.strip()}")
-    try:
-        yield
-    finally:
-        subprocess.run(["umount", "--lazy", str(path)], check=True)
-
-
-def free_bytes(node: Node) -> int:
-    found = os.statvfs(node.data)
-    return found.f_bavail * found.f_frsize
-
-
-def fill(node: Node, leave: int = 0) -> None:
-    """Fill the volume in one step, as another process would."""
-    with (node.data / "ballast").open("ab") as file:
-        size = free_bytes(node) - leave
-        os.posix_fallocate(file.fileno(), os.fstat(file.fileno()).st_size, size)
-
-
-def relieve(node: Node) -> None:
-    (node.data / "ballast").unlink()
+pytestmark = pytest.mark.integration
 
 
 @asynccontextmanager
@@ -60,11 +28,6 @@ async def small_volumes(directory: Path) -> AsyncIterator[Cluster]:
         async with running_cluster(directory) as cluster:
             await cluster.ready(timeout_s=120.0)
             yield cluster
-
-
-async def text_of(cluster: Cluster, node: Node, path: str) -> str:
-    async with cluster.session.get(f"{node.url}{path}") as response:
-        return await response.text()
 
 
 async def test_a_follower_whose_volume_fills_up_stays_and_catches_up(tmp_path: Path) -> None:

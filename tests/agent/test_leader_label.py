@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -15,14 +14,9 @@ from kvnode.agent.leader_label import LABEL, LeaderLabel
 from kvnode.config import Config
 from kvnode.kubernetes import ApiServer
 from tests.deployment import api_server
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed")
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(5):
-        for _ in iter(condition, True):
-            await asyncio.sleep(0.01)
 
 
 async def until_label_is(server: api_server.ApiServer, value: str) -> None:

@@ -5,10 +5,10 @@ import re
 import pytest
 
 from scripts import metrics_docs
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_metrics_page_is_current():
     current = metrics_docs.page(metrics_docs.scrape(*free_ports(2)))
     assert metrics_docs.PAGE.read_text() == current, "run make docs"

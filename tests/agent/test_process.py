@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import signal
-from collections.abc import Callable
 from typing import cast
 
 import pytest
@@ -12,12 +11,7 @@ import pytest
 from kvnode.agent.process import Process
 from kvnode.config import Config
 from kvnode.process.logs import Logs
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(10):
-        while not condition():  # noqa: ASYNC110 - a signal changes it
-            await asyncio.sleep(0.001)
+from tests.support.waiting import until
 
 
 async def test_only_the_second_signal_interrupts_a_node_that_is_leaving(

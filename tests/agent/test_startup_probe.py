@@ -16,7 +16,7 @@ from kvnode.agent.startup_probe import StartupProbeServer
 from tests.chaos.machines import lacks_strace, tool
 from tests.chaos.processes import Node
 from tests.deployment.api_server import certificates
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 
 def get(url: str, context: ssl.SSLContext | None = None) -> tuple[int, str]:
@@ -112,7 +112,7 @@ def test_probe_server_uses_https_if_the_node_does(tmp_path: Path) -> None:
         probes.close()
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.skipif(bool(lacks_strace()), reason=lacks_strace() or "strace")
 def test_slow_startup_reports_its_progress(tmp_path: Path) -> None:
     """Each sync takes a third of a second, and probes are served from the first sync on."""

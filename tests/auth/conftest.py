@@ -8,7 +8,7 @@ from kvnode.feature_levels import LEVEL
 from kvnode.replica.futures import wait_for
 from kvnode.store.commands.cluster import RaiseLevel
 from tests.acl.conftest import MANAGEMENT, AclClient, acl_client
-from tests.acl.test_login import serve
+from tests.acl.logins import serve
 from tests.http.conftest import Start, start
 
 __all__ = ["acl_client", "serve", "start"]

@@ -17,8 +17,8 @@ from kvnode import limits
 from kvnode.auth import jwts
 from kvnode.auth.fetch import redacted
 from kvnode.tls.authority import make_ca, make_certificate
-from tests.acl.test_login import CONFIG, JWK, KEY, WITHOUT_KEYS, login, prepare, signed
-from tests.ports import free_ports
+from tests.acl.logins import CONFIG, JWK, KEY, WITHOUT_KEYS, login, prepare, signed
+from tests.support.ports import free_ports
 
 REVIEWS = "/apis/authentication.k8s.io/v1/tokenreviews"
 USER = {"username": "system:serviceaccount:shop:web"}

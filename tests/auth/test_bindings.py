@@ -13,7 +13,8 @@ from kvnode.acl.models import BindingRule, put
 from kvnode.store.commands.acl import AclWrite
 from kvnode.store.commands.cluster import RaiseLevel
 from tests.acl.conftest import MANAGEMENT
-from tests.acl.test_login import CONFIG, KEY, login, signed
+from tests.acl.logins import CONFIG, KEY, login, signed
+from tests.auth.stored_rows import apply
 from tests.conformance.conftest import consul
 
 __all__ = ["consul"]
@@ -114,7 +115,7 @@ async def test_selectors_and_bind_names(acl_client):
         assert await selected(acl_client.node.wire, selector) == expected
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 async def test_consul_agrees_with_the_tables(consul):
     async with asyncio.timeout(30):
         headers = {"X-Consul-Token": MANAGEMENT}
@@ -144,12 +145,6 @@ async def test_standard_binding_rules_of_nomad(acl_client):
     service = (await login(acl_client, signed(nomad_namespace="default", nomad_service="web"))).json
     assert service["ServiceIdentities"] == [{"ServiceName": "web"}]
     assert "Roles" not in service
-
-
-def apply(acl_client, command) -> None:
-    replica = acl_client.node.replica
-    replica.store.apply_batch([(replica.next_index, command)])
-    replica.next_index += 1
 
 
 async def test_rule_binds_a_policy_once_the_cluster_is_upgraded(acl_client):

@@ -9,7 +9,7 @@ import pytest
 from aiohttp import web
 
 from kvnode.tls.authority import make_ca, make_certificate
-from tests.acl.test_login import JWK, WITHOUT_KEYS, login, prepare, signed
+from tests.acl.logins import JWK, WITHOUT_KEYS, login, prepare, signed
 from tests.auth.conftest import finalize_upgrade, start_with_acls
 
 POD_TOKEN = "token-of-the-pod"

@@ -96,7 +96,7 @@ async def test_agent_routes_authorize_and_then_use_all_rows(acl_client) -> None:
     await check_steps(acl_client.node.wire)
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 async def test_consul_gives_the_same_responses(consul) -> None:
     try:
         await check_steps(consul)

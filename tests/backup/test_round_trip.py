@@ -112,7 +112,7 @@ async def test_random_writes_survive_a_save_and_a_restore(start: Start) -> None:
     await round_trip(start, 0, 300)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 async def test_accepted_writes_of_every_route_survive_a_save_and_a_restore(start: Start) -> None:
     accepted: Counter[str] = Counter()
     for seed in range(1, 4):
@@ -121,7 +121,7 @@ async def test_accepted_writes_of_every_route_survive_a_save_and_a_restore(start
     assert set(accepted) == set(writes.routes)
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 async def test_consul_restores_an_archive_of_random_writes(start: Start, consul: Wire) -> None:
     """Consul panics on a record that it finds invalid, such as service metadata that only kvnode accepts."""
     node = await empty_node(start)
@@ -152,7 +152,7 @@ def request_sender(cluster: Cluster) -> SendRequest:
     return send
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 async def test_records_that_only_0_2_0_accepted_can_be_saved_and_restored(tmp_path: Path) -> None:
     flags = ["--acl-enabled", "--acl-default-policy=deny", f"--acl-initial-management={MANAGEMENT}"]
     nested: Any = json.loads("[" * 600 + "]" * 600)

@@ -141,7 +141,7 @@ async def test_unknown_and_rejected_outcomes_are_distinguished() -> None:
         assert await again.verify() == []
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 async def test_stall_at_a_fixed_rate_counts_for_all_delayed_requests() -> None:
     """There is no coordinated omission: a blocked connection must not hide the requests behind it."""
     async with fake_store() as (store, url):

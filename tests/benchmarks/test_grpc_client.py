@@ -8,7 +8,7 @@ from benchmarks.processes import HarnessError
 from benchmarks.rounds import verify_written
 from benchmarks.systems import Etcd, running
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.integration
 
 
 @pytest.fixture(scope="module")

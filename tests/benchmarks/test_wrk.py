@@ -69,7 +69,7 @@ def serving(body: bytes) -> Iterator[int]:
         thread.join(5)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.skipif(shutil.which("wrk") is None, reason="wrk is not installed")
 def test_only_responses_with_the_proof_are_accepted():
     requests = [b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n"] * 3

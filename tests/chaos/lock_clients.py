@@ -266,3 +266,22 @@ async def write_under(
         counts["acknowledged" if response is not None else "unknown"] += 1
         await asyncio.sleep(rng.uniform(0.0, 0.1))
     send.close()
+
+
+async def final_states_are_seen(cluster: Cluster, watchers: list[Watcher]) -> None:
+    """Check that every watcher reaches the final state after the writes stop."""
+    send = FailoverClient(cluster, random.Random(32))
+    # let writes with an unknown outcome finish; a node holds them for up to 7 s
+    await asyncio.sleep(8.0)
+    final = pairs(await send.retry("GET", "/v1/kv/watched/?recurse"))
+
+    async def all_seen() -> bool:
+        return all(watcher.state == under(final, watcher.prefix) for watcher in watchers)
+
+    await cluster.until(all_seen, "every watcher saw the final state", 15.0)
+    assert pairs(await send.retry("GET", "/v1/kv/watched/?recurse")) == final
+    send.close()
+
+
+def under(final: dict[str, tuple[str, int]], prefix: str) -> dict[str, tuple[str, int]]:
+    return {key: pair for key, pair in final.items() if key.startswith(prefix)}

@@ -21,8 +21,8 @@ from typing import Any
 
 import aiohttp
 
-from tests.launcher import Launched, launch
-from tests.ports import free_ports
+from tests.support.launcher import Launched, launch
+from tests.support.ports import free_ports
 
 START_TIMEOUT_S = 60.0
 POLL_S = 0.05

@@ -11,7 +11,7 @@ import pytest
 from tests.chaos.guarantees import digests_equal
 from tests.chaos.processes import Cluster, Node, Writers, check_no_write_lost, running_cluster
 
-pytestmark = [pytest.mark.chaos, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(240)]
 
 MANAGEMENT = "11111111-1111-4111-8111-111111111111"
 RULES = """

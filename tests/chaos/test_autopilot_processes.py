@@ -10,7 +10,7 @@ import pytest
 
 from tests.chaos.processes import Cluster, Node, retry_scenario, running_cluster
 
-pytestmark = [pytest.mark.chaos, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(180)]
 
 GRACE_S = 3
 CONFIGURATION = "/v1/operator/autopilot/configuration"

@@ -12,7 +12,7 @@ import pytest
 
 from tests.chaos.processes import Cluster, retry_scenario, running_cluster
 
-pytestmark = [pytest.mark.chaos, pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
 
 
 async def test_bench_verifies_all_writes_after_the_leader_is_killed(tmp_path: Path) -> None:

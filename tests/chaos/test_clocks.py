@@ -17,7 +17,7 @@ from tests.chaos.sandbox_cluster import SandboxCluster, sandbox_cluster
 
 WHY = lacks_machines() or lacks_faketime()
 pytestmark = [
-    pytest.mark.chaos,
+    pytest.mark.integration,
     pytest.mark.timeout(120),
     pytest.mark.skipif(bool(WHY), reason=WHY or "-"),
 ]

@@ -16,9 +16,9 @@ import pytest
 
 from tests.chaos.processes import Cluster, Node, running
 from tests.cli.examples import Ended, run_example
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.integration
 
 PAGE: Final = (Path(__file__).parents[2] / "docs/operations/disaster-recovery.md").read_text()
 MANAGEMENT: Final = "00000000-0000-4000-8000-00000000000a"

@@ -20,7 +20,7 @@ from kvnode.errors import NotNow
 from tests.chaos.guarantees import digests_equal
 from tests.chaos.processes import Cluster, running_cluster
 
-pytestmark = [pytest.mark.chaos, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(600)]
 
 KILLS = 6
 WRITERS = 8

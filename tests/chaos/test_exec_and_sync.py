@@ -17,7 +17,7 @@ import pytest
 from kvnode.client import KvnodeClient
 from tests.chaos.processes import Cluster, running_cluster
 
-pytestmark = [pytest.mark.chaos, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
 
 KILLS = 2
 FINAL = "the end"

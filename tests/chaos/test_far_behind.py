@@ -12,10 +12,10 @@ import pytest
 
 from tests.chaos.guarantees import digests_equal
 from tests.chaos.processes import Cluster, Node, running, running_cluster
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 from tests.upgrades.released import environment
 
-pytestmark = [pytest.mark.chaos, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
 
 CLIENTS = 64
 

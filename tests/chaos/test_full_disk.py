@@ -17,7 +17,7 @@ from tests.chaos.sandbox_cluster import SandboxCluster, SandboxNode, sandbox_clu
 
 WHY = lacks_machines() or lacks_volumes()
 pytestmark = [
-    pytest.mark.chaos,
+    pytest.mark.integration,
     pytest.mark.timeout(240),
     pytest.mark.skipif(bool(WHY), reason=WHY or "-"),
 ]

@@ -19,7 +19,7 @@ from tests.chaos.processes import (
     running_cluster,
 )
 
-pytestmark = [pytest.mark.chaos, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(180)]
 
 LONG_QUORUM_WAIT = ["--majority-wait-s=120"]
 

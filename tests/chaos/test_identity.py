@@ -23,7 +23,7 @@ from tests.chaos.processes import (
 )
 from tests.chaos.sandbox_cluster import SandboxCluster, sandbox_cluster
 
-pytestmark = [pytest.mark.chaos, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
 
 
 def node_id(node: Node) -> str:

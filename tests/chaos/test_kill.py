@@ -13,7 +13,7 @@ import pytest
 from tests.chaos.guarantees import digests_equal
 from tests.chaos.processes import Cluster, Writers, check_no_write_lost, running_cluster
 
-pytestmark = [pytest.mark.chaos, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
 
 ROUNDS = 20
 GAP_S_MAX = 3.0

@@ -12,7 +12,7 @@ import pytest
 
 from tests.chaos.processes import LONG_TIMEOUTS, running_cluster
 
-pytestmark = [pytest.mark.chaos, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(180)]
 
 TIMEOUT = aiohttp.ClientTimeout(total=90)
 

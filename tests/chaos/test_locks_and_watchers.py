@@ -14,17 +14,16 @@ import pytest
 
 from tests.chaos.guarantees import digests_equal
 from tests.chaos.lock_clients import (
-    FailoverClient,
     Locker,
     LockHistory,
     Watcher,
     check_holds,
-    pairs,
+    final_states_are_seen,
     write_under,
 )
 from tests.chaos.processes import Cluster, running_cluster
 
-pytestmark = [pytest.mark.chaos, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
 
 SECONDS = float(os.environ.get("KVNODE_CHAOS_SECONDS", "100"))
 LOCKERS = 50
@@ -92,22 +91,3 @@ async def kill_leaders(cluster: Cluster, seconds: float) -> int:
         await asyncio.sleep(rng.uniform(0.2, 4.0))
         leader.start()
     return kills
-
-
-async def final_states_are_seen(cluster: Cluster, watchers: list[Watcher]) -> None:
-    """Check that every watcher reaches the final state after the writes stop."""
-    send = FailoverClient(cluster, random.Random(32))
-    # let writes with an unknown outcome finish; a node holds them for up to 7 s
-    await asyncio.sleep(8.0)
-    final = pairs(await send.retry("GET", "/v1/kv/watched/?recurse"))
-
-    async def all_seen() -> bool:
-        return all(watcher.state == under(final, watcher.prefix) for watcher in watchers)
-
-    await cluster.until(all_seen, "every watcher saw the final state", 15.0)
-    assert pairs(await send.retry("GET", "/v1/kv/watched/?recurse")) == final
-    send.close()
-
-
-def under(final: dict[str, tuple[str, int]], prefix: str) -> dict[str, tuple[str, int]]:
-    return {key: pair for key, pair in final.items() if key.startswith(prefix)}

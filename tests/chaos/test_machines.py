@@ -23,7 +23,7 @@ from tests.chaos.machines import (
 from tests.chaos.netswitch import Link
 
 pytestmark = [
-    pytest.mark.chaos,
+    pytest.mark.integration,
     pytest.mark.skipif(bool(lacks_machines()), reason=lacks_machines() or "-"),
 ]
 needs_volumes = pytest.mark.skipif(bool(lacks_volumes()), reason=lacks_volumes() or "-")

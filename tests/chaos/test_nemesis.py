@@ -20,10 +20,10 @@ from tests.chaos.machines import lacks_machines, lacks_volumes
 from tests.chaos.nemesis import Nemesis, kinds
 from tests.chaos.sandbox_cluster import VOLUME_MIB, sandbox_cluster
 from tests.chaos.workload import Workload
-from tests.source import source_base
+from tests.support.seeds import BASE_SEED
 
 MINUTES = float(os.environ.get("KVNODE_CHAOS_MINUTES", "2"))
-SEED = int(os.environ.get("KVNODE_CHAOS_SEED", "0")) or source_base()
+SEED = int(os.environ.get("KVNODE_CHAOS_SEED", "0")) or BASE_SEED
 NODES = int(os.environ.get("KVNODE_CHAOS_NODES", "3"))
 OVERTIME = 2.0
 """Factor by which a slow host may extend the run to reach the minimum of faults and operations."""
@@ -32,7 +32,7 @@ OPERATIONS_PER_MINUTE_MIN = 10_000 / 3
 KINDS_MIN = 10
 
 pytestmark = [
-    pytest.mark.chaos,
+    pytest.mark.integration,
     pytest.mark.timeout(MINUTES * 60 * (OVERTIME + 1) + 300),
     pytest.mark.skipif(bool(lacks_machines()), reason=lacks_machines() or "-"),
 ]

@@ -18,7 +18,7 @@ from tests.chaos.processes import Writers, check_no_write_lost, retry_scenario
 from tests.chaos.sandbox_cluster import HTTP_PORT, SandboxCluster, SandboxNode, sandbox_cluster
 
 pytestmark = [
-    pytest.mark.chaos,
+    pytest.mark.integration,
     pytest.mark.timeout(180),
     pytest.mark.skipif(bool(lacks_machines()), reason=lacks_machines() or "-"),
 ]

@@ -17,7 +17,7 @@ from tests.chaos.sandbox_cluster import VOLUME_MIB, sandbox_cluster
 from tests.chaos.workload import Workload
 
 pytestmark = [
-    pytest.mark.chaos,
+    pytest.mark.integration,
     pytest.mark.timeout(240),
     pytest.mark.skipif(bool(lacks_machines()), reason=lacks_machines() or "-"),
     pytest.mark.skipif(

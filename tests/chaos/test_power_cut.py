@@ -16,7 +16,7 @@ from tests.chaos.sandbox_cluster import SandboxNode, sandbox_cluster
 
 WHY = lacks_machines() or lacks_volumes()
 pytestmark = [
-    pytest.mark.chaos,
+    pytest.mark.integration,
     pytest.mark.timeout(240),
     pytest.mark.skipif(bool(WHY), reason=WHY or "-"),
 ]

@@ -17,7 +17,7 @@ from tests.backup.archive.archives import ID, archive, key, state, take_apart
 from tests.chaos.guarantees import digests_equal
 from tests.chaos.processes import Cluster, Node, running_cluster
 
-pytestmark = [pytest.mark.chaos, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(600)]
 
 ROUNDS = 10
 KEYS = 4000

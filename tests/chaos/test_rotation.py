@@ -13,10 +13,10 @@ import pytest
 
 from tests.chaos.guarantees import digests_equal
 from tests.chaos.processes import Cluster, Node, Writers, check_no_write_lost, running
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 from tests.tls.conftest import Files, ca
 
-pytestmark = [pytest.mark.chaos, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
 
 ONE, TWO = "first-secret-0123456789", "second-secret-0123456789"
 COUNT = 3

@@ -13,7 +13,7 @@ import pytest
 
 from tests.chaos.guarantees import digests_equal
 from tests.chaos.processes import Node, Writers, check_no_write_lost, running
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 from tests.tls.conftest import Files
 
 DNSMASQ = shutil.which("dnsmasq", path="/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/sbin")
@@ -21,7 +21,7 @@ SERVICE = "_raft._tcp.kvnode.default.svc.cluster.local"
 HOST = "kvnode-{}.kvnode.default.svc.cluster.local"
 
 pytestmark = [
-    pytest.mark.chaos,
+    pytest.mark.integration,
     pytest.mark.timeout(300),
     pytest.mark.skipif(DNSMASQ is None, reason="dnsmasq is not installed"),
 ]

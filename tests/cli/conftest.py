@@ -21,7 +21,7 @@ import typer.testing
 from typer.testing import CliRunner, Result
 
 from kvnode.cli.app import app
-from tests.launcher import Launched, end_with_parent, launch
+from tests.support.launcher import Launched, end_with_parent, launch
 
 START_S = 40.0
 Run = Callable[..., Result]

@@ -81,7 +81,7 @@ def test_consul_and_etcd_commands_get_a_suggestion(words: str, message: str) -> 
 KEY = "-----BEGIN PRIVATE KEY-----\nMIIE\n-----END PRIVATE KEY-----"
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "value", [KEY, "-5", "-Xmx512m", "--verbose", "--log-level=debug", "--timeout 30", "-n 5", "a=b"]
 )  # fmt: skip
@@ -93,7 +93,7 @@ def test_value_that_is_not_a_known_option_is_stored(run: Run, value: str) -> Non
     run("kv", "delete", "words/v")
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "value", ["--timeout=30", "--ttl=60", "-o=x", "-osecret", "--cas=0 secret", "--help"]
 )

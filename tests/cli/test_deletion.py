@@ -38,7 +38,7 @@ def test_unaddressable_keys_can_be_deleted_but_not_imported(run: Run, cluster_of
     assert run("kv", "list").stdout == "p/b\n"
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_command_in_a_script_is_not_interactive_even_on_a_terminal() -> None:
     code = "from kvnode.cli.streams import is_interactive as f; print('is', f())"
     probe = shlex.join([sys.executable, "-c", code])

@@ -162,7 +162,7 @@ PAGES: Final = [
 ]
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize("page", PAGES)
 def test_page_examples_work(cluster_of_one: str, page: str, tmp_path: Path) -> None:
     assert run_page(page, cluster_of_one, tmp_path) == []

@@ -17,14 +17,14 @@ import pytest
 
 from tests.cli.conftest import START_S, Node
 from tests.cli.examples import run_example
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 ROOT = Path(__file__).parents[2]
 HOSTS = {f"n{i}.example": f"127.0.0.{i + 1}" for i in (1, 2, 3)}
 NEEDS_ROOT = ("python3 -m venv", "ln -s", "useradd", "chgrp", "systemctl")
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.timeout(240)
 def test_page_secures_three_hosts(tmp_path: Path) -> None:
     http, peer = free_ports(2)

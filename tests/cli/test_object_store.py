@@ -279,7 +279,7 @@ def test_private_ca_is_named_in_the_error_and_can_be_trusted(
     assert done.exit_code == 0, done.output
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_backup_and_restore_jobs_of_the_chart(
     run: Run, private_ca: bytes, start: Callable[..., Node], tmp_path: Path
 ) -> None:

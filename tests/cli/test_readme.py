@@ -24,7 +24,7 @@ def at(address: str, text: str) -> str:
     return re.sub(r"(kvnode bench .*)-d \d+", r"\1-d 0.5", text)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_readme_commands_succeed(cluster_of_one: str, tmp_path: Path) -> None:
     assert len(COMMANDS) > 15
     outputs = []

@@ -31,7 +31,7 @@ def shell(line: str, address: str, cwd: Path, **environ: str) -> subprocess.Comp
     return done
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("line", "code", "message"),
     [
@@ -52,7 +52,7 @@ def test_closed_full_and_broken_streams_are_handled(
     assert message in done.stderr.decode()
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_a_narrow_terminal_gets_whole_addresses_and_ids(cluster_of_one: str) -> None:
     """Truncated values could not be copied into the next command."""
     ours, theirs = os.openpty()
@@ -67,7 +67,7 @@ def test_a_narrow_terminal_gets_whole_addresses_and_ids(cluster_of_one: str) -> 
     assert {member["address"], member["node_id"]} <= {*shown}
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_an_archive_may_come_through_a_pipe(cluster_of_one: str, tmp_path: Path) -> None:
     line = (
         "kvnode kv put streams/b 1 && kvnode snapshot save a.snap && kvnode kv put streams/b 2 && "
@@ -79,7 +79,7 @@ def test_an_archive_may_come_through_a_pipe(cluster_of_one: str, tmp_path: Path)
     assert done.stdout.splitlines()[-1] == b"1"
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize("locale", ["C", "C.UTF-8"])
 def test_keys_and_values_of_any_bytes(locale: str, cluster_of_one: str, tmp_path: Path) -> None:
     line = r"""k=$'caf\xe9'; kvnode kv put "$k" $'\xff ü' && kvnode kv get "$k" && kvnode kv cp "$k" "$k"2 &&
@@ -91,7 +91,7 @@ def test_keys_and_values_of_any_bytes(locale: str, cluster_of_one: str, tmp_path
     assert rb"no such key: caf\xe9" in done.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_interrupt_exits_with_130_without_a_traceback(cluster_of_one: str) -> None:
     environ = {**os.environ, "KVNODE_HTTP_ADDR": cluster_of_one}
     command = [sys.executable, "-m", "kvnode", "kv", "changes", "--initial"]
@@ -164,7 +164,7 @@ def test_control_characters_are_escaped_only_on_a_terminal(
     assert capsysbinary.readouterr().out == (b"\\x9b\n" if is_terminal else b"\x9b\n")
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_only_kv_get_prints_control_characters_on_a_terminal(cluster_of_one: str) -> None:
     with SyncKvnodeClient(cluster_of_one) as kv:
         kv.transaction().put("tty/\x1b[1m", "").put("tty/value", "\x1b[2m").commit()

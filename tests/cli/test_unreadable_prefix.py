@@ -19,7 +19,7 @@ from kvnode.cli.key_watcher import KeyWatcher, WatchTarget
 from kvnode.client import KvnodeClient
 from tests.cli.conftest import START_S, Node
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.integration
 MANAGEMENT = "11111111-1111-4111-8111-111111111111"
 RULES = 'key_prefix "app/" { policy = "read" }'
 

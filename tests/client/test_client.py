@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 import aiohttp
 import pytest
 from aiohttp import web
-from aiohttp.test_utils import TestServer
 
 from kvnode.client import KvnodeClient
 from kvnode.errors import (
@@ -26,33 +24,13 @@ from kvnode.errors import (
     Timeout,
     ValueTooLarge,
 )
-
-Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
-PAIR = (
-    '[{"LockIndex":1,"Key":"a b/ç","Flags":18446744073709551615,"Value":"aGk=",'
-    '"Session":"6f1c2c1e-8a2b-4c37-9d55-0f9a6f0f8f11","CreateIndex":3,"ModifyIndex":9}]'
+from tests.client.scripted_server import (
+    PAIR,
+    client,
+    refused_address,
+    scripted_handler,
+    serving,
 )
-
-
-@asynccontextmanager
-async def serving(handler: Handler) -> AsyncIterator[str]:
-    app = web.Application()
-    app.router.add_route("*", "/{path:.*}", handler)
-    async with TestServer(app) as server:
-        yield str(server.make_url("/"))
-
-
-def scripted_handler(*responses: web.Response) -> tuple[Handler, list[web.Request]]:
-    """Return a handler that sends each response once and repeats the last, and the list of its requests."""
-    seen: list[web.Request] = []
-
-    async def handler(request: web.Request) -> web.StreamResponse:
-        await request.read()
-        response = responses[min(len(seen), len(responses) - 1)]
-        seen.append(request)
-        return web.Response(body=response.body, status=response.status, headers=response.headers)
-
-    return handler, seen
 
 
 @asynccontextmanager
@@ -77,18 +55,6 @@ async def hanging_up(after_first: bytes | None = None) -> AsyncIterator[tuple[st
     host, port = server.sockets[0].getsockname()
     async with server:
         yield f"http://{host}:{port}", heads
-
-
-def refused_address() -> str:
-    """Return an address that refuses connections."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return f"127.0.0.1:{probe.getsockname()[1]}"
-
-
-def client(*addresses: str, timeout_s: float = 5.0) -> KvnodeClient:
-    """Return a client without idempotency keys, which ``test_idempotent`` covers."""
-    return KvnodeClient(addresses, timeout_s=timeout_s, idempotent=False)
 
 
 async def test_token_is_trimmed_and_validated() -> None:
@@ -291,7 +257,7 @@ async def test_persistent_lack_of_a_leader_raises_no_leader(
     assert caught.value.took_effect == "no"
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.usefixtures("pause_free_clock")
 async def test_no_retry_after_sleeping_past_the_deadline(
     monkeypatch: pytest.MonkeyPatch,

@@ -79,7 +79,7 @@ def test_client_distribution_includes_every_module_that_it_imports() -> None:
             assert {module, module.parent, module.with_suffix(".py")} & copied, (file, name)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_client_works_with_and_without_the_server_installed(
     wheels: dict[str, Path], address: str, tmp_path: Path
 ) -> None:

@@ -27,7 +27,7 @@ class Enough(Exception):
 
 
 @pytest.mark.parametrize(
-    "page", ["README.md", pytest.param("docs/reference/python.md", marks=pytest.mark.slow)]
+    "page", ["README.md", pytest.param("docs/reference/python.md", marks=pytest.mark.integration)]
 )
 def test_examples_run(address: str, page: str) -> None:
     shown: list[str] = []
@@ -58,7 +58,7 @@ def test_leader_election_tutorial_runs(address: str) -> None:
         kv.delete_tree("jobs/")
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_examples_are_typed(tmp_path: Path) -> None:
     for number, page in enumerate(
         ("README.md", "docs/reference/python.md", "docs/reference/embedded.md")
@@ -71,7 +71,7 @@ def test_examples_are_typed(tmp_path: Path) -> None:
     assert (checked.stdout, checked.returncode) == ("", 0)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_api_reference_is_current() -> None:
     """Run ``make docs`` if this fails."""
     script = runpy.run_path(str(ROOT / "scripts/python_docs.py"))

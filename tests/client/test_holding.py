@@ -177,7 +177,7 @@ async def test_renewal_fails_over_from_a_silent_node(both: KvnodeClient) -> None
     assert await lease._renew(lease.valid_until)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 async def test_loss_is_noticed_despite_a_silent_node(kv: KvnodeClient, both: KvnodeClient) -> None:
     lease = Lease(both, name="", ttl_s=4, delete=False, lock_delay_s=0)
     await lease.begin()

@@ -142,7 +142,7 @@ async def test_counters(kv: KvnodeClient) -> None:
         await kv.add("word")
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 async def test_key_expires_after_its_ttl(kv: KvnodeClient) -> None:
     # a stall counts for at most one second, so the key is still there
     await kv.put("a", "1", ttl_s=2)

@@ -10,7 +10,7 @@ from aiohttp import web
 from kvnode.errors import (
     BadRequest,
 )
-from tests.client.test_client import PAIR, client, refused_address, scripted_handler, serving
+from tests.client.scripted_server import PAIR, client, refused_address, scripted_handler, serving
 
 
 async def test_get_returns_the_pair_as_it_is_stored() -> None:

@@ -10,13 +10,7 @@ from aiohttp import web
 
 from kvnode.client import KvnodeClient
 from kvnode.errors import RemoteProtocolError
-from tests.client.test_client import Handler, serving
-
-TOKEN = {
-    "SecretID": "s3cret",
-    "CreateTime": "2026-01-01T00:00:00.123456789Z",
-    "ExpirationTime": "2026-01-01T00:01:00.123456789Z",
-}
+from tests.client.scripted_server import TOKEN, Handler, serving
 
 
 @pytest.fixture

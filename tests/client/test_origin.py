@@ -11,7 +11,7 @@ from kvnode.client import KvnodeClient
 from kvnode.client.locks import Lease
 from kvnode.client.routes import base_url, kv_path, route_url
 from kvnode.errors import BadRequest, KvnodeError, PeerUnreachable, RemoteProtocolError
-from tests.client.test_client import scripted_handler, serving
+from tests.client.scripted_server import scripted_handler, serving
 
 CONSUL = {"X-Consul-Index": "9"}
 KVNODE = {**CONSUL, "X-Kvnode-Node": "n1"}

@@ -14,8 +14,7 @@ from kvnode.client import KvnodeClient, stalls
 from kvnode.client.locks import Lease
 from kvnode.client.routes import Reply
 from kvnode.errors import PeerUnreachable
-from tests.client.test_client import serving
-from tests.client.test_login_failures import TOKEN
+from tests.client.scripted_server import TOKEN, serving
 
 
 @pytest.fixture(autouse=True)

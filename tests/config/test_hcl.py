@@ -61,7 +61,7 @@ def test_invalid_hcl_is_rejected_with_its_position(text: str, why: str) -> None:
     assert why in str(caught.value)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_consul_agrees(tmp_path: Path) -> None:
     """Consul's syntax errors name a position (``At 1:14``). Its other errors are about the settings."""
     consul = find_consul()

@@ -20,7 +20,7 @@ from tests.chaos import processes
 from tests.conformance.wire import Kv, Sessions, Wire
 from tests.consul_clients.programs import find_consul
 from tests.http.fake_replica import FakeReplica
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 
 class Target(NamedTuple):
@@ -35,7 +35,7 @@ TTL_MIN_MS = 500
 """The ``session_ttl_min`` of every target, low enough that no test waits twenty seconds."""
 NODE_NAME = "kvnode-0"
 """The node name of the fake replica, and of the Consul server that it is compared with."""
-SHELLS = [pytest.param("aiohttp", marks=pytest.mark.slow), "fast"]
+SHELLS = [pytest.param("aiohttp", marks=pytest.mark.integration), "fast"]
 """The in-process servers. The fast path hands the requests that it does not serve to aiohttp."""
 PROCESSES = ["leader", "follower"]
 """Nodes of a real three-node cluster; run with ``-m chaos``."""
@@ -61,7 +61,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Targ
 
 
 @pytest.fixture(
-    params=[*SHELLS, *(pytest.param(name, marks=pytest.mark.chaos) for name in PROCESSES)]
+    params=[*SHELLS, *(pytest.param(name, marks=pytest.mark.integration) for name in PROCESSES)]
 )
 def place(request: pytest.FixtureRequest) -> Target | str:
     """Return a running node, or the name of the in-process server to start."""

@@ -7,7 +7,6 @@ sequence reads only from the agent.
 
 from __future__ import annotations
 
-import asyncio
 import json
 import random
 import re
@@ -16,11 +15,10 @@ from typing import Any
 
 import pytest
 
-from tests.conformance.test_against_consul import COMPARED, Side
-from tests.conformance.test_locks_against_consul import INDEX
+from tests.conformance.comparison import COMPARED, INDEX, Side, synchronised
 from tests.conformance.wire import Wire, WireResponse
 
-pytestmark = pytest.mark.chaos
+pytestmark = pytest.mark.integration
 
 NODES = ["n1", "n2", "n-3"]
 SERVICES = ["web", "Web", "db"]
@@ -320,17 +318,6 @@ def agent_requests(seed: int, count: int) -> Iterator[tuple[str, str, str]]:
         yield "GET", "/v1/agent/services", ""
         yield "GET", "/v1/agent/checks", ""
         yield "GET", f"/v1/agent/service/{rng.choice(['none', ''])}", ""
-
-
-async def synchronised(consul: Wire) -> None:
-    """Wait until Consul's agent has synchronized its own node, because that advances the indexes."""
-    async with asyncio.timeout(60):
-        while True:
-            found = (await consul("GET", "/v1/catalog/node/kvnode-0")).json
-            await consul.close()
-            if found and found["Node"]["TaggedAddresses"]:
-                return
-            await asyncio.sleep(0.1)
 
 
 async def compare(consul: Wire, ours: Wire, requests: Iterator[tuple[str, str, str]]) -> list[str]:

@@ -16,7 +16,7 @@ from kvnode.config.hcl import parse_hcl
 from tests.conformance.conftest import NODE_NAME
 from tests.conformance.wire import Wire
 
-pytestmark = pytest.mark.chaos
+pytestmark = pytest.mark.integration
 
 HCL = """
 services {

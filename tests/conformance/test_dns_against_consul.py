@@ -20,12 +20,12 @@ from dnslib import QTYPE, RCODE, RR, DNSHeader, DNSQuestion, DNSRecord, EDNSOpti
 
 from kvnode.config import load
 from kvnode.dns import DnsServer, DnsSettings
-from tests.conformance.test_catalog_against_consul import synchronised
+from tests.conformance.comparison import synchronised
 from tests.conformance.wire import Wire
 from tests.fuzz.harness import fresh_seed
 from tests.http.fake_replica import FakeReplica
 
-pytestmark = pytest.mark.chaos
+pytestmark = pytest.mark.integration
 
 COUNT = int(os.environ.get("KVNODE_TEST_QUESTIONS", "300"))
 """Increase this for a longer run."""

@@ -10,7 +10,7 @@ import pytest
 
 from tests.conformance.wire import Wire, WireResponse
 
-pytestmark = pytest.mark.chaos
+pytestmark = pytest.mark.integration
 
 REGISTERED = [
     {"Node": "n1", "Address": "a", "NodeMeta": {"a": "b"}, "Service": {

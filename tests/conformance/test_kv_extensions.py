@@ -154,7 +154,7 @@ async def gone(kv: Kv, key: str) -> bool:
     return (await kv.get(key)).status == 404
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 async def test_key_expires_after_its_ttl(kv: Kv) -> None:
     loop = asyncio.get_running_loop()
     for number in range(3):  # retry if the machine stalls
@@ -194,7 +194,7 @@ async def test_ttl_is_reported_on_request(kv: Kv) -> None:
     assert (plain.body, plain.headers["x-kvnode-ttl"]) == (b"1", "1h30m0s")
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 async def test_rewriting_a_key_renews_or_removes_its_ttl(kv: Kv) -> None:
     loop = asyncio.get_running_loop()
     for _ in range(3):  # retry if a pause lets the keys expire before they are rewritten
@@ -429,7 +429,7 @@ async def test_invalid_copy_is_rejected(kv: Kv) -> None:
     assert (await kv.wire("PUT", "/v1/kv/?copy=a")).status == 400
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 async def test_copy_of_too_many_keys_names_the_setting(kv: Kv) -> None:
     for at in range(0, 5100, 100):
         ops = [

@@ -15,14 +15,13 @@ from typing import Any
 
 import pytest
 
-from tests.conformance.test_against_consul import COMPARED, Side
+from tests.conformance.comparison import COMPARED, INDEX, Side
 from tests.conformance.wire import Wire, WireResponse
 
-pytestmark = pytest.mark.chaos
+pytestmark = pytest.mark.integration
 
 KEYS = ["a", "b", "c", "d/x", "d/y"]
 UNKNOWN_SESSION = "6f1c2c1e-8a2b-4c37-9d55-0f9a6f0f8f11"
-INDEX = re.compile(rb'("CreateIndex"|"ModifyIndex"): ?(\d+)')
 UUID = re.compile(rb"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
 VERBS = [
     "set",

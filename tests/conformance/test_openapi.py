@@ -22,9 +22,9 @@ from kvnode.gocompat.go_text import parse_duration_ns
 from kvnode.http import documentation
 from kvnode.http.query_string import parse_query
 from tests.chaos.processes import Node
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(600)]
 
 EXAMPLES = int(os.environ.get("KVNODE_OPENAPI_EXAMPLES", "12"))
 """Examples per operation. If the number is set explicitly, they vary with the source or

@@ -10,11 +10,11 @@ from urllib.parse import quote
 
 import pytest
 
-from tests.conformance.test_catalog_against_consul import synchronised
+from tests.conformance.comparison import synchronised
 from tests.conformance.wire import Wire, WireResponse
 from tests.fuzz.harness import fresh_seed
 
-pytestmark = pytest.mark.chaos
+pytestmark = pytest.mark.integration
 
 STEPS = 600
 NAMES = ["", "web", "Web", "geo-", "geo-db", "x.y"]

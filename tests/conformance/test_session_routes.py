@@ -454,7 +454,7 @@ async def test_blocking_read_returns_on_timeout(sessions: Sessions) -> None:
 # --- TTL
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 async def test_session_expires_between_ttl_and_twice_ttl(kv: Kv, sessions: Sessions) -> None:
     """The session expires within (TTL, 2 TTL + 1 s], and the lock-delay starts then."""
     timely = rejected = False
@@ -496,7 +496,7 @@ async def acquire_after(kv: Kv, key: str, session: str, due: float) -> bool:
         await asyncio.sleep(0.01)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 async def test_renewals_keep_a_session(sessions: Sessions) -> None:
     """The session outlives twice its TTL. It may expire only if a pause delays a renewal."""
     for _ in range(5):

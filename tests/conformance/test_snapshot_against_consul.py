@@ -19,7 +19,7 @@ from kvnode.store.commands.cluster import RaiseLevel
 from tests.conformance.wire import Wire
 from tests.consul_clients.programs import find_consul
 
-pytestmark = pytest.mark.chaos
+pytestmark = pytest.mark.integration
 
 PATH = "/v1/snapshot"
 

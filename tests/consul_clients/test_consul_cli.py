@@ -17,7 +17,7 @@ import pytest
 from kvnode.formats import FileFormat, read
 from tests.consul_clients.programs import ROOT, Program, Trio, find_consul, wait_for
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
 
 
 @contextmanager

@@ -13,9 +13,9 @@ import pytest
 
 from tests.chaos.processes import Cluster, Node, running_cluster
 from tests.consul_clients.postgres import TTL_S, Server, find_programs
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
-pytestmark = [pytest.mark.chaos, pytest.mark.timeout(420)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(420)]
 
 FAILOVER_S = 2 * TTL_S + 20
 """Time for the leader key's session to expire, plus a Patroni loop, an election and a promotion."""

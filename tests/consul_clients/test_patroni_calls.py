@@ -13,7 +13,7 @@ import pytest
 from tests.chaos.processes import Node
 from tests.consul_clients.programs import Trio, wait_for
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
 
 TTL_S = 20
 """The smallest TTL that Patroni allows. It requests sessions with half of this TTL."""

@@ -17,7 +17,7 @@ import pytest
 
 from tests.consul_clients.programs import ROOT, TOOLS
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(400)]
 
 SOURCE = (TOOLS / "py_consul-1.8.0").resolve()
 

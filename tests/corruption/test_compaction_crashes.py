@@ -137,7 +137,7 @@ def operations() -> int:
     return machine.disk.operations
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize("kept", ["nothing", "half", "all"])
 def test_power_loss_at_any_step_leaves_no_gap_between_store_and_log(kept: str) -> None:
     """The store may lose any unflushed suffix, which is then replayed from the log."""

@@ -12,9 +12,9 @@ import pytest
 
 from tests.chaos.guarantees import digests_equal
 from tests.chaos.processes import Cluster, Node, Writers, check_no_write_lost, running_cluster
-from tests.source import source_base
+from tests.support.seeds import BASE_SEED
 
-pytestmark = [pytest.mark.chaos, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(240)]
 
 SMALL = [
     "--log-entries-max",
@@ -280,7 +280,7 @@ async def test_random_corruption_never_returns_a_wrong_value(tmp_path: Path) -> 
 
     ``test_recovery_attack`` tries hundreds of cases offline. This test includes healing from peers.
     """
-    seed = source_base()
+    seed = BASE_SEED
     rng = random.Random(seed)
     outcomes = []
     async with running_cluster(tmp_path, flags=[*HEAL, "--history-entries-max", "0"]) as cluster:

@@ -136,7 +136,7 @@ def test_truncated_manifest_is_rejected_or_harmless(crashed: Path, tmp_path: Pat
         read_and_classify(scratch, f"{manifest.name} cut to {at}")
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("seed", [1, 2])
 def test_corrupt_engine_file_never_returns_a_wrong_value(

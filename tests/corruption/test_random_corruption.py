@@ -41,12 +41,12 @@ from kvnode.raft.types import (
 from kvnode.replica.codec import decode
 from kvnode.replica.state.recovery import recover
 from tests.chaos.processes import Node, running
-from tests.ports import free_ports
-from tests.source import source_base
 from tests.store.checks import check
 from tests.store.reads import list_pairs
+from tests.support.ports import free_ports
+from tests.support.seeds import BASE_SEED
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(600)]
 
 CASES = 400
 KEYS = 900
@@ -211,7 +211,7 @@ def test_intact_directory_recovers_every_write(original: Path, tmp_path: Path) -
 def test_corrupting_any_file_never_silently_loses_a_write(
     original: Path, tmp_path: Path, seed: int | None
 ) -> None:
-    seed = seed or source_base()
+    seed = seed or BASE_SEED
     print(f"seed {seed}")
     rng = random.Random(seed)
     names = sorted(p.relative_to(original) for p in original.rglob("*") if p.is_file())

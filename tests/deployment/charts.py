@@ -20,12 +20,12 @@ CHART = ROOT / "helm" / "kvnode"
 HERE = Path(__file__).parent
 
 HELMS = (
-    pytest.param("helm-3.17", marks=pytest.mark.slow),
+    pytest.param("helm-3.17", marks=pytest.mark.integration),
     "helm-4",
 )
 """The oldest and newest supported Helm versions. The quick test run uses only the newest."""
 KUBECTLS = (
-    pytest.param("kubectl-1.32", marks=pytest.mark.slow),
+    pytest.param("kubectl-1.32", marks=pytest.mark.integration),
     "kubectl-1.37",
 )
 KUBERNETES = ("1.27", "1.32", "1.37")
@@ -49,7 +49,7 @@ DUMPER = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
 def sampled(names: Iterable[str]) -> list[Any]:
     """Return test parameters with all but every sixth marked slow, because helm is slow to run."""
     return [
-        pytest.param(name, marks=pytest.mark.slow if number % 6 else ())
+        pytest.param(name, marks=pytest.mark.integration if number % 6 else ())
         for number, name in enumerate(names)
     ]
 

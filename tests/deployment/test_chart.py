@@ -14,7 +14,6 @@ import pytest
 import yaml
 
 from kvnode import __version__
-from kvnode.config.loading import load
 from kvnode.config.settings import SETTINGS
 from tests.deployment.charts import (
     CHART,
@@ -34,19 +33,10 @@ from tests.deployment.charts import (
     the,
     voters,
 )
+from tests.deployment.variants import SETS, agent_config, rendered, values_of
 
-SETS = sorted(path.stem for path in (HERE / "values").glob("*.yaml"))
-WITHOUT_APIS = {"no-apis"}
 FOREIGN_SECURITY = {"extras"}
 """Value sets that clear the security context."""
-
-
-def values_of(name: str) -> str:
-    return (HERE / "values" / f"{name}.yaml").read_text()
-
-
-def rendered(helm_name: str, name: str) -> list[Object]:
-    return render(helm_name, values_of(name), crds=() if name in WITHOUT_APIS else CRDS)
 
 
 def test_value_sets_are_found() -> None:
@@ -79,9 +69,10 @@ def test_every_golden_file_has_a_value_set() -> None:
     assert sorted(path.stem for path in (HERE / "golden").glob("*.yaml")) == SETS
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize(
-    "version", [*(pytest.param(v, marks=pytest.mark.slow) for v in KUBERNETES[:-1]), KUBERNETES[-1]]
+    "version",
+    [*(pytest.param(v, marks=pytest.mark.integration) for v in KUBERNETES[:-1]), KUBERNETES[-1]],
 )
 @pytest.mark.parametrize("name", sampled(SETS))
 def test_objects_match_the_kubernetes_schemas(name: str, version: str) -> None:
@@ -183,32 +174,6 @@ def test_roles_grant_least_privilege(name: str) -> None:
             )
 
 
-def agent_config(objects: list[Object], stateful: Object, pod: str, folder: Path) -> Any:
-    """Load a pod's configuration, with its ConfigMaps written out as files."""
-    container = stateful["spec"]["template"]["spec"]["containers"][0]
-    volumes = {v["name"]: v for v in stateful["spec"]["template"]["spec"]["volumes"]}
-    words = expanded(container, POD_NAME=pod, POD_NAMESPACE="default")
-    for mount in container["volumeMounts"]:
-        config_map = volumes.get(mount["name"], {}).get("configMap")
-        if config_map is None:
-            continue
-        place = folder / mount["name"]
-        place.mkdir(exist_ok=True)
-        for key, text in the(objects, "ConfigMap", config_map["name"])["data"].items():
-            (place / key).write_text(text)
-        words = [word.replace(mount["mountPath"], str(place)) for word in words]
-    assert words[0] == "agent"
-    environ = {v["name"]: v["value"] for v in container["env"] if "value" in v}
-    loaded = load(words[1:], environ)
-    ignored = [
-        n
-        for n in loaded.notices
-        if n.event in {"flag_ignored", "member_ignored", "variable_ignored"}
-    ]
-    assert ignored == []
-    return loaded.config
-
-
 @pytest.mark.parametrize("name", sampled(SETS))
 def test_selectors_find_the_pods(name: str) -> None:
     objects = rendered("helm-4", name)
@@ -280,7 +245,7 @@ def test_disruption_budget_never_blocks_all_drains(name: str) -> None:
 # -- upgrades ---------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_scaling_up_restarts_no_pods() -> None:
     """``bootstrap_expect`` is in the ConfigMap, not in the pod template."""
     three, five = render("helm-4"), render("helm-4", {"replicas": 5})
@@ -292,7 +257,7 @@ def test_scaling_up_restarts_no_pods() -> None:
     assert data == {f"kvnode-{n}.toml": "bootstrap_expect = 5\n" for n in range(5)}
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_a_changed_setting_restarts_the_pods() -> None:
     one = render("helm-4", {"settings": {"log_level": "debug"}})
     other = render("helm-4", {"settings": {"log_level": "info"}})
@@ -313,7 +278,7 @@ def test_immutable_fields_contain_only_stable_labels() -> None:
     assert spec["volumeClaimTemplates"][0]["metadata"]["labels"] == fixed
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_a_constraint_with_a_selector_changes_no_other_selector() -> None:
     """The claims' labels must not change either, because Kubernetes would reject the upgrade."""
     constraint = {
@@ -343,7 +308,7 @@ def test_names_stay_within_what_kubernetes_allows() -> None:
     assert all(len(o["metadata"]["name"]) <= 63 for o in objects)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_the_longest_name_keeps_its_peer_secret() -> None:
     """Chart 0.1.0 did not truncate Secret names, which may exceed 63 characters."""
     objects = render("helm-4", {"peerSecret": {"generate": True}}, release="r" * 53)
@@ -351,7 +316,7 @@ def test_the_longest_name_keeps_its_peer_secret() -> None:
     assert f"{'r' * 52}-peer-secret" in [v.get("secret", {}).get("secretName") for v in volumes]
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_two_releases_in_a_namespace_do_not_conflict() -> None:
     one, other = render("helm-4", release="one"), render("helm-4", release="two")
     names = [{(o["kind"], o["metadata"]["name"]) for o in objects} for objects in (one, other)]
@@ -407,7 +372,7 @@ def test_permission_to_create_secrets_ends_with_the_hook() -> None:
         assert not creates or "hook-succeeded" in policy
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_backup_claim_is_mounted_immediately() -> None:
     """``--wait`` needs the claim bound. The Job is immutable, so its name changes with its spec."""
     names = set()
@@ -645,7 +610,7 @@ def test_memory_may_be_a_number_of_bytes() -> None:
     assert pod["spec"]["containers"][0]["resources"]["limits"] == resources["limits"]
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_load_balancer_gets_no_https_app_protocol() -> None:
     """Azure would probe ``/`` and treat the redirect to the web UI as a failure."""
     for kind, protocol in {"ClusterIP": "https", "LoadBalancer": None}.items():

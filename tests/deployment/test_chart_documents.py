@@ -101,7 +101,7 @@ def exported(tmp_path_factory: pytest.TempPathFactory) -> set[str]:
     return names
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_alerts_and_dashboard_use_metrics_that_exist(exported: set[str]) -> None:
     """An alert on a metric that is not exported never fires."""
     objects = render("helm-4", RULES)

@@ -27,7 +27,7 @@ from tests.deployment.charts import (
     the,
     voters,
 )
-from tests.deployment.test_chart import SETS, rendered
+from tests.deployment.variants import SETS, rendered
 
 ALL: dict[str, Any] = {
     "settings": {"log_level": "debug"},
@@ -103,7 +103,7 @@ def test_all_features_together_pass_validation(release: str) -> None:
     assert len({o["kind"] for o in objects}) >= 18
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_all_features_together_match_the_schemas() -> None:
     assert schema_errors(everything("kv"), "1.37") == []
 
@@ -187,7 +187,7 @@ def empty(defaults: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_an_empty_key_is_the_default() -> None:
     """An empty key such as ``podAnnotations:`` renders the same as an absent one."""
     defaults = json.loads(chart_docs.defaults())

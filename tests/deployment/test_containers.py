@@ -33,7 +33,7 @@ from tests.deployment.containers import (
 )
 
 pytestmark = [
-    pytest.mark.slow,
+    pytest.mark.integration,
     pytest.mark.timeout(420),
     pytest.mark.skipif(bool(lacks_containers()), reason=lacks_containers() or "containers"),
 ]

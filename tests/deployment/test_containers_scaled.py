@@ -30,7 +30,7 @@ from tests.deployment.containers import (
 )
 
 pytestmark = [
-    pytest.mark.slow,
+    pytest.mark.integration,
     pytest.mark.timeout(300),
     pytest.mark.skipif(bool(lacks_containers()), reason=lacks_containers() or "containers"),
     pytest.mark.skipif(tool("openssl") is None, reason="openssl is not installed"),

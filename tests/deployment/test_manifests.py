@@ -71,16 +71,17 @@ def normal(o: Object) -> Object:
     return o | {"metadata": metadata}
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize("kubectl", KUBECTLS)
 @pytest.mark.parametrize("folder", FOLDERS)
 def test_kustomize_versions_produce_the_same_objects(folder: str, kubectl: str) -> None:
     assert objects_in(folder, kubectl) == objects_in(folder)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize(
-    "version", [*(pytest.param(v, marks=pytest.mark.slow) for v in KUBERNETES[:-1]), KUBERNETES[-1]]
+    "version",
+    [*(pytest.param(v, marks=pytest.mark.integration) for v in KUBERNETES[:-1]), KUBERNETES[-1]],
 )
 @pytest.mark.parametrize("place", FOLDERS + PLAIN)
 def test_objects_match_the_kubernetes_schemas(place: str, version: str) -> None:

@@ -20,7 +20,7 @@ from tests.deployment.statefulset import (
 )
 
 pytestmark = [
-    pytest.mark.chaos,
+    pytest.mark.integration,
     pytest.mark.timeout(240),
     pytest.mark.skipif(bool(lacks_statefulsets()), reason=lacks_statefulsets() or "machines"),
 ]

@@ -13,14 +13,14 @@ import yaml
 
 from tests.chaos.machines import ROOT
 from tests.chaos.processes import Node
-from tests.dns_server import DnsServer
-from tests.ports import free_ports
+from tests.support.dns_server import DnsServer
+from tests.support.ports import free_ports
 
 EXAMPLES = ROOT / "k8s" / "examples"
 GIVEN = ("--node-name", "--data-dir", "--client", "--http-port")
 """Flags that ``Node`` sets itself."""
 pytestmark = [
-    pytest.mark.slow,
+    pytest.mark.integration,
     pytest.mark.timeout(120),
     pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed"),
 ]

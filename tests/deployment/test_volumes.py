@@ -14,11 +14,11 @@ import pytest
 
 from tests.chaos.machines import ROOT, tool
 from tests.chaos.processes import Node
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 USER = 10001
 pytestmark = [
-    pytest.mark.slow,
+    pytest.mark.integration,
     pytest.mark.timeout(60),
     pytest.mark.skipif(
         os.geteuid() != 0 or not all(map(tool, ("setpriv", "unshare", "mount"))),

@@ -4,7 +4,7 @@ from typing import Any
 import pytest
 
 from kvnode.discovery.dns import DiscoverySettings
-from tests.dns_server import DnsServer
+from tests.support.dns_server import DnsServer
 
 NAME = "_raft._tcp.kvnode.default.svc.cluster.local"
 

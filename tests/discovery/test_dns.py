@@ -9,8 +9,8 @@ import time
 import pytest
 
 from kvnode.discovery.dns import candidate_names, code_text, look_up, read_search
-from tests.dns_server import RCODE
-from tests.ports import free_ports
+from tests.support.dns_server import RCODE
+from tests.support.ports import free_ports
 
 DNSMASQ = shutil.which("dnsmasq", path="/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/sbin")
 
@@ -96,7 +96,7 @@ async def test_server_failure_is_a_failure(server, settings, rcode):
     assert "failed" in discovered.reason or "refused" in discovered.reason
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 async def test_a_silent_server_times_out(server, settings):
     server.silent = True
     discovered = await look_up(settings(query_timeout_s=0.1))

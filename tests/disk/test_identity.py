@@ -3,21 +3,14 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
-from itertools import count
-from typing import TypeVar
 
 import pytest
 
 from kvnode.disk.atomic_file import write_atomically
 from kvnode.disk.identity import (
-    OpenedIdentity,
     _checksum,
-    new_run,
-    open_identity,
     write_identity,
 )
-from kvnode.disk.identity_store import IdentityFile
 from kvnode.disk.journal import open_journal
 from kvnode.disk.quarantine import check_corruption_marker
 from kvnode.errors import (
@@ -25,52 +18,13 @@ from kvnode.errors import (
     DirectoryInUse,
     DirectoryTooNew,
     ForeignDirectory,
-    KvnodeError,
 )
-from kvnode.ports import Done, IdentityRecord
+from kvnode.ports import IdentityRecord
 from kvnode.raft.types import NodeId
 from tests.disk.crash_disk import CrashDisk, MachineStopped
+from tests.disk.identities import opened, store
 
-T = TypeVar("T")
 PATH = "/d/identity.json"
-
-
-def opened(
-    disk: CrashDisk,
-    name: str = "n-0",
-    ids: Callable[[], str] | None = None,
-    runs: Callable[[], int] | None = None,
-) -> OpenedIdentity:
-    numbers = count(1)
-    return open_identity(disk, "/d", name, ids or (lambda: f"id-{next(numbers)}"), runs or new_run)
-
-
-class InlineWorker:
-    """A worker that runs its queued jobs when the test calls ``run``."""
-
-    def __init__(self) -> None:
-        self.jobs: list[Callable[[], None]] = []
-
-    def submit(self, job: Callable[[], T], done: Done[T]) -> None:
-        def run() -> None:
-            try:
-                value = job()
-            except KvnodeError as error:
-                done(None, error)
-            else:
-                done(value, None)
-
-        self.jobs.append(run)
-
-    def run(self) -> None:
-        jobs, self.jobs = self.jobs, []
-        for job in jobs:
-            job()
-
-
-def store(disk: CrashDisk) -> tuple[IdentityFile, InlineWorker]:
-    worker = InlineWorker()
-    return IdentityFile(disk, "/d", opened(disk).identity, worker), worker
 
 
 def test_an_empty_directory_gets_an_incarnation_once() -> None:

@@ -12,7 +12,7 @@ from kvnode.errors import (
 from kvnode.ports import IdentityRecord, IdentityStore, PeerBoot
 from kvnode.raft.types import NodeId
 from tests.disk.crash_disk import CrashDisk
-from tests.disk.test_identity import opened, store
+from tests.disk.identities import opened, store
 
 
 def test_saves_are_visible_once_durable_and_accumulate() -> None:

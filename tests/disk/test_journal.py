@@ -573,7 +573,7 @@ while True:
 """
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_killed_process_loses_no_acknowledged_entry(tmp_path: Path) -> None:
     """A real process gets SIGKILL at an arbitrary point, twice in a row."""
     acknowledged = 0

@@ -29,7 +29,7 @@ MEMBERSHIP = Membership(
     voters=frozenset({NodeId("a")}), members=(Member(NodeId("a"), "n-0", "h:1"),)
 )
 
-SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in (1, 2))]
+SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.integration) for seed in (1, 2))]
 
 
 def entry(index: int, term: int, size: int, seed: int) -> Entry:
@@ -164,7 +164,7 @@ def operations_of(groups: list[tuple[list[Operation], list[Recovered]]]) -> int:
     return disk.operations
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize("seed", SEEDS)
 def test_after_a_crash_at_any_operation_the_old_or_the_new_state_is_found(seed: int) -> None:
     """RC-1, RC-9, RC-37, RC-71: there is no gap, no lost acknowledged write and no partial operation."""
@@ -181,7 +181,7 @@ def test_after_a_crash_at_any_operation_the_old_or_the_new_state_is_found(seed: 
         assert_recovers(disk, outcome.allowed, outcome.opened)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize("seed", SEEDS)
 def test_after_a_failed_operation_nothing_is_written_and_a_restart_decides(seed: int) -> None:
     """RC-8: a failed sync is never retried, and its data is not assumed to be durable."""
@@ -199,7 +199,7 @@ def test_after_a_failed_operation_nothing_is_written_and_a_restart_decides(seed:
         assert_recovers(disk, outcome.allowed, outcome.opened)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize("seed", range(2))
 def test_a_crash_while_opening_loses_nothing(seed: int) -> None:
     """Recovery repairs torn frames and copies, and may itself be interrupted repeatedly at any point."""

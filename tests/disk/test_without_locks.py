@@ -31,7 +31,7 @@ def unsupported(*_: object) -> None:
     raise OSError(37, "No locks available")
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.skipif(bool(lacks_strace()), reason=lacks_strace() or "strace")
 def test_the_engine_opens_without_its_own_lock(tmp_path: Path) -> None:
     """RocksDB takes an ``fcntl`` lock, and has no option to disable it."""

@@ -2,31 +2,23 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import shutil
 import socket
 import subprocess
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 import aiohttp
 import pytest
-from dnslib import DNSRecord
 
 from tests.chaos import processes
-from tests.ports import free_ports
+from tests.dns.lookups import look_up
+from tests.support.ports import free_ports
+from tests.support.waiting import until
 
-pytestmark = pytest.mark.chaos
-
-
-def look_up(port: int, name: str) -> list[str]:
-    with socket.socket(type=socket.SOCK_DGRAM) as client:
-        client.settimeout(5)
-        client.connect(("127.0.0.1", port))
-        client.send(bytes(DNSRecord.question(name).pack()))
-        return [str(row.rdata) for row in DNSRecord.parse(client.recv(4096)).rr]
+pytestmark = pytest.mark.integration
 
 
 def answers(port: int, name: str) -> list[str] | None:
@@ -53,12 +45,6 @@ def forwarder(port: int, to: int) -> Iterator[None]:
     finally:
         process.terminate()
         process.wait()
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(30):
-        while not condition():  # noqa: ASYNC110 - another process changes it
-            await asyncio.sleep(0.05)
 
 
 async def test_service_discovery_while_nodes_and_checks_fail(tmp_path: Path) -> None:

@@ -16,9 +16,9 @@ from dns import rcode
 from kvnode.dns import DnsServer, DnsSettings
 from kvnode.store.encoding.catalog import Service
 from tests.dns.oracle import exchange, query, values
-from tests.dns.test_server import register
+from tests.dns.zones import register
 from tests.http.fake_replica import FakeReplica
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 Respond = Callable[[Any], list[bytes]]
 """Returns the messages that the upstream server sends for a query."""

@@ -6,46 +6,29 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import shutil
 import struct
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
 import pytest
 from dnslib import RCODE, A, DNSRecord
 
-from kvnode.catalog.prepared_queries import rows_to_write
-from kvnode.catalog.query_definitions import read_query
 from kvnode.dns import DnsServer, DnsSettings
 from kvnode.dns.catalog import CatalogCache, HealthyInstances, Unfinished
 from kvnode.errors import NoLeader, PermissionDenied
 from kvnode.http import HttpContext, HttpServer, HttpSettings
 from kvnode.replica.facade import Consistency
 from kvnode.scheduling.steps import Steps
-from kvnode.store.commands.acl import AclWrite
 from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import UNREACHABLE_CHECK, Check, Node, Service
 from kvnode.store.store import Store
-from tests.dns_server import DnsServer as OtherServer
+from tests.dns.zones import define, register, running
 from tests.http.fake_replica import FakeReplica
-from tests.http.test_sliced_reads import ROWS, ROWS_MAX, Counted, measure
 from tests.store import memory
-
-
-@asynccontextmanager
-async def running(
-    replica: FakeReplica | None = None, visible: Callable[[], Store] | None = None, **settings: Any
-) -> AsyncIterator[DnsServer]:
-    replica = replica or FakeReplica()
-    server = DnsServer(replica, DnsSettings(**settings), visible or (lambda: replica.store))
-    await server.start("127.0.0.1", 0)
-    try:
-        yield server
-    finally:
-        await server.close()
+from tests.support.dns_server import DnsServer as OtherServer
+from tests.support.work import ROWS, ROWS_MAX, Counted, measure
 
 
 class Client(asyncio.DatagramProtocol):
@@ -66,14 +49,6 @@ async def look_up(server: DnsServer, name: str, kind: str = "A") -> DNSRecord:
             return DNSRecord.parse(await client.answers.get())
     finally:
         transport.close()
-
-
-def register(replica: FakeReplica, index: int, service: Service, status: str = "passing") -> None:
-    node = Node("", service.node, "10.1.1.1")
-    check = Check(
-        service.node, "c", "c", status, service_id=service.service_id, service_name=service.name
-    )
-    replica.store.apply_batch([(index, Register(service.node, node, service, (check,)))])
 
 
 async def test_several_queries_on_one_connection() -> None:
@@ -304,14 +279,6 @@ async def test_dig_can_parse_the_response() -> None:
             )
             out, _ = await process.communicate()
             assert out == b"1 1 8300 kvnode-0.node.dc1.consul.\n"
-
-
-def define(replica: FakeReplica, index: int, **service: Any) -> None:
-    """Store the prepared query q.1."""
-    service = {"Service": "web", **service}
-    body = {"Name": "Q.1", "Service": service, "DNS": {"TTL": f"{index}s"}}
-    query = read_query(json.dumps(body).encode())._replace(query_id="id")
-    replica.store.apply_batch([(index, AclWrite(index, tuple(rows_to_write(query))))])
 
 
 async def test_prepared_query_puts_the_near_node_first() -> None:

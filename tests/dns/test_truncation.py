@@ -12,9 +12,9 @@ from dnslib import DNSRecord
 from kvnode.dns import DnsSettings, wire
 from kvnode.dns.truncation import AnswerItem, ResponseLimits, choose
 from kvnode.store.encoding.catalog import Service
-from tests.dns.test_server import register, running
+from tests.dns.zones import register, running
 from tests.http.fake_replica import FakeReplica
-from tests.http.test_sliced_reads import Counted, measure
+from tests.support.work import Counted, measure
 
 QUESTION = bytes(DNSRecord.question("web.service.consul").pack())
 

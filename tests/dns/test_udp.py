@@ -10,7 +10,7 @@ import pytest
 
 from kvnode.dns.udp import Send, UdpListener
 from kvnode.scheduling.budget import TimeBudget
-from tests.http.test_sliced_reads import Counted, measure
+from tests.support.work import Counted, measure
 
 
 def loopback_socket(family: int, host: str) -> socket.socket:

@@ -13,7 +13,7 @@ from dns import rcode
 from kvnode.dns import DnsServer, DnsSettings
 from kvnode.store.encoding.catalog import Service
 from tests.dns.oracle import exchange, query, values
-from tests.dns.test_server import register
+from tests.dns.zones import register
 from tests.http.fake_replica import FakeReplica
 
 

@@ -10,7 +10,7 @@ from kvnode.dns import DnsServer, DnsSettings
 from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import Node, Service
 from tests.dns.oracle import query, values
-from tests.dns.test_server import define, register
+from tests.dns.zones import define, register
 from tests.http.fake_replica import FakeReplica
 
 DOMAINS = ["consul.", "sd.example."]

@@ -10,9 +10,9 @@ import pytest
 
 from tests.cli.examples import run_example
 from tests.ecosystem.testbed import Testbed, request
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
-pytestmark = pytest.mark.chaos
+pytestmark = pytest.mark.integration
 
 AGENT = """
 data_dir             = "%(directory)s"

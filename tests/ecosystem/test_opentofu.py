@@ -6,7 +6,7 @@ import pytest
 
 from tests.ecosystem.testbed import Testbed
 
-pytestmark = pytest.mark.chaos
+pytestmark = pytest.mark.integration
 
 # terraform_data is built in, so no provider is downloaded.
 CONFIGURATION = """

@@ -6,9 +6,9 @@ import pytest
 
 from tests.ecosystem.testbed import Testbed, request
 from tests.ecosystem.web_server import WebServer
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
-pytestmark = pytest.mark.chaos
+pytestmark = pytest.mark.integration
 
 
 def test_prometheus_follows_services_through_a_failover(testbed: Testbed) -> None:

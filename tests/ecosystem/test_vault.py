@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from tests.ecosystem.testbed import Testbed, request
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
-pytestmark = pytest.mark.chaos
+pytestmark = pytest.mark.integration
 
 
 def start_vault(testbed: Testbed) -> tuple[int, subprocess.Popen[bytes]]:

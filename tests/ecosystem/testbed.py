@@ -19,7 +19,7 @@ import dns.query
 
 from tests.chaos.processes import Node
 from tests.ecosystem.load_balancer import LoadBalancer
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 T = TypeVar("T")
 

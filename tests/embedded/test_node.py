@@ -17,7 +17,7 @@ from kvnode.embedded import Node, SyncNode
 from kvnode.errors import NodeFailed
 from kvnode.tls.authority import make_ca, make_certificate
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.integration
 
 
 def host_state() -> object:

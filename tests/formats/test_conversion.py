@@ -7,6 +7,7 @@ import re
 import pytest
 
 from kvnode.formats import FileFormat, Item, read, write
+from tests.formats.imported import values
 
 WANTED = {"db/host": b"db.local", "db/port": b"0543", "greeting": "grüß dich".encode()}
 FLAT = {name.replace("/", "."): value for name, value in WANTED.items()}
@@ -60,10 +61,6 @@ FILES = {
         {"a/x": b"1", "b/x": b"2"},
     ),
 }
-
-
-def values(items: list[Item]) -> dict[str, bytes]:
-    return {item.key: item.value for item in items}
 
 
 @pytest.mark.parametrize("name", FILES)

@@ -9,7 +9,7 @@ import pytest
 
 from kvnode.formats import Item
 from kvnode.formats.folders import DATA, file_names, read_folder, write_folder
-from tests.formats.test_conversion import values
+from tests.formats.imported import values
 
 
 def test_directory_is_read_without_following_outside_links(tmp_path: Path) -> None:

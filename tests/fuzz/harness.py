@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from types import FrameType
 
-from tests.source import source_base
+from tests.support.seeds import BASE_SEED
 
 CASES = int(os.environ.get("KVNODE_FUZZ_CASES", "10000"))
 """Cases per target in ``make test``, split between the two seeds."""
@@ -43,7 +43,7 @@ class Hang(BaseException):
 def fresh_seed() -> int:
     """Return ``KVNODE_FUZZ_SEED`` if set, or else a seed derived from the source."""
     given = os.environ.get("KVNODE_FUZZ_SEED")
-    return int(given) if given else source_base()
+    return int(given) if given else BASE_SEED
 
 
 def seeds() -> list[int]:

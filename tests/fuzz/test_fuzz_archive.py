@@ -91,7 +91,7 @@ def test_fuzzed_archive_is_rejected_or_consistent(case: Callable[[random.Random]
     fuzz(case, seeds()[1], QUICK_CASES // len(TARGETS))
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("seed", seeds(), ids=["fixed", "fresh"])
 @pytest.mark.parametrize("case", TARGETS)

@@ -143,7 +143,7 @@ def test_fuzzed_config_is_rejected_or_valid(case) -> None:
     fuzz(case, seeds()[0], QUICK_CASES)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.timeout(300)
 def test_fuzzed_config_is_rejected_or_valid_long_run(case) -> None:
     for seed in seeds():

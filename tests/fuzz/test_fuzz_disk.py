@@ -263,13 +263,13 @@ def snapshot_case(rng: random.Random) -> None:
 TARGETS = [log_case, forged_log_case, base_case, hard_state_case, identity_case, snapshot_case]
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize("case", TARGETS)
 def test_fuzzed_file_is_rejected_or_intact(case) -> None:
     fuzz(case, seeds()[0], QUICK_CASES)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("case", TARGETS)
 def test_fuzzed_file_is_rejected_or_intact_long_run(case) -> None:

@@ -60,7 +60,7 @@ def test_fuzzed_message_gets_a_valid_response_or_none() -> None:
     fuzz(message_case, seeds()[0], QUICK_CASES)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.timeout(300)
 def test_fuzzed_message_gets_a_valid_response_or_none_long_run() -> None:
     for seed in seeds():

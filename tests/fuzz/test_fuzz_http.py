@@ -430,7 +430,7 @@ def test_fuzzed_connection_is_handled_consistently() -> None:
     run_connections(seeds()[0], QUICK_CASES // 2)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.timeout(300)
 def test_fuzzed_connection_is_handled_consistently_long_run() -> None:
     for seed in seeds():
@@ -498,7 +498,7 @@ def test_parsers_handle_fuzzed_input(case: Any) -> None:
     fuzz(case, seeds()[0], QUICK_CASES)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("case", [parse_case, golang_case])
 def test_parsers_handle_fuzzed_input_long_run(case: Any) -> None:

@@ -311,7 +311,7 @@ def test_fuzzed_peer_input_is_rejected_or_valid(case) -> None:
     fuzz(case, seeds()[0], QUICK_CASES)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("case", TARGETS)
 def test_fuzzed_peer_input_is_rejected_or_valid_long_run(case) -> None:

@@ -195,7 +195,7 @@ def test_unauthenticated_input_is_never_processed(case) -> None:
     fuzz(case, seeds()[0], QUICK_CASES)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("case", TARGETS)
 def test_unauthenticated_input_is_never_processed_long_run(case) -> None:

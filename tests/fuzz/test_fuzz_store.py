@@ -155,7 +155,7 @@ def test_fuzzed_record_or_chunk_is_rejected_or_valid(case) -> None:
     fuzz(case, seeds()[0], QUICK_CASES)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("case", TARGETS)
 def test_fuzzed_record_or_chunk_is_rejected_or_valid_long_run(case) -> None:

@@ -23,6 +23,7 @@ from kvnode.store.encoding.catalog import Node, Service
 from kvnode.store.store import Store
 from tests.conformance.wire import Wire, read_wire_response
 from tests.http.fake_replica import FakeReplica
+from tests.support.waiting import until
 
 
 @pytest.fixture
@@ -51,12 +52,6 @@ async def register(fake: FakeReplica, name: str) -> None:
     command = Register("n1", Node("", "n1", "10.0.0.1"), Service("n1", name, name))
     fake.write(command, lambda *_: future.set_result(None))
     await future
-
-
-async def until(condition) -> None:
-    async with asyncio.timeout(10):
-        while not condition():  # noqa: ASYNC110  # counters of the server, not events
-            await asyncio.sleep(0.005)
 
 
 async def park(server: HttpServer, index: int, count: int = 1, path: str = "a?") -> list[tuple]:

@@ -18,7 +18,8 @@ import pytest
 
 from tests.conformance.wire import read_wire_response
 from tests.http.conftest import Node, Start
-from tests.http.server.raw_http import request, talk, until
+from tests.http.server.raw_http import request, talk
+from tests.support.waiting import until
 
 TOKEN = "11111111-1111-4111-8111-111111111111"
 SHOWN = b"X-Consul-Token: %b\r\n" % TOKEN.encode()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
@@ -24,10 +24,8 @@ from kvnode.store.encoding.catalog import Check, Node, Service
 from kvnode.store.encoding.records import RELEASE
 from tests.http.conftest import Start
 from tests.store import memory
+from tests.support.work import ROWS, ROWS_MAX, Counted, measure
 
-ROWS = 400
-ROWS_MAX = 250
-"""The number of rows that one iteration may read: a few steps, plus their read-ahead."""
 ROOT = "9e7b7a0c-5e1d-4b0a-9a53-4f1f0a3f8f11"
 
 PATHS = (
@@ -84,42 +82,7 @@ def commands() -> Iterator[Command]:
         yield AclWrite(1 << 40, (*puts, *token_rows(token)))
 
 
-class Counted:
-    """Counts the rows that are read in each event-loop iteration."""
-
-    def __init__(self) -> None:
-        self.begin()
-
-    def begin(self) -> None:
-        self.now = self.most = self.all = 0
-
-    def watch(self, kind: Any, patch: pytest.MonkeyPatch) -> None:
-        scan = kind.scan
-
-        def counted(*args: Any, **options: Any) -> Iterator[Any]:
-            for row in scan(*args, **options):
-                self.now += 1
-                yield row
-
-        patch.setattr(kind, "scan", counted)
-
-    def end_turn(self) -> None:
-        self.most = max(self.most, self.now)
-        self.all += self.now
-        self.now = 0
-
-
-async def measure(counted: Counted, read: Callable[[], Awaitable[Any]]) -> Any:
-    """Run ``read``, and count the rows that each iteration reads meanwhile."""
-    counted.begin()
-    task = asyncio.ensure_future(read())
-    while not task.done():
-        await asyncio.sleep(0)
-        counted.end_turn()
-    return await task
-
-
-@pytest.mark.slow
+@pytest.mark.integration
 async def test_rows_read_per_iteration_are_limited(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -179,7 +179,7 @@ async def test_example_is_accepted(start: Start, operation: Operation) -> None:
     assert (response.status == 200) != (target.path in _NEVER_SUCCEED), response.text
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.timeout(600)
 @every_route
 async def test_large_bodies_stay_within_the_budget(start: Start, operation: Operation) -> None:
@@ -196,7 +196,7 @@ async def test_large_bodies_stay_within_the_budget(start: Start, operation: Oper
         assert target.stored_bytes() - before <= WRITTEN_BYTES_MAX, case
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @every_route
 async def test_extreme_values_cause_no_internal_error(start: Start, operation: Operation) -> None:
     target = await Target(operation).start(start)

@@ -52,7 +52,7 @@ async def test_peer_secret_is_created_once_and_kept(server: api_server.ApiServer
         await job.ensure_peer_secret("kv-peers", "token")
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize("is_running", [False, True])
 async def test_secret_for_running_pods_still_accepts_peers_without_one(
     server: api_server.ApiServer, is_running: bool
@@ -182,7 +182,7 @@ async def test_missing_permissions_and_foreign_secrets_are_reported(
         await secrets(server).ensure_certificate(REQUEST)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 async def test_command_works_with_the_arguments_of_the_chart(server: api_server.ApiServer) -> None:
     """It exits with 1 and a reason if the API server is down."""
     folder = server.account("job", *RIGHTS)

@@ -17,9 +17,9 @@ from kvnode.store.commands.catalog import Register
 from tests.chaos.processes import Node, running
 from tests.deployment.api_server import ApiServer
 from tests.http.fake_replica import FakeReplica
-from tests.http.test_sliced_reads import ROWS, ROWS_MAX, Counted, measure
-from tests.ports import free_ports
 from tests.store import memory
+from tests.support.ports import free_ports
+from tests.support.work import ROWS, ROWS_MAX, Counted, measure
 
 SYNC = "consul.hashicorp.com/service-"
 
@@ -139,7 +139,7 @@ async def test_rejected_service_does_not_block_others(monkeypatch: pytest.Monkey
         await until()
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 async def test_node_syncs_services_and_keeps_them_during_an_api_outage(
     tmp_path: Path,
 ) -> None:

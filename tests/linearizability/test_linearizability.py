@@ -199,7 +199,7 @@ def test_histories_of_a_correct_store_pass(seed: int) -> None:
     assert report.verdict is Verdict.LINEARIZABLE, report.explanation
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_twenty_thousand_operations_take_seconds() -> None:
     """The chaos tests record histories of this size, so the checker must handle them quickly."""
     history = generate(1, 20_000, keys=20, clients=20)

@@ -10,6 +10,7 @@ import pytest
 
 from kvnode.http.admission import REJECTED_CONNECTIONS_MAX, AdmissionControl
 from tests.http.conftest import Node, Start, start
+from tests.support.waiting import until
 
 __all__ = ["start"]  # the fixture
 
@@ -30,17 +31,11 @@ def get(path: str, extra: str = "") -> bytes:
     return f"GET {path} HTTP/1.1\r\nHost: x\r\n{extra}\r\n".encode()
 
 
-async def until(condition, seconds: float = 10.0) -> None:
-    async with asyncio.timeout(seconds):
-        while not condition():  # noqa: ASYNC110  # there is no event to wait for
-            await asyncio.sleep(0.01)
-
-
 async def store_value(node: Node) -> None:
     assert (await node.wire("PUT", "/v1/kv/big", body=VALUE)).body == b"true"
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize("fast_path", [True, False])
 async def test_unread_responses_are_limited_and_evicted(start: Start, fast_path: bool) -> None:
     """Without this limit, 100 clients that did not read used 500 MB (RC-67)."""
@@ -117,7 +112,7 @@ async def test_slow_headers_time_out(
     await until(lambda: node.server.admission_control.connections == 0)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 async def test_header_timeout_does_not_include_keep_alive_idle_time(start: Start) -> None:
     """The header timeout starts at the request's first byte, not at the previous response."""
     node = await start(receive_timeout_s=0.4)

@@ -12,9 +12,9 @@ import aiohttp
 import pytest
 
 from tests.chaos.processes import Cluster, Node, running_cluster
-from tests.overload.test_overload import watched
+from tests.overload.monitor import watched
 
-pytestmark = [pytest.mark.chaos, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(240)]
 
 OPS = 64
 """Maximum number of operations per transaction."""

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.processes import running_cluster
-from tests.overload.test_overload import watched
+from tests.overload.monitor import watched
 
-pytestmark = [pytest.mark.chaos, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(240)]
 
 WATCHERS = 2_000
 KEYS = 100

@@ -434,7 +434,7 @@ def run(seed: int, steps: int) -> Fuzz:
 
 
 @pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 30))]
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.integration) for seed in range(1, 30))]
 )
 def test_properties_hold_under_random_faults(seed: int) -> None:
     """Raft fig. 3: safety holds under all faults, and the cluster makes progress once they end."""
@@ -453,7 +453,7 @@ def more_seeds() -> Iterator[int]:
     yield from range(int(first), int(first) + int(count or 1))
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.timeout(900)
 def test_properties_hold_for_many_seeds() -> None:
     for seed in more_seeds():

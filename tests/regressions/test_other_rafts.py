@@ -275,7 +275,7 @@ def test_write_completes_once_and_never_with_another_entrys_result() -> None:
 # -- majorities ----------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize(("count", "lost", "goes_on"), [(2, 1, False), (4, 1, True), (4, 2, False),
                                                         (6, 2, True), (6, 3, False)])  # fmt: skip
 def test_half_of_the_voters_is_not_a_majority(count: int, lost: int, goes_on: bool) -> None:

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from kvnode.scheduling.budget import TimeBudget, WorkQueue
-from tests.loops import Loop
+from tests.support.loops import Loop
 
 
 async def begin(count: int, budget_s: float) -> list[tuple[int, int]]:

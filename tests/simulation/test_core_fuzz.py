@@ -19,14 +19,14 @@ REGRESSIONS = {
     [
         *REGRESSIONS,
         *range(1000, 1005),
-        *(pytest.param(seed, marks=pytest.mark.simulation) for seed in range(1005, 1020)),
+        *(pytest.param(seed, marks=pytest.mark.integration) for seed in range(1005, 1020)),
     ],
 )
 def test_core_invariants_hold(seed: int) -> None:
     CoreFuzz(seed).run()
 
 
-@pytest.mark.simulation
+@pytest.mark.integration
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("batch", range(8))
 def test_core_invariants_hold_for_many_seeds(batch: int) -> None:

@@ -14,7 +14,7 @@ from tests.simulation.cluster import run_seed
 from tests.simulation.swarm import draw
 
 FAULTS = {"full_volume": 4.0, "power": 1.0, "cut_isolate": 1.0}
-pytestmark = [pytest.mark.simulation, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(1800)]
 
 
 def test_a_full_volume_loses_nothing() -> None:

@@ -12,7 +12,7 @@ import pytest
 from tests.simulation.cluster import run_seed
 from tests.simulation.swarm import draw, undisturbed
 
-pytestmark = [pytest.mark.simulation, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(1800)]
 
 
 def test_long_command_causes_no_election() -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from tests.simulation.cluster import Outcome, run_seed
 from tests.simulation.swarm import draw
-from tests.source import source_base
+from tests.support.seeds import BASE_SEED
 
 SEEDS = 40
 
@@ -18,18 +18,18 @@ def run(seed: int) -> Outcome:
     return run_seed(seed, swarm=swarm)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(seed, marks=pytest.mark.simulation) for seed in (1, 2))]
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.integration) for seed in (1, 2))]
 )
 def test_restore_is_atomic(seed: int) -> None:
     run(seed)
 
 
-@pytest.mark.simulation
+@pytest.mark.integration
 @pytest.mark.timeout(1800)
 def test_restores_are_atomic_for_many_seeds() -> None:
-    first = source_base()
+    first = BASE_SEED
     restored = complete = overtaken = unsound = 0
     for seed in range(first, first + SEEDS):
         notes = run(seed).notes

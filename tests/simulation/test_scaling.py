@@ -16,7 +16,7 @@ SEEDS = (18, 25, 40, *range(8))
 """The first three seeds each found a node that hung after it was admitted and removed before it heard
 from the cluster.
 """
-pytestmark = [pytest.mark.simulation, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(1800)]
 
 
 def swarm(seed: int) -> Swarm:

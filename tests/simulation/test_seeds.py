@@ -24,14 +24,15 @@ from tests.simulation.regressions import (
 )
 from tests.simulation.soak import Coverage, run_many
 from tests.simulation.swarm import draw
-from tests.source import ROOT, source_base
+from tests.support.launcher import ROOT
+from tests.support.seeds import BASE_SEED
 
 COUNT = int(os.environ.get("KVNODE_SIM_SEEDS", "240"))
 HOURS_MIN = 1.8
 """Minimum simulated cluster-hours. More seeds are run if the first batch falls short."""
 
 
-LATER = pytest.mark.simulation
+LATER = pytest.mark.integration
 """Excludes seeds that take several seconds from the quick tests."""
 
 
@@ -49,27 +50,27 @@ def test_mixed_version_cluster_invariants_hold(seed: int) -> None:
     run_seed(seed, mixed=True)
 
 
-@pytest.mark.simulation
+@pytest.mark.integration
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("seed", sorted(REGRESSIONS))
 def test_regression_seed_passes(seed: int) -> None:
     run_seed(seed, swarm=draw(seed, mixed=False, by_lease=False))
 
 
-@pytest.mark.simulation
+@pytest.mark.integration
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("case", CASES, ids=lambda case: str(case.seed))
 def test_regression_case_with_custom_faults_passes(case: Case) -> None:
     run_case(case)
 
 
-@pytest.mark.simulation
+@pytest.mark.integration
 @pytest.mark.timeout(3600)
 def test_cluster_invariants_hold_for_many_seeds(
     record_property: Callable[[str, object], None], capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Each seed checks safety under faults, then liveness, then linearizability."""
-    first = int(os.environ.get("KVNODE_SIM_BASE", "0")) or source_base()
+    first = int(os.environ.get("KVNODE_SIM_BASE", "0")) or BASE_SEED
     coverage = Coverage()
     hours_min = HOURS_MIN if COUNT >= 240 else 0.0
     batches = [range(first, first + COUNT)]
@@ -107,7 +108,7 @@ def _trace_hash(seed: int, hash_seed: str) -> str:
     return found.stdout.split("trace_hash='")[1].split("'")[0]
 
 
-@pytest.mark.simulation
+@pytest.mark.integration
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("seed", [1, 5, 68])
 def test_seed_produces_an_identical_trace(seed: int) -> None:

@@ -26,8 +26,8 @@ def test_workload_is_selected_by_some_seeds(kind: type[Workload]) -> None:
     assert any(drawn)
 
 
-@pytest.mark.slow
-@pytest.mark.simulation
+@pytest.mark.integration
+@pytest.mark.integration
 @pytest.mark.parametrize("kind", WORKLOADS, ids=lambda kind: kind.name)
 def test_workload_passes_alone_without_faults(kind: type[Workload]) -> None:
     """Without faults, a violation most likely indicates a bug in the workload."""

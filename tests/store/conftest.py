@@ -16,7 +16,7 @@ from tests.store.memory import MemoryEngine
 SMALL = Config(write_buffer_bytes=256 * 1024, block_cache_bytes=1024 * 1024)
 
 
-@pytest.fixture(params=["memory", pytest.param("rocks", marks=pytest.mark.slow)])
+@pytest.fixture(params=["memory", pytest.param("rocks", marks=pytest.mark.integration)])
 def new_engine(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Callable[[], Engine]]:
     """A factory for empty engines of one kind, which are closed after the test."""
     created: list[Engine] = []

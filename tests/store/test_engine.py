@@ -44,7 +44,7 @@ def large(number: int) -> dict[bytes, bytes | None]:
     return rows | dict.fromkeys(list(rows)[number::3])
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize("table_bytes", [0, 50_000, rocks_engine.TABLE_BYTES])
 def test_a_large_batch_takes_effect_in_its_last_step(
     new_engine: Callable[[], Engine], monkeypatch: pytest.MonkeyPatch, table_bytes: int

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
-from itertools import islice
 from unittest.mock import Mock
 
 import pytest
@@ -28,20 +27,20 @@ from kvnode.store.precompute import (
     PrecomputedCommand,
     PrecomputedEntry,
     PrecomputedTree,
-    precomputable_parts,
 )
-from kvnode.store.results import Result
 from kvnode.store.store import Store
+from tests.store.applying import (
+    Entries,
+    apply_precomputed,
+    apply_without_pauses,
+    listening,
+    record_validity,
+    rows,
+)
 from tests.store.checks import check
 from tests.store.memory import MemoryEngine
 from tests.store.random_entries import entries, stamps
 from tests.store.restores import HOLDER
-from tests.store.test_steps import Entries, apply_without_pauses, listening, rows
-
-
-def precomputable(command: Command | None) -> Command | None:
-    """Return the part of a command that can be precomputed, or None."""
-    return None if command is None else next(iter(precomputable_parts(command)), None)
 
 
 @pytest.fixture
@@ -57,13 +56,6 @@ def used(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
 def used_commands(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
     """Records whether each other precomputed command was used."""
     return record_validity(monkeypatch, PrecomputedCommand)
-
-
-def record_validity(monkeypatch: pytest.MonkeyPatch, kind: type[PrecomputedEntry]) -> list[bool]:
-    found: list[bool] = []
-    real = kind._fits
-    monkeypatch.setattr(kind, "_fits", lambda *what: bool(found.append(real(*what)) or found[-1]))
-    return found
 
 
 def test_precomputation_writes_the_same_bytes_despite_intervening_entries(
@@ -91,29 +83,6 @@ def test_precomputation_writes_the_same_bytes_for_stamped_entries(used: list[boo
         assert rows(store) == rows(expected)
         assert check(store) == []
     assert used.count(True) > 10
-
-
-def apply_precomputed(
-    store: Store, log: Entries, rng: random.Random, stamped: dict[int, bytes] | None = None
-) -> list[Result]:
-    """Apply a log, precomputing each large command partly during the preceding entries."""
-    results: list[Result] = []
-    large = [index for index, command in log if precomputable(command) is not None]
-    while len(results) < len(log):
-        start = len(results)
-        at = next((index for index in large if index > start), 0)
-        if at and store.precomputed is None and at - start < rng.randrange(1, 20):
-            command = precomputable(log[at - 1][1])
-            assert command is not None
-            store.precompute(command, at)
-        stop = start + rng.choice((1, 2, 30))
-        if store.precomputed is not None:
-            for job in islice(store.precomputed.steps, rng.randrange(30)):
-                if job is not None:
-                    job()
-            stop = min(stop, max(start + 1, store.precomputed.at - 1))
-        results += store.apply_batch(log[start:stop], stamped)
-    return results
 
 
 def test_transaction_with_a_precomputed_tree_writes_the_same_bytes(

@@ -14,11 +14,11 @@ from kvnode.store.encoding.catalog import Check, Node, Service
 from kvnode.store.encoding.records import META_KEY, Meta, encode_meta
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
+from tests.store.applying import precomputable
 from tests.store.checks import check
 from tests.store.memory import MemoryEngine
 from tests.store.random_entries import entries
 from tests.store.restores import acl_row, apply, catalog_row, key_row, pieces, session_row
-from tests.store.test_precompute import precomputable
 
 HIGH = 10**9
 MEMBER = Register(

@@ -19,17 +19,10 @@ from kvnode.store.encoding.records import CHANGES, REVISIONS, key_range
 from kvnode.store.revisions import RevisionReader
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
+from tests.store.applying import all_changes, apply, rows
 from tests.store.checks import check
-from tests.store.commands.test_history import all_changes
 from tests.store.memory import MemoryEngine, MemoryEngineFactory
 from tests.store.random_entries import entries, stamps
-from tests.store.test_steps import rows
-
-
-def apply(store: Store, *commands: Any) -> None:
-    """Apply commands with their index as the time."""
-    log = list(enumerate(commands, store.applied_index + 1))
-    store.apply_batch(log, stamps(log))
 
 
 def count(store: Store, table: bytes) -> int:

@@ -145,7 +145,7 @@ def several() -> list[bytes]:
     return chunks_of(filled(MemoryEngine(), 6000))
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_missing_duplicated_or_swapped_chunk_is_rejected() -> None:
     good = several()
     assert len(good) >= 4

@@ -10,41 +10,15 @@ import pytest
 from kvnode.scheduling.steps import ROWS_FREED_PER_STEP, Steps, finish
 from kvnode.store import store as store_module
 from kvnode.store.batch import Batch
-from kvnode.store.changes import CheckChange, IndexChange, KeyChange, SessionChange, TtlChange
 from kvnode.store.commands import history, kv
-from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDeleteTree, KvSet
 from kvnode.store.encoding.records import Meta
-from kvnode.store.engine import Engine
 from kvnode.store.results import Result
 from kvnode.store.store import Store
+from tests.store.applying import Entries, apply_without_pauses, listening, rows
 from tests.store.checks import check
 from tests.store.memory import MemoryEngine
 from tests.store.random_entries import entries
-
-Entries = list[tuple[int, Command | None]]
-
-
-def listening(engine: Engine) -> tuple[Store, list[object]]:
-    store = Store(engine)
-    received: list[object] = []
-    for kind in (KeyChange, SessionChange, IndexChange, TtlChange, CheckChange):
-        store.listeners[kind] = lambda *what: received.append(what)
-    return store, received
-
-
-def rows(store: Store) -> list[tuple[bytes, bytes]]:
-    return list(store.engine.scan(b"", None))
-
-
-def apply_without_pauses(
-    log: Entries, sizes: random.Random
-) -> tuple[Store, list[object], list[Result]]:
-    store, received = listening(MemoryEngine())
-    results: list[Result] = []
-    while len(results) < len(log):
-        results += store.apply_batch(log[len(results) :][: sizes.choice((1, 2, 30))])
-    return store, received, results
 
 
 def test_finish_also_runs_worker_jobs() -> None:
@@ -125,7 +99,7 @@ def test_abandoned_batch_changes_nothing_and_can_be_applied_again(seed: int) -> 
     assert check(store) == []
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_earlier_digests_stay_correct_while_a_batch_is_in_progress() -> None:
     store = Store(MemoryEngine())
     kept = store_module.DIGESTS_KEPT

@@ -241,7 +241,7 @@ commands = st.one_of(
 )
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @settings(max_examples=150, deadline=None)
 @given(commands=st.lists(commands, max_size=30), cuts=st.sets(st.integers(1, 29)))
 def test_batch_boundaries_affect_no_result_record_or_digest(

@@ -11,7 +11,7 @@ import pytest
 from kvnode.agent.startup_probe import StartupProbeServer
 from kvnode.tls.listener import TlsListener
 from kvnode.tls.plain import PlainListener
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 needs_ipv6 = pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="this host has no IPv6")
 

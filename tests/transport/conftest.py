@@ -14,6 +14,7 @@ from kvnode.raft.messages import Message
 from kvnode.raft.types import NodeId, SnapshotMeta
 from kvnode.transport.settings import TransportSettings
 from kvnode.transport.tcp import TcpTransport
+from tests.support.waiting import until
 
 QUICK = TransportSettings(
     ping_s=0.1, sweep_s=0.02, backoff_min_s=0.01, backoff_max_s=0.1, greet_timeout_s=0.5
@@ -135,13 +136,6 @@ def make_hello(node_id: str = "a", cluster_id: str = "c", **fields: Any) -> Hell
         "expect": 3,
     }
     return Hello(**{**values, **fields})
-
-
-async def until(condition: Callable[[], Any], timeout_s: float = 8.0) -> None:
-    """Wait for a condition; fails after ``timeout_s``."""
-    async with asyncio.timeout(timeout_s):
-        while not condition():  # noqa: ASYNC110 - conditions are of many kinds
-            await asyncio.sleep(0.002)
 
 
 def send_request(

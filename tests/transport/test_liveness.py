@@ -206,7 +206,7 @@ async def test_requests_resume_once_the_peer_reads_its_responses(net):
     writer.close()
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 async def test_silent_peer_is_detected_within_seconds_with_the_default_settings(net):
     """Silence is counted in one-second ping intervals, so a paused process disconnects no peer."""
     settings = TransportSettings()

@@ -255,7 +255,7 @@ async def test_tls_can_be_enabled_node_by_node(net, node_files):
     assert all(c._transport.get_extra_info("ssl_object") for c in d._connections)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 async def test_idle_and_broken_handshakes_are_limited(net, node_files):
     settings = replace(QUICK, handshakes_max=4, greet_timeout_s=3.0)
     a = await net.start("a", tls=tls(node_files()), settings=settings)

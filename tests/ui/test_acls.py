@@ -12,7 +12,7 @@ from tests.chaos.processes import Cluster, running_cluster
 from tests.ui.browser import Browser, Tab
 from tests.ui.conftest import Site
 
-pytestmark = [pytest.mark.chaos, pytest.mark.asyncio(loop_scope="session")]
+pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="session")]
 
 MANAGEMENT = "11111111-1111-4111-8111-111111111111"
 

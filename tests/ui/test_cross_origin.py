@@ -15,11 +15,11 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from tests.chaos.processes import running_cluster
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 from tests.ui.browser import Browser
 from tests.ui.conftest import Site
 
-pytestmark = [pytest.mark.chaos, pytest.mark.asyncio(loop_scope="session")]
+pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="session")]
 
 HOSTS = ("127.0.0.1", "page.test")
 

@@ -10,7 +10,7 @@ import pytest
 
 from tests.ui.conftest import Site
 
-pytestmark = [pytest.mark.chaos, pytest.mark.asyncio(loop_scope="session")]
+pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="session")]
 
 
 # --- saving preserves everything that was not edited --------------------------------------------

@@ -6,7 +6,7 @@ import pytest
 
 from tests.ui.conftest import Site
 
-pytestmark = [pytest.mark.chaos, pytest.mark.asyncio(loop_scope="session")]
+pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="session")]
 
 
 async def test_revisions_are_compared_side_by_side(site: Site) -> None:

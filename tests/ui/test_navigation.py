@@ -8,11 +8,11 @@ import pytest
 from aiohttp import web
 
 from tests.chaos.processes import running_cluster
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 from tests.ui.browser import Browser
 from tests.ui.conftest import Site
 
-pytestmark = [pytest.mark.chaos, pytest.mark.asyncio(loop_scope="session")]
+pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="session")]
 
 
 @pytest.mark.parametrize("width", [320, 390, 1280])

@@ -11,7 +11,7 @@ import pytest
 from tests.ui.conftest import Site
 from tests.ui.picture import picture, send_requests
 
-pytestmark = [pytest.mark.chaos, pytest.mark.asyncio(loop_scope="session")]
+pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="session")]
 
 
 async def test_lock_can_be_released_and_session_destroyed(site: Site) -> None:

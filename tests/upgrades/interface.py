@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from tests.chaos.processes import Cluster, running
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 from tests.upgrades import released
 from tests.upgrades.volumes import Record, nodes_on, unpack
 

@@ -12,12 +12,12 @@ from typing import Any
 import pytest
 
 from tests.deployment.charts import CHART, CRDS, HELMS, HERE, Object, parsed, run, the, voters
-from tests.deployment.test_chart import agent_config
+from tests.deployment.variants import agent_config
 from tests.upgrades import released
 
 QUICK = {"default", "extras", "ipv6"}
 SETS = [
-    name if name in QUICK else pytest.param(name, marks=pytest.mark.slow)
+    name if name in QUICK else pytest.param(name, marks=pytest.mark.integration)
     for name in sorted(path.stem for path in (HERE / "values").glob("*.yaml"))
 ]
 """Names of the values files. Each needs up to three runs of helm."""
@@ -78,7 +78,7 @@ def breaking_changes(before: list[Object], after: list[Object]) -> Iterator[str]
         )
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize("helm", HELMS)
 @pytest.mark.parametrize("name", SETS)
 @pytest.mark.parametrize("version", released.versions())

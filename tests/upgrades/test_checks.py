@@ -10,7 +10,7 @@ import pytest
 from tests.chaos.processes import Cluster, Node, running_cluster
 from tests.upgrades import released
 
-pytestmark = [pytest.mark.chaos, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
 
 HTTP_CHECK = {"HTTP": "http://127.0.0.1:1/", "Interval": "1h"}
 

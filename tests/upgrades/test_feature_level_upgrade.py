@@ -12,7 +12,7 @@ from kvnode.feature_levels import LEVEL, RELEASES
 from tests.chaos.processes import Cluster, Node, running_cluster
 from tests.upgrades import released
 
-pytestmark = [pytest.mark.chaos, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
 
 REJECTIONS = {
     "0.1.0": "data format 2; this version of kvnode reads 1",

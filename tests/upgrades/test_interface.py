@@ -55,13 +55,13 @@ def test_importing_the_client_also_imports_results_and_errors() -> None:
     subprocess.run([sys.executable, "-c", program], check=True)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 async def test_observed_interface_is_backward_compatible() -> None:
     """Covers response fields, metrics and exit codes."""
     check(await seen())
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize("version", released.versions())
 @pytest.mark.parametrize("older", ["nodes", "commands"])
 async def test_cli_and_nodes_of_different_versions_work_together(version: str, older: str) -> None:
@@ -70,7 +70,7 @@ async def test_cli_and_nodes_of_different_versions_work_together(version: str, o
     assert not broken("exits", (await seen(nodes, commands))["exits"])
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize("version", released.versions())
 def test_recorded_interface_includes_every_release(version: str) -> None:
     for part, lines in declared(version).items():

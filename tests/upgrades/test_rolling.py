@@ -11,18 +11,24 @@ from pathlib import Path
 
 import pytest
 
+from tests.chaos.feed_clients import Reader
+from tests.chaos.feed_clients import Writers as Changers
 from tests.chaos.guarantees import check_guarantees
-from tests.chaos.lock_clients import Locker, LockHistory, Watcher, check_holds, write_under
+from tests.chaos.lock_clients import (
+    Locker,
+    LockHistory,
+    Watcher,
+    check_holds,
+    final_states_are_seen,
+    write_under,
+)
 from tests.chaos.processes import Cluster, Node, running_cluster
-from tests.chaos.test_change_feed import Reader
-from tests.chaos.test_change_feed import Writers as Changers
-from tests.chaos.test_locks_and_watchers import final_states_are_seen
 from tests.chaos.workload import Workload
 from tests.upgrades import released
 from tests.upgrades.level_one import ACL_FLAGS
 from tests.upgrades.upgrade_clients import AllWritesClient, RetryingClient
 
-pytestmark = [pytest.mark.chaos, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
 
 CURRENT = ""
 MIXED_S = float(os.environ.get("KVNODE_CHAOS_SECONDS", "2"))

@@ -25,7 +25,7 @@ from kvnode.store.encoding.catalog import AnyRecord, Check, CheckDefinition, Nod
 from tests.store.random_entries import entries
 from tests.upgrades import released
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.integration
 
 APPLIED = Path(__file__).with_name("applied.py")
 SEEDS = 20

@@ -58,7 +58,7 @@ async def check_locks(cluster: Cluster, record: Record) -> None:
 @pytest.mark.parametrize(
     "name",
     [
-        pytest.param(name, marks=() if name.endswith("killed") else pytest.mark.slow)
+        pytest.param(name, marks=() if name.endswith("killed") else pytest.mark.integration)
         for name in VOLUMES
     ],
 )
@@ -70,7 +70,7 @@ async def test_volume_of_a_released_version_is_read_completely(name: str, tmp_pa
         await check_locks(cluster, record)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize("name", VOLUMES)
 async def test_rollback_reads_a_volume_used_by_the_current_version(
     name: str, tmp_path: Path
@@ -103,7 +103,7 @@ async def test_rollback_reads_a_volume_used_by_the_current_version(
         await check_locks(cluster, record)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize("name", ARCHIVES)
 async def test_snapshot_of_a_released_version_is_restored_completely(
     name: str, tmp_path: Path

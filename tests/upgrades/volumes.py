@@ -17,7 +17,7 @@ from typing import Any, Final
 import aiohttp
 
 from tests.chaos.processes import Cluster, Node
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 from tests.upgrades.released import extract
 
 FOLDER: Final = Path(__file__).parent / "volumes"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
 from typing import Any
 
@@ -33,12 +33,6 @@ def write(replica: FakeReplica, command: Command) -> None:
 def status(replica: FakeReplica, check_id: str = "c") -> str:
     stored = replica.store.catalog().check(NODE, check_id)
     return stored.status if stored is not None else ""
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(30):
-        while not condition():  # noqa: ASYNC110  # another task changes the condition
-            await asyncio.sleep(0.005)
 
 
 class Target:

@@ -8,8 +8,9 @@ from kvnode.agent.checks.runner import CheckRunner
 from kvnode.catalog.definitions import check_registration
 from kvnode.store.commands.catalog import Deregister, Register
 from kvnode.store.encoding.catalog import Check, Node, Service
-from tests.agent.checks.conftest import NODE, status, until, write
+from tests.agent.checks.conftest import NODE, status, write
 from tests.http.fake_replica import FakeReplica
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize("node", [NODE, "other"])

@@ -28,7 +28,7 @@ def addresses() -> Iterator[list[str]]:
         yield [f"127.0.0.1:{port}" for port in server.stdout.readline().split()]
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("service", "status", "output"),
     [
@@ -47,7 +47,7 @@ async def test_only_a_serving_grpc_service_passes(
     assert await prober.probe(check("grpc", target)) == (status, output.format(target))
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize("kind", ["grpc", "h2ping"])
 async def test_tls_must_match_the_server_and_is_verified(
     prober: Prober, addresses: list[str], kind: str

@@ -9,8 +9,9 @@ from kvnode.agent.checks.results import ProbeResult
 from kvnode.catalog.local_health import LocalHealth
 from kvnode.errors import NoLeader
 from kvnode.store.commands.catalog import Register
-from tests.agent.checks.conftest import NODE, check, status, until, write
+from tests.agent.checks.conftest import NODE, check, status, write
 from tests.http.fake_replica import FakeReplica
+from tests.support.waiting import until
 
 
 async def test_latest_result_is_reported_locally_and_written_once_a_leader_returns(

@@ -11,8 +11,9 @@ from kvnode.agent.checks import slots
 from kvnode.agent.checks.runner import CheckRunner
 from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
 from kvnode.store.encoding.catalog import Service
-from tests.agent.checks.conftest import FAILED, NODE, OK, Target, check, status, until, write
+from tests.agent.checks.conftest import FAILED, NODE, OK, Target, check, status, write
 from tests.http.fake_replica import FakeReplica
+from tests.support.waiting import until
 
 
 def updates(replica: FakeReplica) -> list[tuple[str, str]]:

@@ -8,7 +8,7 @@ import pytest
 
 from kvnode.agent.checks import slots
 from kvnode.agent.checks.slots import ProbeSlots
-from tests.agent.checks.conftest import until
+from tests.support.waiting import until
 
 
 async def test_hanging_probes_neither_exceed_the_limit_nor_block_others(

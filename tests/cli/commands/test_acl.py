@@ -10,7 +10,7 @@ import pytest
 
 from tests.cli.conftest import Run
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.integration
 
 
 def masked(text: str) -> str:

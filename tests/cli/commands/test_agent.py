@@ -17,7 +17,7 @@ import pytest
 from kvnode.process import signals
 from tests.tls.conftest import Files
 
-pytestmark = pytest.mark.chaos
+pytestmark = pytest.mark.integration
 
 Start = Callable[..., Any]
 PORTS = ("--http-port=0", "--peer-port=0", "--dns-port=0", "--bind=127.0.0.1")

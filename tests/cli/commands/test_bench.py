@@ -21,7 +21,7 @@ def bench(*words: str) -> subprocess.CompletedProcess[str]:
     )  # fmt: skip
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_short_run_reports_results_and_deletes_its_keys(cluster_of_one: str) -> None:
     """The JSON result goes to stdout and the progress to stderr."""
     done = bench(
@@ -41,7 +41,7 @@ def test_short_run_reports_results_and_deletes_its_keys(cluster_of_one: str) -> 
         assert not [key for key in json.load(response) if key.startswith("kvnode-bench/")]
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_default_output_is_a_table(cluster_of_one: str) -> None:
     done = bench("-d", "0.3", "-c", "2", "--keys", "2", "-q", "--http-addr", cluster_of_one)
     assert done.returncode == 0, done.stderr
@@ -49,7 +49,7 @@ def test_default_output_is_a_table(cluster_of_one: str) -> None:
     assert "responses in" in done.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "wrong", [["--mix", "put=x"], ["--mix", "fly"], ["--mix", ""], ["--value-bytes", "1"]]
 )

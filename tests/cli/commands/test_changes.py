@@ -10,10 +10,10 @@ import sys
 import pytest
 
 from tests.cli.conftest import Run
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_old_values_can_be_read_and_rolled_back(run: Run) -> None:
     for value in ("one", "two"):
         run("kv", "put", "--flags", "7", "past", value)
@@ -79,7 +79,7 @@ def test_future_index_exits_with_2(run: Run) -> None:
     assert "lies in the future" in ahead.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_changes_are_printed_in_order(run: Run) -> None:
     run("kv", "put", "feed/a", "1")
     start = json.loads(run("kv", "get", "feed/a", "-o", "json").stdout)["modify_index"]
@@ -114,7 +114,7 @@ def test_since_outside_the_history_exits_with_2(run: Run) -> None:
     assert ahead.exit_code == 2
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 0)])
 def test_changes_reports_an_unreachable_node_and_exits_on_a_signal(number: int, code: int) -> None:
     address = f"127.0.0.1:{free_ports(1)[0]}"

@@ -17,7 +17,7 @@ from kvnode.errors import KvnodeError
 from tests.cli.conftest import MANAGEMENT, NODE_META, PEER_SECRET, Run
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_bundle_contains_no_secret(admin: Run, node_with_acls: str, tmp_path: Path) -> None:
     """While the log is recorded, clients send secrets in every place that the API accepts them."""
     token, unknown, value, password, bearer = (str(uuid.uuid4()) for _ in range(5))

@@ -31,8 +31,8 @@ from kvnode.cli.children.dev_cluster import (
 from kvnode.cli.commands import dev
 from kvnode.config import load
 from tests.cli.examples import run_example
-from tests.dns.test_nodes import look_up
-from tests.ports import free_ports
+from tests.dns.lookups import look_up
+from tests.support.ports import free_ports
 
 pytestmark = pytest.mark.timeout(240)
 """Allows for three processes to start, elect a leader and stop on a busy machine."""
@@ -162,7 +162,7 @@ def cluster(tmp_path: Path) -> Iterator[tuple[str, ...]]:
     kvnode("dev", "stop", *where)
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 def test_cluster_keeps_its_data_across_a_restart(cluster: tuple[str, ...], tmp_path: Path) -> None:
     data_dir, http = cluster[0], cluster[1].partition("=")[2]
     address = ("--http-addr", f"127.0.0.1:{http}")
@@ -198,7 +198,7 @@ def test_cluster_keeps_its_data_across_a_restart(cluster: tuple[str, ...], tmp_p
     eventually(printed_kept, "kv", "get", "k", *third)
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 def test_dead_node_is_reported_and_the_others_continue(
     cluster: tuple[str, ...], tmp_path: Path
 ) -> None:
@@ -232,7 +232,7 @@ def test_dead_node_is_reported_and_the_others_continue(
     eventually(lambda done: done.stdout == "v", "kv", "get", "k", *third)
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 def test_status_shows_the_leader_without_a_token(cluster: tuple[str, ...]) -> None:
     rules = ("--", "--acl-enabled", "--acl-default-policy=deny")
     assert kvnode("dev", "--detach", "--nodes=1", *cluster, *rules).returncode == 0
@@ -252,7 +252,7 @@ def node_pid(data_dir: Path) -> int:
     raise AssertionError(f"no process with {flag!r}")
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 def test_nodes_do_not_outlive_a_killed_supervisor(cluster: tuple[str, ...], tmp_path: Path) -> None:
     """Linux signals the orphaned nodes, so that their ports are freed."""
     assert kvnode("dev", "--detach", *cluster).returncode == 0
@@ -268,7 +268,7 @@ def test_nodes_do_not_outlive_a_killed_supervisor(cluster: tuple[str, ...], tmp_
     raise AssertionError("the node is still running")
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 def test_port_in_use_is_reported_with_a_remedy(cluster: tuple[str, ...], tmp_path: Path) -> None:
     port = int(cluster[1].partition("=")[2])
     with socket.socket() as taken:
@@ -279,7 +279,7 @@ def test_port_in_use_is_reported_with_a_remedy(cluster: tuple[str, ...], tmp_pat
     assert f"port {port}: Address already in use; choose others with --http-port" in done.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_secure_cluster_prints_its_variables_and_stays_secure(
     cluster: tuple[str, ...], tmp_path: Path
 ) -> None:

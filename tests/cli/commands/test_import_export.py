@@ -13,7 +13,7 @@ from kvnode.formats.consul import parse
 from tests.cli.conftest import Run
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_export_and_import_round_trip(run: Run, tmp_path: Path) -> None:
     """Binary values, flags and unusual names survive in the format of ``consul kv export``."""
     values = {f"exp/{n:03}": bytes([n, 255 - n]) for n in range(40)} | {"exp/ç: x": b""}
@@ -40,7 +40,7 @@ def test_empty_export_is_an_empty_array(run: Run) -> None:
     assert run("kv", "import", "[]").exit_code == 0
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "document",
     [

@@ -23,7 +23,7 @@ def test_add_updates_a_counter(run: Run) -> None:
     assert "not a decimal number" in rejected.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_key_expires_after_its_ttl(run: Run) -> None:
     assert run("kv", "put", "beyond/ttl", "x", "--ttl", "50").exit_code == 0
     assert run("kv", "get", "beyond/ttl").stdout == "x"

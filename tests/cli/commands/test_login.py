@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.acl.test_login import CONFIG, signed
+from tests.acl.logins import CONFIG, signed
 from tests.cli.conftest import Run
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_login_writes_a_private_token_that_logout_revokes(admin: Run, tmp_path: Path) -> None:
     admin("acl auth-method create -name ci -type jwt -config -", stdin=json.dumps(CONFIG))
     assert "5m0s" in admin("acl auth-method update -name ci -max-token-ttl 5m").stdout

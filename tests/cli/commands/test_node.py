@@ -11,7 +11,7 @@ from kvnode.cli.app import app
 from tests.cli.conftest import Run
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_node_commands_report_their_results(admin: Run) -> None:
     assert "\tstate = Leader\n" in admin("info").stdout
     assert admin("reload").stdout == "Configuration reload triggered\n"

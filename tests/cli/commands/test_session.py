@@ -8,7 +8,7 @@ from kvnode.client import SyncKvnodeClient
 from tests.cli.conftest import MANAGEMENT, Run
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_session_is_listed_until_it_is_destroyed(admin: Run, node_with_acls: str) -> None:
     with SyncKvnodeClient(node_with_acls, token=MANAGEMENT) as kv:
         session = kv.request("PUT", "/v1/session/create", json={"Name": "job"}).json()["ID"]

@@ -88,7 +88,7 @@ def test_restore_names_ignored_internal_records(run: Run, file: Path) -> None:
     assert "internal records are not needed: Autopilot, ChunkingState" in restored.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_highly_compressed_archive_passes_the_trial_restore(file: Path) -> None:
     """A node unpacks at most 16 times its upload limit."""
     file.write_bytes(archive(state([key(b"%d" % number, b"x" * 500_000) for number in range(40)])))
@@ -97,7 +97,7 @@ def test_highly_compressed_archive_passes_the_trial_restore(file: Path) -> None:
     assert "all 40 keys match" in done.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_trial_cluster_denies_access_without_its_token(tmp_path: Path) -> None:
     """Every user of a machine can connect to its loopback addresses."""
     with temporary_cluster(tmp_path) as (url, secret):

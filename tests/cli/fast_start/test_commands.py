@@ -270,7 +270,7 @@ def test_permission_error_is_the_same_as_with_typer(
     assert output == by_typer(address(server), "get a")
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_unresponsive_server_times_out(server: Server, by_fast_start: FastStart) -> None:
     with server.socket.dup():  # the kernel accepts connections, but nothing responds
         server.shutdown()

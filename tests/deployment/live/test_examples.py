@@ -8,7 +8,7 @@ import yaml
 from tests.deployment.charts import ROOT
 from tests.deployment.live.cluster import Namespace, example, until
 
-pytestmark = [pytest.mark.chaos, pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(3600)]
 
 
 def test_post_and_get(kv: Namespace) -> None:

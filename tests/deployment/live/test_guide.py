@@ -22,7 +22,7 @@ from tests.deployment.live.cluster import (
 )
 from tests.upgrades import released
 
-pytestmark = [pytest.mark.chaos, pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(3600)]
 
 
 def install(kv: Namespace) -> str:

@@ -36,6 +36,7 @@ from kvnode.store.commands.kv import KvDeleteTree, KvSet
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
+from tests.disk.rocks.copies import copy_open
 from tests.replica.harness import patches_classes
 from tests.store.checks import check
 from tests.store.reads import list_pairs, prefix_index
@@ -45,16 +46,6 @@ SMALL = Config(write_buffer_bytes=64 * 1024, block_cache_bytes=256 * 1024)
 
 def factory(path: Path) -> RocksEngineFactory:
     return RocksEngineFactory(path / "state", SMALL)
-
-
-def copy_open(source: Path, target: Path) -> None:
-    """Copy the files of an open engine, whose background threads may delete some of them meanwhile."""
-
-    def copy(file: str, to: str) -> None:
-        with contextlib.suppress(FileNotFoundError):
-            shutil.copy2(file, to)
-
-    shutil.copytree(source, target, copy_function=copy)
 
 
 def filled(path: Path, keys: int = 2000) -> None:
@@ -388,7 +379,7 @@ while True:
 """
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_a_killed_process_loses_no_batch_and_tears_none(tmp_path: Path) -> None:
     """RC-6, RC-10: all batches written before each SIGKILL survive, and none is partial."""
     applied = 0
@@ -583,7 +574,7 @@ def test_corrupt_record_in_the_write_ahead_log_ends_the_replay(tmp_path: Path) -
     engine.close()
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.skipif(shutil.which("strace") is None, reason="needs strace")
 def test_flush_syncs_the_log_file_of_the_engine(tmp_path: Path) -> None:
     """RC-10: verified by tracing the system calls."""

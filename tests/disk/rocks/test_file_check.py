@@ -17,7 +17,7 @@ from kvnode.disk.rocks.file_check import check_records
 from kvnode.errors import CorruptLog
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.store import Store
-from tests.disk.rocks.test_engine import copy_open
+from tests.disk.rocks.copies import copy_open
 
 STRANGE = (5, 6, 7, 8, 9, 10, 11, 0x81)
 

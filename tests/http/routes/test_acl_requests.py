@@ -13,8 +13,8 @@ from kvnode.acl.models import BindingRule, Token, hashed, put, token_rows
 from kvnode.store.commands.acl import AclWrite
 from kvnode.tls.authority import make_ca
 from tests.acl.conftest import MANAGEMENT, AclClient, acl_client
-from tests.acl.test_login import CONFIG, login, prepare, signed
-from tests.auth.test_bindings import apply
+from tests.acl.logins import CONFIG, login, prepare, signed
+from tests.auth.stored_rows import apply
 
 __all__ = ["acl_client"]
 

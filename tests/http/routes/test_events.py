@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import uuid
 from base64 import b64decode
-from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -17,8 +16,9 @@ from kvnode.store.encoding.catalog import Node as RegisteredNode
 from kvnode.store.encoding.catalog import Service
 from tests.conformance.wire import Wire, WireResponse
 from tests.http.conftest import Node, Start
-from tests.http.test_sliced_reads import ROWS, ROWS_MAX, Counted, measure
 from tests.store import memory
+from tests.support.waiting import until
+from tests.support.work import ROWS, ROWS_MAX, Counted, measure
 
 LIST = "/v1/event/list"
 
@@ -167,14 +167,6 @@ async def parked(node: Node, query: str) -> tuple[Wire, asyncio.Task[WireRespons
     task = asyncio.create_task(wire("GET", f"{LIST}?{query}"))
     await until(lambda: node.server.admission_control.parked == 1)
     return wire, task
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    for _ in range(1000):
-        if condition():
-            return
-        await asyncio.sleep(0.005)
-    raise AssertionError("it did not happen in time")
 
 
 async def test_blocking_list_wakes_on_a_new_event(node: Node) -> None:

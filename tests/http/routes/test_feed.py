@@ -29,8 +29,9 @@ from kvnode.store.snapshot import load
 from kvnode.store.store import Store
 from tests.conformance.wire import read_wire_response
 from tests.http.conftest import Node, Start
-from tests.http.test_sliced_reads import Counted, measure
 from tests.store.memory import MemoryEngine, MemorySnapshot
+from tests.support.waiting import until
+from tests.support.work import Counted, measure
 
 WHO = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"
 
@@ -428,9 +429,9 @@ async def test_disconnect_releases_the_feed(node: Node) -> None:
     reader = await feed(node, "/v1/watch/a")
     await reader.until("ready")
     watches = node.replica.watches
-    await _until(lambda: watches.count == 1)
+    await until(lambda: watches.count == 1)
     reader.writer.close()
-    await _until(lambda: watches.count == 0 and node.server.admission_control.streams == 0)
+    await until(lambda: watches.count == 0 and node.server.admission_control.streams == 0)
 
 
 async def test_disconnect_during_the_initial_state_releases_the_view(start: Start) -> None:
@@ -505,12 +506,6 @@ def test_event_ids_are_parsed() -> None:
         assert parse_event_id(bad) is None
 
 
-async def _until(condition: Any) -> None:
-    async with asyncio.timeout(5):
-        while not condition():  # noqa: ASYNC110  # there is no event to wait for
-            await asyncio.sleep(0.005)
-
-
 async def test_waiting_feeds_resume_in_order_and_in_batches(node: Node) -> None:
     """Resuming all of them in one iteration would stall the event loop (RC-69)."""
     loop = asyncio.get_running_loop()
@@ -545,7 +540,7 @@ async def test_heartbeat_does_not_skip_the_change_that_woke_a_feed(
     monkeypatch.setattr(feed_module.Feeds, "resume", resume)
     reader = await feed(node, "/v1/watch/a/")
     await reader.until("ready")
-    await _until(lambda: node.replica.watches.count == 1)
+    await until(lambda: node.replica.watches.count == 1)
     apply(node, KvSet(b"a/1", b"x"))
     apply(node, KvSet(b"b", b"y"))
     assert len(held) == 1
@@ -626,7 +621,7 @@ async def test_change_during_a_slow_read_is_not_missed(
     await until_ready(chunks)
     apply(node, KvSet(b"a/1", b"x"))
     following = asyncio.ensure_future(anext(chunks))
-    await _until(lambda: following.done() or node.replica.watches.count == 1)
+    await until(lambda: following.done() or node.replica.watches.count == 1)
     apply(node, KvSet(b"a/2", b"x"))
     assert b'"Key":"a/1"' in await following
 

@@ -7,23 +7,15 @@ from typing import Any
 
 import pytest
 
-from kvnode.store.commands.base import Command
 from kvnode.store.commands.history import TrimHistory
 from kvnode.store.commands.kv import KvDelete, KvSet
 from tests.http.conftest import Node, Start
+from tests.http.history import apply
 
 
 @pytest.fixture(params=[True, False], ids=["lean", "aiohttp"])
 async def node(start: Start, request: pytest.FixtureRequest) -> Node:
     return await start(fast_path=request.param)
-
-
-def apply(node: Node, *commands: Command) -> int:
-    store = node.replica.store
-    first = max(store.applied_index + 1, node.replica.next_index)
-    store.apply_batch(list(enumerate(commands, first)))
-    node.replica.next_index = store.applied_index + 1
-    return store.applied_index
 
 
 def values(document: Any) -> list[tuple[int, str | None, bytes | None]]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvnode.store.commands.kv import KvSet
 from tests.http.conftest import Start
-from tests.http.routes.test_kv_history import apply
+from tests.http.history import apply
 
 
 async def test_purged_value_is_marked_in_the_history_and_gone_from_reads(start: Start) -> None:

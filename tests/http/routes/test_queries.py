@@ -13,7 +13,7 @@ import pytest
 from kvnode.catalog.prepared_queries import NAME_CHARACTERS_MAX, TEMPLATE
 from kvnode.store.commands.acl import read_acl_rows
 from tests.http.conftest import Node, Start
-from tests.http.test_sliced_reads import Counted, measure
+from tests.support.work import Counted, measure
 
 
 async def send_request(node: Node, method: str, path: str, **members: Any) -> Any:

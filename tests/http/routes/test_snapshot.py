@@ -25,18 +25,13 @@ from kvnode.store.encoding.catalog import Service
 from tests.backup.archive.archives import ID, archive, key, state
 from tests.conformance.wire import Wire
 from tests.http.conftest import Node, Start
+from tests.support.waiting import until
 
 PATH = "/v1/snapshot"
 
 
 def check(data: bytes) -> int:
     return open_container(io.BytesIO(data), io.BytesIO(), 1 << 30, lambda _size: None).meta.index
-
-
-async def until(condition: Any, seconds: float = 5.0) -> None:
-    async with asyncio.timeout(seconds):
-        while not condition():  # noqa: ASYNC110  # there is no event to wait for
-            await asyncio.sleep(0.005)
 
 
 async def test_save_responds_with_consuls_headers(node: Node) -> None:
@@ -345,7 +340,7 @@ class Flaky:
         self._write(command, respond)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 async def test_steps_are_retried_after_lost_responses(node: Node) -> None:
     """Every step is idempotent, so none takes effect twice."""
     flaky = Flaky(node, 2)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 
 from tests.conformance.wire import WireResponse, read_wire_response
 from tests.http.conftest import Node
@@ -26,12 +25,6 @@ async def talk(node: Node, data: bytes, responses: int = 1) -> list[WireResponse
     read = [await read_wire_response(reader) for _ in range(responses)]
     writer.close()
     return read
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(10):
-        while not condition():  # noqa: ASYNC110  # there is no event to wait for
-            await asyncio.sleep(0)
 
 
 async def until_closed(reader: asyncio.StreamReader) -> bytes:

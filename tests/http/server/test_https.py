@@ -277,7 +277,7 @@ UNANSWERED = [
 """Requests that get no response, or none yet, when the client half-closes."""
 
 
-@pytest.mark.parametrize("fast_path", [True, pytest.param(False, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("fast_path", [True, pytest.param(False, marks=pytest.mark.integration)])
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
 @pytest.mark.parametrize("closing", CLOSINGS)
 @pytest.mark.usefixtures("io_batching_modes")
@@ -341,14 +341,14 @@ async def never_reads(files, fast_path):
         writer.transport.abort()
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize("fast_path", [True, False])
 async def test_slow_reader_is_disconnected(files, fast_path):
     """The bytes that the TLS layer buffers are counted and released too (RC-67)."""
     await never_reads(files, fast_path)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize("fast_path", [True, False])
 def test_slow_reader_is_disconnected_on_uvloop(files, fast_path):
     uvloop = pytest.importorskip("uvloop")
@@ -381,7 +381,7 @@ def consul_binary() -> str:
     return found or str(cached)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 async def test_consul_cli_works_over_tls(files, alice):
     binary = consul_binary()
 

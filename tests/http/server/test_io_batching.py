@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import socket
 import struct
-from collections.abc import Callable
 from functools import partial
 from itertools import pairwise
 
@@ -16,8 +15,9 @@ from kvnode.http.server.fast_path.connection import FastPathConnection
 from kvnode.http.server.io_batching import SMALL_BYTES, STEPS_MAX, IoBatcher
 from tests.conformance.wire import Wire, read_wire_response
 from tests.http.conftest import Node, Start
-from tests.loops import Loop
 from tests.replica.harness import patches_classes
+from tests.support.loops import Loop
+from tests.support.waiting import until
 
 
 def ignore() -> None:
@@ -102,12 +102,6 @@ async def test_concurrent_clients_get_their_own_responses(start: Start) -> None:
     assert any(batched)
 
 
-async def _until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(10):
-        while not condition():  # noqa: ASYNC110  # there is no event to wait for
-            await asyncio.sleep(0)
-
-
 async def _connect(
     node: Node,
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter, FastPathConnection]:
@@ -115,7 +109,7 @@ async def _connect(
     connections = node.server._fast_server.connections
     before = set(connections)
     reader, writer = await node.connect()
-    await _until(lambda: connections - before)
+    await until(lambda: connections - before)
     return reader, writer, (connections - before).pop()
 
 
@@ -147,16 +141,16 @@ async def test_request_is_delegated_only_after_its_client_reads_the_responses(
         before = recorder.fast
         writer.write(get)
         request_count += 1
-        await _until(lambda: recorder.fast > before and not connection._responses._outgoing)  # noqa: B023
+        await until(lambda: recorder.fast > before and not connection._responses._outgoing)  # noqa: B023
     transport.set_write_buffer_limits(high=transport.get_write_buffer_size())
     writer.write(get + b"GET /health/leader HTTP/1.1\r\nHost: h\r\n\r\n")
-    await _until(lambda: connection._responses.is_paused)
+    await until(lambda: connection._responses.is_paused)
     writer.transport.resume_reading()
     async with asyncio.timeout(10):
         for _ in range(request_count + 2):
             assert (await read_wire_response(reader)).status == 200
     writer.close()
-    await _until(lambda: node.server.admission_control.connections == 1)
+    await until(lambda: node.server.admission_control.connections == 1)
     assert not failed
     assert node.server.admission_control.response_bytes == 0
 
@@ -219,7 +213,7 @@ async def test_many_connections_are_closed_a_batch_at_a_time(node: Node, how: st
         node.server.admission_control,
     )
     writers = [(await node.connect())[1] for _ in range(count)]
-    await _until(lambda: admission_control.connections == count)
+    await until(lambda: admission_control.connections == count)
     if how == "hang up":
         for writer in writers:
             writer.transport.abort()
@@ -239,7 +233,7 @@ async def test_delegated_requests_are_canceled_a_batch_at_a_time(
     writers = [(await node.connect())[1] for _ in range(count)]
     for writer in writers:
         writer.write(b"GET /v1/health/service/x?index=1000 HTTP/1.1\r\nHost: h\r\n\r\n")
-    await _until(lambda: admission.parked == count)
+    await until(lambda: admission.parked == count)
     for writer in writers:
         linger = struct.pack("ii", resets, 0)
         writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
@@ -248,7 +242,7 @@ async def test_delegated_requests_are_canceled_a_batch_at_a_time(
         while before := admission.parked:
             await asyncio.sleep(0)
             assert before - admission.parked < count / 2
-    await _until(lambda: not admission.connections and not admission.requests)
+    await until(lambda: not admission.connections and not admission.requests)
 
 
 @pytest.fixture(params=["/v1/status/leader", "/v1/kv/a", "/v1/kv/a?raw HTTP/1.0"])
@@ -267,7 +261,7 @@ async def test_request_burst_is_served_across_iterations_and_probes_go_first(
     node, get = node_and_request
     count, observed = 3 * STEPS_MAX, []
     clients = [await node.connect() for _ in range(count + 1)]
-    await _until(lambda: node.server.admission_control.connections > count + 1)
+    await until(lambda: node.server.admission_control.connections > count + 1)
     for _, writer in clients[:-1]:
         writer.write(get)
     clients[-1][1].write(b"GET /health/live HTTP/1.1\r\nHost: h\r\n\r\n")

@@ -68,7 +68,7 @@ async def test_large_response_is_completed_at_shutdown(start: Start, fast_path: 
     await closing
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize("fast_path", [True, False])
 async def test_shutdown_does_not_wait_for_a_client_that_does_not_read(
     start: Start, fast_path: bool

@@ -16,6 +16,7 @@ from kvnode.http.operations import Request
 from kvnode.http.router import Route, Router
 from tests.conformance.wire import read_wire_response
 from tests.http.conftest import Node, Start
+from tests.support.waiting import until
 
 
 class Source:
@@ -53,12 +54,6 @@ def stream_route(source: Source, *, endless: bool) -> Route:
         return source.stream(endless=endless)
 
     return Route("GET", "/flow", handler)
-
-
-async def until(condition: Any, seconds: float = 5.0) -> None:
-    async with asyncio.timeout(seconds):
-        while not condition():  # noqa: ASYNC110  # there is no event to wait for
-            await asyncio.sleep(0.005)
 
 
 GET = b"GET /flow HTTP/1.1\r\nHost: x\r\n\r\n"

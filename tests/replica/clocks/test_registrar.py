@@ -368,7 +368,7 @@ def test_a_service_that_stays_critical_is_deregistered() -> None:
     assert_consistent(cluster)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_recovery_resets_the_deregistration_timer() -> None:
     cluster, leader = start_cluster()
     submit(cluster, leader, service(ttl_ns=3600 * 10**9, deregister_ns=1))

@@ -7,21 +7,8 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.replica.harness import Cluster, Completion, Machine
-from tests.replica.membership.test_scaling import StatefulSet, start, voters
-
-
-def stop(*machines: Machine, leave: bool = False) -> list[str]:
-    """Start a graceful shutdown of each machine. The returned list collects their names as they exit."""
-    ended: list[str] = []
-
-    def done(machine: Machine) -> None:
-        ended.append(machine.name)
-        machine.kill()
-
-    for machine in machines:
-        machine.replica.stop(lambda machine=machine: done(machine), leave=leave)  # type: ignore[misc]
-    return ended
+from tests.replica.harness import Cluster, Completion
+from tests.replica.membership.pods import StatefulSet, start, stop, voters
 
 
 def scaled(

@@ -7,7 +7,7 @@ import pytest
 from kvnode.raft.types import NodeId
 from kvnode.replica.membership.quorum_check import missing_voters
 from tests.replica.harness import Cluster, Machine
-from tests.replica.membership.test_departure import stop
+from tests.replica.membership.pods import stop
 
 
 def nodes(letters: str) -> frozenset[NodeId]:

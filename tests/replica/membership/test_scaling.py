@@ -4,50 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.errors import ApiServerFailed
-from kvnode.ports import Done, Scale
-from kvnode.raft.types import NodeId
-from tests.replica.harness import Cluster, Machine
-
-
-class StatefulSet:
-    """A fake StatefulSet that all nodes query. Queries fail while ``failure`` is set."""
-
-    def __init__(self, cluster: Cluster, replicas: int) -> None:
-        self.cluster = cluster
-        self.replicas = replicas
-        self.failure = ""
-        self.request_count = 0
-        self.delay_s = 0.01
-
-    def request(self, done: Done[Scale]) -> None:
-        self.request_count += 1
-        clock = self.cluster.machines[0].clock
-        clock.call_later(self.delay_s, self._respond, done)
-
-    def _respond(self, done: Done[Scale]) -> None:
-        if self.failure:
-            done(None, ApiServerFailed(self.failure))
-        else:
-            done(Scale("kv", self.replicas, 0), None)
-
-
-def start(count: int, **settings: float) -> tuple[Cluster, StatefulSet, Machine]:
-    """Start the pods ``kv-0``, ``kv-1``, …, with the first as the leader."""
-    cluster = Cluster(count, **settings)
-    statefulset = StatefulSet(cluster, count)
-    for number, machine in enumerate(cluster.machines):
-        machine.name = f"kv-{number}"
-        machine.address = f"kv-{number}:1"
-        machine.wipe()
-        machine.record = machine.record._replace(node_id=NodeId(f"n{number}"))
-        machine.scale = statefulset.request
-    cluster.found()
-    return cluster, statefulset, cluster.led_by(0)
-
-
-def voters(machine: Machine) -> list[str]:
-    return sorted(machine.replica.raft.membership.voters)
+from tests.replica.membership.pods import start, voters
 
 
 def test_dead_member_that_was_scaled_away_is_removed_after_the_grace_period() -> None:
@@ -63,7 +20,7 @@ def test_dead_member_that_was_scaled_away_is_removed_after_the_grace_period() ->
     assert order == ["n4", "n3"], "one at a time, highest ordinal first"
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_dead_member_within_the_statefulset_stays() -> None:
     cluster, _, leader = start(3)
     cluster.machines[2].kill()
@@ -71,7 +28,7 @@ def test_dead_member_within_the_statefulset_stays() -> None:
     assert voters(leader) == ["n0", "n1", "n2"]
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_no_member_is_removed_while_the_size_is_unknown() -> None:
     """The same holds for 0 replicas, where the whole cluster is stopped and will be restarted."""
     cluster, statefulset, leader = start(3)
@@ -90,7 +47,7 @@ def test_no_member_is_removed_while_the_size_is_unknown() -> None:
     cluster.until(lambda: len(voters(leader)) == 2)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_live_member_is_removed_only_at_its_own_request() -> None:
     """It will request its removal when it stops, unless the StatefulSet is scaled up again first."""
     cluster, statefulset, leader = start(3)
@@ -113,7 +70,7 @@ def test_removals_always_leave_a_majority_of_live_voters() -> None:
     assert voters(leader) == ["n0", "n1"], "one of two voters cannot commit a removal"
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_size_is_reread_for_each_decision() -> None:
     """A size that was read before the members became unreachable may be outdated."""
     cluster, statefulset, leader = start(5)
@@ -127,7 +84,7 @@ def test_size_is_reread_for_each_decision() -> None:
     assert len(voters(leader)) == 5
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_healthy_nodes_query_the_size_once_a_minute() -> None:
     cluster, statefulset, _ = start(3)
     cluster.run(10.0)

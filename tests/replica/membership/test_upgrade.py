@@ -72,7 +72,7 @@ def test_level_is_raised_after_all_members_have_supported_it_for_a_while() -> No
         assert machine.transport.hello.cluster_level == 1
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_one_old_member_keeps_the_cluster_at_the_old_level() -> None:
     found = cluster(1, 1, 0)
     found.run(3 * AFTER_S)
@@ -89,7 +89,7 @@ def test_one_old_member_keeps_the_cluster_at_the_old_level() -> None:
         assert status == (0, 1, "n2 runs kvnode 0.1.0", -1)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_an_old_leader_is_sent_nothing_that_it_cannot_read() -> None:
     found = cluster(0, 1, 1)
     found.run(3 * AFTER_S)
@@ -112,7 +112,7 @@ def test_rollback_of_a_member_restarts_the_finalization_timer() -> None:
     assert cluster_levels(found) == [1, 1, 1]
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_unreachable_member_blocks_the_upgrade() -> None:
     found = cluster(1, 1, 1)
     found.isolate(found.machines[2])
@@ -124,7 +124,7 @@ def test_unreachable_member_blocks_the_upgrade() -> None:
     assert cluster_levels(found) == [1, 1, 1]
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_operator_can_finalize_when_automatic_finalization_is_off() -> None:
     found = cluster(1, 1, 1, finalize_after_s=0.0)
     found.run(10 * AFTER_S)

@@ -13,7 +13,7 @@ from kvnode.store.commands.kv import KvDeleteTree
 from kvnode.store.commands.kv_extra import KvCopy
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from tests.replica.harness import Cluster, Completion, Machine
-from tests.store.checks import check
+from tests.replica.state.followers import assert_identical
 from tests.store.memory import MemoryEngine
 from tests.store.reads import list_keys
 
@@ -46,15 +46,6 @@ def release(cluster: Cluster) -> None:
     for machine in cluster.machines:
         machine.worker.queue.hold = False
         machine.worker.queue.release()
-
-
-def assert_identical(cluster: Cluster) -> None:
-    indexes = lambda: {m.replica.store.applied_index for m in cluster.machines}  # noqa: E731
-    cluster.until(lambda: len(indexes()) == 1)
-    assert len({m.replica.store.digest for m in cluster.machines}) == 1
-    for machine in cluster.machines:
-        assert check(machine.replica.store) == []
-        assert machine.fatal is None
 
 
 def test_heartbeats_and_stale_reads_continue_during_a_slow_entry() -> None:

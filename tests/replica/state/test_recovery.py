@@ -30,7 +30,7 @@ from kvnode.store.commands.kv import KvSet
 from kvnode.store.store import Store
 from tests.disk.crash_disk import CrashDisk, MachineStopped
 from tests.replica.harness import Cluster, Machine
-from tests.replica.state.test_snapshots import behind, caught_up
+from tests.replica.state.followers import behind, caught_up
 from tests.store.memory import MemoryEngine, MemoryEngineFactory
 
 MEMBERSHIP = Membership(

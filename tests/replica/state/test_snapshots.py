@@ -19,19 +19,7 @@ from kvnode.raft.messages import Heartbeat, InstallSnapshot
 from kvnode.raft.types import HardState, Index, LogId, Member, NodeId, SnapshotMeta, Term
 from kvnode.replica.facade import Consistency
 from tests.replica.harness import Cluster, Completion, Machine
-
-
-def behind(count: int = 3, **settings: Any) -> tuple[Cluster, Machine, Machine]:
-    """Return a cluster, its leader, and a partitioned follower that is behind the leader's compacted
-    log.
-    """
-    cluster = Cluster(count, log_entries_max=10, **settings).found()
-    leader, late = cluster.led_by(0), cluster.machines[-1]
-    cluster.isolate(late)
-    for number in range(40):
-        leader.write(b"%d" % number)
-    cluster.until(lambda: leader.replica.raft.log.base.index > 20)
-    return cluster, leader, late
+from tests.replica.state.followers import behind, caught_up
 
 
 def until_loading(cluster: Cluster, late: Machine) -> None:
@@ -40,14 +28,6 @@ def until_loading(cluster: Cluster, late: Machine) -> None:
         cluster.run(0.05)
         late.worker.queue.release(1)
     cluster.run(0.2)
-
-
-def caught_up(leader: Machine, late: Machine) -> bool:
-    return (
-        late.replica.store.applied_index == leader.replica.store.applied_index
-        and late.replica.store.digest == leader.replica.store.digest
-        and not late.replica.applier.loading
-    )
 
 
 def test_follower_behind_the_log_catches_up_by_snapshot() -> None:

@@ -16,11 +16,11 @@ from kvnode.store.encoding.history import revision_key
 from kvnode.store.encoding.records import DELETE, RELEASE, Cause
 from kvnode.store.engine import Engine
 from kvnode.store.store import Store
+from tests.store.applying import START, all_changes
 from tests.store.checks import check
 from tests.store.reads import prefix_index
 
 WHO = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"
-START = Position(0, None)
 
 
 def fill(store: Store, *commands: Command | None) -> None:
@@ -31,16 +31,6 @@ def fill(store: Store, *commands: Command | None) -> None:
 
 def session(behavior: int) -> SessionCreate:
     return SessionCreate(WHO, "", "n1", 10**9, behavior, "", 0, (), ())
-
-
-def all_changes(store: Store, since: Position = START, prefix: bytes = b"") -> list[HistoryChange]:
-    found: list[HistoryChange] = []
-    while True:
-        part = store.changes(since, prefix, rows_max=3)
-        found += part.found
-        since = part.position
-        if part.complete:
-            return found
 
 
 def summarize(

@@ -13,13 +13,10 @@ from kvnode.store.commands.kv import KvDelete, KvSet
 from kvnode.store.commands.purge import PurgeHistory
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
+from tests.store.applying import all_changes, apply, apply_precomputed, rows
 from tests.store.checks import check
-from tests.store.commands.test_history import all_changes
 from tests.store.memory import MemoryEngine
 from tests.store.random_entries import entries, stamps
-from tests.store.test_precompute import apply_precomputed
-from tests.store.test_revisions import apply
-from tests.store.test_steps import rows
 
 
 def test_no_row_contains_a_purged_value(store: Store) -> None:

@@ -7,7 +7,8 @@ import asyncio
 import pytest
 
 from tests.http.conftest import Node, Start
-from tests.http.server.raw_http import request, talk, until
+from tests.http.server.raw_http import request, talk
+from tests.support.waiting import until
 
 
 async def test_read_that_need_not_wait_is_served_synchronously(

@@ -8,7 +8,8 @@ import pytest
 
 from tests.conformance.wire import read_wire_response
 from tests.http.conftest import Node, Start
-from tests.http.server.raw_http import HOST, STATUS, request, talk, until, until_closed
+from tests.http.server.raw_http import HOST, STATUS, request, talk, until_closed
+from tests.support.waiting import until
 
 
 async def test_request_line_inside_headers_or_a_body_is_not_executed(node: Node) -> None:

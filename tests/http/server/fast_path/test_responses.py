@@ -6,7 +6,8 @@ import asyncio
 
 from tests.conformance.wire import read_wire_response
 from tests.http.conftest import Node, Start
-from tests.http.server.raw_http import request, talk, until, until_closed
+from tests.http.server.raw_http import request, talk, until_closed
+from tests.support.waiting import until
 
 
 async def test_pipelined_requests_are_answered_in_order(node: Node) -> None:

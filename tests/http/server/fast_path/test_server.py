@@ -8,7 +8,8 @@ import pytest
 
 from tests.conformance.wire import read_wire_response
 from tests.http.conftest import Start
-from tests.http.server.raw_http import request, until, until_closed
+from tests.http.server.raw_http import request, until_closed
+from tests.support.waiting import until
 
 
 async def test_slow_headers_time_out(start: Start) -> None:
@@ -77,7 +78,7 @@ async def test_close_finishes_requests_in_progress(start: Start, fast_path: bool
         each.close()
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 async def test_close_aborts_requests_after_the_timeout(start: Start) -> None:
     node = await start()
     node.replica.held = []

@@ -8,7 +8,7 @@ import pytest
 
 from tests.chaos.processes import running_cluster
 
-pytestmark = pytest.mark.chaos
+pytestmark = pytest.mark.integration
 
 
 async def test_launched_node_imports_no_kvnode_module_again(tmp_path: Path) -> None:

@@ -1,0 +1,50 @@
+"""Mounts a small volume, fills it and frees it again."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from tests.chaos.processes import Cluster, Node
+
+MIB = 64
+
+
+@contextmanager
+def volume(path: Path, size_mib: int = MIB) -> Iterator[None]:
+    """Mount a small in-memory file system for the duration of the block."""
+    path.mkdir(parents=True)
+    command = ["mount", "-t", "tmpfs", "-o", f"size={size_mib}m", "tmpfs", str(path)]
+    done = subprocess.run(command, capture_output=True, check=False, text=True)
+    if done.returncode:
+        pytest.skip(f"no volumes can be mounted here: {done.stderr.strip()}")
+    try:
+        yield
+    finally:
+        subprocess.run(["umount", "--lazy", str(path)], check=True)
+
+
+def free_bytes(node: Node) -> int:
+    found = os.statvfs(node.data)
+    return found.f_bavail * found.f_frsize
+
+
+def fill(node: Node, leave: int = 0) -> None:
+    """Fill the volume in one step, as another process would."""
+    with (node.data / "ballast").open("ab") as file:
+        size = free_bytes(node) - leave
+        os.posix_fallocate(file.fileno(), os.fstat(file.fileno()).st_size, size)
+
+
+def relieve(node: Node) -> None:
+    (node.data / "ballast").unlink()
+
+
+async def text_of(cluster: Cluster, node: Node, path: str) -> str:
+    async with cluster.session.get(f"{node.url}{path}") as response:
+        return await response.text()

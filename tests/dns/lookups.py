@@ -1,0 +1,15 @@
+"""Queries the DNS port of a node process."""
+
+from __future__ import annotations
+
+import socket
+
+from dnslib import DNSRecord
+
+
+def look_up(port: int, name: str) -> list[str]:
+    with socket.socket(type=socket.SOCK_DGRAM) as client:
+        client.settimeout(5)
+        client.connect(("127.0.0.1", port))
+        client.send(bytes(DNSRecord.question(name).pack()))
+        return [str(row.rdata) for row in DNSRecord.parse(client.recv(4096)).rr]
