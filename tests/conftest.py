@@ -19,7 +19,7 @@ from tests.support.seeds import BASE_SEED
 # A failed assertion in these helpers then shows its values.
 pytest.register_assert_rewrite(
     "tests.chaos.guarantees",
-    "tests.chaos.processes",
+    "tests.support.processes",
     "tests.conformance.wire",
     "tests.consul_clients.programs",
 )

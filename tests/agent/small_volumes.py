@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.processes import Cluster, Node
+from tests.support.processes import Cluster, Node
 
 MIB = 64
 

@@ -13,8 +13,8 @@ from kvnode.config import Config
 from kvnode.raft.types import Index, NodeId
 from kvnode.replica.facade import MemberStatus
 from kvnode.transport.secret import PeerSecrets, parse_secrets
-from tests.chaos.processes import Node, running
 from tests.support.ports import free_ports
+from tests.support.processes import Node, running
 
 SECRET = "0123456789abcdef"
 DENY: dict[str, Any] = {"acl_enabled": True, "acl_default_policy": "deny"}

@@ -18,7 +18,7 @@ import pytest
 from tests.agent.small_volumes import fill, free_bytes, relieve, text_of, volume
 from tests.backup.archive.archives import archive, key, state
 from tests.chaos.guarantees import digests_equal
-from tests.chaos.processes import Cluster, Node, running_cluster
+from tests.support.processes import Cluster, Node, running_cluster
 
 pytestmark = pytest.mark.integration
 VOLUME_MIB = 32

@@ -36,8 +36,8 @@ from kvnode.store.commands.restore import RestoreFinish, RestorePiece, header_ro
 from kvnode.store.encoding.records import KV, encode_key
 from kvnode.store.snapshot import encode_rows
 from kvnode.store.store import Store
-from tests.chaos.processes import running
 from tests.store.restores import key_row, pieces
+from tests.support.processes import running
 from tests.upgrades import released
 from tests.upgrades.volumes import Record, nodes_on, unpack
 

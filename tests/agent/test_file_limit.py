@@ -11,8 +11,8 @@ import pytest
 
 from kvnode.agent.file_limit import file_bounds
 from kvnode.http.admission import REJECTED_CONNECTIONS_MAX
-from tests.chaos.processes import Node, running
 from tests.support.ports import free_ports
+from tests.support.processes import Node, running
 from tests.tls.conftest import Files
 
 

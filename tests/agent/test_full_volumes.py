@@ -15,7 +15,7 @@ import aiohttp
 import pytest
 
 from tests.agent.small_volumes import MIB, fill, free_bytes, relieve, text_of, volume
-from tests.chaos.processes import Cluster, Writers, check_no_write_lost, running_cluster
+from tests.support.processes import Cluster, Writers, check_no_write_lost, running_cluster
 
 pytestmark = pytest.mark.integration
 

@@ -14,9 +14,9 @@ import pytest
 from kvnode.agent import startup_probe
 from kvnode.agent.startup_probe import StartupProbeServer
 from tests.chaos.machines import lacks_strace, tool
-from tests.chaos.processes import Node
 from tests.deployment.api_server import certificates
 from tests.support.ports import free_ports
+from tests.support.processes import Node
 
 
 def get(url: str, context: ssl.SSLContext | None = None) -> tuple[int, str]:

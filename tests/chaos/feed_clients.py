@@ -10,7 +10,7 @@ from contextlib import suppress
 import aiohttp
 
 from kvnode.client import Change, KvnodeClient
-from tests.chaos.processes import Cluster
+from tests.support.processes import Cluster
 
 
 class Reader:

@@ -8,10 +8,10 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
-from tests.chaos.processes import Cluster, Node
 from tests.chaos.workload import Listing, Workload, shared_keys, written
 from tests.linearizability.linearizability import Verdict, check
 from tests.linearizability.operations import Operation
+from tests.support.processes import Cluster, Node
 
 CLOSING_TIMEOUT_S = 90.0
 LATECOMERS_S = 25.0

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from tests.chaos.plain_http import Connection, NeverSent, NoResponse, Response
-from tests.chaos.processes import Cluster
+from tests.support.processes import Cluster
 
 TTL_S = 5.0
 LOCK_DELAY_S = 1.0

@@ -23,7 +23,7 @@ from tests.chaos.machines import (
     open_sandbox,
     tool,
 )
-from tests.chaos.processes import Cluster, Node
+from tests.support.processes import Cluster, Node
 
 HTTP_PORT = 8500
 PEER_PORT = 8300

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.guarantees import digests_equal
-from tests.chaos.processes import Cluster, Node, Writers, check_no_write_lost, running_cluster
+from tests.support.processes import Cluster, Node, Writers, check_no_write_lost, running_cluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(240)]
 

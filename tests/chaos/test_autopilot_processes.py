@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.chaos.processes import Cluster, Node, retry_scenario, running_cluster
+from tests.support.processes import Cluster, Node, retry_scenario, running_cluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(180)]
 

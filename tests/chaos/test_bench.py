@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.processes import Cluster, retry_scenario, running_cluster
+from tests.support.processes import Cluster, retry_scenario, running_cluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
 

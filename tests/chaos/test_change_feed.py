@@ -13,7 +13,7 @@ import pytest
 from kvnode.client import KvnodeClient
 from kvnode.errors import Compacted
 from tests.chaos.feed_clients import Reader, Writers
-from tests.chaos.processes import Cluster, running_cluster
+from tests.support.processes import Cluster, running_cluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(600)]
 

@@ -14,9 +14,9 @@ from typing import Any, Final
 
 import pytest
 
-from tests.chaos.processes import Cluster, Node, running
 from tests.cli.examples import Ended, run_example
 from tests.support.ports import free_ports
+from tests.support.processes import Cluster, Node, running
 
 pytestmark = pytest.mark.integration
 

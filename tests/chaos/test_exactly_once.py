@@ -18,7 +18,7 @@ import pytest
 from kvnode.client import KvnodeClient
 from kvnode.errors import NotNow
 from tests.chaos.guarantees import digests_equal
-from tests.chaos.processes import Cluster, running_cluster
+from tests.support.processes import Cluster, running_cluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(600)]
 

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.client import KvnodeClient
-from tests.chaos.processes import Cluster, running_cluster
+from tests.support.processes import Cluster, running_cluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
 

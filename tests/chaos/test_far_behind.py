@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.guarantees import digests_equal
-from tests.chaos.processes import Cluster, Node, running, running_cluster
 from tests.support.ports import free_ports
+from tests.support.processes import Cluster, Node, running, running_cluster
 from tests.upgrades.released import environment
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]

@@ -12,8 +12,8 @@ import pytest
 
 from tests.chaos.guarantees import check_logs, digests_equal, healthy
 from tests.chaos.machines import lacks_machines, lacks_volumes
-from tests.chaos.processes import Writers, check_no_write_lost, retry_scenario
 from tests.chaos.sandbox_cluster import SandboxCluster, SandboxNode, sandbox_cluster
+from tests.support.processes import Writers, check_no_write_lost, retry_scenario
 
 WHY = lacks_machines() or lacks_volumes()
 pytestmark = [

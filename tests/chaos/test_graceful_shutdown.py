@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.processes import (
+from tests.support.processes import (
     Cluster,
     Node,
     Writers,

@@ -13,7 +13,8 @@ import pytest
 
 from tests.chaos.machines import lacks_machines
 from tests.chaos.netswitch import Link
-from tests.chaos.processes import (
+from tests.chaos.sandbox_cluster import SandboxCluster, sandbox_cluster
+from tests.support.processes import (
     Cluster,
     Node,
     Writers,
@@ -21,7 +22,6 @@ from tests.chaos.processes import (
     retry_scenario,
     running_cluster,
 )
-from tests.chaos.sandbox_cluster import SandboxCluster, sandbox_cluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.guarantees import digests_equal
-from tests.chaos.processes import Cluster, Writers, check_no_write_lost, running_cluster
+from tests.support.processes import Cluster, Writers, check_no_write_lost, running_cluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
 

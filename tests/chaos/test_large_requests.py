@@ -10,7 +10,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from tests.chaos.processes import LONG_TIMEOUTS, running_cluster
+from tests.support.processes import LONG_TIMEOUTS, running_cluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(180)]
 

@@ -21,7 +21,7 @@ from tests.chaos.lock_clients import (
     final_states_are_seen,
     write_under,
 )
-from tests.chaos.processes import Cluster, running_cluster
+from tests.support.processes import Cluster, running_cluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
 

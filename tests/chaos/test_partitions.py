@@ -14,8 +14,8 @@ import pytest
 from tests.chaos.guarantees import check_logs, digests_equal, healthy
 from tests.chaos.machines import ROOT, lacks_machines
 from tests.chaos.plain_http import Connection, NoResponse, Response
-from tests.chaos.processes import Writers, check_no_write_lost, retry_scenario
 from tests.chaos.sandbox_cluster import HTTP_PORT, SandboxCluster, SandboxNode, sandbox_cluster
+from tests.support.processes import Writers, check_no_write_lost, retry_scenario
 
 pytestmark = [
     pytest.mark.integration,

@@ -15,7 +15,7 @@ import pytest
 
 from tests.backup.archive.archives import ID, archive, key, state, take_apart
 from tests.chaos.guarantees import digests_equal
-from tests.chaos.processes import Cluster, Node, running_cluster
+from tests.support.processes import Cluster, Node, running_cluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(600)]
 

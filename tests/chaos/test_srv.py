@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.guarantees import digests_equal
-from tests.chaos.processes import Node, Writers, check_no_write_lost, running
 from tests.support.ports import free_ports
+from tests.support.processes import Node, Writers, check_no_write_lost, running
 from tests.tls.conftest import Files
 
 DNSMASQ = shutil.which("dnsmasq", path="/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/sbin")

@@ -22,8 +22,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from tests.chaos.plain_http import Connection, NeverSent, NoResponse, Response
-from tests.chaos.processes import Cluster, Node
 from tests.linearizability.operations import Operation, Pending, Recorder
+from tests.support.processes import Cluster, Node
 
 SHARED_KEYS = 8
 EPOCH_S = 12.0

@@ -16,10 +16,10 @@ from typing import NamedTuple
 import pytest
 
 from kvnode.http import HttpContext, HttpServer, HttpSettings
-from tests.chaos import processes
 from tests.conformance.wire import Kv, Sessions, Wire
 from tests.consul_clients.programs import find_consul
 from tests.http.fake_replica import FakeReplica
+from tests.support import processes
 from tests.support.ports import free_ports
 
 

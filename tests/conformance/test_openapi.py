@@ -21,8 +21,8 @@ from hypothesis import HealthCheck, Phase, given, settings
 from kvnode.gocompat.go_text import parse_duration_ns
 from kvnode.http import documentation
 from kvnode.http.query_string import parse_query
-from tests.chaos.processes import Node
 from tests.support.ports import free_ports
+from tests.support.processes import Node
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(600)]
 

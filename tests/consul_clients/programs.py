@@ -15,8 +15,8 @@ from typing import Any, TypeVar
 
 import pytest
 
-from tests.chaos.processes import Node
 from tests.support.ports import free_ports
+from tests.support.processes import Node
 
 T = TypeVar("T")
 ROOT = Path(__file__).resolve().parents[2]

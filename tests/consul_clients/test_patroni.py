@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.processes import Cluster, Node, running_cluster
 from tests.consul_clients.postgres import TTL_S, Server, find_programs
 from tests.support.ports import free_ports
+from tests.support.processes import Cluster, Node, running_cluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(420)]
 

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from tests.chaos.processes import Node
 from tests.consul_clients.programs import Trio, wait_for
+from tests.support.processes import Node
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
 

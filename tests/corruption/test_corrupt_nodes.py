@@ -11,7 +11,7 @@ import aiohttp
 import pytest
 
 from tests.chaos.guarantees import digests_equal
-from tests.chaos.processes import Cluster, Node, Writers, check_no_write_lost, running_cluster
+from tests.support.processes import Cluster, Node, Writers, check_no_write_lost, running_cluster
 from tests.support.seeds import BASE_SEED
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(240)]

@@ -40,10 +40,10 @@ from kvnode.raft.types import (
 )
 from kvnode.replica.codec import decode
 from kvnode.replica.state.recovery import recover
-from tests.chaos.processes import Node, running
 from tests.store.checks import check
 from tests.store.reads import list_pairs
 from tests.support.ports import free_ports
+from tests.support.processes import Node, running
 from tests.support.seeds import BASE_SEED
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(600)]

@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.machines import lacks_strace
-from tests.chaos.processes import Writers, check_no_write_lost, retry_scenario
 from tests.chaos.sandbox_cluster import SandboxNode
 from tests.deployment.statefulset import (
     NAME,
@@ -21,6 +20,7 @@ from tests.deployment.statefulset import (
     lacks_statefulsets,
     statefulset,
 )
+from tests.support.processes import Writers, check_no_write_lost, retry_scenario
 
 pytestmark = [
     pytest.mark.integration,

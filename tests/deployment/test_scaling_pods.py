@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.processes import Writers, check_no_write_lost
 from tests.chaos.sandbox_cluster import SandboxNode
 from tests.deployment.statefulset import (
     NAME,
@@ -18,6 +17,7 @@ from tests.deployment.statefulset import (
     lacks_statefulsets,
     statefulset,
 )
+from tests.support.processes import Writers, check_no_write_lost
 
 pytestmark = [
     pytest.mark.integration,

@@ -12,9 +12,9 @@ import pytest
 import yaml
 
 from tests.chaos.machines import ROOT
-from tests.chaos.processes import Node
 from tests.support.dns_server import DnsServer
 from tests.support.ports import free_ports
+from tests.support.processes import Node
 
 EXAMPLES = ROOT / "k8s" / "examples"
 GIVEN = ("--node-name", "--data-dir", "--client", "--http-port")

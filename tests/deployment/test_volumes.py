@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from tests.chaos.machines import ROOT, tool
-from tests.chaos.processes import Node
 from tests.support.ports import free_ports
+from tests.support.processes import Node
 
 USER = 10001
 pytestmark = [

@@ -17,9 +17,9 @@ from typing import Any, Final, TypeVar
 import dns.message
 import dns.query
 
-from tests.chaos.processes import Node
 from tests.ecosystem.load_balancer import LoadBalancer
 from tests.support.ports import free_ports
+from tests.support.processes import Node
 
 T = TypeVar("T")
 

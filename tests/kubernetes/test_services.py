@@ -14,11 +14,11 @@ from kvnode.agent.kubernetes_services import KubernetesServices
 from kvnode.errors import BadRequest
 from kvnode.kubernetes.services import NODE, instances
 from kvnode.store.commands.catalog import Register
-from tests.chaos.processes import Node, running
 from tests.deployment.api_server import ApiServer
 from tests.http.fake_replica import FakeReplica
 from tests.store import memory
 from tests.support.ports import free_ports
+from tests.support.processes import Node, running
 from tests.support.work import ROWS, ROWS_MAX, Counted, measure
 
 SYNC = "consul.hashicorp.com/service-"

@@ -10,8 +10,8 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tests.chaos.processes import Cluster, Node
 from tests.overload.bystander import StallMonitor
+from tests.support.processes import Cluster, Node
 
 RSS_MIB_MAX = 350
 """Memory limit per node, in MiB: about 70 at idle, 64 each for request and response bodies, 32 for the

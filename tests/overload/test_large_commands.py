@@ -11,8 +11,8 @@ from typing import Any
 import aiohttp
 import pytest
 
-from tests.chaos.processes import Cluster, Node, running_cluster
 from tests.overload.monitor import watched
+from tests.support.processes import Cluster, Node, running_cluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(240)]
 

@@ -19,7 +19,6 @@ from typing import Any
 
 import pytest
 
-from tests.chaos.processes import Cluster, Node, running, running_cluster
 from tests.overload.bystander import StallMonitor
 from tests.overload.monitor import (
     HEALTH_S_MAX,
@@ -29,6 +28,7 @@ from tests.overload.monitor import (
     watched,
 )
 from tests.support.ports import free_ports
+from tests.support.processes import Cluster, Node, running, running_cluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(240)]
 

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.processes import running_cluster
 from tests.overload.monitor import watched
+from tests.support.processes import running_cluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(240)]
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.processes import running_cluster
+from tests.support.processes import running_cluster
 
 pytestmark = pytest.mark.integration
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from tests.chaos.processes import Cluster, running_cluster
+from tests.support.processes import Cluster, running_cluster
 from tests.ui.browser import PROGRAM, Browser, Tab, chromium
 
 

@@ -10,7 +10,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.chaos.processes import Cluster, running_cluster
+from tests.support.processes import Cluster, running_cluster
 from tests.ui.browser import Tab, chromium
 
 CONFIGURATION = {

@@ -14,8 +14,8 @@ import pytest
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from tests.chaos.processes import running_cluster
 from tests.support.ports import free_ports
+from tests.support.processes import running_cluster
 from tests.ui.browser import Browser
 from tests.ui.conftest import Site
 

@@ -20,8 +20,8 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from tests.chaos.processes import Cluster, running
 from tests.support.ports import free_ports
+from tests.support.processes import Cluster, running
 from tests.upgrades import released
 from tests.upgrades.volumes import Record, nodes_on, unpack
 

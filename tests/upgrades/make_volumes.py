@@ -14,7 +14,7 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.chaos.processes import Node, running
+from tests.support.processes import Node, running
 from tests.upgrades import released
 from tests.upgrades.compare import differences
 from tests.upgrades.level_one import LevelOneAuthor

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.chaos.processes import Cluster, Node, running_cluster
+from tests.support.processes import Cluster, Node, running_cluster
 from tests.upgrades import released
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]

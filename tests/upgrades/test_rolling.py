@@ -22,8 +22,8 @@ from tests.chaos.lock_clients import (
     final_states_are_seen,
     write_under,
 )
-from tests.chaos.processes import Cluster, Node, running_cluster
 from tests.chaos.workload import Workload
+from tests.support.processes import Cluster, Node, running_cluster
 from tests.upgrades import released
 from tests.upgrades.level_one import ACL_FLAGS
 from tests.upgrades.upgrade_clients import AllWritesClient, RetryingClient

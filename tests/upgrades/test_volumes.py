@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.processes import Cluster, running
+from tests.support.processes import Cluster, running
 from tests.upgrades import released
 from tests.upgrades.compare import differences
 from tests.upgrades.volumes import FOLDER, Record, names, nodes_on, send_request, unpack

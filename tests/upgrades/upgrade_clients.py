@@ -11,7 +11,7 @@ from collections import Counter
 
 from tests.chaos.lock_clients import FailoverClient
 from tests.chaos.plain_http import Connection, NeverSent, NoResponse
-from tests.chaos.processes import Cluster, Node
+from tests.support.processes import Cluster, Node
 
 _REQUEST_TIMEOUT_S = 20.0
 """Request timeout. A node without a leader holds a request for 7 s before it returns an error."""

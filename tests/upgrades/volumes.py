@@ -16,8 +16,8 @@ from typing import Any, Final
 
 import aiohttp
 
-from tests.chaos.processes import Cluster, Node
 from tests.support.ports import free_ports
+from tests.support.processes import Cluster, Node
 from tests.upgrades.released import extract
 
 FOLDER: Final = Path(__file__).parent / "volumes"
