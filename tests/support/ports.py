@@ -2,27 +2,30 @@
 
 from __future__ import annotations
 
-import os
-import random
+import atexit
 import socket
+from collections.abc import Iterator
+from functools import cache
 from itertools import cycle, islice
 from typing import Final
 
-_PORTS: Final = range(20_000, 32_000)
+_PORTS: Final = range(12_000, 32_000)
 """Below Linux's ephemeral range, so that no other socket takes a node's port while the node is down."""
-_WORKERS_MAX: Final = 16
-_SHARE: Final = len(_PORTS) // _WORKERS_MAX
-"""Each pytest worker has its own range of ports."""
+_BLOCK: Final = 500
 
 
-def _own() -> list[int]:
-    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
-    share = _PORTS[worker % _WORKERS_MAX * _SHARE :][:_SHARE]
-    first = random.randrange(_SHARE)  # avoids collisions with a concurrent test run
-    return [*share[first:], *share[:first]]
-
-
-_ports = cycle(_own())
+@cache
+def _own_ports() -> Iterator[int]:
+    """Reserve a block of ports against other test processes, by holding its first port until exit."""
+    lock = socket.socket(type=socket.SOCK_DGRAM)
+    atexit.register(lock.close)
+    for first in _PORTS[::_BLOCK]:
+        try:
+            lock.bind(("127.0.0.1", first))
+        except OSError:
+            continue
+        return cycle(range(first + 1, first + _BLOCK))
+    raise AssertionError("other test processes have reserved all ports")
 
 
 def free_ports(count: int) -> list[int]:
@@ -30,7 +33,7 @@ def free_ports(count: int) -> list[int]:
     possible.
     """
     row: list[int] = []
-    for port in islice(_ports, 2 * _SHARE):
+    for port in islice(_own_ports(), 2 * _BLOCK):
         if row and port != row[-1] + 1:
             row = []
         row = [*row, port] if _is_free(port) else []
