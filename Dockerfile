@@ -1,6 +1,6 @@
 # Image of a kvnode node. Build it from the root of the repository:
 #
-#   docker build -t kvnode:0.3.0-dev --build-arg VERSION=0.3.0-dev .
+#   docker build -t kvnode:0.4.0-dev --build-arg VERSION=0.4.0-dev .
 #
 # Without arguments, `docker run IMAGE` starts a development node on port 8500, like Consul's image.
 # Arguments replace that command: `IMAGE agent --data-dir=/data …`, `IMAGE kv get KEY`, or Consul's
@@ -63,7 +63,7 @@ HEALTHCHECK --interval=10s --timeout=3s --start-period=60s --retries=3 \
     CMD ["python3", "-c", "import http.client, os, sys; c = http.client.HTTPConnection('127.0.0.1', int(os.environ.get('KVNODE_HTTP_PORT', 8500)), timeout=2); c.request('GET', '/health/live'); sys.exit(c.getresponse().status != 200)"]
 
 # Declared late so that a new version does not invalidate earlier layers.
-ARG VERSION=0.3.0-dev
+ARG VERSION=0.4.0-dev
 ARG REVISION=unknown
 LABEL org.opencontainers.image.title="kvnode" \
       org.opencontainers.image.description="A Consul-compatible, Raft-replicated key-value store" \

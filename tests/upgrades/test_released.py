@@ -34,12 +34,15 @@ def test_archived_release_reports_its_version(version: str) -> None:
         check=True,
     )
     reported, path = found.stdout.split()
-    assert reported.removesuffix("-dev") == version  # 0.2.0 was released with that suffix
+    assert reported.removesuffix("-dev") == version  # some releases kept that suffix
     assert path == str(tree(version) / "kvnode" / "__init__.py")
 
 
 _LOAD = """import inspect, io, sys
-from kvnode.archive import load
+try:
+    from kvnode.backup.archive import load
+except ModuleNotFoundError:  # before 0.3.0
+    from kvnode.archive import load
 arguments = [io.BytesIO(sys.stdin.buffer.read()), int]  # 0.1.0 asks how to read a duration
 found = load(*arguments[: len(inspect.signature(load).parameters)])
 print(found.keys, found.sessions, dict(found.skipped))

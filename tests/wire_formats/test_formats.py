@@ -12,7 +12,7 @@ from kvnode import feature_levels
 from kvnode.feature_levels import LEVEL, RELEASES, as_written, level_of, may_need_level, since
 from tests.wire_formats.formats import FILE, found
 
-RELEASED_DIGESTS = {0: "097a04301ae12bf1", 1: "28ea47aa5feef93a"}
+RELEASED_DIGESTS = {0: "097a04301ae12bf1", 1: "28ea47aa5feef93a", 2: "d9e892a90377565c"}
 """The digest of the lines of each released feature level. These lines never change."""
 
 
@@ -25,7 +25,7 @@ def test_everything_new_has_a_level() -> None:
         assert sha256("\n".join(frozen).encode()).hexdigest()[:16] == digest
     unknown = [line for line in now if line not in known]
     undeclared = [line for line in unknown if int(line.split()[0]) in RELEASED_DIGESTS]
-    assert not undeclared, f"declare these unreleased formats with level {LEVEL}"
+    assert not undeclared, f"declare these unreleased formats with level {len(RELEASED_DIGESTS)}"
     assert not unknown, "add these lines to tests/wire_formats/formats.txt"
     gone = [line for line in known if line not in now]
     assert not gone, "existing volumes and peers still use these formats"

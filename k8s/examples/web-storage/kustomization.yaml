@@ -15,4 +15,4 @@ kind: Kustomization
 resources: [web.yaml]
 images:
   - name: kvnode
-    newTag: 0.3.0-dev
+    newTag: 0.4.0-dev
