@@ -20,7 +20,7 @@ from kvnode.http.routes.acl_crud import rows_of
 from kvnode.http.runner import Runner
 from kvnode.store.commands.acl import AclWrite, read_acl_index, read_acl_row
 from kvnode.store.commands.cluster import RaiseLevel
-from tests.replica.harness import Cluster, Machine
+from tests.support.cluster import Cluster, Machine
 
 AGE_S = 2.0
 STEPS = 250

@@ -5,7 +5,7 @@ from __future__ import annotations
 from structlog.testing import capture_logs
 
 from kvnode.agent.replica_log import ReplicaLog
-from tests.replica.harness import Cluster
+from tests.support.cluster import Cluster
 
 
 def test_outage_is_one_error_and_its_retries_are_summarized() -> None:

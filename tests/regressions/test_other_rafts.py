@@ -58,7 +58,7 @@ from kvnode.raft.types import HardState, Index, LogId, NodeId, Term
 from kvnode.replica.codec import decode_foreign, encode
 from kvnode.store.commands.kv import KvSet
 from tests.http.kv_requests import parse_kv
-from tests.replica.harness import Cluster, Completion, Machine
+from tests.support.cluster import Cluster, Completion, Machine
 
 ROOT = Path(__file__).parent.parent.parent
 

@@ -10,7 +10,7 @@ from kvnode.store.commands.idempotency import Idempotent
 from kvnode.store.commands.kv_extra import KvAdd
 from kvnode.store.commands.sessions import KvPut, PutMode, SessionCreate, SessionDestroy
 from kvnode.store.encoding.records import RELEASE
-from tests.replica.harness import Cluster
+from tests.support.cluster import Cluster
 
 A = "aaaaaaaa-0c4d-4a44-8e0e-5d6f3f1f0a77"
 B = "bbbbbbbb-0c4d-4a44-8e0e-5d6f3f1f0a77"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from kvnode.replica.facade import Consistency, ReadView
 from kvnode.replica.membership.lag import DISK_HUNG_S
 from kvnode.store.commands.kv import KvSet
-from tests.replica.harness import Cluster, Completion, Machine
+from tests.support.cluster import Cluster, Completion, Machine
 
 
 def stale_view(cluster: Cluster, machine: Machine) -> ReadView:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvnode.raft.messages import Lease
 from kvnode.replica.facade import Consistency
-from tests.replica.harness import Cluster, Completion, Machine
+from tests.support.cluster import Cluster, Completion, Machine
 
 PROMISED_S = 0.5
 """Half of the default election timeout."""

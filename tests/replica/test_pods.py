@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from kvnode.replica.facade import PodStatus
-from tests.replica.harness import Cluster, Completion
+from tests.support.cluster import Cluster, Completion
 
 
 def submit(cluster: Cluster, number: int, *addresses: str) -> list[PodStatus]:

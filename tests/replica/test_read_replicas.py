@@ -11,7 +11,7 @@ from kvnode.raft.types import Member, Membership, NodeId
 from kvnode.replica.facade import Consistency
 from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import Service
-from tests.replica.harness import Cluster, Completion, Machine
+from tests.support.cluster import Cluster, Completion, Machine
 
 
 def start(**settings: float) -> tuple[Cluster, Machine, Machine]:

@@ -21,7 +21,7 @@ from kvnode.raft.messages import AppendEntriesReply, Heartbeat, InstallSnapshot,
 from kvnode.raft.types import Index, LogId, NodeId, Role, SnapshotMeta, Term
 from kvnode.replica.facade import Consistency
 from kvnode.store.commands.kv import KvDelete
-from tests.replica.harness import Cluster, Completion, Machine
+from tests.support.cluster import Cluster, Completion, Machine
 
 
 @pytest.fixture

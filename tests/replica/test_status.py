@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from kvnode.replica.last_contact import LeaderContact
-from tests.replica.harness import Cluster
-from tests.simulation.clock import NodeClock, World
+from tests.support.clock import NodeClock, World
+from tests.support.cluster import Cluster
 
 
 def test_contact_age_counts_from_startup_until_a_leader_is_heard() -> None:

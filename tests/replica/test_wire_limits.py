@@ -38,8 +38,8 @@ from kvnode.transport.framing import HEADER_BYTES, pack_frame, pack_messages, un
 from kvnode.transport.settings import TransportSettings
 from kvnode.transport.snapshot_stream import CHUNK_SLACK_BYTES
 from tests.raft.cluster import Cluster, nid
-from tests.replica.harness import Cluster as Replicas
 from tests.store.memory import MemoryEngine
+from tests.support.cluster import Cluster as Replicas
 
 LONGEST_ID = "\N{MATHEMATICAL DOUBLE-STRUCK SMALL K}" * 64
 """Each character takes four bytes."""

@@ -28,9 +28,9 @@ from kvnode.store.results import Result, TxnErrorReason, TxnOutcome, Value
 from kvnode.store.store import Store
 from tests.linearizability.operations import Recorder
 from tests.simulation.checkers import Invariants, Violation
-from tests.simulation.clock import NodeClock, World
 from tests.simulation.node import SimNode
 from tests.store.memory import MemoryEngine, MemoryEngineFactory
+from tests.support.clock import NodeClock, World
 
 if TYPE_CHECKING:
     from tests.simulation.swarm import Swarm

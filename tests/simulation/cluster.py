@@ -26,7 +26,6 @@ from kvnode.store import store
 from tests.simulation.bench import Bench, Client
 from tests.simulation.builds import CURRENT, released
 from tests.simulation.checkers import Invariants, Violation
-from tests.simulation.clock import World, derive
 from tests.simulation.disk import SimCrash
 from tests.simulation.nemesis import Nemesis
 from tests.simulation.network import Network
@@ -34,6 +33,7 @@ from tests.simulation.node import SimEnvironment, SimNode
 from tests.simulation.swarm import ABSENCE, Swarm, draw
 from tests.simulation.workloads.all_workloads import WORKLOADS
 from tests.simulation.workloads.base import Workload
+from tests.support.clock import World, derive
 
 
 @dataclass

@@ -31,7 +31,7 @@ from kvnode.raft.types import (
     Term,
 )
 from tests.simulation.checkers import Invariants, Violation
-from tests.simulation.clock import derive
+from tests.support.clock import derive
 
 
 @dataclass

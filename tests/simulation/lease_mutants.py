@@ -12,8 +12,8 @@ from kvnode.raft.core import Core
 from kvnode.raft.messages import LeaseReply
 from kvnode.raft.types import NodeId
 from kvnode.replica.lease import LeaderLease
-from tests.simulation.clock import NodeClock
 from tests.simulation.mutant import Mutant, replacing
+from tests.support.clock import NodeClock
 
 _real_tick, _real_holds = LeaderLease.tick, LeaderLease.holds
 

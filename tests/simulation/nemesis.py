@@ -13,10 +13,10 @@ from kvnode.errors import KvnodeError
 from kvnode.raft.types import Membership, NodeId
 from kvnode.store.commands.kv import KvDelete
 from tests.simulation.builds import CURRENT, released
-from tests.simulation.clock import derive
 from tests.simulation.network import NetworkConditions
 from tests.simulation.node import SimNode
 from tests.simulation.swarm import ABSENCE
+from tests.support.clock import derive
 
 if TYPE_CHECKING:
     from tests.simulation.cluster import Simulation

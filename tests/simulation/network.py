@@ -43,7 +43,7 @@ from kvnode.transport.handshake import Greeting, Lane, RejectReason
 from kvnode.transport.snapshot_stream import CHUNK_SLACK_BYTES
 from kvnode.wire_limits import FRAME_BYTES_MAX
 from tests.simulation.checkers import Violation
-from tests.simulation.clock import Event, NodeClock, World
+from tests.support.clock import Event, NodeClock, World
 
 Unpack = Callable[[bytes], tuple[Any, ...]]
 REPEATED_BYTES_MAX = 200

@@ -36,11 +36,11 @@ from kvnode.store.engine import Rows, StagedBatch, Write
 from kvnode.transport.handshake import PROTOCOL
 from tests.simulation.builds import CURRENT, Build
 from tests.simulation.checkers import Invariants, NoInvariants, Violation
-from tests.simulation.clock import NodeClock, World, derive
 from tests.simulation.disk import Faults, SimCrash, SimDisk
 from tests.simulation.network import Network, SimTransport
 from tests.simulation.threads import SimJournal, SimWorker
 from tests.store.memory import MemoryEngine, MemoryEngineFactory, StagedRows, taken
+from tests.support.clock import NodeClock, World, derive
 
 DATA = "/data"
 CAPACITY = 4 << 20

@@ -37,9 +37,9 @@ from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
 from tests.disk.rocks.copies import copy_open
-from tests.replica.harness import patches_classes
 from tests.store.checks import check
 from tests.store.reads import list_pairs, prefix_index
+from tests.support.cluster import patches_classes
 
 SMALL = Config(write_buffer_bytes=64 * 1024, block_cache_bytes=256 * 1024)
 

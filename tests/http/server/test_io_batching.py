@@ -15,7 +15,7 @@ from kvnode.http.server.fast_path.connection import FastPathConnection
 from kvnode.http.server.io_batching import SMALL_BYTES, STEPS_MAX, IoBatcher
 from tests.conformance.wire import Wire, read_wire_response
 from tests.http.conftest import Node, Start
-from tests.replica.harness import patches_classes
+from tests.support.cluster import patches_classes
 from tests.support.loops import Loop
 from tests.support.waiting import until
 

@@ -16,8 +16,8 @@ from kvnode.store.commands.sessions import KvLock, SessionCreate
 from kvnode.store.encoding.catalog import UNREACHABLE_CHECK, Check, CheckDefinition, Node, Service
 from kvnode.store.encoding.records import RELEASE
 from kvnode.store.results import Refused
-from tests.replica.harness import Cluster, Machine
 from tests.store.checks import check as audit
+from tests.support.cluster import Cluster, Machine
 
 ONE = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"
 TWO = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a78"

@@ -17,8 +17,8 @@ from kvnode.store.commands.sessions import KvLock, KvUnlock, SessionCreate, Sess
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.records import DELETE, RELEASE, Session
 from kvnode.store.results import Result, TxnError, TxnErrorReason, TxnOutcome
-from tests.replica.harness import Cluster, Completion, Machine
 from tests.store.checks import check
+from tests.support.cluster import Cluster, Completion, Machine
 
 A = "aaaaaaaa-0c4d-4a44-8e0e-5d6f3f1f0a77"
 B = "bbbbbbbb-0c4d-4a44-8e0e-5d6f3f1f0a77"

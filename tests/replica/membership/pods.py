@@ -5,7 +5,7 @@ from __future__ import annotations
 from kvnode.errors import ApiServerFailed
 from kvnode.ports import Done, Scale
 from kvnode.raft.types import NodeId
-from tests.replica.harness import Cluster, Machine
+from tests.support.cluster import Cluster, Machine
 
 
 def stop(*machines: Machine, leave: bool = False) -> list[str]:

@@ -14,7 +14,7 @@ from kvnode.replica.facade import ClusterHealth, ServerHealth
 from kvnode.replica.membership.autopilot import decode_health, encode_health
 from kvnode.replica.membership.manual_joins import MANUAL_JOINS_MAX
 from kvnode.store.commands.cluster import AutopilotSet
-from tests.replica.harness import Cluster, Completion, Machine
+from tests.support.cluster import Cluster, Completion, Machine
 
 NS = 10**9
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvnode.errors import KvnodeError, LeadershipLost, Timeout
 from kvnode.raft.types import Index, LogId, Term
-from tests.replica.harness import Cluster
+from tests.support.cluster import Cluster
 
 
 def test_change_succeeds_only_if_its_own_entry_is_committed() -> None:

@@ -7,8 +7,8 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.replica.harness import Cluster, Completion
 from tests.replica.membership.pods import StatefulSet, start, stop, voters
+from tests.support.cluster import Cluster, Completion
 
 
 def scaled(

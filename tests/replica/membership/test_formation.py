@@ -12,7 +12,7 @@ from kvnode.ports import Hello
 from kvnode.raft.types import Member, NodeId
 from kvnode.replica.membership.bootstrap import Pledge, by_ordinal
 from kvnode.transport.handshake import PROTOCOL
-from tests.replica.harness import CLUSTER, Cluster, Completion, Machine, SimulatedCrash
+from tests.support.cluster import CLUSTER, Cluster, Completion, Machine, SimulatedCrash
 
 
 def start(count: int = 3, **settings: Any) -> Cluster:

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from kvnode.raft.types import Index
 from kvnode.replica.membership.lag import CHECK_INTERVAL_S, STUCK_CHECKS, Lag
-from tests.replica.harness import Cluster, patches_classes
+from tests.support.cluster import Cluster, patches_classes
 
 
 def test_node_without_progress_is_stuck_until_it_has_caught_up() -> None:

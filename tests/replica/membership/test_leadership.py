@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvnode.errors import MembershipRefused, NoLeader, NotLeader, Timeout
 from kvnode.raft.types import NodeId
-from tests.replica.harness import Cluster, Completion, Machine
+from tests.support.cluster import Cluster, Completion, Machine
 
 
 def start(count: int = 3) -> tuple[Cluster, list[Machine]]:

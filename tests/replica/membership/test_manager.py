@@ -7,7 +7,7 @@ import pytest
 from kvnode.errors import MembershipRefused, NoLeader, NotLeader
 from kvnode.raft.types import Member, NodeId
 from kvnode.replica.membership.manager import MembershipManager
-from tests.replica.harness import Cluster, Completion, Machine, patches_classes
+from tests.support.cluster import Cluster, Completion, Machine, patches_classes
 
 
 def start(count: int = 3, **settings: float) -> tuple[Cluster, Machine]:

@@ -7,7 +7,7 @@ import pytest
 from kvnode.ports import LogBase
 from kvnode.raft.types import ZERO, Membership, NodeId
 from kvnode.replica.membership.peers import _learn_addresses
-from tests.replica.harness import CLUSTER, Cluster, Completion, Machine
+from tests.support.cluster import CLUSTER, Cluster, Completion, Machine
 
 
 def peers(machine: Machine) -> list[str]:

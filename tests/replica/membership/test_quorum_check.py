@@ -6,8 +6,8 @@ import pytest
 
 from kvnode.raft.types import NodeId
 from kvnode.replica.membership.quorum_check import missing_voters
-from tests.replica.harness import Cluster, Machine
 from tests.replica.membership.pods import stop
+from tests.support.cluster import Cluster, Machine
 
 
 def nodes(letters: str) -> frozenset[NodeId]:

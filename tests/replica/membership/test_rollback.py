@@ -11,7 +11,7 @@ import pytest
 
 from kvnode.errors import VolumeRolledBack
 from kvnode.replica.facade import Consistency
-from tests.replica.harness import Cluster, Machine
+from tests.support.cluster import Cluster, Machine
 
 _KEPT = ("record", "hard_state", "base", "entries", "engines", "snapshots")
 

@@ -8,7 +8,7 @@ import pytest
 
 from kvnode.replica.membership.step_down import COOLDOWN_S
 from kvnode.store.commands.kv import KvSet
-from tests.replica.harness import Cluster, Machine
+from tests.support.cluster import Cluster, Machine
 
 
 def start(level: int = 1) -> Cluster:

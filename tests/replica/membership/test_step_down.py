@@ -7,7 +7,7 @@ from kvnode.replica.membership.step_down import POLL_INTERVAL_S
 from kvnode.store.commands.catalog import Register, UpdateCheck
 from kvnode.store.commands.kv import KvDelete
 from kvnode.store.encoding.catalog import Check, CheckDefinition, Node
-from tests.replica.harness import Cluster, Machine
+from tests.support.cluster import Cluster, Machine
 
 FULL = "the volume is nearly full"
 TTL = CheckDefinition(ttl_ns=2 * 10**9)

@@ -14,7 +14,7 @@ from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.commands.kv import KvDelete
 from kvnode.store.commands.restore import RestoreFinish, RestorePiece
 from kvnode.store.snapshot import encode_rows
-from tests.replica.harness import Cluster, Completion, Machine, patches_classes
+from tests.support.cluster import Cluster, Completion, Machine, patches_classes
 
 AFTER_S = 30.0
 RESTORE = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"

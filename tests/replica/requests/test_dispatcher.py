@@ -11,7 +11,7 @@ from kvnode.replica.codec import decode
 from kvnode.replica.facade import Consistency
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
-from tests.replica.harness import Cluster, Completion, Machine
+from tests.support.cluster import Cluster, Completion, Machine
 
 LARGE = bytes(300)
 

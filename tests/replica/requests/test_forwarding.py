@@ -35,7 +35,7 @@ from kvnode.store.commands.idempotency import Idempotent
 from kvnode.store.commands.kv import KvDeleteTree, KvSet
 from kvnode.store.commands.kv_extra import KvAdd
 from kvnode.store.results import Result
-from tests.replica.harness import Cluster, Completion
+from tests.support.cluster import Cluster, Completion
 
 
 class Wire:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvnode.errors import DiskNearlyFull, Overloaded
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
-from tests.replica.harness import Cluster, Completion
+from tests.support.cluster import Cluster, Completion
 
 
 def test_nearly_full_node_rejects_only_writes_that_add_data() -> None:

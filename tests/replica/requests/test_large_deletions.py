@@ -16,10 +16,10 @@ from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import Node, Service
 from kvnode.store.encoding.records import RELEASE
 from kvnode.store.precompute import PrecomputedCommand, PrecomputedTree
-from tests.replica.harness import Cluster, Completion, Machine
 from tests.replica.state.followers import assert_identical
 from tests.store.applying import record_validity
 from tests.store.reads import list_keys
+from tests.support.cluster import Cluster, Completion, Machine
 
 KEYS = 50
 SESSION = "0c4d4a44-8e0e-5d6f-3f1f-0a7700000001"

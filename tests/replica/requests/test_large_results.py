@@ -16,7 +16,7 @@ from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import AnyRecord, Node
 from kvnode.store.encoding.records import KVPair
 from kvnode.store.results import Result, TxnOutcome, TxnRecord
-from tests.replica.harness import Cluster
+from tests.support.cluster import Cluster
 
 SLICE = 10
 KEYS = [b"tree/%02d" % number for number in range(45)]

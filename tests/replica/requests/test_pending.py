@@ -18,7 +18,7 @@ from kvnode.replica.requests.pending import (
 from kvnode.store.commands.acl import RULES_CHANGED
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.results import RefusalReason, Refused, Result
-from tests.replica.harness import Completion, patches_classes
+from tests.support.cluster import Completion, patches_classes
 
 COMMAND = KvSet(b"k", b"v")
 DONE = Result(True, 1)

@@ -10,7 +10,7 @@ from kvnode.errors import KvnodeError, MembershipRefused, NotLeader, RemoteProto
 from kvnode.ports import Hello
 from kvnode.raft.types import NodeId
 from kvnode.replica.requests.service import FOR_MEMBERS
-from tests.replica.harness import Cluster, Completion
+from tests.support.cluster import Cluster, Completion
 
 
 @pytest.fixture

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.replica.harness import Cluster, Machine
 from tests.store.checks import check
+from tests.support.cluster import Cluster, Machine
 
 
 def assert_identical(cluster: Cluster) -> None:

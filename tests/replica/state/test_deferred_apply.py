@@ -6,7 +6,7 @@ import pytest
 
 from kvnode.replica.facade import Consistency
 from kvnode.replica.state.applier import DEFERRED_MAX
-from tests.replica.harness import Cluster, Completion, Machine
+from tests.support.cluster import Cluster, Completion, Machine
 
 TICK_S = 1.0
 

@@ -10,7 +10,7 @@ from kvnode.errors import StateDiverged
 from kvnode.ports import Hello
 from kvnode.raft.types import NodeId
 from kvnode.store.encoding.records import DIGEST_MASK
-from tests.replica.harness import Cluster, Completion, Machine
+from tests.support.cluster import Cluster, Completion, Machine
 
 
 def start(count: int = 3, **settings: Any) -> Cluster:

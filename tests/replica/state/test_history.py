@@ -6,8 +6,8 @@ from dataclasses import replace
 from typing import Any
 
 from kvnode.store.commands.kv import KvDelete
-from tests.replica.harness import Cluster, Machine
 from tests.store.checks import check
+from tests.support.cluster import Cluster, Machine
 
 
 def start(count: int = 1, **settings: Any) -> tuple[Cluster, Machine]:

@@ -8,10 +8,10 @@ from kvnode.errors import DiskFailed, Overloaded
 from kvnode.raft.types import Index
 from kvnode.store.commands.kv import KvDelete
 from kvnode.store.store import Store
-from tests.replica.harness import Cluster, Machine
 from tests.store.memory import MemoryEngine
 from tests.store.reads import list_tombstones
 from tests.store.restores import key_row, pieces
+from tests.support.cluster import Cluster, Machine
 
 
 def start(count: int = 1, **settings: Any) -> tuple[Cluster, Machine]:

@@ -29,9 +29,9 @@ from kvnode.replica.state.recovery import Recovery, load_snapshot, recover
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.store import Store
 from tests.disk.crash_disk import CrashDisk, MachineStopped
-from tests.replica.harness import Cluster, Machine
 from tests.replica.state.followers import behind, caught_up
 from tests.store.memory import MemoryEngine, MemoryEngineFactory
+from tests.support.cluster import Cluster, Machine
 
 MEMBERSHIP = Membership(
     voters=frozenset({NodeId("a")}), members=(Member(NodeId("a"), "n-0", "h:1"),)

@@ -18,10 +18,10 @@ from kvnode.store.commands.restore import PIECES, PIECES_END, RestoreDrop, Resto
 from kvnode.store.commands.sessions import SessionCreate
 from kvnode.store.encoding.records import RELEASE, Session, encode_session
 from kvnode.store.snapshot import LOAD_ROWS_MAX
-from tests.replica.harness import Cluster, Completion, Machine, SimulatedCrash
 from tests.store.checks import check
 from tests.store.reads import list_keys
 from tests.store.restores import HOLDER, OTHER, RESTORE, key_row, pieces, session_row
+from tests.support.cluster import Cluster, Completion, Machine, SimulatedCrash
 
 ROWS = [session_row(), *[key_row(b"new/%02d" % number) for number in range(9)]]
 ONE = "8a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"

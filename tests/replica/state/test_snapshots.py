@@ -18,8 +18,8 @@ from kvnode.errors import (
 from kvnode.raft.messages import Heartbeat, InstallSnapshot
 from kvnode.raft.types import HardState, Index, LogId, Member, NodeId, SnapshotMeta, Term
 from kvnode.replica.facade import Consistency
-from tests.replica.harness import Cluster, Completion, Machine
 from tests.replica.state.followers import behind, caught_up
+from tests.support.cluster import Cluster, Completion, Machine
 
 
 def until_loading(cluster: Cluster, late: Machine) -> None:

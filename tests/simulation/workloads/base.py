@@ -25,8 +25,8 @@ from kvnode.store.commands.base import Command
 from kvnode.store.results import Value
 from kvnode.store.store import Store
 from tests.simulation.bench import Bench, Client
-from tests.simulation.clock import derive
 from tests.simulation.node import SimNode
+from tests.support.clock import derive
 
 
 class Workload:

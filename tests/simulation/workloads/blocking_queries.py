@@ -30,10 +30,10 @@ from kvnode.store.store import Store
 from tests.http.kv_requests import parse_kv
 from tests.simulation.bench import Bench, Client, GaveUp
 from tests.simulation.checkers import Violation
-from tests.simulation.clock import derive
 from tests.simulation.node import SimNode
 from tests.simulation.workloads.base import Workload
 from tests.store.reads import list_pairs
+from tests.support.clock import derive
 
 SETTINGS = HttpSettings(node_name="sim", list_budget_s=1e9)
 """Build each list in one iteration, so that wall-clock time cannot affect the run."""

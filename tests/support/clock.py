@@ -11,7 +11,9 @@ dropped.
 
 from __future__ import annotations
 
+import asyncio
 import heapq
+import math
 import random
 from collections.abc import Callable
 from typing import Any
@@ -81,9 +83,12 @@ class World:
         if when < self.now:
             when = self.now
         event = Event(when, clock, callback, args)
+        self._push(when, event)
+        return event
+
+    def _push(self, when: float, event: Event) -> None:
         self._numbers += 1
         heapq.heappush(self._heap, (when, self._numbers, event))
-        return event
 
     def after(
         self,
@@ -95,9 +100,9 @@ class World:
         """Schedule a call after ``delay`` seconds of true time."""
         return self.plan(self.now + delay, clock, callback, args)
 
-    def step(self) -> bool:
-        """Run the next event. Returns False when there is none."""
-        while self._heap:
+    def step(self, until: float = math.inf) -> bool:
+        """Run the next event that is due by ``until``. Returns False when there is none."""
+        while self._heap and self._heap[0][0] <= until:
             when, _, event = heapq.heappop(self._heap)
             callback, clock = event.callback, event.clock
             if callback is None or (clock is not None and clock.dead):
@@ -108,8 +113,7 @@ class World:
                     clock.deferred.append(event)
                     continue
                 if when < clock.busy_until:
-                    self._numbers += 1
-                    heapq.heappush(self._heap, (clock.busy_until, self._numbers, event))
+                    self._push(clock.busy_until, event)
                     continue
                 clock.worked = 0.0  # Do not charge for work done by checkers.
             self.events += 1
@@ -139,6 +143,31 @@ class World:
             if self.events > stop:
                 raise RuntimeError(f"more than {events_max} events before {when}: a busy loop")
         self.now = max(self.now, when)
+
+
+class LoopWorld(World):
+    """A world that takes its time from an asyncio loop, which also runs its events."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        super().__init__()
+
+    @property
+    def now(self) -> float:
+        """The loop's time. A loop may run a timer slightly early, so the last event's time also counts."""
+        return max(self._loop.time(), self._reached)
+
+    @now.setter
+    def now(self, when: float) -> None:
+        self._reached = when
+
+    def _push(self, when: float, event: Event) -> None:
+        # The queue stays here, because asyncio does not keep the order of timers with equal deadlines.
+        super()._push(when, event)
+        if when <= self.now:
+            self._loop.call_soon(self.step, when)
+        else:
+            self._loop.call_at(when, self.step, when)
 
 
 class NodeClock:

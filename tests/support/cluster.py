@@ -7,6 +7,7 @@ until the test releases them, individually or all together.
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
@@ -34,8 +35,8 @@ from kvnode.replica.settings import ReplicaSettings
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvSet
 from kvnode.transport.handshake import PROTOCOL
-from tests.simulation.clock import NodeClock, World
 from tests.store.memory import MemoryEngineFactory
+from tests.support.clock import LoopWorld, NodeClock, World
 from tests.transport.memory import MemoryNetwork, MemoryTransport
 
 CLUSTER = "the-cluster"
@@ -316,7 +317,9 @@ class Machine:
         return Member(self.record.node_id, self.name, self.address)
 
     def start(self) -> Replica:
-        clock = self.clock = NodeClock(self.cluster.world, self.name)
+        world = self.cluster.world
+        start = world.now if isinstance(world, LoopWorld) else 0.0
+        clock = self.clock = NodeClock(world, self.name, start=start)
         runs = (self.cluster.runs(), *self.record.runs)
         self.record = self.record._replace(boot=self.record.boot + 1, runs=runs[:16])
         self.journal = FakeJournal(self, clock)
@@ -406,10 +409,15 @@ class Completion:
 
 
 class Cluster:
-    """Machines ``n0``, ``n1`` … on one network."""
+    """Machines ``n0``, ``n1`` … on one network.
 
-    def __init__(self, count: int, **settings: Any) -> None:
-        self.world = World()
+    With a ``scheduler``, that loop runs the nodes, and a test awaits instead of calling ``run`` or ``until``.
+    """
+
+    def __init__(
+        self, count: int, *, scheduler: asyncio.AbstractEventLoop | None = None, **settings: Any
+    ) -> None:
+        self.world = World() if scheduler is None else LoopWorld(scheduler)
         self.network = MemoryNetwork(NodeClock(self.world, "network"), 0.001)
         self.settings = ReplicaSettings(
             **{"bootstrap_expect": count, "retry_join": ("n0",), **settings}
