@@ -165,9 +165,12 @@ class LoopWorld(World):
         # The queue stays here, because asyncio does not keep the order of timers with equal deadlines.
         super()._push(when, event)
         if when <= self.now:
-            self._loop.call_soon(self.step, when)
+            self._loop.call_soon(self._run_due, when)
         else:
-            self._loop.call_at(when, self.step, when)
+            self._loop.call_at(when, self._run_due, when)
+
+    def _run_due(self, when: float) -> None:
+        self.step(max(when, self.now))
 
 
 class NodeClock:
