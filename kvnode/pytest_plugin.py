@@ -28,6 +28,22 @@ def _kvnode_shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster
 
 
 @pytest.fixture
+def _kvnode_new(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    from kvnode.testing import Cluster
+
+    with Cluster(tmp_path_factory.mktemp("kvnode")) as cluster:
+        yield cluster
+
+
+@pytest.fixture(autouse=True)
+def _kvnode_first(request: pytest.FixtureRequest) -> None:
+    """Switch to the test's cluster before the application's own fixtures run, until they have ended."""
+    for name in ("_kvnode_shared", "_kvnode_new"):
+        if name in request.fixturenames:
+            _set_environment(request.getfixturevalue("monkeypatch"), request.getfixturevalue(name))
+
+
+@pytest.fixture
 def kvnode_address(_kvnode_shared: Cluster, monkeypatch: pytest.MonkeyPatch) -> str:
     """The URL of a temporary kvnode without keys, sessions or services. KVNODE_HTTP_ADDR is set to it."""
     _kvnode_shared.reset()
@@ -45,21 +61,20 @@ def kvnode_client(kvnode_address: str) -> Iterator[SyncKvnodeClient]:
 
 
 @pytest.fixture
-def kvnode_cluster(
-    tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
-) -> Iterator[Cluster]:
+def kvnode_cluster(_kvnode_new: Cluster, monkeypatch: pytest.MonkeyPatch) -> Cluster:
     """A new cluster of three nodes that can be stopped and paused. KVNODE_HTTP_ADDR lists them."""
-    from kvnode.testing import Cluster
-
-    with Cluster(tmp_path_factory.mktemp("kvnode")) as cluster:
-        _set_environment(monkeypatch, cluster)
-        yield cluster
+    _set_environment(monkeypatch, _kvnode_new)
+    return _kvnode_new
 
 
 def _set_environment(monkeypatch: pytest.MonkeyPatch, cluster: Cluster) -> None:
     """Point the application under test at the cluster, and remove the developer's own credentials."""
-    for prefix in ("KVNODE_", "CONSUL_"):
-        for name in ("HTTP_TOKEN", "HTTP_TOKEN_FILE", "HTTP_SSL", "AUTH_METHOD"):
-            monkeypatch.delenv(prefix + name, raising=False)
+    from kvnode.client.destination import DefaultDestination
+    from kvnode.client.environment import VARIABLES, Environment
+
+    for setting in ("token", "token_file", "ssl", "auth_method"):
+        for name in VARIABLES[setting]:
+            monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("KVNODE_HTTP_ADDR", ",".join(cluster.addresses))
     monkeypatch.setenv("CONSUL_HTTP_ADDR", cluster.addresses[0].removeprefix("http://"))
+    monkeypatch.setattr(DefaultDestination, "of_test", Environment())

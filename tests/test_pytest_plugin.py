@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from kvnode.testing import Cluster
+
 APPLICATION_TESTS = """
 import sys, time
 import pytest
@@ -70,6 +72,48 @@ def test_fixtures(tmp_path: Path) -> None:
     )  # fmt: skip
     assert "4 passed" in done.stdout, done.stdout + done.stderr
     assert done.returncode == 0
+
+
+EARLY_CLIENT_TESTS = """
+import asyncio, pytest
+from kvnode.client import KvnodeClient, SyncKvnodeClient
+
+kv, akv = SyncKvnodeClient(), KvnodeClient()
+assert kv.get("shop/db")
+
+@pytest.fixture(autouse=True, scope="module")
+def late_cleanup():
+    yield
+    kv.delete_tree("shop/")
+
+@pytest.fixture(autouse=True)
+def cleanup():
+    kv.delete_tree("shop/")
+
+def test_delete(kvnode_client):
+    async def delete():
+        async with akv:
+            await akv.delete_tree("shop/")
+
+    kv.put("shop/test", "1")
+    assert kvnode_client.keys() == ("shop/test",)
+    asyncio.run(delete())
+    assert kvnode_client.keys() == ()
+"""
+
+
+@pytest.mark.slow
+def test_client_from_import_time_leaves_the_real_cluster_alone(tmp_path: Path) -> None:
+    (tmp_path / "test_application.py").write_text(EARLY_CLIENT_TESTS)
+    with Cluster(tmp_path / "real", size=1) as real:
+        real.client.put("shop/db", "x")
+        variables = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "KVNODE_HTTP_ADDR": real.addresses[0]}
+        subprocess.run(
+            [sys.executable, "-m", "pytest", "-q", "-W", "error", "-p", "kvnode.pytest_plugin",
+             "--basetemp", tmp_path / "temp"],
+            cwd=tmp_path, env=os.environ | variables, check=True,
+        )  # fmt: skip
+        assert real.client.keys() == ("shop/db",)
 
 
 UNRELATED_TEST = """

@@ -8,20 +8,17 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import os
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Annotated, Any, TypeVar, get_type_hints
 
 import typer
 
 from kvnode.cli.durations import duration_option
-from kvnode.cli.output import fail
+from kvnode.cli.output import fail, print_message
 from kvnode.client import ClientTls, KvnodeClient
-from kvnode.client.environment import base_addresses, boolean_variable
+from kvnode.client.environment import DEFAULT_ADDRESS, VARIABLES, Environment
 from kvnode.client.results import parse_object
-from kvnode.text.decoding import decode_text, trim
 
 T = TypeVar("T")
 _METAVARS = {"--client-cert": "FILE", "--client-key": "FILE", "--auth-method": "NAME"}
@@ -105,7 +102,8 @@ async def request_object(kv: KvnodeClient, path: str, method: str = "GET") -> di
     return parse_object((await kv.requester.request(method, path, safe=True)).body)
 
 
-def _text(name: str, *variables: str, help: str, panel: str = "TLS") -> Any:  # noqa: A002
+def _text(name: str, *, help: str, panel: str = "TLS") -> Any:  # noqa: A002
+    variables = VARIABLES[name[2:].replace("-", "_")]  # for the help; ``Environment`` applies them
     option = typer.Option(
         name, envvar=[*variables], help=help, rich_help_panel=panel, metavar=_METAVARS.get(name)
     )
@@ -116,13 +114,11 @@ CONNECTION_OPTIONS: dict[str, tuple[Any, object]] = {
     "http_addr": (
         _text(
             "--http-addr",
-            "KVNODE_HTTP_ADDR",
-            "CONSUL_HTTP_ADDR",
             help="Address of a node, as http://… or https://…. Several, separated by commas, are "
             "tried in order.",
             panel="Connection",
         ),
-        "http://127.0.0.1:8500",
+        DEFAULT_ADDRESS,
     ),
     "timeout": (
         Annotated[
@@ -143,9 +139,6 @@ CONNECTION_OPTIONS: dict[str, tuple[Any, object]] = {
     "ca_file": (
         _text(
             "--ca-file",
-            "KVNODE_CACERT",
-            "CONSUL_CACERT",
-            "KVNODE_TLS_CA_FILE",
             help="CA certificate (PEM) for verifying the server. Default: the system's CAs.",
         ),
         "",
@@ -153,8 +146,6 @@ CONNECTION_OPTIONS: dict[str, tuple[Any, object]] = {
     "client_cert": (
         _text(
             "--client-cert",
-            "KVNODE_CLIENT_CERT",
-            "CONSUL_CLIENT_CERT",
             help="Client certificate, for servers with --tls-verify-clients.",
         ),
         "",
@@ -162,8 +153,6 @@ CONNECTION_OPTIONS: dict[str, tuple[Any, object]] = {
     "client_key": (
         _text(
             "--client-key",
-            "KVNODE_CLIENT_KEY",
-            "CONSUL_CLIENT_KEY",
             help="Private key of the client certificate.",
         ),
         "",
@@ -171,8 +160,6 @@ CONNECTION_OPTIONS: dict[str, tuple[Any, object]] = {
     "tls_server_name": (
         _text(
             "--tls-server-name",
-            "KVNODE_TLS_SERVER_NAME",
-            "CONSUL_TLS_SERVER_NAME",
             help="Name to verify the server's certificate against. Default: the host in the address.",
         ),
         "",
@@ -180,8 +167,6 @@ CONNECTION_OPTIONS: dict[str, tuple[Any, object]] = {
     "token": (
         _text(
             "--token",
-            "KVNODE_HTTP_TOKEN",
-            "CONSUL_HTTP_TOKEN",
             help="ACL token. Prefer the environment variable, because other users can see a "
             "command's options.",
             panel="Access",
@@ -191,9 +176,7 @@ CONNECTION_OPTIONS: dict[str, tuple[Any, object]] = {
     "token_file": (
         _text(
             "--token-file",
-            "KVNODE_HTTP_TOKEN_FILE",
-            "CONSUL_HTTP_TOKEN_FILE",
-            help="File that contains the ACL token. Ignored if --token is set.",
+            help="File that contains the ACL token. Overrides the variables, but not --token.",
             panel="Access",
         ),
         "",
@@ -201,7 +184,6 @@ CONNECTION_OPTIONS: dict[str, tuple[Any, object]] = {
     "auth_method": (
         _text(
             "--auth-method",
-            "KVNODE_AUTH_METHOD",
             help="Auth method to log in with for the duration of the command, if there is no token.",
             panel="Access",
         ),
@@ -210,7 +192,6 @@ CONNECTION_OPTIONS: dict[str, tuple[Any, object]] = {
     "auth_token_file": (
         _text(
             "--auth-token-file",
-            "KVNODE_AUTH_TOKEN_FILE",
             help="File with the bearer token for --auth-method. Default: the pod's service account "
             "token.",
             panel="Access",
@@ -221,21 +202,16 @@ CONNECTION_OPTIONS: dict[str, tuple[Any, object]] = {
 """The type and default of each connection option."""
 
 
-def token_from_environment() -> str:
-    """Return the ACL token from the environment, for commands without the connection options."""
-    names = ("KVNODE_HTTP_TOKEN", "CONSUL_HTTP_TOKEN", "KVNODE_ACL_INITIAL_MANAGEMENT")
-    return next((trim(os.environ[name]) for name in names if os.environ.get(name)), "")
-
-
-def _read_token(token: str, file: str) -> str:
-    if trim(token) or not trim(file):
-        return trim(token)
-    path = os.path.expanduser(trim(file))
-    try:
-        return trim(decode_text(Path(path).read_bytes()))
-    except (OSError, ValueError) as error:
-        reason = getattr(error, "strerror", None) or error
-        raise typer.BadParameter(f"--token-file {path}: {reason}") from error
+def _environment(context: typer.Context) -> Environment:
+    """Return the connection settings, with the options that are on the command line."""
+    options = {
+        name: context.params[name]
+        for name in VARIABLES.keys() & CONNECTION_OPTIONS.keys()
+        if (source := context.get_parameter_source(name)) and source.name == "COMMANDLINE"
+    }
+    if options.get("token") and options.get("token_file"):
+        print_message("kvnode: warning: --token-file is ignored because --token is set")
+    return Environment(options)
 
 
 def add_cluster_options(app: typer.Typer) -> None:
@@ -260,21 +236,19 @@ def _with_options(function: Callable[..., Any]) -> Callable[..., Any]:
         for name, (hint, default) in CONNECTION_OPTIONS.items()
         if name not in own
     ]
+    parameters.append(
+        inspect.Parameter("context", inspect.Parameter.KEYWORD_ONLY, annotation=typer.Context)
+    )
 
     def command(**given: Any) -> Any:
+        environment = _environment(given["context"])
         cluster = Cluster(
-            addresses=base_addresses(given["http_addr"]),
+            addresses=environment.addresses(),
             timeout_s=given["timeout"],
-            tls=ClientTls(
-                ca_file=os.path.expanduser(trim(given["ca_file"])),
-                cert_file=os.path.expanduser(trim(given["client_cert"])),
-                key_file=os.path.expanduser(trim(given["client_key"])),
-                server_name=trim(given["tls_server_name"]),
-                verify=boolean_variable("HTTP_SSL_VERIFY", default=True),
-            ),
-            token=_read_token(given["token"], given["token_file"]),
-            auth_method=trim(given["auth_method"]),
-            auth_token_file=os.path.expanduser(trim(given["auth_token_file"])),
+            tls=environment.tls(),
+            token=environment.token(),
+            auth_method=environment.text("auth_method"),
+            auth_token_file=environment.path("auth_token_file"),
         )
         if "datacenter" not in own and (name := given["datacenter"]):
             cluster.call(lambda kv: kv.request("GET", "/v1/status/leader", params={"dc": name}))

@@ -36,7 +36,8 @@ _CONNECTION = """\
 ## Connection options
 
 Every command that connects to a cluster accepts these options. Where Consul's CLI has an equivalent
-`CONSUL_…` variable, it is read too.
+`CONSUL_…` variable, it is read too. The token is the first of `--token`, `--token-file`, `KVNODE_HTTP_TOKEN`,
+`KVNODE_HTTP_TOKEN_FILE`, `CONSUL_HTTP_TOKEN_FILE` and `CONSUL_HTTP_TOKEN`.
 """
 
 _EXAMPLES_MAX: Final = 2

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import json as json_module
-import os
 from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from types import TracebackType
-from typing import IO, TYPE_CHECKING, Any, Self
+from typing import IO, Any, Self
 from urllib.parse import parse_qsl, quote
 
-from kvnode.client import environment, results
+from kvnode.client import results
 from kvnode.client.acl import Acl
 from kvnode.client.catalog import Catalog
 from kvnode.client.catalog_results import SessionInfo, parse_sessions
+from kvnode.client.destination import Credentials, DefaultDestination
+from kvnode.client.environment import Environment
 from kvnode.client.holding import Lock, Session, follow_holder, hold_lock, hold_session
 from kvnode.client.keys import Keys
 from kvnode.client.live_config import LiveConfig, hold_live_config
@@ -32,10 +33,7 @@ from kvnode.client.routes import (
 from kvnode.client.tls import ClientTls
 from kvnode.client.transactions import Transaction
 from kvnode.errors import BadRequest
-from kvnode.text.decoding import parse_duration_s, trim
-
-if TYPE_CHECKING:  # slow to import
-    from kvnode.client.login import Login
+from kvnode.text.decoding import parse_duration_s
 
 __all__ = ["Consistency", "KvnodeClient"]
 
@@ -88,24 +86,17 @@ class KvnodeClient(Keys, Catalog, Acl):
         Raises:
             BadRequest: An address or the token is malformed, or a TLS file cannot be used.
         """
-        if addresses is None:
-            addresses = environment.default_addresses()
-            tls = tls or environment.default_tls()
-            if token is None and not auth_method:
-                token = environment.default_token()
-        token = trim(token or "")  # a token read from a file often ends in a newline
-        if not token.isprintable():
-            raise BadRequest("the token contains a control character")
+        credentials = Credentials(tls, token, auth_method, auth_token_file)
+        addresses = [addresses] if isinstance(addresses, str) else addresses
         super().__init__(
             Requester(
-                [addresses] if isinstance(addresses, str) else list(addresses),
+                DefaultDestination(credentials)
+                if addresses is None
+                else credentials.destination(list(addresses), Environment()),
                 timeout_s=timeout_s,
                 connect_timeout_s=connect_timeout_s,
                 patient=patient,
-                tls=tls,
                 idempotent=idempotent,
-                token=token,
-                login=None if token else _login(auth_method, auth_token_file),
             )
         )
 
@@ -430,14 +421,3 @@ def _wait_s(query: Mapping[str, str]) -> float:
         return parse_duration_s(query.get("wait") or "0s") or DEFAULT_WAIT_S
     except ValueError:
         return 0  # the server rejects the request
-
-
-def _login(method: str | None, token_file: str | None) -> Login | None:
-    """Return the ``Login`` for an auth method, or None if none is configured."""
-    if method is None:
-        method = os.environ.get("KVNODE_AUTH_METHOD")
-    if not method:
-        return None
-    from kvnode.client.login import create_login
-
-    return create_login(method, token_file)

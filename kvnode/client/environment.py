@@ -1,66 +1,113 @@
-"""Reads the connection settings from the environment variables that the command line also uses."""
+"""The only reader of the connection variables, for the client and the command line.
+
+The command line's fast start imports this module, so it imports little.
+"""
 
 from __future__ import annotations
 
 import os
-from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from kvnode.client.tls import ClientTls
 from kvnode.errors import BadRequest
 from kvnode.text.decoding import decode_text, trim
 
+if TYPE_CHECKING:
+    from kvnode.client.tls import ClientTls
+
+DEFAULT_ADDRESS: Final = "http://127.0.0.1:8500"
+VARIABLES: Final = {
+    "http_addr": ("KVNODE_HTTP_ADDR", "CONSUL_HTTP_ADDR"),
+    "ssl": ("KVNODE_HTTP_SSL", "CONSUL_HTTP_SSL"),
+    "ssl_verify": ("KVNODE_HTTP_SSL_VERIFY", "CONSUL_HTTP_SSL_VERIFY"),
+    "ca_file": ("KVNODE_CACERT", "CONSUL_CACERT", "KVNODE_TLS_CA_FILE"),
+    "client_cert": ("KVNODE_CLIENT_CERT", "CONSUL_CLIENT_CERT"),
+    "client_key": ("KVNODE_CLIENT_KEY", "CONSUL_CLIENT_KEY"),
+    "tls_server_name": ("KVNODE_TLS_SERVER_NAME", "CONSUL_TLS_SERVER_NAME"),
+    "token": ("KVNODE_HTTP_TOKEN", "CONSUL_HTTP_TOKEN"),
+    "token_file": ("KVNODE_HTTP_TOKEN_FILE", "CONSUL_HTTP_TOKEN_FILE"),
+    "auth_method": ("KVNODE_AUTH_METHOD",),
+    "auth_token_file": ("KVNODE_AUTH_TOKEN_FILE",),
+}
+"""The variables of each setting, in order of precedence."""
+_TOKEN_ORDER: Final = (
+    ("token", "KVNODE_HTTP_TOKEN"),
+    ("token_file", "KVNODE_HTTP_TOKEN_FILE"),
+    ("token_file", "CONSUL_HTTP_TOKEN_FILE"),  # Consul prefers the file
+    ("token", "CONSUL_HTTP_TOKEN"),
+)
 _FALSE: Final = frozenset({"0", "f", "false", "no", "off"})
 
 
-def default_addresses() -> list[str]:
-    """Return the addresses in ``KVNODE_HTTP_ADDR``, or else the default address of a local node."""
-    return base_addresses(_variable("HTTP_ADDR") or "http://127.0.0.1:8500")
+class Environment:
+    """The connection settings that result from explicit options and the current variables.
 
-
-def base_addresses(http_addr: str) -> list[str]:
-    """Split a list of addresses. ``KVNODE_HTTP_SSL`` or ``CONSUL_HTTP_SSL`` forces HTTPS."""
-    addresses = [trim(part) for part in trim(http_addr).replace(",", " ").split() if trim(part)]
-    if not boolean_variable("HTTP_SSL", default=False):
-        return addresses
-    return ["https://" + address.rpartition("://")[2] for address in addresses]
-
-
-def default_token() -> str:
-    """Return the token in ``KVNODE_HTTP_TOKEN`` or ``KVNODE_HTTP_TOKEN_FILE``, or an empty string.
-
-    Raises:
-        BadRequest: The token file cannot be read.
+    Args:
+        options: Values by the names in ``VARIABLES``. Even an empty one overrides its variables.
+        consul: Whether to read the ``CONSUL_*`` variables.
     """
-    token, path = _variable("HTTP_TOKEN"), _path("HTTP_TOKEN_FILE")
-    if token or not path:
-        return token
+
+    def __init__(self, options: dict[str, str] | None = None, *, consul: bool = True) -> None:
+        self._options = {name: trim(value) for name, value in (options or {}).items()}
+        self._variables = {
+            name: trim(os.environ.get(name, "")) if consul or name.startswith("KVNODE_") else ""
+            for names in VARIABLES.values()
+            for name in names
+        }
+
+    def text(self, setting: str) -> str:
+        """Return a setting, or an empty string."""
+        values = (self._variables[name] for name in VARIABLES[setting])
+        return self._options.get(setting, next(filter(None, values), ""))
+
+    def path(self, setting: str) -> str:
+        """Return a setting that names a file, with ``~`` expanded."""
+        return os.path.expanduser(self.text(setting))
+
+    def addresses(self) -> list[str]:
+        """Return the addresses of the nodes. ``KVNODE_HTTP_SSL`` forces HTTPS."""
+        listed = self._options.get("http_addr", self.text("http_addr") or DEFAULT_ADDRESS)
+        addresses = [trim(part) for part in listed.replace(",", " ").split() if trim(part)]
+        if not self._boolean("ssl", default=False):
+            return addresses
+        return ["https://" + address.rpartition("://")[2] for address in addresses]
+
+    def token(self) -> str:
+        """Return the ACL token, or an empty string. Either option overrides all variables.
+
+        Raises:
+            BadRequest: The token file cannot be read.
+        """
+        if token := self._options.get("token"):
+            return token
+        if path := self._options.get("token_file"):
+            return _read_token("--token-file", path)
+        for setting, name in _TOKEN_ORDER:
+            value = "" if setting in self._options else self._variables[name]
+            if value and (token := value if setting == "token" else _read_token(name, value)):
+                return token
+        return ""
+
+    def tls(self) -> ClientTls:
+        """Return the TLS settings, without reading their files."""
+        from kvnode.client.tls import ClientTls
+
+        return ClientTls(
+            ca_file=self.path("ca_file"),
+            cert_file=self.path("client_cert"),
+            key_file=self.path("client_key"),
+            server_name=self.text("tls_server_name"),
+            verify=self._boolean("ssl_verify", default=True),
+        )
+
+    def _boolean(self, setting: str, *, default: bool) -> bool:
+        value = self.text(setting)
+        return value.lower() not in _FALSE if value else default
+
+
+def _read_token(source: str, path: str) -> str:
     try:
-        return decode_text(Path(path).read_bytes())
+        with open(os.path.expanduser(path), "rb") as file:
+            return trim(decode_text(file.read()))
     except (OSError, ValueError) as error:
-        raise BadRequest(f"cannot read the token file {path}: {error}") from error
-
-
-def default_tls() -> ClientTls:
-    """Return the TLS settings in ``KVNODE_CACERT`` and the related variables."""
-    return ClientTls(
-        ca_file=_path("CACERT") or _path("TLS_CA_FILE"),
-        cert_file=_path("CLIENT_CERT"),
-        key_file=_path("CLIENT_KEY"),
-        server_name=_variable("TLS_SERVER_NAME"),
-        verify=boolean_variable("HTTP_SSL_VERIFY", default=True),
-    )
-
-
-def boolean_variable(name: str, *, default: bool) -> bool:
-    """Return the value of ``KVNODE_<name>`` or ``CONSUL_<name>`` as a boolean."""
-    value = _variable(name)
-    return value.lower() not in _FALSE if value else default
-
-
-def _variable(name: str) -> str:
-    return trim(os.environ.get(f"KVNODE_{name}") or os.environ.get(f"CONSUL_{name}", ""))
-
-
-def _path(name: str) -> str:
-    return os.path.expanduser(_variable(name))
+        reason = getattr(error, "strerror", None) or error
+        raise BadRequest(f"{source} {path}: {reason}") from error

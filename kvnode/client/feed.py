@@ -155,10 +155,11 @@ class ChangeFeed:
     # -- the loop -----------------------------------------------------------------------------------
 
     async def _run(self) -> AsyncGenerator[Change | None, None]:
-        connections = await self._connect()
+        connections = None
         while True:
-            base = connections.bases[self.reconnects % len(connections.bases)]
             try:
+                connections = connections or await self._connect()
+                base = connections.bases[self.reconnects % len(connections.bases)]
                 async with aclosing(self._follow(connections, base)) as changes:
                     async for change in changes:
                         yield change

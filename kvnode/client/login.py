@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -144,15 +143,6 @@ class Login:
         if isinstance(failure, NotNow):
             failure.took_effect = "no"  # the caller's request was not sent
         raise failure
-
-
-def create_login(method: str, token_file: str | None) -> Login:
-    """Return the ``Login`` for an auth method. The token file defaults to the environment's or the
-    pod's.
-    """
-    if token_file is None:
-        token_file = os.environ.get("KVNODE_AUTH_TOKEN_FILE", "") or SERVICE_ACCOUNT
-    return Login(method, token_file)
 
 
 def _sibling_url(url: URL, path: str) -> URL:

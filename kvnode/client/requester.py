@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from yarl import URL
 
+from kvnode.client.destination import DefaultDestination, Destination
 from kvnode.client.failures import OutcomeUnknown, error_from_response
 from kvnode.client.origin import is_denied_list, is_from_consul, is_not_found, is_success
 from kvnode.client.plain import PlainSender
@@ -67,37 +68,45 @@ class Requester:
 
     def __init__(
         self,
-        addresses: Sequence[str],
+        destination: Destination | DefaultDestination,
         *,
         timeout_s: float,
         connect_timeout_s: float,
         patient: bool,
-        tls: ClientTls | None,
         idempotent: bool,
-        token: str = "",
-        login: Login | None = None,
     ) -> None:
-        """Create the requester without connecting. The arguments are those of ``KvnodeClient``.
+        """Create the requester without connecting. The options are those of ``KvnodeClient``.
 
         Raises:
             BadRequest: An address is malformed, or a TLS file cannot be used.
         """
-        if not addresses:
-            raise BadRequest("no address given")
-        self.bases = [base_url(address) for address in addresses]
         self._timeout_s = timeout_s
         self.connect_timeout_s = connect_timeout_s
         self._patient = patient
+        self._idempotent = idempotent
+        self._detecting = asyncio.Lock()
+        self._logs_retries = True
+        self._is_outage_logged = False
+        self.bases: list[URL] = []
+        self._retired: list[tuple[Connections, Login | None]] = []
+        """Pools of earlier destinations, which open streams may still use."""
+        self._default: DefaultDestination | None = None
+        if isinstance(destination, DefaultDestination):
+            self._default, destination = destination, destination.current
+        self._use(destination)
+
+    def _use(self, destination: Destination) -> None:
+        self._destination = destination
+        addresses, tls, self._token, self._login = destination
+        if not addresses:
+            raise BadRequest("no address given")
+        self.bases[:] = map(base_url, addresses)  # in place, because feeds share the list
         secure = any(base.scheme == "https" for base in self.bases)
         # The files are read once, so a renewed certificate requires a new client.
         self.ssl = (tls or ClientTls()).context() if secure else True
         self.server_name = (tls.server_name if tls is not None else "") or None
-        self._idempotent = idempotent
-        self._token = token
-        self._login = login
         self._is_kvnode: bool | None = None
         """Whether the servers are kvnode and support idempotency keys. None until the first response."""
-        self._detecting = asyncio.Lock()
         self._preferred = 0
         self._stalls = [
             StallDetector(str(base.origin()), partial(self._probe, base))
@@ -107,8 +116,38 @@ class Requester:
         """One for each address, or none if there is no other address to fail over to."""
         self._connections: Connections | None = None
         self._plain: PlainSender | None = None
-        self._logs_retries = True
-        self._is_outage_logged = False
+
+    async def _update_destination(self, deadline: float | None = None) -> None:
+        if self._default is None:
+            return
+        await self._default.update(partial(self._identify, deadline))
+        if self._default.current is not self._destination:
+            if self._connections is not None:
+                self._retired.append((self._connections, self._login))
+            self._use(self._default.current)
+        if deadline is not None and asyncio.get_running_loop().time() >= deadline:
+            # aiohttp would treat a timeout of 0 or less as no limit
+            raise Timeout("no time was left to send the request", took_effect="no")
+
+    async def _identify(
+        self, deadline: float | None, destination: Destination, retry: bool
+    ) -> bool:
+        """Return whether a destination is kvnode, without sending it a token."""
+        probe = Requester(
+            Destination(destination.addresses, destination.tls),
+            timeout_s=self._timeout_s,
+            connect_timeout_s=self.connect_timeout_s,
+            patient=self._patient,
+            idempotent=False,
+        )
+        try:
+            await probe.request(
+                "GET", "/v1/status/leader", [("stale", "")], safe=True, retry=retry,
+                deadline=deadline if retry else asyncio.get_running_loop().time() + self.connect_timeout_s,
+            )  # fmt: skip
+        finally:
+            await probe.close()
+        return probe._is_kvnode is True
 
     def use_plain_sender(self) -> None:
         """Send each request on a new connection without aiohttp, and do not log retries.
@@ -132,6 +171,7 @@ class Requester:
 
     async def open(self) -> Connections:
         """Return the connection pool, creating it if necessary."""
+        await self._update_destination()
         if self._connections is None:
             await self.load()
         if self._connections is None:  # another task may have created it meanwhile
@@ -152,11 +192,14 @@ class Requester:
 
     async def close(self) -> None:
         """Close every connection. Idempotent; a later request opens new ones."""
-        connections, self._connections = self._connections, None
-        if connections is not None:
+        if self._connections is not None:
+            self._retired.append((self._connections, self._login))
+            self._connections = None
+        while self._retired:
+            connections, login = self._retired.pop()
             try:
-                if self._login is not None:
-                    await self._login.log_out()
+                if login is not None:
+                    await login.log_out()
             finally:
                 await connections.close()
 
@@ -194,16 +237,16 @@ class Requester:
         loop = asyncio.get_running_loop()
         if deadline is None:
             deadline = loop.time() + self._timeout_s + wait_s * 17 / 16
+        await self._update_destination(deadline)
         once = once and self._idempotent
         headers = {"Idempotency-Key": uuid.uuid4().hex} if once else {}
         backoff = Backoff(_PAUSE_S, _PAUSE_MAX_S)
         unreachable, outcome_unknown, reason = 0, False, ""
         first_query, started = query, loop.time()
         while True:
-            number = self._preferred
+            number, left_s = self._preferred, deadline - loop.time()
             url = route_url(self.bases[number], path, query)
             request = Outgoing(method, url, body, headers)
-            left_s = deadline - loop.time()
             attempt = self._once(request, min(left_s, try_s) if self._stalls else left_s)
             if self._stalls and retry and (safe or (once and self._is_kvnode is not False)):
                 attempt = self._stalls[number].watch(attempt, wait_s * 17 / 16)
@@ -270,6 +313,7 @@ class Requester:
         """Raise ``BadRequest`` unless the server is kvnode. Consul would treat the request as a plain
         write.
         """
+        await self._update_destination()
         async with self._detecting:
             if self._is_kvnode is None:
                 await self.request("GET", "/v1/status/leader", safe=True)

@@ -37,7 +37,6 @@ from kvnode.cli.children.dev_cluster import (
     urls,
     wake,
 )
-from kvnode.cli.connection import token_from_environment
 from kvnode.cli.inputs import path
 from kvnode.cli.output import (
     Output,
@@ -50,6 +49,7 @@ from kvnode.cli.output import (
     print_message,
 )
 from kvnode.client import ClientTls, KvnodeClient, RaftPeer
+from kvnode.client.environment import Environment
 from kvnode.errors import KvnodeError, PermissionDenied
 
 app = typer.Typer(
@@ -465,7 +465,10 @@ async def _probe(
     addresses: Sequence[str], ca_file: str, token: str = ""
 ) -> tuple[list[str], tuple[RaftPeer, ...]]:
     """Return the responding addresses, and the Raft peers from the first node that knows a leader."""
-    tls, token = ClientTls(ca_file=ca_file), token or token_from_environment()
+    tls = ClientTls(ca_file=ca_file)
+    # A token file is ignored, because it usually belongs to another cluster or does not exist yet.
+    token = token or Environment({"token_file": ""}).token()
+    token = token or os.environ.get("KVNODE_ACL_INITIAL_MANAGEMENT", "")
 
     async def probe_node(address: str) -> tuple[RaftPeer, ...] | None:
         async with KvnodeClient(

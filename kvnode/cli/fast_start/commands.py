@@ -21,11 +21,11 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from kvnode.cli.fast_start.request import Failure, FastRequest, FastResponse, Target
 from kvnode.cli.formatting import as_json, deleted, deleted_prefix, document, no_such_key
 from kvnode.cli.streams import is_interactive, print_message, report, write
+from kvnode.client.environment import Environment
 from kvnode.errors import KvnodeError, RemoteProtocolError
 
 if TYPE_CHECKING:
     from kvnode.client.results import KVPair
-    from kvnode.client.tls import ClientTls
 
 T = TypeVar("T")
 Query = list[tuple[str, str]]
@@ -41,8 +41,6 @@ _TOKEN = re.compile(r"[A-Za-z0-9_.-]*")
 _UNITS_S: Final = {"": 1, "s": 1, "m": 60, "h": 3600}
 _CONNECTION_OPTIONS: Final = ("--http-addr", "--timeout", "--token", "--ca-file")
 _OUTPUT_OPTIONS: Final = ("--output", "-o")
-_CA_FILES: Final = ("KVNODE_CACERT", "CONSUL_CACERT", "KVNODE_TLS_CA_FILE")
-_OTHER_TLS = re.compile(r"(KVNODE|CONSUL)_(CLIENT_CERT|CLIENT_KEY|TLS_SERVER_NAME|HTTP_SSL_VERIFY)")
 
 
 class _Unsupported(Exception):  # not an error: typer takes over
@@ -260,37 +258,25 @@ def _sorted(
 
 
 def _target(options: Mapping[str, str]) -> Target:
-    if _environment("HTTP_SSL"):
-        raise _Unsupported
-    given = options.get("--http-addr") or _environment("HTTP_ADDR") or "http://127.0.0.1:8500"
-    addresses = given.split(",")
+    environment = Environment(
+        {name[2:].replace("-", "_"): value for name, value in options.items()}
+    )
+    addresses = environment.addresses()
     parts = [_match(_ADDRESS, address).groups() for address in addresses]
     schemes = {scheme or "http" for scheme, _, _ in parts}
-    if len(schemes) > 1:
+    if len(schemes) != 1:
         raise _Unsupported
-    token = options.get("--token") or _environment("HTTP_TOKEN")
-    if not token and (file := _environment("HTTP_TOKEN_FILE")):
-        token = _content(file).decode(errors="replace").strip()
-    if not token and os.environ.get("KVNODE_AUTH_METHOD"):
+    if (file := environment.path("token_file")) and not os.path.isfile(file):
+        raise _Unsupported  # a pipe can be read only once, and typer may still take over
+    token = environment.token()
+    if not token and environment.text("auth_method"):
         raise _Unsupported  # only the full client can log in
     _match(_TOKEN, token)
-    tls = _tls(options) if schemes == {"https"} else None
+    tls = environment.tls() if schemes == {"https"} else None
+    if tls and (tls.cert_file or tls.key_file or tls.server_name or not tls.verify):
+        raise _Unsupported
     _, host, port = parts[0]
     return Target(host, int(port), addresses, _seconds(options.get("--timeout", "30")), token, tls)
-
-
-def _tls(options: Mapping[str, str]) -> ClientTls:
-    """Return the TLS settings. Only a CA file is supported here; other TLS options fall back to typer."""
-    if any(map(_OTHER_TLS.fullmatch, os.environ)):
-        raise _Unsupported
-    from kvnode.client.tls import ClientTls
-
-    files = [options.get("--ca-file"), *map(os.environ.get, _CA_FILES)]
-    return ClientTls(ca_file=os.path.expanduser(next(filter(None, files), "")))
-
-
-def _environment(name: str) -> str:
-    return os.environ.get("KVNODE_" + name) or os.environ.get("CONSUL_" + name) or ""
 
 
 def _match(form: re.Pattern[str], text: str) -> re.Match[str]:

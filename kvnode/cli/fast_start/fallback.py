@@ -14,6 +14,7 @@ from multidict import CIMultiDict
 
 from kvnode.cli.fast_start.request import CONNECT_S, Failure, FastRequest, FastResponse
 from kvnode.cli.streams import print_message
+from kvnode.client.destination import Destination
 from kvnode.client.requester import Requester
 from kvnode.client.routes import Outgoing, Reply
 from kvnode.errors import KvnodeError, PeerUnreachable, Timeout
@@ -58,13 +59,11 @@ class _Requester(Requester):
 
     def __init__(self, request: FastRequest, first: FastResponse | Failure) -> None:
         super().__init__(
-            request.target.addresses,
+            Destination(request.target.addresses, request.target.tls, request.target.token),
             timeout_s=request.target.timeout_s,
             connect_timeout_s=CONNECT_S,
             patient=False,
-            tls=request.target.tls,
             idempotent=True,
-            token=request.target.token,
         )
         self.use_plain_sender()
         self._key = request.key
