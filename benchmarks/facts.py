@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import platform
 import subprocess
+import tempfile
 import time
 from collections.abc import Mapping
 from pathlib import Path
@@ -44,9 +45,8 @@ def probe_fdatasync_ms(
     leader and on a follower. The probe stops after ``count`` writes or ``seconds_max``, whichever comes
     first.
     """
-    path = directory / "fdatasync.probe"
     took: list[float] = []
-    descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+    descriptor, path = tempfile.mkstemp(prefix="fdatasync-", dir=directory)
     try:
         os.posix_fallocate(descriptor, 0, count * _BLOCK)
         os.fsync(descriptor)
@@ -60,7 +60,7 @@ def probe_fdatasync_ms(
                 break
     finally:
         os.close(descriptor)
-        path.unlink()
+        Path(path).unlink()
     return {"p50": round(median(took), 3), "p99": round(quantiles(took, n=100)[98], 3)}
 
 

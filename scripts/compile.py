@@ -22,7 +22,11 @@ ROOT = Path(__file__).resolve().parent.parent
 
 
 def main(folder: Path, *, quick: bool) -> None:
-    """Build kvnode into ``folder``, replacing its contents."""
+    """Build kvnode into ``folder``, replacing an earlier build."""
+    names = {path.name for path in folder.glob("*")}
+    others = {name for name in names - {"bin"} if not re.match(r"kvnode\b|.*__mypyc\.", name)}
+    if others or (names and not any(folder.glob("kvnode-*.dist-info"))):
+        sys.exit(f"{folder} contains other files than an earlier build; choose an empty directory")
     shutil.rmtree(folder, ignore_errors=True)
     with TemporaryDirectory() as copy:
         run("hatchling", "build", "--target", "sdist", "--directory", copy)

@@ -3,9 +3,15 @@
 from __future__ import annotations
 
 import random
+import re
 from typing import NamedTuple
 
 from kvnode.bench.plan import BenchPlan, Operation, RequestOutcome
+
+
+def is_benchmark_value(value: bytes) -> bool:
+    """Whether some benchmark run wrote a value, of which the beginning suffices."""
+    return re.fullmatch(rb"[0-9a-f]{8}-[0-9]+-v+", value) is not None
 
 
 class LostWrite(NamedTuple):

@@ -12,11 +12,11 @@ from typing import Final
 from urllib.parse import quote
 
 from kvnode.bench.connection import BenchConnection, BenchResponse
-from kvnode.bench.keys import KeyTracker, LostWrite
+from kvnode.bench.keys import KeyTracker, LostWrite, is_benchmark_value
 from kvnode.bench.plan import WRITES, BenchPlan, Operation, RequestOutcome
 from kvnode.bench.results import Results
 from kvnode.client.failures import is_definite_rejection
-from kvnode.errors import PeerUnreachable
+from kvnode.errors import BadRequest, PeerUnreachable
 
 _RETRY_AFTER_PAUSE_S = 0.1
 """The delay after a response with Retry-After, so that the connections do not all retry immediately."""
@@ -51,14 +51,24 @@ class Load:
         """Write every key once, so that reads find a value. These writes are not measured.
 
         Raises:
-            PeerUnreachable: Some keys could not be written.
+            BadRequest: A key exists, and no benchmark wrote it. Nothing was changed.
+            PeerUnreachable: Some keys could not be read or written.
         """
-        filled = await self._send_for_each_key(Operation.PUT)
-        if len(filled) < self.plan.keys:
+        for key, response in (await self._prepare(Operation.GET, "read")).items():
+            if response.status == 200 and not is_benchmark_value(response.body):
+                raise BadRequest(
+                    f"the benchmark would overwrite {self.keys.names[key]}; choose another --prefix"
+                )
+        await self._prepare(Operation.PUT, "written")
+
+    async def _prepare(self, operation: Operation, verb: str) -> dict[int, BenchResponse]:
+        responses = await self._send_for_each_key(operation)
+        if len(responses) < self.plan.keys:
             raise PeerUnreachable(
-                f"only {len(filled)} of {self.plan.keys} keys could be written before the load: "
+                f"only {len(responses)} of {self.plan.keys} keys could be {verb} before the load: "
                 f"{self.results.summarize_reasons() or 'no node responded'}"
             )
+        return responses
 
     async def run(self) -> None:
         """Send requests for ``duration_s``, then wait up to ``timeout_s`` for those in flight."""
@@ -86,16 +96,10 @@ class Load:
         )
         return [lost for lost in checked if lost is not None]
 
-    async def clean(self) -> None:
-        """Delete the benchmark's keys in one request. A broken connection fails over to the next address."""
-        path = f"{_path(self.plan.prefix)}?recurse"
-        with closing(BenchConnection(self.plan, self.results, 0)) as connection:
-            for _ in range(len(self.plan.addresses) + 1):
-                if (
-                    await connection.is_open()
-                    and (await connection.request("DELETE", path)).status == 200
-                ):
-                    return
+    async def clean(self) -> int:
+        """Delete the benchmark's keys, but no others under the prefix. Return how many may remain."""
+        deleted = await self._send_for_each_key(Operation.DELETE, patient=False)
+        return self.plan.keys - len(deleted)
 
     # -- the work of each connection ------------------------------------------------------------------
 
@@ -112,16 +116,24 @@ class Load:
         """Return the keys that only this connection writes."""
         return range(number, self.plan.keys, self.plan.connections)
 
-    async def _send_for_each_key(self, operation: Operation) -> dict[int, BenchResponse]:
-        """Run an operation on every key, retrying for up to ``fill_s``. Return the successful responses."""
+    async def _send_for_each_key(
+        self, operation: Operation, *, patient: bool = True
+    ) -> dict[int, BenchResponse]:
+        """Run an operation on every key, retrying for up to ``fill_s``. Return the successful responses.
+
+        Unless ``patient``, a connection gives up once no address has responded.
+        """
         responses: dict[int, BenchResponse] = {}
         end = monotonic() + self.fill_s
 
         async def work(connection: BenchConnection, number: int) -> None:
             left = list(self._own_keys(number))
-            while left and monotonic() < end:
+            failures = 0
+            while left and monotonic() < end and (patient or failures <= len(self.plan.addresses)):
+                failures += 1
                 if await connection.is_open():
                     response, outcome = await self._send(connection, operation, left[-1])
+                    failures = 0 if response.status else failures
                     if outcome is RequestOutcome.ANSWERED:
                         responses[left.pop()] = response
                     elif response.status == 403:  # a retry would be denied too

@@ -91,6 +91,9 @@ def bench(
     --http-addr and fail over to the next one, so you can kill nodes during the run. The result includes
     the longest gap between acknowledged writes.
 
+    The keys are --prefix and eight digits. Other keys are never changed or deleted: if one has such a name,
+    the command exits with 2.
+
     With ACLs, the token must be able to write under --prefix. --auth-method is not supported.
 
     Exits with 1 if no request succeeded or, with --verify, if an acknowledged write was lost or could
@@ -201,8 +204,8 @@ async def _phases(plan: BenchPlan, *, verify: bool, keep: bool, quiet: bool) -> 
         lost = await load.verify() if verify else []
     except PeerUnreachable as error:
         unverified = str(error)
-    if not keep:
-        await load.clean()
+    if not keep and (left := await load.clean()):
+        print_message(f"kvnode: warning: {left} keys under {plan.prefix} could not be deleted")
     return BenchReport(load.results, lost, unverified)
 
 

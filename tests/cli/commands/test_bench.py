@@ -1,34 +1,25 @@
-"""``kvnode bench`` as a process."""
+"""``kvnode bench`` against a node."""
 
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
-import urllib.request
 
 import pytest
 
 from kvnode.bench.plan import Operation
 from kvnode.cli.commands.bench import parse_mix
 from kvnode.errors import BadRequest
+from tests.cli.conftest import Run
 
 
-def bench(*words: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [sys.executable, "-m", "kvnode", "bench", *words],
-        capture_output=True, text=True, check=False, timeout=60,
-    )  # fmt: skip
-
-
-@pytest.mark.integration
-def test_short_run_reports_results_and_deletes_its_keys(cluster_of_one: str) -> None:
+@pytest.mark.slow
+def test_short_run_reports_results_and_deletes_its_keys(run: Run) -> None:
     """The JSON result goes to stdout and the progress to stderr."""
-    done = bench(
-        "-d", "1.2", "-c", "4", "--keys", "20", "--mix", "put,get=3,stale,list,delete",
-        "--verify", "-o", "json", "--http-addr", cluster_of_one,
+    done = run(
+        "bench", "-d", "1.2", "-c", "4", "--keys", "20", "--mix", "put,get=3,stale,list,delete",
+        "--verify", "-o", "json",
     )  # fmt: skip
-    assert done.returncode == 0, done.stderr
+    assert done.exit_code == 0, done.stderr
     document = json.loads(done.stdout)
     assert document["verified"] == {"keys": 20, "lost": []}
     assert document["nodes"].keys() == {"solo"}
@@ -37,25 +28,36 @@ def test_short_run_reports_results_and_deletes_its_keys(cluster_of_one: str) -> 
         assert figures["refused"] == figures["failed"] == figures["unknown"] == 0
         assert 0 < figures["latency_ms"]["p50"] <= figures["latency_ms"]["max"]
     assert "/s" in done.stderr
-    with urllib.request.urlopen(f"{cluster_of_one}/v1/kv/?keys", timeout=5) as response:
-        assert not [key for key in json.load(response) if key.startswith("kvnode-bench/")]
+    assert run("kv", "list").stdout == ""
 
 
-@pytest.mark.integration
-def test_default_output_is_a_table(cluster_of_one: str) -> None:
-    done = bench("-d", "0.3", "-c", "2", "--keys", "2", "-q", "--http-addr", cluster_of_one)
-    assert done.returncode == 0, done.stderr
+@pytest.mark.slow
+def test_only_keys_of_a_benchmark_are_changed(run: Run) -> None:
+    run("kv", "import", "shop/db=x", "shop/00000000/a=y", "shop/00000002=z")
+    before = run("kv", "export").stdout
+    words = ("bench", "--prefix=shop/", "-d", "0.5", "-c", "2", "--rate=10")
+    assert run(*words, "--keys=2", "--keep").exit_code == 0
+    assert run(*words, "--keys=2").exit_code == 0
+    rejected = run(*words, "--keys=3")
+    assert (rejected.exit_code, "overwrite shop/00000002" in rejected.stderr) == (2, True)
+    assert run("kv", "export").stdout == before
+
+
+@pytest.mark.slow
+def test_default_output_is_a_table(run: Run) -> None:
+    done = run("bench", "-d", "0.3", "-c", "2", "--keys", "2", "-q")
+    assert done.exit_code == 0, done.stderr
     assert done.stdout.split()[:2] == ["operation", "answered"]
     assert "responses in" in done.stderr
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "wrong", [["--mix", "put=x"], ["--mix", "fly"], ["--mix", ""], ["--value-bytes", "1"]]
 )
-def test_invalid_option_exits_with_2(wrong: list[str]) -> None:
-    done = bench(*wrong)
-    assert done.returncode == 2
+def test_invalid_option_exits_with_2(run: Run, wrong: list[str]) -> None:
+    done = run("bench", *wrong)
+    assert done.exit_code == 2
     assert done.stderr.startswith("kvnode: ")
 
 
