@@ -462,7 +462,7 @@ SHARED = "kv-20260102T000000Z.snap kv-20260103T000000Z.snap kv-b-20260101T000000
         (SHARED, "kv", "restore kv-20260103T000000Z.snap"),
         (SHARED, "kv-b", "restore kv-b-20260101T000000Z.snap"),
         (SHARED, "other", "no snapshot of other"),
-        ("kv-20260102T000000Z.snap manual.snap", "", "several clusters: kv manual;"),
+        (f"before.snap {snapshots('1 2.a')} manual.snap", "", f"restore {snapshots('2.a')}"),
         ("consul-9.snap consul-10.snap consul-11.snap.part", "", "restore consul-10.snap"),
         (snapshots("1 2.a 3.a"), "", f"restore {snapshots('3.a')}"),
         (snapshots("1 2.a"), "kv", f"restore {snapshots('2.a')}"),

@@ -8,7 +8,9 @@ sources() { sed -En 's/-[0-9]{8}T[0-9]{6}Z(\.[a-z0-9-]+)?\.snap$/\1/p; t; s/[-_.
 # Print the newest snapshot of a directory, or of SOURCE in it. This fails if the snapshot could be another cluster's.
 newest() {
     case ${SOURCE:-} in
-    "") pattern= ;;
+    "") # Manual snapshots, such as before.snap, count only if there is no scheduled one.
+        pattern='.-[0-9]{8}T[0-9]{6}Z(\.[a-z0-9-]+)?'
+        ls -1 "$1" | grep -E "$pattern\.snap\$" > /dev/null || pattern= ;;
     *.*) pattern="^${SOURCE%%.*}-[0-9]{8}T[0-9]{6}Z(\.${SOURCE#*.})?" ;;
     *) pattern="^$SOURCE-[0-9]{8}T[0-9]{6}Z(\.[a-z0-9-]+)?" ;;
     esac
