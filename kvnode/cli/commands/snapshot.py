@@ -295,6 +295,10 @@ def restore(
             help="Continue this far above the archive's index, to cover fencing tokens issued after it.",
         ),
     ] = 0,
+    allow_skipped: Annotated[
+        bool,
+        typer.Option("--allow-skipped", help="Exit with 0 instead of 3 if records were skipped."),
+    ] = False,
     source: Source = "",
     output: OutputOption = Output.text,
     timeout: TransferTimeout = _TRANSFER_S,
@@ -332,7 +336,7 @@ def restore(
         emit_json(asdict(report) | {"keys": loaded.keys, "sessions": loaded.sessions})
     else:
         _print_report(report, loaded)
-    if report.skipped:
+    if report.skipped and not allow_skipped:
         count = sum(one.count for one in report.skipped)
         fail(f"the archive was restored, but {count} of its records were skipped", code=_INCOMPLETE)
 

@@ -158,5 +158,7 @@ def test_a_restore_that_skips_records_names_them_and_exits_with_3(run: Run, file
     report = json.loads(restored.stdout)
     assert (restored.exit_code, report["skipped"][0]["names"]) == (3, ["db/proxy"])
     assert (report["atomic"], report["index"] > 100_000) == (True, True)
+    allowed = run("snapshot", "restore", "--allow-skipped", str(file))
+    assert (allowed.exit_code, "db/proxy" in allowed.stderr) == (0, True)
     rejected = run("snapshot", "restore", "--replace-acls", str(file))
     assert (rejected.exit_code, "no tokens" in rejected.stderr) == (2, True)
