@@ -6,6 +6,7 @@ import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from enum import StrEnum
 from functools import reduce
 from pathlib import PurePath
@@ -123,6 +124,12 @@ def _read_json(text: str, options: ReadOptions, *, is_tree: bool = False) -> lis
     document = json_format.load(text)
     if consul.is_entry(document):
         return consul.parse(text.encode())
+    if (
+        not is_tree
+        and isinstance(document, dict)
+        and {*map(str.lower, document)} == {"key", "value"}
+    ):
+        options.warn("key and value are imported as two keys; for an export, use --format consul")
     return _read_documents([document], options, is_tree=is_tree)
 
 
@@ -167,16 +174,30 @@ def _read_unnamed(text: str, options: ReadOptions) -> list[Item]:
     )
     if _COLON.search(text) and not _HEADER.match(first_line):
         return _read_documents(yaml_format.load(text), options)
+    return _read_lines(text, options)
+
+
+def _read_lines(text: str, options: ReadOptions) -> list[Item]:
+    """Try every format of ``name=value`` lines."""
     found: dict[FileFormat, list[Item]] = {}
+    ambiguity = ""
     for form, load in {**_LINE_READERS, FileFormat.properties: _read_like_properties}.items():
+        warnings: list[str] = []
         try:
-            found[form] = load(text, options)
+            found[form] = load(text, replace(options, warn=warnings.append))
         except AmbiguousInput as error:
-            raise ValueError(f"if the format is {form}: {error}; otherwise use --format") from None
+            ambiguity = f"if the format is {form}: {error}; otherwise use --format"
+            if form is not FileFormat.env:  # only ${NAME} is ordinary text in the other formats
+                raise ValueError(ambiguity) from None
+            warnings = [ambiguity]
         except ValueError:
             continue
+        for warning in warnings:
+            options.warn(warning)
     if not found:
-        raise ValueError("unrecognized format; specify one with --format to see the parse error")
+        raise ValueError(
+            ambiguity or "unrecognized format; specify one with --format to see the parse error"
+        )
     first, *others = found.values()
     if any(_values(other) != _values(first) for other in others):
         raise ValueError(
@@ -214,7 +235,14 @@ _LINE_WRITERS: Final[Mapping[FileFormat, Callable[[Sequence[Item]], str]]] = {
 }
 
 
-def write(items: Sequence[Item], form: FileFormat, name: str = "", *, typed: bool = False) -> bytes:
+def write(
+    items: Sequence[Item],
+    form: FileFormat,
+    name: str = "",
+    *,
+    typed: bool = False,
+    lists: bool = True,
+) -> bytes:
     """Serialize items so that ``read`` returns the same keys and values.
 
     Args:
@@ -222,6 +250,7 @@ def write(items: Sequence[Item], form: FileFormat, name: str = "", *, typed: boo
         form: The format. Only Consul's format includes flags.
         name: The name of a ConfigMap or Secret.
         typed: Write numbers and booleans without quotes, in one of ``TREE_FORMATS``.
+        lists: Write keys that are numbered from 0 as a list, in those formats.
 
     Raises:
         ValueError: The format cannot represent some of the keys. The message names them.
@@ -229,7 +258,7 @@ def write(items: Sequence[Item], form: FileFormat, name: str = "", *, typed: boo
     if form is FileFormat.consul:
         return consul.dump(items)
     items = trees.without_filled_placeholders(items)
-    written = _round_trip(items, form, name, typed=typed)
+    written = _round_trip(items, form, name, typed=typed, lists=lists)
     if written is not None:
         return written
     lost = [item for item in items if _round_trip([item], form, name) is None]
@@ -272,11 +301,11 @@ def _names(items: Sequence[Item]) -> str:
 
 
 def _round_trip(
-    items: Sequence[Item], form: FileFormat, name: str, *, typed: bool = False
+    items: Sequence[Item], form: FileFormat, name: str, *, typed: bool = False, lists: bool = True
 ) -> bytes | None:
     """Serialize items, or return None if parsing the result does not give them back."""
     try:
-        content = _dump(items, form, name, typed=typed).encode()
+        content = _dump(items, form, name, typed=typed, lists=lists).encode()
         parsed = _values(read(content, form=form, options=ReadOptions(variables=Variables.keep)))
     except (ValueError, TypeError, RecursionError):
         return None
@@ -285,9 +314,9 @@ def _round_trip(
     return content if len(parsed) == len(items) and expected.items() <= parsed.items() else None
 
 
-def _dump(items: Sequence[Item], form: FileFormat, name: str, *, typed: bool) -> str:
+def _dump(items: Sequence[Item], form: FileFormat, name: str, *, typed: bool, lists: bool) -> str:
     if form in _TREE_WRITERS:
-        return _TREE_WRITERS[form](trees.nest(items, typed=typed))
+        return _TREE_WRITERS[form](trees.nest(items, typed=typed, lists=lists))
     if form in _LINE_WRITERS:
         return _LINE_WRITERS[form](items)
     kind = "Secret" if form is FileFormat.secret else "ConfigMap"

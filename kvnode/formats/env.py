@@ -42,10 +42,10 @@ def load(text: str, options: ReadOptions) -> list[Item]:
     """Parse ``NAME=value`` lines, with optional quotes and ``export``. The last duplicate wins.
 
     Raises:
-        ValueError: A line is invalid, or has a reference such as ``$HOME`` that the options do not resolve.
+        ValueError: A line is invalid, or has a reference such as ``${HOME}`` that the options do not resolve.
     """
     found: dict[str, str] = {}
-    values = _Values(options.variables, ChainMap(found, dict(options.environment)))
+    values = _Values(options, ChainMap(found, dict(options.environment)))
     at, number = 0, 1
     while at < len(text):
         line = _SKIPPED.match(text, at) or _VARIABLE.match(text, at)
@@ -65,13 +65,16 @@ def load(text: str, options: ReadOptions) -> list[Item]:
 class _Values:
     """Resolves the quotes, escapes and references in the values of one file."""
 
-    def __init__(self, variables: Variables | None, known: Mapping[str, str]) -> None:
-        self._variables = variables
+    def __init__(self, options: ReadOptions, known: Mapping[str, str]) -> None:
+        self._variables = options.variables
+        self._warn = options.warn
+        self._name = ""
         self._known = known
         self._expanded = 0
 
     def parse(self, line: re.Match[str]) -> str:
         """Return the value of a line, or raise ``ValueError`` with a message that follows its name."""
+        self._name = line["name"]
         if line["single"] is not None:
             return line["single"].replace("'\\''", "'")
         if line["double"] is not None:
@@ -86,6 +89,11 @@ class _Values:
         if match["escaped"] and (expands or match.re is _IN_DOUBLE_QUOTES):
             return _ESCAPED_CHARACTERS.get(match["escaped"], match["escaped"])
         if match["escaped"] or self._variables is Variables.keep:
+            return match[0]
+        if not expands and match["bare"]:
+            self._warn(
+                f"{self._name}: $ is stored as written; choose with --variables keep or expand"
+            )
             return match[0]
         if not expands:
             raise AmbiguousInput(

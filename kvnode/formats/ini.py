@@ -1,62 +1,71 @@
 """``.ini`` files, whose sections become key prefixes.
 
-There is no standard. Without a dialect, the reader takes what the author evidently meant, and rejects a
-line that could reasonably mean two things. The writer follows Python's configparser where it can.
+There is no standard. Without a dialect, ``;`` or ``#`` after whitespace starts a comment, and a line that
+could mean two things causes a warning. The writer follows Python's configparser where it can.
 """
 
 from __future__ import annotations
 
 import configparser
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from kvnode.formats import trees
 from kvnode.formats.items import Item
-from kvnode.formats.options import AmbiguousInput, IniDialect, ReadOptions
+from kvnode.formats.options import IniDialect, ReadOptions
 
 _TOP: Final = "\0"
 """The name of the implicit section before the first header."""
 _PYTHON_MARKER: Final = "# dialect: python\n"
 """The first line of an export that only the Python dialect reads correctly."""
 _QUOTED: Final = re.compile(r"""(["'])(?P<inner>(?:(?!\1)[^\n])*)\1([ \t]*[;#].*)?""")
-_COMMENT: Final = re.compile(r"(?:^|(?<![ \t])[ \t]++)[;#](?P<rest>.*)", re.MULTILINE)
+_COMMENT: Final = re.compile(r"(?:^|(?<![ \t])[ \t]++)[;#].*", re.MULTILINE)
 _OPTION: Final = re.compile(r"(?P<option>[^=:]+)(?P<vi>[=:])\s*(?P<value>.*)")
 _STATEMENT: Final = re.compile(r"[\w.\[\]-]++(?: [\w.-]++)*+\s*+(?:=(?!=)|:\s)|\[[^\[\],]+\]$")
 """Matches a line that looks like an option or a header, unlike ``requests>=2`` and ``http://host``."""
 _BARE_NAME: Final = re.compile(r"(?P<name>[\w.-]++)(?:\s++[;#].*)?")
 _NO_VALUE: Final = "\ud800"
 """The value that the parser receives for a bare name. Decoded text cannot contain it."""
-_COLOUR: Final = re.compile(r"[0-9A-Fa-f]{3,8}\b")
+_MARKER: Final = re.compile(r"(?<![^ \t])[;#]")
+_HASH_WORD: Final = re.compile(r"#(?:[0-9A-Fa-f]{3,8}(?![\w=])|[0-9]++(?:$|\s++[;#]))")
+_NEXT_PAIR: Final = re.compile(r";[A-Za-z][\w ]*+=")
+_NUMBER: Final = re.compile(r"[0-9.]++\s++")
+_CHOICE: Final = "choose with --ini-dialect python or php"
 
 
-def unquoted(value: str, dialect: IniDialect | None = None) -> str:
-    """Strip the quotes around a value and any comment after it.
-
-    Raises:
-        ValueError: There is no dialect, and the end of the value may or may not be a comment.
-    """
+def unquoted(
+    value: str,
+    dialect: IniDialect | None = None,
+    warn: Callable[[str], object] = lambda _message: None,
+) -> str:
+    """Strip the quotes around a value and any comment after it."""
     if dialect is IniDialect.python:
         return value
     if quoted := _QUOTED.fullmatch(value):
         return quoted["inner"]
+    if dialect is IniDialect.php:
+        return _COMMENT.sub(lambda comment: comment[0] if comment[0][0] == "#" else "", value)
+    return "\n".join(_without_comment(line, warn) for line in value.split("\n"))
 
-    def strip(comment: re.Match[str]) -> str:
-        rest, is_first = comment["rest"], comment[0][0] in ";#"
-        if dialect is IniDialect.php:
-            return comment[0] if comment[0][0] == "#" else ""
-        if rest[:1].isspace():
-            if "=" not in rest or value.find("=", 0, comment.start()) < 0:
-                return ""
-        elif is_first or not rest[:1].isalpha() or "=" in rest or _COLOUR.match(rest):
-            # As in #00aa77, "issue #5" and "a=1 ;b=2". A real comment may still follow.
-            return comment[0].removesuffix(rest) + re.sub(r"(?<!\s)\s++[;#]\s.*", "", rest)
-        raise AmbiguousInput(
-            "may end in a comment; keep it with --ini-dialect python, or remove it with "
-            "--ini-dialect php"
-        )
 
-    return _COMMENT.sub(strip, value)
+def _without_comment(line: str, warn: Callable[[str], object]) -> str:
+    equals, number = line.find("="), _NUMBER.match(line)
+    for marker in _MARKER.finditer(line):
+        at = marker.start()
+        is_spaced, has_pairs = not line[at + 1 : at + 2].strip(), 0 <= equals < at
+        if line == marker[0] or (line[0] == marker[0] == "#" and not is_spaced):
+            continue  # as in #00aa77
+        follows_number = number is not None and number.end() == at
+        if (has_pairs and _NEXT_PAIR.match(line, at)) or (
+            _HASH_WORD.match(line, at) and not follows_number
+        ):
+            warn(f"the text after {marker[0]} is part of the value; {_CHOICE}")
+            continue
+        if not is_spaced or (has_pairs and "=" in line[at:]):
+            warn(f"the text after {marker[0]} was removed as a comment; {_CHOICE}")
+        return line[:at].rstrip(" \t")
+    return line
 
 
 def _opens_block(value: str) -> bool:
@@ -71,7 +80,10 @@ class _Lines:
     is linear and stops at the first invalid line.
     """
 
-    def __init__(self, text: str, dialect: IniDialect | None) -> None:
+    def __init__(
+        self, text: str, dialect: IniDialect | None, warn: Callable[[str], object]
+    ) -> None:
+        self._warn = warn
         self._lines = [f"[{_TOP}]", *text.split("\n")]
         self._dialect = dialect
         self.number = 0
@@ -106,11 +118,8 @@ class _Lines:
         if not _STATEMENT.match(content):
             return True
         if is_block:
-            raise AmbiguousInput(
-                f"line {self.number} is indented; continue the value above it with --ini-dialect "
-                "python, or start a new key with --ini-dialect php"
-            )
-        return False
+            self._warn(f"line {self.number} is indented, so it continues a value; {_CHOICE}")
+        return is_block
 
     def match(self, line: str) -> re.Match[str]:
         """Split a line as ``RawConfigParser.OPTCRE`` does, or raise ``ValueError`` without quoting it."""
@@ -124,10 +133,10 @@ def load(text: str, options: ReadOptions) -> list[Item]:
     """Read an ``.ini`` file.
 
     Raises:
-        ValueError: A line is invalid or ambiguous, a name is repeated, or the keys are too long.
+        ValueError: A line is invalid, a name is repeated, or the keys are too long.
     """
     dialect = options.ini_dialect or (IniDialect.python if is_marked(text) else None)
-    lines = _Lines(text, dialect)
+    lines = _Lines(text, dialect, options.warn)
 
     class Parser(configparser.RawConfigParser):
         OPTCRE = lines  # type: ignore[assignment]  # only its method ``match`` is used
@@ -149,12 +158,11 @@ def load(text: str, options: ReadOptions) -> list[Item]:
     sections: trees.Tree = {}
     for section in parser.sections():
         for name, value in parser.items(section):
-            try:
-                parsed = None if value == _NO_VALUE else unquoted(value, dialect)
-                sections.setdefault(section, {})[name] = parsed
-            except ValueError as error:
-                where = name if section == _TOP else f"{section}/{name}"
-                raise AmbiguousInput(f"{where} {error}") from None
+            doubts: set[str] = set()
+            parsed = None if value == _NO_VALUE else unquoted(value, dialect, doubts.add)
+            sections.setdefault(section, {})[name] = parsed
+            for doubt in sorted(doubts):
+                options.warn(f"{name}: {doubt}")
     top = sections.pop(_TOP, {})
     # Flattened separately, because an option and a section may have the same name.
     return [_with_own_shape(item) for item in trees.flatten(top) + trees.flatten(sections)]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import TypeVar
@@ -32,7 +32,7 @@ class IniDialect(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReadOptions:
-    """The options of ``kvnode kv import``. Without one, a file that needs it is rejected."""
+    """The options of ``kvnode kv import``."""
 
     documents: str = ""
     """``all``, or document numbers such as ``1,3``."""
@@ -40,6 +40,8 @@ class ReadOptions:
     environment: Mapping[str, str] = field(default_factory=dict)
     """The variables that ``Variables.expand`` uses if the file does not define them."""
     ini_dialect: IniDialect | None = None
+    warn: Callable[[str], object] = lambda _message: None
+    """Receives a message, without values, for each place that could also be read differently."""
 
     def select(self, documents: Sequence[T]) -> Sequence[T]:
         """Return the chosen documents of a file, in the order in which they are merged.

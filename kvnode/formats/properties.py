@@ -42,7 +42,7 @@ def load(text: str, options: ReadOptions, *, require_separator: bool = False) ->
         require_separator: Reject a line without ``=`` or ``:``. Otherwise almost any text is valid.
 
     Raises:
-        ValueError: An escape is invalid, or the choice of documents is missing.
+        ValueError: An escape is invalid, or documents conflict and none was chosen.
     """
     import javaproperties
 
@@ -65,7 +65,13 @@ def load(text: str, options: ReadOptions, *, require_separator: bool = False) ->
         raise ValueError(
             rf"line {at + 1}: \u is not followed by four hexadecimal digits; write a backslash as \\"
         ) from None
-    chosen = options.select([document for document in documents if document])
+    documents = [document for document in documents if document]
+    if len(documents) > 1 and not options.documents:
+        merged = {name: value for document in documents for name, value in document.items()}
+        if all(document.items() <= merged.items() for document in documents):
+            options.warn(f"{len(documents)} documents were merged; choose with --document")
+            documents = [merged]
+    chosen = options.select(documents)
     # As in Spring, a later document replaces a list as a whole.
     last = {_list_name(name): at for at, document in enumerate(chosen) for name in document}
     return [

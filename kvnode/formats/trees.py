@@ -165,12 +165,13 @@ def path_of(item: Item) -> list[tuple[str, bool]]:
     return [(unescape(name), is_named) for name, is_named in path]
 
 
-def nest(items: Iterable[Item], *, typed: bool = False) -> Tree:
+def nest(items: Iterable[Item], *, typed: bool = False, lists: bool = True) -> Tree:
     """Build a tree from items. Keys under a key that has its own value keep their slashes.
 
     Args:
-        items: The keys. The names 0 to N under one prefix become a list.
+        items: The keys.
         typed: Convert numbers and booleans, unless that would change their spelling.
+        lists: Convert the names 0 to N under one prefix to a list.
     """
     top: Tree = {}
     mappings = {id(top)}
@@ -183,7 +184,7 @@ def nest(items: Iterable[Item], *, typed: bool = False) -> Tree:
                 parent["/".join(name for name, _ in path[at:])] = _value(item, typed=typed)
                 break
             parent = parent[name]
-    result: Tree = _with_lists(top, mappings)
+    result: Tree = _with_lists(top, mappings) if lists else top
     return result
 
 

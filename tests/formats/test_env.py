@@ -23,7 +23,7 @@ def load(text: str, variables: Variables | None) -> bytes:
 
 @pytest.mark.parametrize(
     ("text", "expanded"),
-    [("$HOME/x", b"/h/x"), ("${A}", b"1"), ("${E:-d}${E-d}", b"d"), ("${NONE-d}", b"d")],
+    [("$HOME/${A}", b"/h/1"), ("${A}", b"1"), ("${E:-d}${E-d}", b"d"), ("${NONE-d}", b"d")],
 )
 def test_reference_needs_a_choice(text: str, expanded: bytes) -> None:
     for written in (text, f'"{text}"'):

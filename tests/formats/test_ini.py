@@ -21,6 +21,8 @@ def load(text: str, dialect: IniDialect | None = None) -> dict[str, str]:
     [
         ("#00aa77", "#00aa77"), ("#00aa77 ; green", "#00aa77"), ("#fff #eee", "#fff #eee"),
         ("a=1 ;b=2", "a=1 ;b=2"), ("issue #5", "issue #5"), ("#general", "#general"), (";", ";"),
+        ("30 ;30 seconds", "30"), ("1 ;0=off", "1"), ("5432 ;default", "5432"), ("300 #300 s", "300"),
+        ("#00aa77 ;green", "#00aa77"), ("1px #ccc solid", "1px #ccc solid"), (";none", ""), ("1 ;", "1"),
         ("1 ; default=3", "1"), ("; none", ""), ("'a ; b' ; c", "a ; b"),
         ("\n  a>=1\n  b==2", "\na>=1\nb==2"), ("a\n  http://b", "a\nhttp://b"),
     ],
@@ -43,9 +45,11 @@ def test_indented_option_is_a_key() -> None:
         ("a =\n  b = 1", {"a": "\nb = 1"}, {"a": "", "b": "1"}),
     ],
 )
-def test_ambiguous_line_needs_a_dialect(text: str, python: dict, php: dict) -> None:
-    with pytest.raises(ValueError, match="--ini-dialect"):
-        load(text)
+def test_ambiguous_line_warns_without_a_dialect(text: str, python: dict, php: dict) -> None:
+    warnings: list[str] = []
+    read(text.encode(), "a.ini", options=ReadOptions(warn=warnings.append))
+    assert ["--ini-dialect" in each for each in warnings] == [True]
+    assert load(text) == (python if "\n" in text else php)
     assert (load(text, IniDialect.python), load(text, IniDialect.php)) == (python, php)
 
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
 
@@ -22,6 +23,8 @@ from kvnode.formats.conversion import TREE_FORMATS, export_warnings
 from kvnode.formats.folders import read_folder
 from kvnode.formats.names import is_addressable
 from kvnode.formats.options import IniDialect, ReadOptions, Variables
+
+_WARNINGS_MAX: Final = 20
 
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Print the changes without applying them.")]
 Prune = Annotated[
@@ -45,6 +48,12 @@ def export(
             "--typed", help="Write numbers and booleans without quotes, in json, yaml and toml."
         ),
     ] = False,
+    no_lists: Annotated[
+        bool,
+        typer.Option(
+            "--no-lists", help="Write keys that are numbered from 0 as a mapping, not as a list."
+        ),
+    ] = False,
     stale: Stale = False,
 ) -> None:
     """Export keys and values, in the JSON format of consul kv export or in another format.
@@ -63,11 +72,19 @@ def export(
     if form is FileFormat.consul:
         _export_pairs(prefix, cluster.call(lambda kv: read_all(kv, prefix, mode)))
         return
-    items = cluster.call(lambda kv: _read_relative(kv, prefix, mode))
-    if not items:
-        fail(f"no keys under {prefix!r}")
     try:
-        emit(write(items, form, name=prefix.strip("/").rpartition("/")[2], typed=typed))
+        items = cluster.call(lambda kv: _read_relative(kv, prefix, mode))
+        if not items:
+            fail(f"no keys under {prefix!r}")
+        emit(
+            write(
+                items,
+                form,
+                name=prefix.strip("/").rpartition("/")[2],
+                typed=typed,
+                lists=not no_lists,
+            )
+        )
     except ValueError as error:
         fail(str(error))
     for warning in export_warnings(items, form):
@@ -242,10 +259,16 @@ def _items(given: str, form: FileFormat | None, options: ReadOptions) -> Sequenc
 def _parsed(
     content: bytes, name: str, form: FileFormat | None, options: ReadOptions
 ) -> Sequence[Item]:
+    warnings: dict[str, None] = {}
     try:
-        return read(content, name, form, options)
+        items = read(content, name, form, replace(options, warn=warnings.setdefault))
     except ValueError as error:
         fail(f"{name}: {error}" if name else f"not a valid export: {error}", code=2)
+    for warning in list(warnings)[:_WARNINGS_MAX]:
+        print_message(f"kvnode: warning: {name or 'input'}: {warning}")
+    if len(warnings) > _WARNINGS_MAX:
+        print_message(f"kvnode: {len(warnings) - _WARNINGS_MAX} more warnings")
+    return items
 
 
 def folder_items(folder: Path) -> Sequence[Item]:

@@ -227,3 +227,28 @@ def test_keys_map_to_valid_variable_names() -> None:
         variables({"": [Item("a/b", b""), Item("a-b", b"")]}, upper=True)
     with pytest.raises(ValueError, match="zero byte"):
         variables({"": [Item("a", b"\0")]}, upper=True)
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "value", "option"),
+    [
+        ("a.ini", "a = 5432 ;default", "5432", "--ini-dialect"),
+        ("a.env", "a=pa$word", "pa$word", "--variables"),
+        ("a.properties", "a=first\n#---\nb=2", "first", "--document"),
+        ("unnamed", "a=${b}", "${b}", "--format"),
+    ],
+)
+def test_doubtful_line_is_imported_with_a_warning(
+    run: Run, tmp_path: Path, name: str, text: str, value: str, option: str
+) -> None:
+    (tmp_path / name).write_text(text)
+    done = run("kv", "import", str(tmp_path / name))
+    assert (done.exit_code, run("kv", "get", "a").stdout) == (0, value)
+    assert option in done.stderr
+    assert value not in done.stderr.replace(str(tmp_path), "")
+
+
+def test_numbered_keys_can_be_exported_as_a_mapping(run: Run) -> None:
+    run("kv", "put", "hosts/0", "a")
+    for flags, hosts in (((), ["a"]), (("--no-lists",), {"0": "a"})):
+        assert json.loads(run("kv", "export", "--format=json", *flags).stdout) == {"hosts": hosts}
