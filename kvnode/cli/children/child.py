@@ -19,6 +19,8 @@ from kvnode.cli.children.child_guard import ChildOutcome, Launch
 
 KILL_GRACE_S: Final = 5.0
 """Default time between SIGTERM and SIGKILL."""
+LINGER_S: Final = 5.0
+"""Default time that background jobs get to finish after a normal exit."""
 
 Environment = Mapping[bytes, bytes] | Mapping[str, str]
 Stdin = int | None
@@ -47,6 +49,7 @@ class Child:
         *,
         stdin: Stdin,
         keep_background: bool = False,
+        linger_s: float = LINGER_S,
         grace_s: float = KILL_GRACE_S,
         deadline: float | None = None,
     ) -> Child:
@@ -60,6 +63,7 @@ class Child:
             environment={_as_latin1(k): _as_latin1(v) for k, v in environment.items()},
             own_group=not _shares_terminal(stdin),
             keep_background=keep_background,
+            linger_s=linger_s,
             grace_s=grace_s,
             deadline=deadline,
         )

@@ -16,6 +16,7 @@ line:
 from __future__ import annotations
 
 import json
+import math
 import os
 import select
 import signal
@@ -31,6 +32,8 @@ FORWARDED: Final = (
     signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2,
 )  # fmt: skip
 """The signals that kvnode passes on to a command."""
+TERMINATING: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT)
+"""The signals that ask kvnode and its command to exit."""
 BLOCKED: Final = (*FORWARDED, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
 """The guard is started with these signals blocked, so that Ctrl-C and Ctrl-Z do not affect it."""
 
@@ -41,6 +44,7 @@ _SI_KERNEL: Final = 0x80
 """``si_code`` of a signal from the terminal, on Linux."""
 _POLL_S: Final = 0.02
 """Interval between checks whether the terminated processes have exited."""
+_WAIT_MAX_S: Final = 3600.0
 
 
 class Launch(NamedTuple):
@@ -52,6 +56,8 @@ class Launch(NamedTuple):
     """Whether the command gets its own process group. Only in kvnode's group can it use the terminal."""
     keep_background: bool
     """Whether background jobs may continue after the command has exited by itself."""
+    linger_s: float
+    """Otherwise, the time that they get to finish after a normal exit. Jobs under ``nohup`` continue."""
     grace_s: float
     """Time between SIGTERM and SIGKILL."""
     deadline: float | None
@@ -73,6 +79,9 @@ class _Process(NamedTuple):
     pid: int
     group: int
     session: int
+    parent: int
+    ignores_hangup: bool
+    handles_hangup: bool
 
 
 class _Guard:
@@ -82,6 +91,8 @@ class _Guard:
         self._channel = channel
         self._received = b""
         self._returncode: int | None = None
+        self._is_interrupted = False
+        self._under_nohup: set[int] = set()
 
     def run(self) -> None:
         """Start the command, wait for it, and report the outcome."""
@@ -115,25 +126,41 @@ class _Guard:
 
     def _supervise(self, child_exited: socket.socket) -> str:
         """Serve kvnode's requests until the command has "exited", is "stopped" or has "expired"."""
-        deadline = self._launch.deadline
+        deadline = math.inf if self._launch.deadline is None else self._launch.deadline
+        linger_until = math.inf
         while True:
             for message in self._messages():
                 if "stop" in message:
                     return "stopped"
                 if "signal" in message:
+                    self._is_interrupted |= message["signal"] in TERMINATING
                     self._forward(message["signal"])
                 deadline = message.get("deadline", deadline)
             self._reap()
+            now = time.monotonic()
+            timeout_s = min(max(0.0, deadline - now), _WAIT_MAX_S)
             if self._returncode is not None:
-                return "exited"
-            timeout_s = None if deadline is None else max(0.0, deadline - time.monotonic())
+                linger_until = min(linger_until, now + self._launch.linger_s)
+                if not self._awaits_jobs(self._returncode) or now >= linger_until:
+                    return "exited"
+                timeout_s = min(timeout_s, _POLL_S)
             readable = select.select([self._channel, child_exited], [], [], timeout_s)[0]
-            if not readable:
+            if not readable and time.monotonic() >= deadline:
                 return "expired"
             if child_exited in readable:
                 child_exited.recv(4096)
             if self._channel in readable and not self._receive():
                 return "stopped"
+
+    def _awaits_jobs(self, returncode: int) -> bool:
+        """Note the jobs under ``nohup``, and return whether others may still finish."""
+        if self._launch.keep_background or self._is_interrupted or returncode < 0:
+            return False
+        if IS_LINUX and self._reap():
+            for process in _descendants():
+                if _is_under_nohup(process, self._launch):
+                    self._under_nohup.add(process.pid)
+        return bool(self._targets(spare_daemons=True))
 
     def _forward(self, number: int) -> None:
         """Send a signal to the command's process group, unless the terminal has already done so."""
@@ -163,14 +190,22 @@ class _Guard:
     def _targets(self, spare_daemons: bool) -> list[int]:
         """Return the arguments for ``kill`` that reach the remaining processes.
 
-        A daemon is a process that has left the session with ``setsid``. Processes that this user may not
-        signal are left out, because waiting for them could take forever.
+        A daemon is a process that has left the session with ``setsid``, or runs under ``nohup``. Processes
+        that this user may not signal are left out, because waiting for them could take forever.
         """
         if not self._reap() and IS_LINUX:
             return []
         if IS_LINUX:
             session = os.getsid(0)
-            found = [p.pid for p in _descendants() if p.session == session or not spare_daemons]
+            found = []
+            for process in _descendants():
+                if process.parent in self._under_nohup:
+                    self._under_nohup.add(process.pid)
+                if not (
+                    spare_daemons
+                    and (process.session != session or process.pid in self._under_nohup)
+                ):
+                    found.append(process.pid)
         elif self._launch.own_group:
             found = [-self._group]
         else:
@@ -242,12 +277,41 @@ def _descendants() -> list[_Process]:
     children: dict[int, list[_Process]] = {}
     for name in filter(str.isdecimal, os.listdir("/proc")):
         with suppress(OSError, ValueError), open(f"/proc/{name}/stat", "rb") as file:
-            parent, group, session = map(int, file.read().rpartition(b")")[2].split()[1:4])
-            children.setdefault(parent, []).append(_Process(int(name), group, session))
+            fields = file.read().rpartition(b")")[2].split()
+            parent, group, session, ignored, handled = map(int, fields[1:4] + fields[30:32])
+            hangup = 1 << signal.SIGHUP - 1
+            children.setdefault(parent, []).append(
+                _Process(
+                    int(name),
+                    group,
+                    session,
+                    parent,
+                    bool(ignored & hangup),
+                    bool(handled & hangup),
+                )
+            )
     found = children.pop(os.getpid(), [])
     for process in found:
         found.extend(children.pop(process.pid, ()))
     return found
+
+
+def _is_under_nohup(process: _Process, launch: Launch) -> bool:
+    """Whether ``nohup`` started a process. Requires Linux.
+
+    ``nohup`` only ignores SIGHUP, which a server may undo with its own handler. The remaining evidence is the
+    command line, and the variable ``_``, in which bash and zsh name the program that they start.
+    """
+    if process.ignores_hangup or (process.handles_hangup and "nohup " in " ".join(launch.command)):
+        return True
+    if launch.environment.get("_", "").endswith("/nohup"):
+        return False  # inherited, because kvnode itself runs under nohup
+    try:
+        with open(f"/proc/{process.pid}/environ", "rb") as file:
+            variables = file.read().split(b"\0")
+    except OSError:
+        return False
+    return any(each.startswith(b"_=") and each.endswith(b"/nohup") for each in variables)
 
 
 def _kill(target: int, number: int) -> bool:

@@ -31,6 +31,8 @@ def run_watched(
     base: Mapping[bytes, bytes],
     variables: Variables,
     number: signal.Signals | None,
+    *,
+    keep_background: bool = False,
 ) -> int:
     """Run a command until it exits by itself, and return its exit code.
 
@@ -41,6 +43,7 @@ def run_watched(
         base: Environment variables in addition to those from the keys.
         variables: Converts the keys of each prefix to variables, or raises ``ValueError``.
         number: The signal to send after a change, or None to restart the program.
+        keep_background: Leave its background jobs running when it exits by itself.
     """
 
     async def run() -> int:
@@ -56,7 +59,7 @@ def run_watched(
                 fail(str(error), code=2)
             if not present:
                 print_message(f"kvnode: warning: no keys under {', '.join(map(repr, prefixes))}")
-            program = Program(command)
+            program = Program(command, keep_background=keep_background)
             await _start(program, command, {**base, **present})
             while await _wait_for_change_or_exit(watcher, program):
                 try:

@@ -36,6 +36,7 @@ def run_locked(
     lock_delay_s: float = 15,
     label: str = "",
     pass_stdin: bool = False,
+    keep_background: bool = False,
     verbose: bool = False,
 ) -> int:
     """Wait for a lock, run a command, release the lock; return the exit code. See ``kvnode lock``."""
@@ -52,7 +53,15 @@ def run_locked(
     # and at least one TTL after a renewal has failed.
     grace_s = min(KILL_GRACE_S, ttl_s / 2, max(lock_delay_s / 2, GRACE_MIN_S))
     run = _Run(
-        client, lease, held, words, acquire_s, grace_s, pass_stdin=pass_stdin, verbose=verbose
+        client,
+        lease,
+        held,
+        words,
+        acquire_s,
+        grace_s,
+        pass_stdin=pass_stdin,
+        keep_background=keep_background,
+        verbose=verbose,
     )
     return asyncio.run(run.run())
 
@@ -68,10 +77,16 @@ class _Run:
     acquire_s: float
     grace_s: float
     pass_stdin: bool
+    keep_background: bool
     verbose: bool
 
     async def run(self) -> int:
-        program = Program(self.command, pass_stdin=self.pass_stdin, grace_s=self.grace_s)
+        program = Program(
+            self.command,
+            pass_stdin=self.pass_stdin,
+            keep_background=self.keep_background,
+            grace_s=self.grace_s,
+        )
         async with self.client:
             try:
                 # Before the lock is held, a signal ends the wait. Afterwards it goes to the command.

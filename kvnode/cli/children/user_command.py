@@ -8,14 +8,11 @@ import shutil
 import signal
 import subprocess
 from collections.abc import Sequence
-from typing import Final
 
 from kvnode.cli.children.child import KILL_GRACE_S, Child, Environment
-from kvnode.cli.children.child_guard import FORWARDED
+from kvnode.cli.children.child_guard import FORWARDED, TERMINATING
 from kvnode.cli.streams import print_message
 from kvnode.errors import BadRequest
-
-_TERMINATING_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT)
 
 
 def command_line(words: Sequence[str], *, shell: bool = True) -> list[str]:
@@ -71,21 +68,28 @@ async def run_handler(
 class Program:
     """A command that receives kvnode's signals and can be restarted.
 
-    A run ends only when the command's background jobs have been terminated too, so two runs never overlap.
+    ``stop`` also terminates the command's background jobs, so two runs never overlap.
     """
 
     def __init__(
-        self, command: Sequence[str], *, pass_stdin: bool = False, grace_s: float = KILL_GRACE_S
+        self,
+        command: Sequence[str],
+        *,
+        pass_stdin: bool = False,
+        keep_background: bool = False,
+        grace_s: float = KILL_GRACE_S,
     ) -> None:
         """Install the signal handlers; the command does not run yet.
 
         Args:
             command: The command line.
             pass_stdin: Let the command read kvnode's standard input.
+            keep_background: Leave its background jobs running when it exits by itself.
             grace_s: Time between SIGTERM and SIGKILL.
         """
         self._command = command
         self._stdin = None if pass_stdin else subprocess.DEVNULL
+        self._keep_background = keep_background
         self._grace_s = grace_s
         self._child: Child | None = None
         self._pending: list[signal.Signals] = []
@@ -107,7 +111,12 @@ class Program:
             OSError: The command cannot be executed.
         """
         self._child = await Child.start(
-            self._command, environment, stdin=self._stdin, grace_s=self._grace_s, deadline=deadline
+            self._command,
+            environment,
+            stdin=self._stdin,
+            keep_background=self._keep_background,
+            grace_s=self._grace_s,
+            deadline=deadline,
         )
         pending, self._pending = self._pending, []
         for number in pending:
@@ -129,7 +138,10 @@ class Program:
         outcome = await self._child.wait()
         self.has_expired = outcome.expired
         if outcome.left_behind and not self.is_ending:
-            print_message("kvnode: the command has exited, so its background jobs were terminated")
+            print_message(
+                "kvnode: the command has exited, so its background jobs were terminated; "
+                "--keep-background leaves them running"
+            )
         return exit_code(outcome.returncode)
 
     async def stop(self) -> int:
@@ -138,7 +150,7 @@ class Program:
         return exit_code((await self._child.stop()).returncode)
 
     def _forward(self, number: signal.Signals) -> None:
-        self.is_ending = self.is_ending or number in _TERMINATING_SIGNALS
+        self.is_ending = self.is_ending or number in TERMINATING
         if self._child is not None and self._child.is_running:
             self.send(number)
         else:

@@ -54,6 +54,12 @@ def lock(
     pass_stdin: Annotated[
         bool, typer.Option("--pass-stdin", help="Pass stdin to the command.")
     ] = False,
+    keep_background: Annotated[
+        bool,
+        typer.Option(
+            "--keep-background", help="Leave all background jobs running when the command exits."
+        ),
+    ] = False,
     verbose: Annotated[
         bool, typer.Option("--verbose", "-v", help="Print progress to stderr.")
     ] = False,
@@ -61,9 +67,10 @@ def lock(
     """Acquire a lock, run a command and release the lock.
 
     When the lock is lost, or kvnode is killed or suspended, the command and its descendants get
-    SIGTERM, and SIGKILL five seconds later (sooner with a --ttl or --lock-delay below 10 s). Background
-    jobs are terminated before the lock is released. Signals are forwarded. The keys are those of consul
-    lock, so the two exclude each other.
+    SIGTERM, and SIGKILL five seconds later (sooner with a --ttl or --lock-delay below 10 s). After a
+    normal exit, jobs under nohup or setsid continue; others get five seconds to finish under the lock, and
+    are then terminated. Signals are forwarded. The keys are those of consul lock, so the two exclude each
+    other.
 
     The command gets KVNODE_LOCK_KEY, KVNODE_LOCK_SESSION and, without --limit,
     KVNODE_LOCK_FENCING_TOKEN, which is higher than that of every earlier holder. Exits with the
@@ -82,6 +89,7 @@ def lock(
         lock_delay_s=lock_delay,
         label=label,
         pass_stdin=pass_stdin,
+        keep_background=keep_background,
         verbose=verbose,
     )
     raise typer.Exit(code)

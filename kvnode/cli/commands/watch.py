@@ -123,6 +123,13 @@ def exec_(
             "--watch", help="Restart the command whenever a key under the prefix changes."
         ),
     ] = False,
+    keep_background: Annotated[
+        bool,
+        typer.Option(
+            "--keep-background",
+            help="With --watch, leave all background jobs running when the command exits.",
+        ),
+    ] = False,
     signal_name: Annotated[
         str,
         typer.Option(
@@ -156,7 +163,15 @@ def exec_(
 
         number = parse_signal(signal_name) if signal_name else None
         raise typer.Exit(
-            run_watched(cluster, prefixes, words, base, partial(variables, upper=upper), number)
+            run_watched(
+                cluster,
+                prefixes,
+                words,
+                base,
+                partial(variables, upper=upper),
+                number,
+                keep_background=keep_background,
+            )
         )
     mode = consistency(stale)
 
@@ -167,9 +182,8 @@ def exec_(
             for given, literal in resolved.items()
         }
 
-    items = cluster.call(read)
     try:
-        found = variables(items, upper=upper)
+        found = variables(cluster.call(read), upper=upper)
     except ValueError as error:
         fail(str(error), code=2)
     if not found:

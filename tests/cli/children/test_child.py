@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import signal
 import subprocess
@@ -16,7 +15,9 @@ import pytest
 from kvnode.cli.children.child import Child
 from kvnode.cli.children.child_guard import ChildOutcome
 from kvnode.cli.children.user_command import run_handler
+from tests.support.waiting import until
 
+pytestmark = pytest.mark.integration
 linux_only = pytest.mark.skipif(sys.platform != "linux", reason="requires a subreaper and setsid")
 
 
@@ -31,9 +32,7 @@ async def start_worker(
         ["sh", "-c", script], os.environ, stdin=subprocess.DEVNULL, grace_s=0.05, **options
     )
     seen = directory / "seen"
-    async with asyncio.timeout(20):
-        while not (seen.exists() and seen.read_text()):  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+    await until(lambda: seen.exists() and seen.read_text())
     return child, int(seen.read_text())
 
 
@@ -42,7 +41,7 @@ def assert_gone(pid: int) -> None:
         os.kill(pid, 0)
 
 
-@pytest.mark.parametrize("launcher", ["", pytest.param("setsid", marks=linux_only)])
+@pytest.mark.parametrize("launcher", ["", "nohup", pytest.param("setsid", marks=linux_only)])
 async def test_stop_terminates_orphaned_descendants(tmp_path: Path, launcher: str) -> None:
     child, pid = await start_worker(tmp_path, launcher=launcher, then="sleep 60")
     assert await child.stop() == ChildOutcome(-signal.SIGTERM)
@@ -50,13 +49,18 @@ async def test_stop_terminates_orphaned_descendants(tmp_path: Path, launcher: st
 
 
 async def test_background_jobs_are_terminated_when_the_command_exits(tmp_path: Path) -> None:
-    child, pid = await start_worker(tmp_path, then="exit 3")
+    child, pid = await start_worker(tmp_path, then="exit 3", linger_s=0.05)
     assert await child.wait() == ChildOutcome(3, left_behind=True)
     assert_gone(pid)
 
 
 @pytest.mark.parametrize(
-    ("launcher", "keep"), [("", True), pytest.param("setsid", False, marks=linux_only)]
+    ("launcher", "keep"),
+    [
+        ("", True),
+        pytest.param("nohup", False, marks=linux_only),
+        pytest.param("setsid", False, marks=linux_only),
+    ],
 )
 async def test_daemons_and_kept_jobs_survive_a_normal_exit(
     tmp_path: Path, launcher: str, keep: bool
@@ -64,6 +68,43 @@ async def test_daemons_and_kept_jobs_survive_a_normal_exit(
     child, pid = await start_worker(tmp_path, launcher=launcher, then="true", keep_background=keep)
     assert await child.wait() == ChildOutcome(0)
     os.kill(pid, signal.SIGKILL)  # raises if it is gone
+
+
+AFTER_THE_SHELL = "while kill -0 $$ 2>/dev/null; do sleep 0.01; done; touch orphaned"
+
+
+async def test_background_job_can_finish_after_a_normal_exit(tmp_path: Path) -> None:
+    child, pid = await start_worker(
+        tmp_path, launcher="nohup", then=f"({AFTER_THE_SHELL}) &", linger_s=60
+    )
+    assert await child.wait() == ChildOutcome(0)
+    assert (tmp_path / "orphaned").exists()
+    os.kill(pid, signal.SIGKILL)
+
+
+async def test_deadline_ends_all_jobs_while_some_are_finishing(tmp_path: Path) -> None:
+    then = f"({AFTER_THE_SHELL}; sleep 60) &"
+    child, pid = await start_worker(tmp_path, launcher="nohup", then=then, linger_s=60)
+    await until((tmp_path / "orphaned").exists)
+    child.extend_deadline(time.monotonic())
+    assert await child.wait() == ChildOutcome(0, expired=True)
+    assert_gone(pid)
+
+
+@linux_only
+@pytest.mark.parametrize("then", ["nohup {} & read x < pid", "bash start.sh"])
+async def test_server_under_nohup_may_handle_sighup(tmp_path: Path, then: str) -> None:
+    server = f"{sys.executable} server.py"
+    (tmp_path / "server.py").write_text(
+        "import os, signal, time; signal.signal(signal.SIGHUP, print)\n"
+        "for name in 'server', 'pid': open(name, 'w').write(f'{os.getpid()}\\n')\n"
+        "time.sleep(60)"
+    )
+    (tmp_path / "start.sh").write_text(f"nohup {server} & read x < pid")
+    child, pid = await start_worker(tmp_path, then=then.format(server), linger_s=0.05)
+    await child.wait()
+    assert_gone(pid)
+    os.kill(int((tmp_path / "server").read_text()), signal.SIGKILL)  # raises if it is gone
 
 
 async def test_command_is_terminated_at_its_deadline(tmp_path: Path) -> None:
