@@ -9,11 +9,12 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, NamedTuple, TypeVar
 
 from kvnode.cli.output import print_message
-from kvnode.cli.prefixes import relative_items, resolve_prefix
+from kvnode.cli.prefixes import narrow_to_folder, relative_items, resolve_prefix
 from kvnode.client import KvnodeClient
+from kvnode.client.catalog_results import parse_instances
 from kvnode.client.origin import number_in
 from kvnode.client.results import parse_pairs
-from kvnode.client.routes import kv_path
+from kvnode.client.routes import blocking_query, kv_path, make_query, path_segment
 from kvnode.errors import KvnodeError, NotNow, PermissionDenied
 from kvnode.formats import Item
 from kvnode.net.backoff import Backoff
@@ -68,10 +69,16 @@ class ServiceTarget(NamedTuple):
 
     async def fetch(self, kv: KvnodeClient, index: int | None, wait_s: float) -> _State:
         """Read the instances; with ``index``, as a blocking query."""
-        found = await kv.read_instances(
-            self.name, tags=self.tag or (), passing=self.passing, index=index, wait_s=wait_s
-        )
-        return _State(found.value, found.value, found.index)
+        blocking, wait_s = blocking_query(index, wait_s)
+        path = f"/v1/health/service/{path_segment(self.name, 'service name')}"
+        query = [*make_query(passing=self.passing, tag=self.tag or None), *blocking]
+        reply = await kv.requester.request("GET", path, query, safe=True, wait_s=wait_s)
+        if lacks := reply.headers.get("X-Kvnode-Lacks"):
+            raise PermissionDenied(
+                f"Permission denied: reading the service {self.name!r} requires {lacks}"
+            )
+        instances = parse_instances(reply.body)
+        return _State(instances, instances, number_in(reply.headers, "X-Consul-Index"))
 
 
 Target = WatchTarget | ServiceTarget
@@ -89,8 +96,8 @@ class KeyWatcher:
         self._kv = kv
         self._lasting = lasting
         self._known: dict[Target, _State] = {}
-        self._prefixes: dict[str, WatchTarget] = {}
-        """The target for each prefix as the user gave it. It is resolved only once."""
+        self._prefixes: dict[str, tuple[WatchTarget, str]] = {}
+        """The target and the literal prefix for each prefix as the user gave it. A folder stays a folder."""
         self._hangup = asyncio.Event()
         self._backoff = Backoff(0.2, 5.0)
         self._is_available = True
@@ -123,17 +130,24 @@ class KeyWatcher:
 
     def known_items(self, prefix: str) -> list[Item] | None:
         """Return the cached result of ``items``, or None if the prefix has not been read yet."""
-        target = self._prefixes.get(prefix)
-        return None if target is None else relative_items(target.name, self._known[target].results)
+        return self._select(prefix) if prefix in self._prefixes else None
 
-    async def items(self, prefix: str) -> list[Item]:
+    async def items(self, prefix: str, *, prefer_folder: bool = False) -> list[Item]:
         """Like ``read``, but select and name the keys of a prefix by the rule in ``prefixes.py``."""
-        target = self._prefixes.get(prefix) or WatchTarget(
-            await self._retrying(lambda: resolve_prefix(self._kv, prefix)), is_prefix=True
-        )
-        pairs = await self.read(target)
-        self._prefixes[prefix] = target
-        return relative_items(target.name, pairs)
+        if prefix not in self._prefixes:
+            literal = await self._retrying(
+                lambda: resolve_prefix(self._kv, prefix, prefer_folder=prefer_folder)
+            )
+            target = WatchTarget(literal, is_prefix=True)
+            await self.read(target)
+            self._prefixes[prefix] = target, literal
+        return self._select(prefix)
+
+    def _select(self, prefix: str) -> list[Item]:
+        target, literal = self._prefixes[prefix]
+        pairs = self._known[target].results
+        self._prefixes[prefix] = target, narrow_to_folder(literal, pairs)
+        return relative_items(literal, pairs)
 
     async def _retrying(self, request: Callable[[], Awaitable[T]]) -> T:
         while True:

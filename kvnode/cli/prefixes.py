@@ -1,22 +1,28 @@
 """The rule by which ``exec``, ``sync``, ``render`` and ``kv export`` select and name the keys of a prefix.
 
-``shop`` means the folder ``shop/`` if that exists. Otherwise it is a partial name, such as ``app/DB_``. A
-partial name that ends in a letter or digit does not reach into other folders, so ``shop`` never selects
-``shop-prod/``. Folder markers, the empty keys that web UIs create for folders, are omitted.
+``shop`` means the folder ``shop/`` if that exists. Otherwise it is a partial name, such as ``app/DB_`` or
+``up/web`` for ``up/web1/``. A partial name does not select a folder that adds a word or changes a number, so
+``shop`` never selects ``shop-prod/``. Folder markers, the empty keys that web UIs create, are omitted.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
+from kvnode.cli.streams import print_message
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.client import Consistency
 from kvnode.errors import PermissionDenied
 from kvnode.formats import Item
 
 
-async def resolve_prefix(kv: KvnodeClient, given: str, mode: Consistency = "default") -> str:
-    """Return the literal prefix that the user means."""
+async def resolve_prefix(
+    kv: KvnodeClient, given: str, mode: Consistency = "default", *, prefer_folder: bool = False
+) -> str:
+    """Return the literal prefix that the user means.
+
+    With ``prefer_folder``, other folders alone do not make a word a partial name.
+    """
     name = given.strip("/")
     folder = f"{name}/" if name else ""
     if given.endswith("/") or not name:
@@ -27,22 +33,49 @@ async def resolve_prefix(kv: KvnodeClient, given: str, mode: Consistency = "defa
         return folder  # the token may be limited to the folder; if not, reading it fails too
     if folder in keys:
         return folder
-    is_partial = not name[-1].isalnum() or any(_selects(name, key) for key in keys)
-    return name if is_partial else folder
+    if prefer_folder and name[-1].isalnum() and all(key == name or key[-1] == "/" for key in keys):
+        return folder
+    others = [key for key in keys if _in_other_folder(name, key)]
+    if others and any(_selects(name, key) for key in keys):
+        print_message(f"kvnode: warning: {name!r} does not select folders such as {others[0]!r}")
+    return name
+
+
+def narrow_to_folder(prefix: str, pairs: Sequence[KVPair]) -> str:
+    """Return the folder in place of a partial name, if it has been created since the name was resolved."""
+    is_folder = prefix[-1:] not in ("", "/") and any(p.key.startswith(f"{prefix}/") for p in pairs)
+    return f"{prefix}/" if is_folder else prefix
 
 
 def relative_items(prefix: str, pairs: Sequence[KVPair]) -> list[Item]:
-    """Return the pairs that a resolved prefix selects, with the prefix removed from their keys."""
-    if prefix[-1:] not in ("", "/") and any(pair.key.startswith(f"{prefix}/") for pair in pairs):
-        prefix += "/"  # the folder was created while the partial name was being watched
-    return [
-        Item(pair.key.removeprefix(prefix), pair.value, pair.flags)
-        for pair in pairs
-        if _selects(prefix, pair.key) and (pair.value or not pair.key.endswith("/"))
+    """Return the pairs that a resolved prefix selects, with the prefix removed from their keys.
+
+    Raises:
+        ValueError: The prefix matches only folders that it does not select.
+    """
+    prefix = narrow_to_folder(prefix, pairs)
+    pairs = [pair for pair in pairs if pair.value or not pair.key.endswith("/")]
+    items = [
+        Item(p.key.removeprefix(prefix), p.value, p.flags) for p in pairs if _selects(prefix, p.key)
     ]
+    if not items and (other := next((p.key for p in pairs if _in_other_folder(prefix, p.key)), "")):
+        raise ValueError(
+            f"the prefix {prefix!r} is ambiguous; write {prefix + '/'!r} for that folder, which is empty, "
+            f"or {other[: len(prefix) + 1]!r} for keys such as {other!r}"
+        )
+    return items
 
 
 def _selects(prefix: str, key: str) -> bool:
     if not prefix[-1:].isalnum():
         return key.startswith(prefix)
-    return key != prefix and "/" not in key[len(prefix) :]
+    return key != prefix and not _in_other_folder(prefix, key)
+
+
+def _in_other_folder(prefix: str, key: str) -> bool:
+    rest, slash, _ = key.removeprefix(prefix).partition("/")
+    if not (slash and prefix[-1:].isalnum()):
+        return False
+    if prefix[-1].isdigit() and rest[:1].isdigit():
+        return True
+    return not (rest[:1].isalnum() or rest[1:].isdigit())

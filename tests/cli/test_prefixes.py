@@ -24,7 +24,7 @@ def environments(run: Run, monkeypatch: pytest.MonkeyPatch) -> list[dict[bytes, 
 
 
 @pytest.mark.parametrize(
-    ("prefix", "expected"), [("shop", {"A": "1"}), ("app/DB_", {"HOST": "3"}), ("web", {})]
+    ("prefix", "expected"), [("shop", {"A": "1"}), ("app/DB_", {"HOST": "3"}), ("web/", {})]
 )
 def test_commands_agree(
     run: Run, environments: list, tmp_path: Path, prefix: str, expected: dict[str, str]
@@ -36,6 +36,31 @@ def test_commands_agree(
     assert json.loads(run("render", str(tmp_path / "t")).stdout) == expected
     run("sync", "--once", prefix, str(tmp_path / "out"))
     assert {file.name: file.read_text() for file in tmp_path.glob("out/[!.]*")} == expected
+
+
+def test_partial_name_selects_numbered_folders(
+    run: Run, environments: list, tmp_path: Path
+) -> None:
+    run("kv", "import", "up/web1/addr=a", "up/web-2/addr=b", "up/web-prod/addr=c")
+    (tmp_path / "t").write_text("{{ keys('up/web') | tojson }}")
+    rendered = run("render", str(tmp_path / "t"))
+    assert json.loads(rendered.stdout) == {"1/addr": "a", "-2/addr": "b"}
+    assert "up/web-prod/" in rendered.stderr
+    assert run("kv", "export", "--format=properties", "up/web").stdout == "-2/addr=b\n1/addr=a\n"
+    run("exec", "--pristine", "up/web", "env")
+    assert environments == [{b"_1_ADDR": b"a", b"_2_ADDR": b"b"}]
+
+
+@pytest.mark.parametrize("prefix", ["web", "tenant1"])
+def test_name_that_matches_only_other_folders_is_an_error(
+    run: Run, environments: list, tmp_path: Path, prefix: str
+) -> None:
+    run("kv", "put", "tenant10/a", "1")
+    (tmp_path / "t").write_text(f"{{{{ keys('{prefix}') }}}}")
+    for line in (f"render {tmp_path}/t", f"exec {prefix} env", f"kv export --format=json {prefix}"):
+        done = run(*line.split())
+        assert (bool(done.exit_code), done.stdout, environments) == (True, "", [])
+        assert "is ambiguous" in done.stderr
 
 
 def test_later_prefix_overrides_an_earlier_one(run: Run, environments: list) -> None:

@@ -19,7 +19,7 @@ from kvnode.cli.key_watcher import KeyWatcher, WatchTarget
 from kvnode.client import KvnodeClient
 from tests.cli.conftest import START_S, Node
 
-pytestmark = pytest.mark.integration
+pytestmark = pytest.mark.slow
 MANAGEMENT = "11111111-1111-4111-8111-111111111111"
 RULES = 'key_prefix "app/" { policy = "read" }'
 
@@ -75,6 +75,24 @@ def test_command_fails_without_output(
     assert (result.exit_code, result.stdout) == (2, "")
     assert "Permission denied" in result.stderr
     assert [file.name for file in tmp_path.iterdir()] == ["in.j2"]
+
+
+@pytest.mark.parametrize("lacking", ["service", "node", "nothing"])
+def test_render_keeps_its_file_if_a_service_is_unreadable(
+    address: str, tmp_path: Path, lacking: str
+) -> None:
+    rules = [f'{kind} "b" {{ policy = "read" }}' for kind in ("service", "node") if kind != lacking]
+    put(address, "acl/policy", {"Name": lacking, "Rules": "\n".join(rules)})
+    secret = put(address, "acl/token", {"Policies": [{"Name": lacking}]})["SecretID"]
+    template, out = tmp_path / "in.j2", tmp_path / "out"
+    template.write_text("{{ service('b') }}")
+    out.write_text("good")
+    words = ["render", f"--http-addr={address}", f"--token={secret}", str(template), str(out)]
+    result = CliRunner().invoke(app, words)
+    assert (result.exit_code, out.read_text()) == (
+        (0, "[]") if lacking == "nothing" else (2, "good")
+    )
+    assert (f"requires {lacking}:read" in result.stderr) == (lacking != "nothing")
 
 
 def test_fast_start_fails_too(address: str, capsys: pytest.CaptureFixture[str]) -> None:

@@ -73,10 +73,10 @@ async def _mirror(cluster: Cluster, prefix: str, folder: Path, *, once: bool) ->
         if not once:
             watcher.wake_on_sighup()
         while True:
-            items = await watcher.items(prefix)
-            if once and not items:
-                fail(f"no keys under {prefix!r}")
             try:
+                items = await watcher.items(prefix, prefer_folder=True)
+                if once and not items:
+                    fail(f"no keys under {prefix!r}")
                 files = file_names(items)
                 if write_folder(folder, files):
                     print_message(f"{folder} has changed: {len(files)} files")

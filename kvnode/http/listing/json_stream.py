@@ -121,6 +121,8 @@ class Items(NamedTuple):
     """Wraps the array or object, which may be empty, in the full document. It must be the last value
     there.
     """
+    summary: str = ""
+    """See ``Body.summary``."""
 
     def kept(self, wanted: Callable[[Any], bool]) -> Items:
         """Return only the items that pass a filter."""
@@ -149,6 +151,7 @@ class Document:
         """Return an empty body and the steps that fill it."""
         index, items = self.read(view)
         body = Body(bytes_max, _layout(items, pretty=self.pretty), "ask for less of it")
+        body.summary = items.summary
         body.stride = 1  # one item may have hundreds of checks, or be expensive to filter
         return body, _steps(index, items, body)
 

@@ -12,6 +12,8 @@ from itertools import chain
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
+from kvnode.acl.filtered_store import unaudited_authorizer
+from kvnode.acl.rules import Access
 from kvnode.catalog.filter_fields import CHECK, HEALTH, INSTANCE, NODE, SERVICE, Field
 from kvnode.catalog.filters import Filter, parse_filter
 from kvnode.catalog.serializers import (
@@ -24,6 +26,7 @@ from kvnode.catalog.serializers import (
 from kvnode.gocompat.go_text import FALSE, TRUE
 from kvnode.http.context import HttpSettings
 from kvnode.http.listing.json_stream import Document, Items
+from kvnode.http.listing.list_builder import ListResult
 from kvnode.http.listing.response_cache import ResponseCache
 from kvnode.http.messages import JSON_TYPE, Response, json_response
 from kvnode.http.operations import (
@@ -415,7 +418,9 @@ class CatalogRoutes:
             has_changed = partial(self._has_changed, query, options.index)
             watch = WatchCondition(CATALOG_WATCHES, key, not key, has_changed, recheck=True)
         cache_key = (kind.select, query[1:-1], expression, options.first("peer"))
-        listing = Listing(Document(cache_key, partial(_read, query), options.pretty, _version))
+        listing = Listing(
+            Document(cache_key, partial(_read, query), options.pretty, _version), _respond
+        )
         if _is_cached(kind, options):
             return Read(options, partial(_with_age, listing), watch)
         return Read(options, lambda *_: listing, watch)
@@ -444,7 +449,25 @@ def _with_age(
     if options.consistency is not Consistency.STALE:
         return listing
     head = JSON_TYPE + b"X-Cache: HIT\r\nAge: %d\r\n" % (view.last_contact_ms // 1000)
-    return Listing(listing.wanted, lambda listed: ReadResult(listed.index, listed.body, head))
+    return Listing(listing.wanted, partial(_respond, head=head))
+
+
+def _respond(listed: ListResult, head: bytes = JSON_TYPE) -> ReadResult:
+    # The header is not X-Kvnode-Denied, for which released clients raise an error about keys. Names in
+    # rules are case-sensitive and lookups are not, so the list may have items despite the summary.
+    if listed.summary and listed.body in (b"[]", b"[]\n"):
+        head += b"X-Kvnode-Lacks: %b\r\n" % listed.summary.encode()
+    return ReadResult(listed.index, listed.body, head)
+
+
+def _lacking_permission(view: View, service: str) -> str:
+    """Name the missing permission that hides all possible instances of a service, by the rules alone."""
+    rules = unaudited_authorizer(view)
+    if rules is None:
+        return ""
+    if not rules.allows("service", Access.READ, service.encode(errors="surrogateescape")):
+        return "service:read"
+    return "" if rules.allows_any("node", Access.READ) else "node:read"
 
 
 def _read(wanted: CatalogQuery, view: View) -> tuple[int, Items]:
@@ -458,6 +481,8 @@ def _read(wanted: CatalogQuery, view: View) -> tuple[int, Items]:
         items = items._replace(each=chain(first.each, others.each))
     if wanted.matches is not None and wanted.kind.select is not _services:
         items = items.kept(wanted.matches)
+    if wanted.kind.select in (_service, _health_service):
+        items = items._replace(summary=_lacking_permission(view, wanted.name))
     return wanted.kind.index_of(catalog, wanted), items
 
 
