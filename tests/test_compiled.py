@@ -78,11 +78,21 @@ def test_simulator_traces_are_identical(compiled: Path) -> None:
     assert traces(compiled) == expected
 
 
-def test_package_tests_pass_on_the_compiled_build(compiled: Path) -> None:
+def run_tests(compiled: Path, tmp_path: Path, markers: str, *tests: str) -> None:
+    """Run pytest on the compiled build. Node processes inherit the build through the environment."""
     paths = f"pythonpath={compiled} {ROOT}"
     # Compiled coroutines forward exceptions through a signature that newer Pythons deprecate.
     old_way = "ignore:the (type, exc, tb) signature:DeprecationWarning"
-    words = ["-q", "-p", "no:cacheprovider", "--reruns", "1", "-W", old_way, "-o", paths]
+    words = ["-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path}", "-W", old_way, "-o", paths]
+    run(compiled, "-m", "pytest", *words, "-m", f"{markers} and not interpreted", *tests)
+
+
+def test_package_tests_pass_on_the_compiled_build(compiled: Path, tmp_path: Path) -> None:
     packages = ("raft", "disk", "transport", "replica", "store", "http", "acl", "auth", "tls")
     folders = [f"tests/{package}" for package in packages]
-    run(compiled, "-m", "pytest", *words, *folders)
+    run_tests(compiled, tmp_path, "not (slow or integration or soak)", *folders)
+
+
+def test_chaos_tests_pass_on_compiled_nodes(compiled: Path, tmp_path: Path) -> None:
+    names = ("kill", "srv", "locks_and_watchers", "nemesis")
+    run_tests(compiled, tmp_path, "not soak", *(f"tests/chaos/test_{name}.py" for name in names))

@@ -18,7 +18,7 @@ import pytest
 from tests.agent.small_volumes import fill, free_bytes, relieve, text_of, volume
 from tests.backup.archive.archives import archive, key, state
 from tests.chaos.guarantees import digests_equal
-from tests.support.processes import Cluster, Node, running_cluster
+from tests.support.processes import LONG_TIMEOUTS, Cluster, Node, running_cluster
 
 pytestmark = pytest.mark.integration
 VOLUME_MIB = 32
@@ -56,7 +56,7 @@ async def test_backup_of_a_full_volume_restores_into_a_new_cluster(tmp_path: Pat
             volumes.enter_context(volume(tmp_path / name / "data", VOLUME_MIB))
         async with (
             running_cluster(tmp_path / "old", 1) as old,
-            running_cluster(tmp_path / "new") as new,
+            running_cluster(tmp_path / "new", flags=LONG_TIMEOUTS) as new,
         ):
             await old.ready()
             source, target = old.nodes[0], new.nodes[0]
@@ -73,11 +73,9 @@ async def test_backup_of_a_full_volume_restores_into_a_new_cluster(tmp_path: Pat
             assert await last_backup(old, source) == recorded, "the time survives a restart"
 
             fill(source, leave=1 << 19)
-
-            async def is_full() -> bool:
-                return bool(source.events("volume_full"))
-
-            await old.until(is_full, "the node stops accepting entries")
+            await old.until(
+                lambda: source.events("volume_full"), "the node stops accepting entries"
+            )
             fill(source)
             saved = await snapshot(source, "save", second)
             assert saved.returncode == 0, saved.stderr

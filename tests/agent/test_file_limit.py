@@ -12,7 +12,7 @@ import pytest
 from kvnode.agent.file_limit import file_bounds
 from kvnode.http.admission import REJECTED_CONNECTIONS_MAX
 from tests.support.ports import free_ports
-from tests.support.processes import Node, running
+from tests.support.processes import LONG_TIMEOUTS, Node, running
 from tests.tls.conftest import Files
 
 
@@ -27,18 +27,7 @@ def test_part_of_the_file_limit_is_reserved_for_the_node(limit: int) -> None:
         assert others <= limit - min(limit // 2, 1024)
 
 
-class LowFileLimitNode(Node):
-    """A node with a low limit on open files."""
-
-    def start(self) -> None:
-        super().start()
-        assert self.process is not None
-        # This takes effect long before the new process tries to raise its limit.
-        resource.prlimit(self.process.pid, resource.RLIMIT_NOFILE, (256, 400))
-
-
 @pytest.mark.integration
-@pytest.mark.timeout(120)
 @pytest.mark.parametrize("secure", [False, True], ids=["plain", "tls"])
 async def test_idle_clients_do_not_stop_a_node_with_few_files(tmp_path: Path, secure: bool) -> None:
     """Regression test: 256 idle connections once left the engine unable to open a file."""
@@ -46,7 +35,8 @@ async def test_idle_clients_do_not_stop_a_node_with_few_files(tmp_path: Path, se
         pytest.skip("the open file limit is too low for this test")
     ports = free_ports(2)
     flags = ["--bootstrap-expect", "1", "--write-buffer-bytes", "65536", "--log-entries-max", "100"]
-    node = LowFileLimitNode("kvnode-0", tmp_path / "n", ports[0], ports[1], flags)
+    node = Node("kvnode-0", tmp_path / "n", *ports, [*flags, *LONG_TIMEOUTS])
+    node.wrapper = ["sh", "-c", 'ulimit -Sn 256 && ulimit -Hn 400 && exec "$@"', "sh"]
     tls = None
     if secure:  # The idle clients never start the TLS handshake.
         files = Files(tmp_path / "tls")
@@ -57,7 +47,6 @@ async def test_idle_clients_do_not_stop_a_node_with_few_files(tmp_path: Path, se
         node.scheme = "https"
         tls = ssl.create_default_context(cafile=files.ca)
     async with running([node], tls) as cluster:
-        await cluster.leader()
         await cluster.ready()
         assert node.events("file_limit_is_low")
         idle_sockets = [socket.socket() for _ in range(700)]

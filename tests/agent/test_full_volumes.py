@@ -15,7 +15,13 @@ import aiohttp
 import pytest
 
 from tests.agent.small_volumes import MIB, fill, free_bytes, relieve, text_of, volume
-from tests.support.processes import Cluster, Writers, check_no_write_lost, running_cluster
+from tests.support.processes import (
+    LONG_TIMEOUTS,
+    Cluster,
+    Writers,
+    check_no_write_lost,
+    running_cluster,
+)
 
 pytestmark = pytest.mark.integration
 
@@ -25,8 +31,8 @@ async def small_volumes(directory: Path) -> AsyncIterator[Cluster]:
     with ExitStack() as volumes:
         for number in range(3):
             volumes.enter_context(volume(directory / f"kvnode-{number}" / "data"))
-        async with running_cluster(directory) as cluster:
-            await cluster.ready(timeout_s=120.0)
+        async with running_cluster(directory, flags=LONG_TIMEOUTS) as cluster:
+            await cluster.ready()
             yield cluster
 
 
@@ -36,8 +42,8 @@ async def test_a_follower_whose_volume_fills_up_stays_and_catches_up(tmp_path: P
         leader = await cluster.leader()
         victim, other = [node for node in cluster.nodes if node is not leader]
         assert victim.process is not None
-        async with Writers(cluster, 3, "w") as writers:
-            await writers.first_after(0.0, 30.0)
+        async with Writers(cluster, 3, "w", paced=True) as writers:
+            await writers.progress()
             await cluster.write(leader, "early", "1")
             assert await cluster.get(victim, "early") == "1"  # the node has now applied it
             fill(victim, leave=1 << 20)
@@ -72,10 +78,7 @@ async def test_leader_with_a_nearly_full_volume_transfers_leadership(tmp_path: P
         other = next(node for node in cluster.nodes if node is not leader)
         fill(leader, leave=MIB << 16)
 
-        async def handed_over() -> bool:
-            return await cluster.leader() is not leader
-
-        await cluster.until(handed_over, "another node leads")
+        await cluster.leader(besides=leader)
         await cluster.write(other, "k", "v")
         assert await cluster.get(leader, "k") == "v", "the node keeps participating"
 
@@ -86,8 +89,8 @@ async def test_node_whose_write_fails_on_a_full_volume_waits_for_space(tmp_path:
         leader = await cluster.leader()
         victim, other = [node for node in cluster.nodes if node is not leader]
         assert victim.process is not None
-        async with Writers(cluster, 3, "w") as writers:
-            await writers.first_after(0.0, 30.0)
+        async with Writers(cluster, 3, "w", paced=True) as writers:
+            await writers.progress()
             victim.signal(signal.SIGSTOP)
             fill(victim)
             for number in range(10):
@@ -108,7 +111,6 @@ async def test_node_whose_write_fails_on_a_full_volume_waits_for_space(tmp_path:
         check_no_write_lost(writers, await cluster.dump(victim, "w/"))
 
 
-@pytest.mark.timeout(300)
 async def test_compactions_fit_into_the_reserve_of_a_small_volume(
     tmp_path: Path,
 ) -> None:

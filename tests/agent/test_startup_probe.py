@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import socket
 import ssl
-import time
 import urllib.error
 import urllib.request
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -17,11 +17,12 @@ from tests.chaos.machines import lacks_strace, tool
 from tests.deployment.api_server import certificates
 from tests.support.ports import free_ports
 from tests.support.processes import Node
+from tests.support.waiting import HANG_S, block_until
 
 
 def get(url: str, context: ssl.SSLContext | None = None) -> tuple[int, str]:
     try:
-        with urllib.request.urlopen(url, timeout=5, context=context) as response:
+        with urllib.request.urlopen(url, timeout=HANG_S, context=context) as response:
             return response.status, response.read().decode()
     except urllib.error.HTTPError as error:
         with error:
@@ -62,7 +63,7 @@ def test_write_with_a_body_gets_a_complete_response() -> None:
             f"http://127.0.0.1:{port}/v1/kv/a", data=b"v" * 400_000, method="PUT"
         )
         with pytest.raises(urllib.error.HTTPError) as rejected:
-            urllib.request.urlopen(request, timeout=5)
+            urllib.request.urlopen(request, timeout=HANG_S)
         with rejected.value as response:
             assert response.read() == b"No cluster leader"
             assert response.headers["Retry-After"] == "1"
@@ -124,14 +125,14 @@ def test_slow_startup_reports_its_progress(tmp_path: Path) -> None:
     ]  # fmt: skip
     node.start()
     seen: list[tuple[int, str]] = []
-    deadline = time.monotonic() + 40
+
+    def has_started() -> bool:
+        with suppress(OSError):
+            seen.append(get(f"{node.url}/health/startup"))
+        return bool(seen) and seen[-1][0] == 200
+
     try:
-        while not seen or seen[-1][0] != 200:
-            assert time.monotonic() < deadline, seen
-            try:
-                seen.append(get(f"{node.url}/health/startup"))
-            except OSError:
-                time.sleep(0.02)
+        block_until(has_started, node.tail)
         waiting = [body for status, body in seen if status == 503]
         assert any("FAIL started: opening" in body for body in waiting), waiting[:3]
     finally:

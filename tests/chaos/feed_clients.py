@@ -11,6 +11,7 @@ import aiohttp
 
 from kvnode.client import Change, KvnodeClient
 from tests.support.processes import Cluster
+from tests.support.waiting import HANG_S
 
 
 class Reader:
@@ -25,7 +26,7 @@ class Reader:
         hangs_up: bool,
         since: int | None = 0,
     ) -> None:
-        self._made = cluster
+        self._cluster = cluster
         self._rng = rng
         self._hangs_up = hangs_up
         self.prefix = prefix
@@ -37,7 +38,7 @@ class Reader:
     async def run(self) -> None:
         """Read changes until cancelled."""
         while True:
-            urls = [node.url for node in self._made.nodes]
+            urls = [node.url for node in self._cluster.nodes]
             self._rng.shuffle(urls)
             async with (
                 KvnodeClient(urls, connect_timeout_s=1.0) as client,
@@ -75,22 +76,27 @@ class Writers:
     """Runs sets, deletes, recursive deletes and transactions on a few keys, so each changes often."""
 
     def __init__(self, cluster: Cluster, seed: int) -> None:
-        self._made = cluster
+        self._cluster = cluster
         self._seed = seed
         self.acknowledged: list[tuple[int, str, str]] = []
         """Index, key and value of each acknowledged set."""
         self.stopped = False
 
+    async def progress(self, count: int) -> None:
+        """Wait until ``count`` more sets are acknowledged."""
+        goal = len(self.acknowledged) + count
+        await self._cluster.until(lambda: len(self.acknowledged) >= goal, f"{count} more writes")
+
     async def run(self, number: int) -> None:
         rng = random.Random(self._seed + number)
         sequence = 0
-        async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=4)) as session:
+        async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=HANG_S)) as session:
             while not self.stopped:
                 sequence += 1
-                node = rng.choice(self._made.nodes)
+                node = rng.choice(self._cluster.nodes)
                 with suppress(aiohttp.ClientError, TimeoutError):
                     await self._write(session, node.url, rng, f"{number}-{sequence}")
-                await asyncio.sleep(0.002)
+                await asyncio.sleep(0.01)
 
     async def _write(
         self, session: aiohttp.ClientSession, url: str, rng: random.Random, value: str

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import base64
+import json
 import time
 from collections.abc import Sequence
 from typing import Any
@@ -12,10 +12,9 @@ from tests.chaos.workload import Listing, Workload, shared_keys, written
 from tests.linearizability.linearizability import Verdict, check
 from tests.linearizability.operations import Operation
 from tests.support.processes import Cluster, Node
+from tests.support.waiting import HANG_S, until
 
 CLOSING_TIMEOUT_S = 90.0
-LATECOMERS_S = 25.0
-"""Time allowed for late writes. By default a write waits up to 7 s for a leader and 10 s to commit."""
 _ALARMS = frozenset({"callback_failed", "http_request_failed", "http_request_hit_fatal_error"})
 
 
@@ -35,7 +34,7 @@ async def healthy(cluster: Cluster, timeout_s: float = CLOSING_TIMEOUT_S) -> Non
 
 
 async def digests_equal(
-    cluster: Cluster, timeout_s: float = 30.0, *, no_stale_addresses: bool = False
+    cluster: Cluster, timeout_s: float = HANG_S, *, no_stale_addresses: bool = False
 ) -> dict[str, Any]:
     """Wait until all nodes report a digest of their applied state, and compare the digests (RC-74).
 
@@ -79,14 +78,10 @@ async def final_reads(cluster: Cluster, load: Workload) -> dict[str, dict[str, A
 
 
 async def _everything(cluster: Cluster, node: Node) -> dict[str, tuple[str, int]]:
-    async with cluster.session.get(f"{node.url}/v1/kv/?recurse") as response:
-        if response.status == 404:
-            return {}
-        assert response.status == 200, (node.name, response.status, await response.text())
-        return {
-            item["Key"]: (base64.b64decode(item["Value"] or "").decode(), int(item["ModifyIndex"]))
-            for item in await response.json()
-        }
+    return {
+        item["Key"]: (base64.b64decode(item["Value"] or "").decode(), int(item["ModifyIndex"]))
+        for item in json.loads(await cluster.read(node, "/v1/kv/?recurse") or "[]")
+    }
 
 
 def check_ledger(load: Workload, found: dict[str, tuple[str, int]], where: str) -> None:
@@ -160,17 +155,17 @@ async def check_guarantees(cluster: Cluster, load: Workload) -> dict[str, Any]:
         AssertionError: A guarantee was violated.
     """
     await healthy(cluster)
-    deadline = time.monotonic() + LATECOMERS_S
-    while True:
+    differing: list[str] = []
+
+    async def nodes_agree() -> bool:
+        """A write whose client timed out may still be applied between the reads of two nodes."""
         dumps = await final_reads(cluster, load)
         for name, found in dumps.items():
             check_ledger(load, found, name)
-        differing = _differences(list(dumps.values()))
-        if not differing:
-            break
-        # A write whose client timed out may still be applied between the reads of two nodes.
-        assert time.monotonic() < deadline, f"the nodes differ: {differing}"
-        await asyncio.sleep(1.0)
+        differing[:] = _differences(list(dumps.values()))
+        return not differing
+
+    await until(nodes_agree, lambda: f"the nodes agree on {differing}")
     figures = await digests_equal(cluster)
     figures |= check_history(load.recorder.operations)
     check_listings(load.listings, load.recorder.operations)

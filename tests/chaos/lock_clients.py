@@ -8,6 +8,7 @@ import itertools
 import json
 import random
 import time
+from contextlib import closing
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -24,19 +25,19 @@ class FailoverClient:
     """Sends one request at a time to a running node, and switches nodes if there is no response."""
 
     def __init__(self, cluster: Cluster, rng: random.Random) -> None:
-        self._made = cluster
+        self._cluster = cluster
         self._rng = rng
         self._connection: Connection | None = None
 
     async def try_once(self, method: str, target: str, body: bytes = b"") -> Response | None:
         """Send a request once. Return None if it was not sent, failed or has an unknown outcome."""
         if self._connection is None:
-            running = [node for node in self._made.nodes if node.is_running]
+            running = [node for node in self._cluster.nodes if node.is_running]
             if not running:
                 await asyncio.sleep(0.05)
                 return None
             node = self._rng.choice(running)
-            self._connection = Connection(self._made.socket, node.host, node.http_port)
+            self._connection = Connection(self._cluster.socket, node.host, node.http_port)
         try:
             response = await self._connection.request(
                 method, target, body, timeout_s=_REQUEST_TIMEOUT_S
@@ -221,20 +222,22 @@ class Watcher:
         self.fell: list[tuple[int, int]] = []
 
     async def run(self) -> None:
-        while True:
-            target = f"/v1/kv/{self.prefix}?recurse&wait=10s"
-            response = await self._client.try_once(
-                "GET", target + (f"&index={self.index}" if self.index else "")
-            )
-            if response is None:
-                self._client.close()
-                continue
-            index = int(response.headers["x-consul-index"])
-            if index < self.index:
-                self.fell.append((self.index, index))
-            self.wakes += index != self.index
-            self.index = index
-            self.state = pairs(response)
+        with closing(self._client):
+            while True:
+                await self._query()
+
+    async def _query(self) -> None:
+        target = f"/v1/kv/{self.prefix}?recurse&wait=10s&index={self.index}"
+        response = await self._client.try_once("GET", target)
+        if response is None:
+            self._client.close()
+            return
+        index = int(response.headers["x-consul-index"])
+        if index < self.index:
+            self.fell.append((self.index, index))
+        self.wakes += index != self.index
+        self.index = index
+        self.state = pairs(response)
 
 
 def pairs(response: Response) -> dict[str, tuple[str, int]]:
@@ -271,15 +274,13 @@ async def write_under(
 async def final_states_are_seen(cluster: Cluster, watchers: list[Watcher]) -> None:
     """Check that every watcher reaches the final state after the writes stop."""
     send = FailoverClient(cluster, random.Random(32))
-    # let writes with an unknown outcome finish; a node holds them for up to 7 s
-    await asyncio.sleep(8.0)
-    final = pairs(await send.retry("GET", "/v1/kv/watched/?recurse"))
 
     async def all_seen() -> bool:
+        # A write with an unknown outcome may still be applied, so read the state each time.
+        final = pairs(await send.retry("GET", "/v1/kv/watched/?recurse"))
         return all(watcher.state == under(final, watcher.prefix) for watcher in watchers)
 
-    await cluster.until(all_seen, "every watcher saw the final state", 15.0)
-    assert pairs(await send.retry("GET", "/v1/kv/watched/?recurse")) == final
+    await cluster.until(all_seen, "every watcher saw the final state")
     send.close()
 
 

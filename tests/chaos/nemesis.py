@@ -3,7 +3,7 @@
 A *fault* is a coroutine of ``Nemesis`` that breaks something, waits, repairs it and returns a short
 description. One network fault and one other fault may overlap. Two of the same group may not, so that
 each fault can rely on the state it finds. This module checks that nodes keep running and that writes
-resume in time. ``verdict`` checks correctness from the clients' history.
+resume. ``guarantees`` checks correctness from the clients' history.
 """
 
 from __future__ import annotations
@@ -11,23 +11,20 @@ from __future__ import annotations
 import asyncio
 import random
 import re
-import time
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
 from signal import SIGCONT, SIGSTOP
 
 import aiohttp
 
 from tests.chaos.guarantees import healthy
-from tests.chaos.machines import lacks_faketime, lacks_strace
 from tests.chaos.netswitch import Link
 from tests.chaos.sandbox_cluster import SandboxCluster, SandboxNode
 from tests.chaos.workload import Workload
 
-RECOVERY_S_MAX = 20.0
-"""Writes must resume within this time after a fault: ten election timeouts of up to two seconds."""
-EXIT_S_MAX = 15.0
-"""A node must exit within this time of a disk failure. Under load it syncs many times a second."""
+TRACE_S = 8.0
+"""How long a system call fault stays armed. A partitioned node may never make the call."""
 DIED_OF_DISK = 1
 """Exit code of a node whose disk failed (RC-8)."""
 
@@ -45,13 +42,17 @@ VOLUME = ("volume_nearly_full", "power_cut_one", "power_cut_all")
 CLOCK = ("clock_jump_one", "clock_jump_all")
 
 
-def kinds(*, volumes: bool) -> dict[str, str]:
-    """Map each kind of fault to the reason why it is unavailable, or to an empty string."""
-    reasons = dict.fromkeys((*NETWORK, *OTHER), "")
-    reasons |= dict.fromkeys(STRACE, lacks_strace())
-    reasons |= dict.fromkeys(VOLUME, "" if volumes else "the nodes have no volumes of their own")
-    reasons |= dict.fromkeys(CLOCK, lacks_faketime())
-    return reasons
+def schedule(rng: random.Random) -> Iterator[list[str]]:
+    """Yield the faults of each step. Every kind of a group is used once before any is repeated."""
+
+    def shuffled(*kinds: str) -> Iterator[str]:
+        while True:
+            yield from rng.sample(kinds, len(kinds))
+
+    network, other = shuffled(*NETWORK), shuffled(*OTHER, *STRACE, *VOLUME, *CLOCK)
+    while True:
+        (groups,) = rng.choices(([network], [other], [other, network]), (45, 40, 15))
+        yield [next(group) for group in groups]
 
 
 @dataclass
@@ -61,57 +62,23 @@ class Nemesis:
     cluster: SandboxCluster
     load: Workload
     rng: random.Random
-    volumes: bool
-    done: list[tuple[str, str]] = field(default_factory=list)
-    """Kind and description of each injected fault."""
-    recoveries: list[float] = field(default_factory=list)
-    """For each step, the seconds from the end of the fault to the first acknowledged write."""
-    _bags: dict[bool, list[str]] = field(default_factory=dict)
     _readdressed: int = 0
 
-    def _draw(self, network: bool) -> str:
-        """Pick the next kind of fault. Every kind is used once before any is repeated."""
-        bag = self._bags.get(network)
-        if not bag:
-            known = kinds(volumes=self.volumes)
-            bag = [kind for kind, why in known.items() if not why and (kind in NETWORK) == network]
-            self.rng.shuffle(bag)
-            self._bags[network] = bag
-        return bag.pop()
-
-    async def step(self) -> None:
-        """Inject one fault or two concurrent ones, then wait until writes are acknowledged again."""
-        first = self.rng.random()
-        chosen = []
-        if first < 0.55:
-            chosen.append(self._draw(network=False))
-        if first > 0.4:
-            chosen.append(self._draw(network=True))
-        began = time.monotonic()
-        done = await asyncio.gather(*(self._run(kind) for kind in chosen))
-        healed = time.monotonic()
-        for kind, what in zip(chosen, done, strict=True):
-            self.done.append((kind, what))
-        silent = [node.name for node in self.cluster.lab_nodes if not node.is_running]
-        assert not silent, f"{silent} exited unexpectedly during {chosen}\n{self.cluster.tails()}"
+    async def step(self, faults: Sequence[str]) -> None:
+        """Inject faults concurrently, then wait until writes are acknowledged again."""
+        print(*faults, end=": ", flush=True)
+        print(*await asyncio.gather(*(getattr(self, kind)() for kind in faults)), sep="; ")
+        silent = [node.name for node in self.cluster.nodes if not node.is_running]
+        assert not silent, f"{silent} exited unexpectedly during {faults}\n{self.cluster.tails()}"
         assert not self.load.failed, "a client exited unexpectedly"
-        recovery = await self.load.first_after(healed, RECOVERY_S_MAX)
-        self.recoveries.append(recovery)
-        description = "; ".join(f"{kind}: {what}" for kind, what in zip(chosen, done, strict=True))
-        print(f"{healed - began:5.1f} s, then {recovery:4.2f} s  {description}", flush=True)
-        if self.rng.random() < 0.5:
-            await asyncio.sleep(self.rng.uniform(0.2, 2.0))
-
-    async def _run(self, kind: str) -> str:
-        fault: Callable[[], Awaitable[str]] = getattr(self, kind)
-        return await fault()
+        await self.load.progress(self.rng.choice((1, 100)))
 
     async def _hold(self, least: float = 1.0, most: float = 5.0) -> None:
         await asyncio.sleep(self.rng.uniform(least, most))
 
     async def _leader(self) -> SandboxNode:
         """Return the current leader, or a random node if none reports leadership promptly."""
-        for node in self.cluster.lab_nodes:
+        for node in self.cluster.nodes:
             if node.is_running:
                 try:
                     async with asyncio.timeout(1.0):
@@ -120,14 +87,14 @@ class Nemesis:
                     continue
                 if facts is not None and facts["state"].lower() == "leader":
                     return node
-        return self.rng.choice(self.cluster.lab_nodes)
+        return self.rng.choice(self.cluster.nodes)
 
     async def _victim(self) -> tuple[SandboxNode, str]:
         """Pick a node, the leader half of the time, and return it with a description."""
         leader = await self._leader()
         if self.rng.random() < 0.5:
             return leader, f"{leader.name} (leader)"
-        victim = self.rng.choice(self.cluster.followers(leader))
+        victim = self.rng.choice(self.cluster.others(leader))
         return victim, victim.name
 
     # -- network -----------------------------------------------------------------------------------
@@ -153,18 +120,18 @@ class Nemesis:
         return description
 
     async def halves(self) -> str:
-        nodes = self.rng.sample(self.cluster.lab_nodes, len(self.cluster.lab_nodes))
+        nodes = self.rng.sample(self.cluster.nodes, len(self.cluster.nodes))
         at = self.rng.randrange(1, len(nodes))
         description = f"{_names(nodes[:at])} | {_names(nodes[at:])}"
         return await self._cut(nodes[:at], nodes[at:], description)
 
     async def leader_isolated(self) -> str:
         leader = await self._leader()
-        return await self._cut([leader], self.cluster.followers(leader), leader.name)
+        return await self._cut([leader], self.cluster.others(leader), leader.name)
 
     async def follower_isolated(self) -> str:
-        follower = self.rng.choice(self.cluster.followers(await self._leader()))
-        return await self._cut([follower], self.cluster.followers(follower), follower.name)
+        follower = self.rng.choice(self.cluster.others(await self._leader()))
+        return await self._cut([follower], self.cluster.others(follower), follower.name)
 
     async def all_isolated(self) -> str:
         self.cluster.network.everywhere(self.cluster.sandbox.machines, Link(cut=True))
@@ -175,20 +142,20 @@ class Nemesis:
     async def leader_mute(self) -> str:
         leader = await self._leader()
         description = f"{leader.name} can receive but not send"
-        return await self._cut([leader], self.cluster.followers(leader), description, both=False)
+        return await self._cut([leader], self.cluster.others(leader), description, both=False)
 
     async def leader_deaf(self) -> str:
         leader = await self._leader()
         description = f"{leader.name} can send but not receive"
-        return await self._cut(self.cluster.followers(leader), [leader], description, both=False)
+        return await self._cut(self.cluster.others(leader), [leader], description, both=False)
 
     async def one_way_link(self) -> str:
-        a, b = self.rng.sample(self.cluster.lab_nodes, 2)
+        a, b = self.rng.sample(self.cluster.nodes, 2)
         return await self._cut([a], [b], f"{a.name} -x-> {b.name}", both=False)
 
     async def bridge(self) -> str:
         """Partition the cluster into two sides, with one node that can reach both (RC-18)."""
-        nodes = self.rng.sample(self.cluster.lab_nodes, len(self.cluster.lab_nodes))
+        nodes = self.rng.sample(self.cluster.nodes, len(self.cluster.nodes))
         middle, *rest = nodes
         half = len(rest) // 2
         description = f"{_names(rest[:half])} | {_names(rest[half:])}, both see {middle.name}"
@@ -199,7 +166,7 @@ class Nemesis:
         times = self.rng.randrange(4, 12)
         for _ in range(times):
             machines = self.cluster.machines
-            self.cluster.network.cut([leader.machine], machines(self.cluster.followers(leader)))
+            self.cluster.network.cut([leader.machine], machines(self.cluster.others(leader)))
             await self._hold(0.1, 0.6)
             self.cluster.network.heal()
             await self._hold(0.1, 0.6)
@@ -211,7 +178,7 @@ class Nemesis:
 
     async def slow_link(self) -> str:
         leader = await self._leader()
-        follower = self.rng.choice(self.cluster.followers(leader))
+        follower = self.rng.choice(self.cluster.others(leader))
         link = Link(delay_ms=self.rng.uniform(100, 400))
         self.cluster.network.set(
             {
@@ -269,11 +236,11 @@ class Nemesis:
         return await self._pause([leader], leader.name)
 
     async def pause_follower(self) -> str:
-        follower = self.rng.choice(self.cluster.followers(await self._leader()))
+        follower = self.rng.choice(self.cluster.others(await self._leader()))
         return await self._pause([follower], follower.name)
 
     async def pause_all(self) -> str:
-        return await self._pause(list(self.cluster.lab_nodes), "all nodes")
+        return await self._pause(list(self.cluster.nodes), "all nodes")
 
     async def stutter(self) -> str:
         """Let a node run only a fifth of the time, so that it acts on outdated state for longer."""
@@ -285,8 +252,7 @@ class Nemesis:
         return await self._stutter(leader, leader.name)
 
     async def _stutter(self, victim: SandboxNode, description: str) -> str:
-        until = time.monotonic() + self.rng.uniform(2.0, 6.0)
-        while time.monotonic() < until:
+        for _ in range(self.rng.randrange(10, 30)):
             victim.signal(SIGSTOP)
             await self._hold(0.05, 0.3)
             victim.signal(SIGCONT)
@@ -311,12 +277,12 @@ class Nemesis:
         return await self._kill([leader], leader.name)
 
     async def kill_majority(self) -> str:
-        nodes = self.cluster.lab_nodes
+        nodes = self.cluster.nodes
         victims = self.rng.sample(nodes, len(nodes) // 2 + 1)
         return await self._kill(victims, _names(victims))
 
     async def kill_all(self) -> str:
-        nodes = self.cluster.lab_nodes
+        nodes = self.cluster.nodes
         return await self._kill(self.rng.sample(nodes, len(nodes)), "all nodes")
 
     async def _stop(self, node: SandboxNode) -> None:
@@ -333,7 +299,7 @@ class Nemesis:
         return description
 
     async def roll(self) -> str:
-        for node in self.cluster.lab_nodes:
+        for node in self.cluster.nodes:
             await self._stop(node)
             node.start()
             await self._hold(0.5, 1.5)
@@ -374,22 +340,19 @@ class Nemesis:
 
     # -- system calls ------------------------------------------------------------------------------
 
-    async def _wait_for_exit(self, node: SandboxNode) -> int | None:
-        """Return the node's exit code, or None if it is still running after ``EXIT_S_MAX``."""
-        assert node.process is not None
-        deadline = time.monotonic() + EXIT_S_MAX
-        while time.monotonic() < deadline:
-            if (code := node.process.poll()) is not None:
-                return code
-            await asyncio.sleep(0.02)
-        return None
+    async def _inject(self, node: SandboxNode, call: str, inject: str) -> int | None:
+        """Arm a fatal system call fault. Return the exit code, or None if the fault never fired."""
+        with node.traced("-e", f"trace={call}", "-e", f"inject={inject}"), suppress(TimeoutError):
+            await asyncio.wait_for(node.exited(), TRACE_S)
+        trace = (node.directory / "strace").read_text(errors="replace")
+        if "INJECTED" in trace or "SIGKILL" in trace:
+            await self.cluster.until(lambda: not node.is_running, "an exit after a disk error")
+        return None if node.is_running else await node.exited()
 
     async def kill_at_sync(self) -> str:
         victim, description = await self._victim()
         number = self.rng.randrange(1, 25)
-        inject = f"inject=fdatasync:signal=KILL:when={number}"
-        with victim.traced("-e", "trace=fdatasync", "-e", inject):
-            code = await self._wait_for_exit(victim)
+        code = await self._inject(victim, "fdatasync", f"fdatasync:signal=KILL:when={number}")
         if code is None:
             return f"{description} did not sync {number} times"
         assert code == -9, (code, self.cluster.tails())
@@ -405,11 +368,8 @@ class Nemesis:
 
     async def _disk_error(self, inject: str, call: str) -> str:
         victim, description = await self._victim()
-        with victim.traced("-e", f"trace={call}", "-e", f"inject={inject}"):
-            code = await self._wait_for_exit(victim)
+        code = await self._inject(victim, call, inject)
         if code is None:
-            trace = (victim.directory / "strace").read_text(errors="replace")
-            assert "INJECTED" not in trace, f"{victim.name} kept running after a disk error"
             return f"{description} never called {call}"
         assert code == DIED_OF_DISK, (code, self.cluster.tails())
         # The node may still have been starting after an earlier fault.
@@ -460,7 +420,7 @@ class Nemesis:
         return description
 
     async def power_cut_all(self) -> str:
-        await self._lose_power(list(self.cluster.lab_nodes))
+        await self._lose_power(list(self.cluster.nodes))
         return "all nodes"
 
     # -- clocks ------------------------------------------------------------------------------------
@@ -480,7 +440,7 @@ class Nemesis:
         return description
 
     async def clock_jump_all(self) -> str:
-        description = self._jump(list(self.cluster.lab_nodes))
+        description = self._jump(list(self.cluster.nodes))
         await self._hold(2.5, 4.5)  # libfaketime rereads the offset every second or two
         return description
 

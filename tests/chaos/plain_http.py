@@ -66,7 +66,7 @@ class Connection:
                 sent = True
                 writer.write(head.encode() + b"\r\n" + body)
                 await writer.drain()
-                response = await _read_response(reader)
+                response = await read_response(reader)
         except (OSError, TimeoutError, EOFError, ValueError) as error:
             self.close()
             raise (NoResponse if sent else NeverSent)(repr(error)) from error
@@ -93,7 +93,7 @@ class Connection:
             self._streams = None
 
 
-async def _read_response(reader: asyncio.StreamReader) -> Response:
+async def read_response(reader: asyncio.StreamReader) -> Response:
     head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1")
     status_line, *lines = head[:-4].split("\r\n")
     headers = {}

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
 import signal
 import socket
 import subprocess
-import time
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
@@ -15,7 +13,6 @@ from pathlib import Path
 import aiohttp
 
 from tests.chaos.machines import (
-    ROOT,
     Machine,
     Sandbox,
     Volume,
@@ -24,10 +21,10 @@ from tests.chaos.machines import (
     tool,
 )
 from tests.support.processes import Cluster, Node
+from tests.support.waiting import HANG_S, until
 
 HTTP_PORT = 8500
 PEER_PORT = 8300
-ATTACH_TIMEOUT_S = 10.0
 VOLUME_MIB = 128
 
 
@@ -71,7 +68,7 @@ class SandboxNode(Node):
         self.wrapper = self.machine.wrapper(*inside) if is_fresh else []
         self.machine_pid = self.machine.pid
         self.host = self.machine.address
-        self.life_at = self.log.stat().st_size if self.log.exists() else 0
+        self.life_at = self.log_end
         super().start()
         if "LD_PRELOAD" in self.environment:
             assert self.process is not None
@@ -80,13 +77,9 @@ class SandboxNode(Node):
                 for name in ("faketime_shm", "sem.faketime_sem")
             ]
 
-    async def started(self, timeout_s: float = 30.0) -> None:
+    async def started(self) -> None:
         """Wait until the process has logged its start, and so has installed its signal handlers."""
-        deadline = time.monotonic() + timeout_s
-        while b'"node_started"' not in self.log.read_bytes()[self.life_at :]:
-            assert time.monotonic() < deadline, f"{self.name} did not start in time"
-            assert self.is_running, f"{self.name} exited during startup"
-            await asyncio.sleep(0.05)
+        await until(lambda: self.events("node_started", since=self.life_at), self.tail)
 
     def tidy(self) -> None:
         """Remove the shared memory files that libfaketime leaves when a process is killed."""
@@ -142,7 +135,6 @@ class SandboxCluster(Cluster):
         super().__init__(list(nodes), session)
         self.sandbox = sandbox
         self.network = sandbox.network
-        self.lab_nodes = nodes
 
     def socket(self) -> socket.socket:
         return self.sandbox.clients.socket()
@@ -150,30 +142,12 @@ class SandboxCluster(Cluster):
     def machines(self, nodes: Sequence[SandboxNode]) -> list[Machine]:
         return [node.machine for node in nodes]
 
-    async def lab_leader(self, timeout_s: float = 60.0) -> SandboxNode:
-        """Wait for a leader. If several nodes claim leadership, return the one with the highest term."""
-        deadline = time.monotonic() + timeout_s
-        while True:
-            await self.leader(max(0.1, deadline - time.monotonic()))
-            leading: list[tuple[int, SandboxNode]] = []
-            for node in self.lab_nodes:
-                if node.is_running:
-                    facts = await self.status(node)
-                    if facts is not None and facts["state"].lower() == "leader":
-                        leading.append((int(facts["term"]), node))
-            if leading:
-                return max(leading, key=lambda pair: pair[0])[1]
-
-    def followers(self, leader: SandboxNode) -> list[SandboxNode]:
-        return [node for node in self.lab_nodes if node is not leader]
-
 
 def node_on(
     machine: Machine, name: str, flags: list[str], *, volume_mib: int, fake_clock: bool
 ) -> SandboxNode:
     """Create a node on a machine without starting it."""
     volume = Volume(machine, volume_mib) if volume_mib else None
-    environment = {"PYTHONPATH": str(ROOT)}
     node = SandboxNode(
         name,
         machine.directory,
@@ -181,13 +155,12 @@ def node_on(
         PEER_PORT,
         flags,
         host=machine.address,
-        environment=environment,
         machine=machine,
         volume=volume,
     )
     if fake_clock and faketime_library():
         node.set_clock(0)
-        environment |= {
+        node.environment |= {
             "LD_PRELOAD": faketime_library(),
             "FAKETIME_TIMESTAMP_FILE": str(node.clock),
             "FAKETIME_CACHE_DURATION": "1",
@@ -221,7 +194,7 @@ async def sandbox_cluster(
         fake_clock: Enable ``SandboxNode.set_clock`` if libfaketime is installed.
         seed: Seed for random network faults.
         start: Whether to start the nodes.
-        module: The module that the nodes run, and its arguments. See ``planted``.
+        module: The module that the nodes run, and its arguments. See ``planted_bugs``.
     """
     with open_sandbox(directory, count, seed=seed) as sandbox:
         joins = [f"--retry-join={machine.address}:{PEER_PORT}" for machine in sandbox.machines]
@@ -233,7 +206,7 @@ async def sandbox_cluster(
         for node in nodes:
             node.module = module
         connector = aiohttp.TCPConnector(socket_factory=sandbox.clients.socket)
-        timeout = aiohttp.ClientTimeout(total=15)
+        timeout = aiohttp.ClientTimeout(total=HANG_S)
         async with aiohttp.ClientSession(connector=connector, timeout=timeout) as session:
             try:
                 if start:
@@ -242,7 +215,5 @@ async def sandbox_cluster(
                 yield SandboxCluster(sandbox, nodes, session)
             finally:
                 for node in nodes:
-                    if node.is_running:
-                        node.signal(signal.SIGCONT)
-                        node.kill()
+                    node.kill()
                     node.tidy()

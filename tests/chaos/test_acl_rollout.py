@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
-import json
-import time
+import asyncio
 from pathlib import Path
 
 import pytest
 
 from tests.chaos.guarantees import digests_equal
-from tests.support.processes import Cluster, Node, Writers, check_no_write_lost, running_cluster
+from tests.support.processes import (
+    LONG_TIMEOUTS,
+    Cluster,
+    Node,
+    Writers,
+    check_no_write_lost,
+    running_cluster,
+)
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(240)]
+pytestmark = pytest.mark.integration
 
 MANAGEMENT = "11111111-1111-4111-8111-111111111111"
 RULES = """
@@ -43,18 +49,17 @@ async def restart_all(cluster: Cluster, writers: Writers, policy: str) -> None:
         node.flags += [
             "--acl-enabled", f"--acl-default-policy={policy}", f"--acl-initial-management={MANAGEMENT}",
         ]  # fmt: skip
-        assert node.stop() == 0
+        assert await asyncio.to_thread(node.stop) == 0
         node.start()
         await cluster.ready()
-        await writers.first_after(time.monotonic(), 10.0)
+        await writers.progress()
 
 
 async def test_acls_are_enabled_without_denying_a_write(tmp_path: Path) -> None:
-    async with running_cluster(tmp_path) as cluster:
-        await cluster.leader()
+    async with running_cluster(tmp_path, flags=LONG_TIMEOUTS) as cluster:
         await cluster.ready()
         async with Writers(cluster, 4, "rules", paced=True) as writers:
-            await writers.first_after(0.0, 30.0)
+            await writers.progress()
             await restart_all(cluster, writers, "warn")
             warned = cluster.events("access_would_be_refused")
             assert any("key:write on rules/" in event["lacks"] for event in warned)
@@ -66,7 +71,7 @@ async def test_acls_are_enabled_without_denying_a_write(tmp_path: Path) -> None:
                     cluster, cluster.nodes[1], "token", Policies=[{"ID": policy["ID"]}]
                 )
                 use_token(cluster, str(token["SecretID"]))
-                await writers.first_after(time.monotonic(), 10.0)
+                await writers.progress()
             before = len(cluster.events("access_would_be_refused"))
             await restart_all(cluster, writers, "deny")
             assert len(cluster.events("access_would_be_refused")) == before, "new ACL warnings"
@@ -81,4 +86,3 @@ async def test_acls_are_enabled_without_denying_a_write(tmp_path: Path) -> None:
             f"{cluster.nodes[2].url}/v1/kv/rules/x", data=b"1"
         ) as response:
             assert response.status == 403
-    print(json.dumps({"acknowledged": len(writers.acknowledged), "lost": 0}))

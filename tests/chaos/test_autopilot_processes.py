@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from pathlib import Path
-from tempfile import mkdtemp
 from typing import Any
 
 import pytest
 
-from tests.support.processes import Cluster, Node, retry_scenario, running_cluster
+from tests.support.processes import LONG_TIMEOUTS, Cluster, Node, running_cluster
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.integration
 
 GRACE_S = 3
 CONFIGURATION = "/v1/operator/autopilot/configuration"
@@ -21,24 +20,26 @@ async def get(cluster: Cluster, node: Node, path: str) -> tuple[int, Any]:
         return response.status, await response.json(content_type=None)
 
 
+async def set_cleanup(cluster: Cluster, node: Node, *, enabled: bool) -> None:
+    body = {"CleanupDeadServers": enabled, "LastContactThreshold": "1s", "MaxTrailingLogs": 250}
+    async with cluster.session.put(node.url + CONFIGURATION, json=body) as response:
+        assert await response.text() == "true"
+
+
 async def names(cluster: Cluster, node: Node) -> list[str]:
     return sorted(member["Node"] for member in await cluster.members(node))
 
 
 async def test_dead_server_is_removed_and_rejoins_as_a_new_member(tmp_path: Path) -> None:
-    await retry_scenario(lambda: remove_dead_server(Path(mkdtemp(dir=tmp_path))))
-
-
-async def remove_dead_server(directory: Path) -> list[str]:
-    """Return a problem if a pause made the test miss the grace period, and check everything else."""
-    flags = [f"--dead-server-grace-s={GRACE_S}"]
-    async with running_cluster(directory, 4, flags=flags) as cluster:
+    flags = [f"--dead-server-grace-s={GRACE_S}", *LONG_TIMEOUTS]
+    async with running_cluster(tmp_path, 4, flags=flags) as cluster:
         await cluster.ready()
-        lost, *rest = cluster.nodes[::-1]
-        observer = rest[0]
+        observer = await cluster.leader()
+        lost, second, _ = cluster.others(observer)
+        rest = cluster.others(lost)
+        await set_cleanup(cluster, observer, enabled=False)
 
         async def is_healthy() -> bool:
-            # A server is unhealthy after 200 ms without contact, so a busy host needs retries.
             return (await get(cluster, observer, "/v1/operator/autopilot/health"))[0] == 200
 
         await cluster.until(is_healthy, "all servers are healthy")
@@ -56,26 +57,18 @@ async def remove_dead_server(directory: Path) -> list[str]:
         async def is_gone() -> bool:
             return await names(cluster, observer) == sorted(node.name for node in rest)
 
-        was_unhealthy = False
-
-        async def is_noticed() -> bool:
-            nonlocal was_unhealthy
-            was_unhealthy = await is_unhealthy()
-            return was_unhealthy or await is_gone()
-
-        await cluster.until(is_noticed, "the killed server is unhealthy")
-        if not was_unhealthy:
-            return ["the killed server was removed before it was seen to be unhealthy"]
-        await cluster.until(is_gone, "the killed server is removed", 30)
+        await cluster.until(is_unhealthy, "the killed server is unhealthy")
+        await set_cleanup(cluster, observer, enabled=True)
+        await cluster.until(is_gone, "the killed server is removed")
         await cluster.until(is_healthy, "the remaining servers are healthy")
 
         # Autopilot does not shrink the cluster below three servers.
-        rest[-1].kill()
+        second.kill()
         await cluster.until(
-            lambda: _failed(cluster, observer, rest[-1].name), "a second server has failed"
+            lambda: _failed(cluster, observer, second.name), "a second server has failed"
         )
         assert len(await names(cluster, observer)) == 3
-        rest[-1].start()
+        second.start()
 
         lost.start()
 
@@ -87,7 +80,6 @@ async def remove_dead_server(directory: Path) -> list[str]:
         await cluster.until(is_back, "the removed server rejoins as a new member")
         await cluster.ready()
         assert await cluster.get(lost, "kept", "&stale") == "1"
-    return []
 
 
 async def _failed(cluster: Cluster, observer: Node, name: str) -> bool:
@@ -97,7 +89,7 @@ async def _failed(cluster: Cluster, observer: Node, name: str) -> bool:
 
 
 async def test_configuration_and_events_survive_killing_all_nodes(tmp_path: Path) -> None:
-    async with running_cluster(tmp_path) as cluster:
+    async with running_cluster(tmp_path, flags=LONG_TIMEOUTS) as cluster:
         await cluster.ready()
         node = cluster.nodes[0]
         body = '{"CleanupDeadServers":false,"LastContactThreshold":"1s","MaxTrailingLogs":9}'

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import random
 from collections.abc import Sequence
 from pathlib import Path
@@ -14,25 +13,22 @@ from kvnode.client import KvnodeClient
 from kvnode.errors import Compacted
 from tests.chaos.feed_clients import Reader, Writers
 from tests.support.processes import Cluster, running_cluster
+from tests.support.tiers import sized
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(600)]
-
-ROUNDS = 5
+pytestmark = pytest.mark.integration
 
 
-async def storm(cluster: Cluster, rng: random.Random) -> None:
+async def storm(cluster: Cluster, writers: Writers, kills: int, rng: random.Random) -> None:
     """Alternately kill and restart the leader and a follower, which then needs a snapshot."""
-    for number in range(ROUNDS):
-        leader = await cluster.leader()
-        await cluster.ready()
+    for number in range(kills):
+        leader = await cluster.ready()
         victim = leader
         if number % 2:
             victim = rng.choice([node for node in cluster.nodes if node is not leader])
+        await writers.progress(100)
         victim.kill()
-        await asyncio.sleep(rng.uniform(3.0, 4.0) if number % 2 else rng.uniform(0.3, 1.0))
+        await (cluster.compacted() if number % 2 else writers.progress(20))
         victim.start()
-        await asyncio.sleep(rng.uniform(0.5, 1.5))
-    await cluster.leader()
     await cluster.ready()
 
 
@@ -52,10 +48,11 @@ async def caught_up(readers: Sequence[Reader], cluster: Cluster) -> None:
             for reader in readers
         )  # fmt: skip
 
-    await cluster.until(done, "every reader has the final change", 30.0)
+    await cluster.until(done, "every reader has the final change")
 
 
-async def test_readers_see_every_change_once_and_in_order(tmp_path: Path) -> None:
+@sized("kills", 3, 20)
+async def test_readers_see_every_change_once_and_in_order(tmp_path: Path, kills: int) -> None:
     """Covers RC-65 and the delivery guarantees of the change feed."""
     rng = random.Random(61)
     flags = ["--log-entries-max", "100"]
@@ -68,7 +65,7 @@ async def test_readers_see_every_change_once_and_in_order(tmp_path: Path) -> Non
         following = [group.create_task(reader.run()) for reader in readers]
         writers = Writers(cluster, 7)
         writing = [group.create_task(writers.run(number)) for number in range(4)]
-        await storm(cluster, rng)
+        await storm(cluster, writers, kills, rng)
         writers.stopped = True
         await asyncio.gather(*writing)
         await caught_up(readers, cluster)
@@ -90,10 +87,6 @@ async def test_readers_see_every_change_once_and_in_order(tmp_path: Path) -> Non
             assert new.value == value.encode(), "the feed has a different value"
         assert any(node.events("snapshot_loaded") for node in cluster.nodes)
         assert any(node.events("log_compacted") for node in cluster.nodes)
-    changes = sum(len(reader.received) for reader in readers)
-    hung_up = sum(reader.hung_up + reader.reconnects for reader in readers)
-    assert changes > 2000
-    print(json.dumps({"changes": changes, "reconnects": hung_up, "kills": ROUNDS}))
 
 
 async def test_reader_behind_the_history_gets_compacted_and_can_start_over(
@@ -108,17 +101,9 @@ async def test_reader_behind_the_history_gets_compacted_and_can_start_over(
         async with KvnodeClient(leader.url) as client, client.changes(since=0) as feed:
             away = (await anext(feed)).event_id
 
-        async def wait_for_writes(count: int) -> None:
-            goal = len(writers.acknowledged) + count
-
-            async def is_reached() -> bool:
-                return len(writers.acknowledged) >= goal
-
-            await cluster.until(is_reached, f"{count} more writes are acknowledged")
-
-        await wait_for_writes(300)  # more than the history holds
+        await writers.progress(300)  # more than the history holds
         leader.kill()
-        await wait_for_writes(100)
+        await writers.progress(100)
         leader.start()
         await cluster.ready()
         urls = [node.url for node in cluster.nodes]

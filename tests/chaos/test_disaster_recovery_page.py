@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import re
 import ssl
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -44,6 +45,8 @@ def machines(directory: Path) -> list[Node]:
         f"--acl-initial-management={MANAGEMENT}",
         "--dns-port=-1",
         "--majority-wait-s=0",
+        "--leader-wait-s=30",
+        "--request-timeout-s=30",
         "--shutdown-s=0.5",
         "--discovery-interval-s=0.1",
     ]
@@ -111,6 +114,7 @@ class Operator:
             return (
                 sum(server["Voter"] for server in servers) == 3
                 and len(members) == 4
+                and isinstance(listed, list)
                 and {node["ID"] for node in listed} == {member["ID"] for member in members}
             )
 
@@ -139,9 +143,8 @@ class Operator:
         assert await self.call("a1", "PUT", "/v1/kv/app/kept", 2, token=reader) == 403
         assert await self.call("a1", "GET", "/v1/kv/app/lost") == 404
         assert list(await self.call("a1", "GET", "/v1/agent/services")) == ["web"]
-        async with asyncio.timeout(60):  # an agent that was unreachable needs a moment to recover
-            while not (found := await self.call("n1", "GET", "/v1/health/service/web?passing")):  # noqa: ASYNC110
-                await asyncio.sleep(0.2)
+        passing = partial(self.call, "n1", "GET", "/v1/health/service/web?passing")
+        found = await self.cluster.until(passing, "the agent is healthy again")
         assert [each["Node"]["Node"] for each in found] == ["a1"]
 
 
@@ -180,8 +183,7 @@ async def test_page_recovers_from_a_survivor_and_from_a_backup(tmp_path: Path) -
         n3.wipe()
         old_data.rename(n3.data)
         n3.start()
-        assert n3.process is not None
-        assert await asyncio.to_thread(n3.process.wait, 60) == 1
+        assert await n3.exited() == 1
         assert n3.events("node_must_stop")[-1]["reason"] == "ClusterReplaced"
         assert (n3.data / "raft").exists()
         n3.wipe()

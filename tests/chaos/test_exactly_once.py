@@ -7,9 +7,8 @@ once. A key with a TTL reveals a new leader that counts time from before its ele
 from __future__ import annotations
 
 import asyncio
-import json
-import random
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -19,20 +18,21 @@ from kvnode.client import KvnodeClient
 from kvnode.errors import NotNow
 from tests.chaos.guarantees import digests_equal
 from tests.support.processes import Cluster, running_cluster
+from tests.support.tiers import sized
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.integration
 
-KILLS = 6
 WRITERS = 8
 TTL_S = 4.0
 
 
-async def kill_leaders(cluster: Cluster, count: int, rng: random.Random) -> None:
-    for _ in range(count):
-        await asyncio.sleep(rng.uniform(0.3, 1.5))
+async def kill_leaders(cluster: Cluster, kills: int, writes: Callable[[], int]) -> None:
+    """Kill and restart the leader whenever the count of ``writes`` has grown enough."""
+    for _ in range(kills):
+        goal = writes() + 60
+        await cluster.until(lambda goal=goal: writes() >= goal, "more writes")
         leader = await cluster.leader()
         leader.kill()
-        await asyncio.sleep(rng.uniform(0.0, 1.0))
         leader.start()
     await cluster.ready()
 
@@ -53,14 +53,13 @@ class Counting(KvnodeClient):
         self.requester._supports_idempotency = noted
 
 
-async def test_counter_is_exact_while_leaders_are_killed(tmp_path: Path) -> None:
+@sized("kills", 4, 30)
+async def test_counter_is_exact_while_leaders_are_killed(tmp_path: Path, kills: int) -> None:
     """A write with an unknown outcome is retried and applied exactly once (RC-58)."""
-    rng = random.Random(30)
     Counting.uncertain_retries = 0
     returned: list[int] = []
     async with running_cluster(tmp_path) as cluster:
         await cluster.ready()
-        await cluster.leader()
         over = asyncio.Event()
 
         async def count(number: int) -> None:
@@ -73,7 +72,7 @@ async def test_counter_is_exact_while_leaders_are_killed(tmp_path: Path) -> None
                     returned.append(found)
 
         writers = [asyncio.create_task(count(number)) for number in range(WRITERS)]
-        await kill_leaders(cluster, KILLS, rng)
+        await kill_leaders(cluster, kills, lambda: len(returned))
         over.set()
         await asyncio.gather(*writers)
         async with KvnodeClient((await cluster.leader()).url) as client:
@@ -85,25 +84,19 @@ async def test_counter_is_exact_while_leaders_are_killed(tmp_path: Path) -> None
         leader = await cluster.leader()
         async with KvnodeClient(leader.url) as client:
             again = await client.add("n", 0)
-    print(
-        json.dumps(
-            {"kills": KILLS, "added": len(returned), "sent_in_doubt": Counting.uncertain_retries}
-        )
-    )
     assert sorted(returned) == list(range(1, total + 1))
     assert again == total == len(returned)
     assert Counting.uncertain_retries, "no write was retried, so the run proves nothing"
 
 
-async def test_no_key_expires_early_while_leaders_are_killed(tmp_path: Path) -> None:
+@sized("kills", 2, 10)
+async def test_no_key_expires_early_while_leaders_are_killed(tmp_path: Path, kills: int) -> None:
     """Each new leader restarts the TTL, so keys may expire late but never early."""
-    rng = random.Random(31)
     written: dict[str, float] = {}
     early: list[tuple[str, float]] = []
     gone = 0
     async with running_cluster(tmp_path) as cluster:
         await cluster.ready()
-        await cluster.leader()
         urls = [node.url for node in cluster.nodes]
         over = asyncio.Event()
         async with KvnodeClient(urls, timeout_s=60) as client:
@@ -111,14 +104,12 @@ async def test_no_key_expires_early_while_leaders_are_killed(tmp_path: Path) -> 
             async def write() -> None:
                 number = 0
                 while not over.is_set():
-                    key = f"ttl/{number % 1000}"
+                    key = f"ttl/{number}"
                     began = time.monotonic()
-                    # Do not track the key while it could hold either the old or the new value.
-                    written.pop(key, None)
                     await client.put(key, f"{number}", ttl_s=TTL_S)
                     written[key] = began
                     number += 1
-                    await asyncio.sleep(0.01)
+                    await asyncio.sleep(0.02)
 
             async def poll_keys() -> None:
                 nonlocal gone
@@ -139,20 +130,20 @@ async def test_no_key_expires_early_while_leaders_are_killed(tmp_path: Path) -> 
                     await asyncio.sleep(0.05)
 
             jobs = [asyncio.create_task(job()) for job in (write, poll_keys)]
-            await kill_leaders(cluster, KILLS, rng)
+            await kill_leaders(cluster, kills, lambda: len(written) + gone)
             left = dict(written)
 
             async def all_seen() -> bool:
                 # Include the keys that the last leader inherited, since it could shorten their TTL.
                 return gone > 50 and all(written.get(key) != at for key, at in left.items())
 
-            await cluster.until(all_seen, "the tracked keys have expired", 2 * TTL_S + 10)
+            await cluster.until(all_seen, "the tracked keys have expired")
             over.set()
             await asyncio.gather(*jobs)
-            deadline = time.monotonic() + 2 * TTL_S + 10
-            while await client.keys("ttl/"):
-                assert time.monotonic() < deadline, "some keys did not expire"
-                await asyncio.sleep(0.2)
+
+            async def is_empty() -> bool:
+                return not await client.keys("ttl/")
+
+            await cluster.until(is_empty, "all keys have expired")
         await digests_equal(cluster)
-    print(json.dumps({"kills": KILLS, "seen_gone": gone, "early": len(early)}))
     assert early == []

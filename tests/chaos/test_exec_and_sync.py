@@ -4,10 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import signal
-import subprocess
-import sys
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -15,9 +11,11 @@ from pathlib import Path
 import pytest
 
 from kvnode.client import KvnodeClient
+from tests.support.launcher import launch
 from tests.support.processes import Cluster, running_cluster
+from tests.support.waiting import HANG_S
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.integration
 
 KILLS = 2
 FINAL = "the end"
@@ -28,15 +26,15 @@ async def test_configuration_updates_are_atomic_while_nodes_are_killed(tmp_path:
     """Two keys are always written together, so no reader may see them with different values."""
     folder, out = tmp_path / "folder", tmp_path / "out"
     async with running_cluster(tmp_path / "nodes") as cluster:
-        await cluster.leader()
         await cluster.ready()
         addresses = [node.url for node in cluster.nodes]
-        async with KvnodeClient(addresses) as kv:
+        async with KvnodeClient(addresses, timeout_s=HANG_S) as kv:
             await write(kv, "begin")
             with (
                 command(addresses, tmp_path / "log", "sync", "app/", str(folder)),
                 command(addresses, out, "exec", "--watch", "app/", "--", "sh", "-c", PROGRAM),
             ):
+                await cluster.until(lambda: "begin = begin" in out.read_text(), "the program runs")
                 stop = asyncio.Event()
                 seen: set[str] = set()
 
@@ -50,11 +48,9 @@ async def test_configuration_updates_are_atomic_while_nodes_are_killed(tmp_path:
                     await cluster.until(has_followed, "the folder has been updated several times")
                     stop.set()
                 await write(kv, FINAL)
-
-                async def arrived() -> bool:
-                    return has_arrived(folder, out)
-
-                await cluster.until(arrived, "both commands have the final state")
+                await cluster.until(
+                    lambda: has_arrived(folder, out), "both commands have the final state"
+                )
     started = [line for line in out.read_text().splitlines() if " = " in line]
     assert len(started) > 1
     assert [line for line in started if len(set(line.split(" = "))) != 1] == []
@@ -104,16 +100,10 @@ def command(addresses: list[str], out: Path, *words: str) -> Iterator[None]:
     """Run a ``kvnode`` command in the background, and check on exit that it is still running."""
     environment = os.environ | {"KVNODE_HTTP_ADDR": ",".join(addresses)}
     with out.open("wb") as file:
-        process = subprocess.Popen(
-            [sys.executable, "-m", "kvnode", *words], env=environment, stdout=file, stderr=file
-        )
+        process = launch(words, file.fileno(), environment)
     try:
         yield
         assert process.poll() is None, out.read_text()
     finally:
-        process.send_signal(signal.SIGTERM)
-        deadline = time.monotonic() + 20
-        while process.poll() is None and time.monotonic() < deadline:
-            time.sleep(0.05)
-        process.kill()
-        process.wait()
+        process.terminate()
+        process.wait(HANG_S)

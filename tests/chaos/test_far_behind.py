@@ -12,10 +12,19 @@ import pytest
 
 from tests.chaos.guarantees import digests_equal
 from tests.support.ports import free_ports
-from tests.support.processes import Cluster, Node, running, running_cluster
+from tests.support.processes import (
+    LONG_TIMEOUTS,
+    Cluster,
+    Node,
+    cluster_nodes,
+    running,
+    running_cluster,
+)
+from tests.support.tiers import soak
+from tests.support.waiting import HANG_S
 from tests.upgrades.released import environment
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.integration
 
 CLIENTS = 64
 
@@ -31,54 +40,33 @@ async def write_short_keys(cluster: Cluster, node: Node, prefix: str, count: int
     await asyncio.gather(*(client() for _ in range(CLIENTS)))
 
 
-def three_nodes(directory: Path) -> list[Node]:
-    """Create three nodes without starting them."""
-    ports = free_ports(6)
-    joins = [f"--retry-join=127.0.0.1:{port}" for port in ports[3:]]
-    flags = ["--bootstrap-expect=3", *joins]
-    return [
-        Node(f"kvnode-{n}", directory / f"kvnode-{n}", ports[n], ports[3 + n], flags)
-        for n in range(3)
-    ]
-
-
 @pytest.mark.parametrize(
-    "released", [(), (0, 2), (1,)], ids=["today's", "old leader", "old follower"]
+    "released", [(), *soak((0, 2), (1,))], ids=["today's", "old leader", "old follower"]
 )
 async def test_node_paused_for_12000_small_writes_catches_up(
     tmp_path: Path, released: tuple[int, ...]
 ) -> None:
     """Also with release 0.1.0, which limits the messages it accepts but barely those it sends."""
-    nodes = three_nodes(tmp_path)
+    nodes = cluster_nodes(tmp_path)
     for number in released:
         nodes[number].environment = environment()
     async with running(nodes) as cluster:
         await cluster.ready()
         stopped = nodes[1]
-        while (leader := await cluster.leader()) is stopped:
-            await transfer_leadership(cluster, stopped, nodes[0])
+        leader = nodes[0]
+        await cluster.make_leader(leader)
         stopped.signal(signal.SIGSTOP)
         try:
             await write_short_keys(cluster, leader, "k", 12_000)
         finally:
             stopped.signal(signal.SIGCONT)
 
-        async def reads_the_last() -> bool:
-            response = await cluster.session.get(f"{stopped.url}/v1/kv/k11999?raw")
-            return response.status == 200 and await response.text() == "v"
-
-        await cluster.until(reads_the_last, "the resumed node serves reads", 30)
-        await cluster.ready(30)
+        assert await cluster.get(stopped, "k11999") == "v"
+        await cluster.ready()
         await digests_equal(cluster)
 
 
-async def transfer_leadership(cluster: Cluster, leader: Node, successor: Node) -> None:
-    ids = {member["Node"]: member["ID"] for member in await cluster.members(leader)}
-    path = f"/v1/operator/raft/transfer-leader?id={ids[successor.name]}"
-    async with cluster.session.post(leader.url + path) as response:
-        await response.read()
-
-
+@pytest.mark.soak
 async def test_new_node_becomes_a_voter_after_9500_small_writes(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await cluster.ready()
@@ -93,8 +81,8 @@ async def test_new_node_becomes_a_voter_after_9500_small_writes(tmp_path: Path) 
             members = await cluster.members(cluster.nodes[0])
             return any(m["Node"] == new.name and m["Voter"] for m in members)
 
-        await cluster.until(is_voter, "the new node is a voter", 60)
-        await cluster.ready(30)
+        await cluster.until(is_voter, "the new node is a voter")
+        await cluster.ready()
         assert await cluster.get(new, "k9499") == "v"
         await digests_equal(cluster)
 
@@ -104,13 +92,13 @@ async def cluster_with_stuck_follower(
     directory: Path, bug: str
 ) -> AsyncIterator[tuple[Cluster, Node, Node]]:
     """Yield a cluster, its leader, and a follower that rejects the last entry written."""
-    nodes = three_nodes(directory)
+    nodes = cluster_nodes(directory, flags=LONG_TIMEOUTS)
     picky = nodes[1]
     picky.module = ("tests.chaos.planted_bugs", bug)
     async with running(nodes) as cluster:
         await cluster.ready()
-        while (leader := await cluster.leader()) is picky:
-            await transfer_leadership(cluster, picky, nodes[0])
+        leader = nodes[0]
+        await cluster.make_leader(leader)
         await cluster.write(leader, "poison", "v")
         yield cluster, leader, picky
 
@@ -121,7 +109,7 @@ async def test_snapshot_skips_an_entry_that_a_follower_always_rejects(tmp_path: 
         async def has_it() -> bool:
             return await cluster.get(picky, "poison", "&stale") == "v"
 
-        await cluster.until(has_it, "the follower has the value", 120)
+        await cluster.until(has_it, "the follower has the value", 3 * HANG_S)
         await cluster.write(leader, "after", "v")
         assert await cluster.get(picky, "after") == "v"
         await digests_equal(cluster)

@@ -1,12 +1,8 @@
-"""Fifty lock clients and forty watchers while the leader is killed repeatedly."""
+"""Lock clients and watchers while the leader is killed repeatedly."""
 
 from __future__ import annotations
 
 import asyncio
-import json
-import os
-import random
-import time
 from collections import Counter
 from pathlib import Path
 
@@ -22,17 +18,20 @@ from tests.chaos.lock_clients import (
     write_under,
 )
 from tests.support.processes import Cluster, running_cluster
+from tests.support.tiers import sized
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.integration
 
-SECONDS = float(os.environ.get("KVNODE_CHAOS_SECONDS", "100"))
-LOCKERS = 50
-PREFIXES = 20
-LOG_ENTRIES = 300
+LOCKERS = 20
+PREFIXES = 4
+LOG_ENTRIES = 100
 """The log is this short so that a node needs a snapshot after a few seconds of downtime."""
 
 
-async def test_lock_and_watch_guarantees_hold_while_leaders_are_killed(tmp_path: Path) -> None:
+@sized("kills", 3, 30)
+async def test_lock_and_watch_guarantees_hold_while_leaders_are_killed(
+    tmp_path: Path, kills: int
+) -> None:
     """Checks RC-61 to RC-65 across kills, compaction and snapshot installation.
 
     A lock has one holder at any index, no session expires early, and lock-delay is enforced. Watchers
@@ -40,7 +39,6 @@ async def test_lock_and_watch_guarantees_hold_while_leaders_are_killed(tmp_path:
     """
     flags = ["--session-ttl-min-s", "1", "--log-entries-max", str(LOG_ENTRIES)]
     async with running_cluster(tmp_path, flags=flags) as cluster:
-        await cluster.leader()
         await cluster.ready()
         stop = asyncio.Event()
         notes, counts = LockHistory(), Counter[str]()
@@ -50,44 +48,29 @@ async def test_lock_and_watch_guarantees_hold_while_leaders_are_killed(tmp_path:
         lockers = [Locker(cluster, number, keys, notes, stop) for number in range(LOCKERS)]
         async with asyncio.TaskGroup() as group:
             watching = [group.create_task(watcher.run()) for watcher in watchers]
-            for locker in lockers:
-                group.create_task(locker.run())
-            for number, prefix in enumerate(prefixes):
-                group.create_task(write_under(cluster, number, prefix, stop, counts))
-            kills = await kill_leaders(cluster, SECONDS)
-            await cluster.ready()
+            clients = [locker.run() for locker in lockers]
+            clients += [write_under(cluster, n, p, stop, counts) for n, p in enumerate(prefixes)]
+            working = [group.create_task(client) for client in clients]
+            for _ in range(kills):
+                await kill_leader(cluster, notes)
             stop.set()
+            await asyncio.gather(*working)
             await final_states_are_seen(cluster, watchers)
             for task in watching:
                 task.cancel()
         check_holds(notes)
         fell = [watcher.fell for watcher in watchers if watcher.fell]
         assert not fell, fell
-        installed = sum(len(node.events("snapshot_loaded")) for node in cluster.nodes)
-        figures = {
-            "seconds": SECONDS, "kills": kills, "sessions": notes.sessions, "holds": len(notes.holds),
-            "refused": notes.refused, "writes": dict(counts), "snapshots_loaded": installed,
-            "wakes": sum(watcher.wakes for watcher in watchers),
-        }  # fmt: skip
-        print(json.dumps(figures))
-        # A run with less activity proves nothing.
-        assert kills >= SECONDS / 15, figures
-        assert len(notes.holds) >= SECONDS / 4, figures
-        assert installed >= 1, figures
+        assert cluster.events("snapshot_loaded")
         await digests_equal(cluster)
 
 
-async def kill_leaders(cluster: Cluster, seconds: float) -> int:
-    """Kill and restart the leader every few seconds. Return the number of kills."""
-    rng = random.Random(31)
-    end = time.monotonic() + seconds
-    kills = 0
-    while time.monotonic() < end:
-        leader = await cluster.leader()
-        await cluster.ready()
-        await asyncio.sleep(rng.uniform(0.5, 3.0))
-        leader.kill()
-        kills += 1
-        await asyncio.sleep(rng.uniform(0.2, 4.0))
-        leader.start()
-    return kills
+async def kill_leader(cluster: Cluster, notes: LockHistory) -> None:
+    """Kill the leader after some acquisitions, and restart it once it needs a snapshot."""
+    goal = len(notes.holds) + 8
+    await cluster.until(lambda: len(notes.holds) >= goal, "more locks are acquired")
+    leader = await cluster.leader()
+    leader.kill()
+    await cluster.compacted()
+    leader.start()
+    await cluster.ready()

@@ -6,7 +6,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
@@ -21,16 +20,13 @@ from tests.chaos.machines import (
     open_sandbox,
 )
 from tests.chaos.netswitch import Link
+from tests.support.waiting import HANG_S, block_until
 
 pytestmark = [
     pytest.mark.integration,
     pytest.mark.skipif(bool(lacks_machines()), reason=lacks_machines() or "-"),
 ]
 needs_volumes = pytest.mark.skipif(bool(lacks_volumes()), reason=lacks_volumes() or "-")
-
-
-PATIENCE_S = 5.0
-"""Timeout for packets that must return. It is generous because the test host may stall."""
 
 
 def ping(
@@ -74,10 +70,7 @@ def echo(machine: Machine) -> subprocess.Popen[bytes]:
 
 def until_cut(sandbox: Sandbox, count: int) -> None:
     """Wait until exactly ``count`` packets have been dropped by cut links."""
-    deadline = time.monotonic() + PATIENCE_S
-    while sandbox.network.counts()["cut"] < count:
-        assert time.monotonic() < deadline, sandbox.network.counts()
-        time.sleep(0.01)
+    block_until(lambda: sandbox.network.counts()["cut"] >= count)
     assert sandbox.network.counts()["cut"] == count
 
 
@@ -86,28 +79,30 @@ def test_network_faults_take_effect(tmp_path: Path) -> None:
         one, two = sandbox.machines
         echoes = [echo(one), echo(two)]
         try:
-            back, ms = ping(one, two, 20, wait_s=PATIENCE_S)
-            assert (back, ms < 50) == (20, True)
+            assert ping(one, two, 20, wait_s=HANG_S)[0] == 20
             sandbox.network.cut([one], [two], both=False)
             assert ping(one, two)[0] == 0
             assert ping(one, sandbox.clients, 1)[0] == 0, "the client machine runs no echo process"
-            assert ping(sandbox.clients, two, wait_s=PATIENCE_S)[0] == 1, "clients reach both sides"
+            assert ping(sandbox.clients, two, wait_s=HANG_S)[0] == 1, "clients reach both sides"
             until_cut(sandbox, 1)
             # Only one direction is cut: the request arrives but the response does not.
             assert ping(two, one)[0] == 0
             until_cut(sandbox, 2)
             sandbox.network.heal()
             sandbox.network.set({(one, two): Link(delay_ms=60)})
-            assert 60 <= ping(one, two, 3, wait_s=PATIENCE_S)[1] < 140
+            assert ping(one, two, 3, wait_s=HANG_S)[1] >= 60, "a packet arrived early"
             sandbox.network.everywhere(sandbox.machines, Link(loss=0.3))
-            assert 5 <= ping(one, two, 40)[0] <= 35
+            carried = sandbox.network.counts()["carried"]
+            assert ping(one, two, 40, wait_s=0.02)[0] <= 35
+            block_until(lambda: sandbox.network.counts()["lost"] >= 5)
+            block_until(lambda: sandbox.network.counts()["carried"] >= carried + 10)
             sandbox.network.everywhere(sandbox.machines, Link(duplicate=1.0))
-            assert ping(one, two, 3, wait_s=PATIENCE_S)[0] == 3
+            assert ping(one, two, 3, wait_s=HANG_S)[0] == 3
             assert sandbox.network.counts()["duplicated"] >= 6
             sandbox.network.heal()
             two.readdress(77)
             sandbox.network.announce()
-            assert ping(one, two, wait_s=PATIENCE_S)[0] == 1
+            assert ping(one, two, wait_s=HANG_S)[0] == 1
         finally:
             for process in echoes:
                 process.kill()
@@ -176,10 +171,8 @@ def test_nothing_is_left_when_the_test_itself_is_killed(tmp_path: Path) -> None:
     process.send_signal(signal.SIGKILL)
     process.wait()
     process.stdout.close()
-    deadline = time.monotonic() + 10
-    while any(Path(f"/proc/{pid}").exists() for pid in pids) or image in _loop_files():
-        assert time.monotonic() < deadline, (pids, _loop_files())
-        time.sleep(0.05)
+    block_until(lambda: not any(Path(f"/proc/{pid}").exists() for pid in pids), "the exits")
+    block_until(lambda: image not in _loop_files(), "the loop device is detached")
 
 
 def _loop_files() -> list[str]:

@@ -13,7 +13,6 @@ from tests.support.processes import Writers, check_no_write_lost
 
 pytestmark = [
     pytest.mark.integration,
-    pytest.mark.timeout(180),
     pytest.mark.skipif(bool(lacks_machines()), reason=lacks_machines() or "-"),
 ]
 
@@ -22,7 +21,7 @@ async def test_two_nodes_that_move_while_disconnected_find_each_other(tmp_path: 
     """Each knows only the other's old address, and learns the new one from the third node."""
     async with sandbox_cluster(tmp_path) as cluster:
         await healthy(cluster)
-        one, two, third = cluster.lab_nodes
+        one, two, third = cluster.nodes
 
         def move(node: SandboxNode, number: int) -> None:
             node.machine.readdress(number)
@@ -30,12 +29,12 @@ async def test_two_nodes_that_move_while_disconnected_find_each_other(tmp_path: 
             node.start()
 
         async with Writers(cluster, 2, "w") as writers:
-            await writers.first_after(0.0, 10.0)
+            await writers.progress()
         one.kill()
         two.kill()
         move(two, 102)
         await cluster.ready()
-        two_alone = await cluster.lab_leader()
+        two_alone = await cluster.leader()
         assert two_alone in (two, third)
         cluster.network.cut([one.machine], [two.machine])
         move(one, 101)
@@ -61,7 +60,7 @@ async def test_two_nodes_that_move_while_disconnected_find_each_other(tmp_path: 
         await cluster.until(met, "the moved nodes are connected")
         # The two nodes form a quorum without the third only if they are connected.
         third.kill()
-        await cluster.write(one, "met", "1", timeout_s=30)
+        await cluster.write(one, "met", "1")
         assert await cluster.get(two, "met") == "1"
         third.start()
         await healthy(cluster)

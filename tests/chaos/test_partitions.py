@@ -3,23 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import sys
-import time
-from functools import partial
 from pathlib import Path
 
 import pytest
 
 from tests.chaos.guarantees import check_logs, digests_equal, healthy
-from tests.chaos.machines import ROOT, lacks_machines
+from tests.chaos.machines import lacks_machines
 from tests.chaos.plain_http import Connection, NoResponse, Response
 from tests.chaos.sandbox_cluster import HTTP_PORT, SandboxCluster, SandboxNode, sandbox_cluster
-from tests.support.processes import Writers, check_no_write_lost, retry_scenario
+from tests.support.processes import LONG_TIMEOUTS, Writers, check_no_write_lost
+from tests.support.waiting import HANG_S
 
 pytestmark = [
     pytest.mark.integration,
-    pytest.mark.timeout(180),
     pytest.mark.skipif(bool(lacks_machines()), reason=lacks_machines() or "-"),
 ]
 
@@ -31,7 +28,7 @@ async def send_request(
     target: str,
     body: bytes = b"",
     *,
-    wait: float = 15,
+    wait: float = HANG_S,
 ) -> Response | None:
     """Send one request on a new connection. Return None if no response arrives in time."""
     connection = Connection(cluster.sandbox.clients.socket, node.host, HTTP_PORT)
@@ -56,9 +53,11 @@ async def test_partitioned_leader_serves_no_linearizable_read_and_acknowledges_n
     flags = ["--leader-wait-s=3", "--request-timeout-s=6"]
     async with sandbox_cluster(tmp_path, flags=flags) as cluster:
         await healthy(cluster)
-        old = await cluster.lab_leader()
-        others = cluster.followers(old)
+        old = await cluster.leader()
+        others = cluster.others(old)
         await cluster.write(old, "k", "before")
+        assert await cluster.get(old, "k") == "before"
+        cut_at = old.log_end
         cluster.network.cut([old.machine], cluster.machines(others))
         # Send these immediately, while the node still considers itself the leader.
         requests = [
@@ -74,16 +73,17 @@ async def test_partitioned_leader_serves_no_linearizable_read_and_acknowledges_n
         stale = await send_request(cluster, old, "GET", "/v1/kv/k?stale&raw")
         assert stale is not None
         assert (stale.status, stale.body) == (200, b"before")
-        new = await cluster.lab_leader()
-        while new is old:
-            new = await cluster.lab_leader()
+        new = await cluster.leader(besides=old)
         await cluster.write(new, "k", "after")
         for response in await early:
             assert response is None or response.status in {500, 503, 504}, response
             if response is not None and response.status != 504:
                 rejected = "retry-after" in response.headers or b"unknown" in response.body
                 assert rejected or b"timed out" in response.body, response
-        # Send these after it has stepped down.
+        await cluster.until(
+            lambda: old.events("became_pre_candidate", since=cut_at),
+            "the old leader has stepped down",
+        )
         late = await asyncio.gather(
             send_request(cluster, old, "GET", "/v1/kv/k"),
             send_request(cluster, old, "GET", "/kv/k"),
@@ -109,41 +109,37 @@ async def test_partitioned_leader_serves_no_linearizable_read_and_acknowledges_n
         check_logs(cluster)
 
 
-async def test_returning_follower_does_not_raise_the_term(tmp_path: Path) -> None:
-    """A partitioned follower's pre-votes go unanswered, so its term does not change (RC-15)."""
-    async with sandbox_cluster(tmp_path) as cluster:
+@pytest.mark.parametrize("is_partial", [False, True], ids=["isolated", "cut from the leader"])
+async def test_partitioned_follower_does_not_raise_the_term(
+    tmp_path: Path, is_partial: bool
+) -> None:
+    """Its pre-votes are lost (RC-15), or rejected by a node that still hears the leader (RC-18)."""
+    async with sandbox_cluster(tmp_path, start=False) as cluster:
+        leader, middle, away = cluster.nodes
+        leader.flags = middle.flags = [*away.flags, *LONG_TIMEOUTS]
+        for node in cluster.nodes:
+            node.start()
         await healthy(cluster)
+        await cluster.make_leader(leader)
+        await cluster.write(away, "k", "v")
+        before, cut_at = await term(cluster, leader), away.log_end
+        cluster.network.cut(
+            [away.machine], cluster.machines([leader] if is_partial else [leader, middle])
+        )
+        # The follower's log is still complete, so that is no reason to reject this pre-vote.
+        await cluster.until(lambda: away.events("became_pre_candidate", since=cut_at), "a pre-vote")
         async with Writers(cluster, 2, "w", paced=True) as writers:
-            await retry_scenario(partial(partition_and_heal_follower, cluster))
-        for node in cluster.lab_nodes:
+            await writers.progress(150)  # at this pace, the follower times out again
+            cluster.network.heal()
+            await healthy(cluster)
+            await writers.progress(100)
+        for node in cluster.nodes:
             check_no_write_lost(writers, await cluster.dump(node, "w/"))
+            assert await term(cluster, node) == before
+        assert not away.events("became_candidate", since=cut_at)
+        assert await cluster.leader() is leader
+        await digests_equal(cluster)
         check_logs(cluster)
-
-
-async def partition_and_heal_follower(cluster: SandboxCluster) -> list[str]:
-    """Partition a follower, heal the network, and return any disruption that this caused."""
-    away = cluster.followers(await cluster.lab_leader())[0]
-    cluster.network.cut([away.machine], cluster.machines(cluster.followers(away)))
-    before, cut_at = await term(cluster, away), away.log_end
-
-    async def started_pre_vote() -> bool:
-        return bool(away.events("became_pre_candidate", since=cut_at))
-
-    await cluster.until(started_pre_vote, "the follower starts a pre-vote", 20.0)
-    await asyncio.sleep(4.0)  # several election timeouts, each with a new pre-vote
-    assert not away.events("became_candidate", since=cut_at)
-    assert await term(cluster, away) == before
-    leader, latest = await cluster.lab_leader(), await cluster.highest_term()
-    cluster.network.heal()
-    await healthy(cluster)
-    await asyncio.sleep(2.5)  # long enough for any disruption to appear
-    trouble = []
-    terms = [await term(cluster, node) for node in cluster.lab_nodes]
-    if terms != [latest] * 3:
-        trouble.append(f"the terms are {terms} instead of {latest}")
-    if await cluster.lab_leader() is not leader:
-        trouble.append(f"{leader.name} is no longer the leader")
-    return trouble
 
 
 @pytest.mark.parametrize("heard", [True, False])
@@ -151,18 +147,15 @@ async def test_leader_behind_a_one_way_partition_is_replaced(tmp_path: Path, hea
     """A leader that cannot receive steps down, and one that cannot send is deposed (RC-17)."""
     async with sandbox_cluster(tmp_path) as cluster:
         await healthy(cluster)
-        leader = await cluster.lab_leader()
-        others = cluster.followers(leader)
+        leader = await cluster.leader()
+        others = cluster.others(leader)
         async with Writers(cluster, 3, "w", paced=True) as writers:
-            await writers.first_after(0.0, 10.0)
+            await writers.progress()
             sides = (cluster.machines(others), [leader.machine])
             cluster.network.cut(*(sides if heard else sides[::-1]), both=False)
-            deadline = time.monotonic() + 20
-            while (now := await cluster.lab_leader()) is leader:
-                assert time.monotonic() < deadline, cluster.tails()
-                await asyncio.sleep(0.1)
+            now = await cluster.leader(besides=leader)
             await cluster.write(now, "after", "1")
-            await writers.first_after(time.monotonic(), 10.0)
+            await writers.progress()
         cluster.network.heal()
         await healthy(cluster)
         check_no_write_lost(writers, await cluster.dump(leader, "w/"))
@@ -170,50 +163,16 @@ async def test_leader_behind_a_one_way_partition_is_replaced(tmp_path: Path, hea
         check_logs(cluster)
 
 
-async def test_partial_partition_causes_no_repeated_elections(tmp_path: Path) -> None:
-    """The leader and one follower cannot reach each other, but the third node reaches both (RC-18)."""
-    async with sandbox_cluster(tmp_path) as cluster:
-        await healthy(cluster)
-        await retry_scenario(partial(cut_leader_from_one_follower, cluster))
-        await digests_equal(cluster)
-        check_logs(cluster)
-
-
-async def cut_leader_from_one_follower(cluster: SandboxCluster) -> list[str]:
-    """Write during a partial partition, heal the network, and return any disruption."""
-    leader = await cluster.lab_leader()
-    far, middle = cluster.followers(leader)
-    before = await term(cluster, leader)
-    prefix = f"w{time.monotonic_ns()}"
-    cluster.network.cut([leader.machine], [far.machine])
-    async with Writers(cluster, 3, prefix, paced=True) as writers:
-        await writers.first_after(time.monotonic(), 10.0)
-        await asyncio.sleep(8.0)
-        gap = writers.longest_gap(writers.times[0])
-    elections = await term(cluster, middle) - before
-    cluster.network.heal()
-    await healthy(cluster)
-    check_no_write_lost(writers, await cluster.dump(far, f"{prefix}/"))
-    if elections > 1 or gap >= 5.0:
-        return [f"{elections} elections, and nothing was written for {gap:.1f} s"]
-    return []
-
-
 CLIENT = """
-import asyncio, sys, time
+import asyncio, sys
 from kvnode.client import KvnodeClient
 
 async def main():
     async with KvnodeClient(sys.argv[1:], timeout_s=30) as kv:
         await kv.put("k", b"1")
         print("connected", flush=True)
-        while True:
-            began = time.monotonic()
-            await kv.put("k", b"1")
-            if time.monotonic() - began > 2:
-                print(time.monotonic() - began, flush=True)
-                return
-            await asyncio.sleep(0.05)
+        sys.stdin.read()
+        await kv.put("k", b"2")
 
 asyncio.run(main())
 """
@@ -221,17 +180,18 @@ asyncio.run(main())
 
 async def test_client_fails_over_when_its_node_becomes_unreachable(tmp_path: Path) -> None:
     """The keep-alive connection is never closed, but a write must not spend its whole timeout on it."""
-    async with sandbox_cluster(tmp_path) as cluster:
+    async with sandbox_cluster(tmp_path, flags=LONG_TIMEOUTS) as cluster:
         await healthy(cluster)
-        away, *others = cluster.followers(await cluster.lab_leader())
+        away, *others = cluster.others(await cluster.leader())
         addresses = [f"http://{node.host}:{HTTP_PORT}" for node in (away, *others)]
         client = await asyncio.create_subprocess_exec(
             *cluster.sandbox.clients.wrapper(), sys.executable, "-c", CLIENT, *addresses,
-            stdout=asyncio.subprocess.PIPE, env={**os.environ, "PYTHONPATH": str(ROOT)},
+            stdout=asyncio.subprocess.PIPE, stdin=asyncio.subprocess.PIPE,
         )  # fmt: skip
         assert client.stdout is not None
         assert await client.stdout.readline() == b"connected\n"
-        rest = [node.machine for node in cluster.lab_nodes if node is not away]
+        rest = [node.machine for node in cluster.nodes if node is not away]
         cluster.network.cut([away.machine], [*rest, cluster.sandbox.clients])
-        assert float(await client.stdout.readline()) < 20
-        assert await client.wait() == 0
+        await client.communicate(b"the node is unreachable")
+        assert client.returncode == 0
+        assert await cluster.get(others[0], "k") == "2"

@@ -2,32 +2,24 @@
 
 from __future__ import annotations
 
-import asyncio
-import os
 import random
-import time
 from pathlib import Path
 
 import pytest
 
 from tests.chaos.guarantees import check_guarantees, healthy
 from tests.chaos.machines import lacks_machines, lacks_strace, lacks_volumes
-from tests.chaos.nemesis import RECOVERY_S_MAX, Nemesis
+from tests.chaos.nemesis import Nemesis
 from tests.chaos.sandbox_cluster import VOLUME_MIB, sandbox_cluster
 from tests.chaos.workload import Workload
 
 pytestmark = [
-    pytest.mark.integration,
-    pytest.mark.timeout(240),
+    pytest.mark.soak,  # slow, and detection depends on timing
     pytest.mark.skipif(bool(lacks_machines()), reason=lacks_machines() or "-"),
-    pytest.mark.skipif(
-        not os.environ.get("KVNODE_CHAOS_PLANTED"),
-        reason="slow and probabilistic: set KVNODE_CHAOS_PLANTED=1 to run it",
-    ),
 ]
 ROUNDS = 8
 """Each bug must be detected within this many rounds of the faults that trigger it."""
-LOST = "acknowledged writes are lost|no write in|exited unexpectedly"
+LOST = "acknowledged writes are lost|more writes|exited unexpectedly"
 INCONSISTENT = "no order explains|a value that nobody wrote|was given after|w/[^ ]* holds"
 
 
@@ -38,7 +30,7 @@ INCONSISTENT = "no order explains|a value that nobody wrote|was given after|w/[^
         ("commit_alone", ("leader_isolated",), f"{LOST}|{INCONSISTENT}"),
         ("deny_unknown", ("kill_leader",), INCONSISTENT),
         ("sync_nothing", ("power_cut_all",), f"{LOST}|{INCONSISTENT}"),
-        ("sync_once_more", ("eio_on_sync",), "kept running after a disk error"),
+        ("sync_once_more", ("eio_on_sync",), "an exit after a disk error"),
     ],
     ids=lambda value: value if isinstance(value, str) and value.isidentifier() else "",
 )
@@ -61,10 +53,7 @@ async def run_faults(
     async with sandbox_cluster(directory, volume_mib=mib, module=module) as cluster:
         await healthy(cluster)
         async with Workload(cluster, seed=7, clients=12, think_s=0.004) as load:
-            nemesis = Nemesis(cluster, load, random.Random(7), volumes)
+            nemesis = Nemesis(cluster, load, random.Random(7))
             for _ in range(ROUNDS):
-                await asyncio.gather(*(getattr(nemesis, fault)() for fault in faults))
-                silent = [node.name for node in cluster.lab_nodes if not node.is_running]
-                assert not silent, f"{silent} exited unexpectedly\n{cluster.tails()}"
-                await load.first_after(time.monotonic(), RECOVERY_S_MAX)
+                await nemesis.step(faults)
         await check_guarantees(cluster, load)

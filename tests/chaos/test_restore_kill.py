@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import random
 from collections import Counter
 from contextlib import suppress
@@ -15,11 +14,9 @@ import pytest
 
 from tests.backup.archive.archives import ID, archive, key, state, take_apart
 from tests.chaos.guarantees import digests_equal
-from tests.support.processes import Cluster, Node, running_cluster
+from tests.support.processes import LONG_TIMEOUTS, Cluster, Node, running_cluster
+from tests.support.tiers import sized
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(600)]
-
-ROUNDS = 10
 KEYS = 4000
 VALUE_BYTES = 1500
 OTHERS = 200
@@ -95,20 +92,21 @@ async def is_idle(cluster: Cluster, node: Node) -> bool:
         return "failed to decompress" in await response.text()
 
 
-async def test_restore_is_atomic_when_nodes_are_killed(tmp_path: Path) -> None:
+@pytest.mark.integration
+@sized("rounds", 3, 20)
+async def test_restore_is_atomic_when_nodes_are_killed(tmp_path: Path, rounds: int) -> None:
     rng = random.Random(9)
-    done = undone = 0
     async with running_cluster(tmp_path) as cluster:
         await cluster.ready()
         await cluster.until(partial(restore, cluster.nodes[0], generation(0)), "a restore succeeds")
         before = 0
-        for number in range(1, ROUNDS + 1):
+        for number in range(1, rounds + 1):
             leader = await cluster.leader()
             target = rng.choice(cluster.nodes)
             victims = rng.choice(([leader], [target], [leader], cluster.nodes, []))
             task = asyncio.create_task(restore(target, generation(number)))
             await asyncio.sleep(rng.uniform(0.02, 0.7))
-            if number >= ROUNDS - 1 and not done:  # on a slow host, every fault comes too early
+            if number == rounds:  # at least one fault comes after the restore
                 await asyncio.wait([task])
             if not victims:
                 task.cancel()  # the client disconnects
@@ -131,10 +129,30 @@ async def test_restore_is_atomic_when_nodes_are_killed(tmp_path: Path) -> None:
             assert after in {before, number}
             if response is not None:
                 assert after == (number if response else before)
-            done += after == number
-            undone += after == before
             before = after
         await cluster.until(partial(restore, cluster.nodes[1], generation(0)), "a restore succeeds")
+        assert await cluster.get(cluster.nodes[1], "barrier") is None
+        assert await stored_generation(cluster, cluster.nodes[1]) == 0
         await digests_equal(cluster)
-    print(json.dumps({"rounds": ROUNDS, "new": done, "old": undone}))
-    assert done
+
+
+@pytest.mark.slow
+async def test_restored_backup_survives_sigkill_of_all_nodes(tmp_path: Path) -> None:
+    async with running_cluster(tmp_path, flags=LONG_TIMEOUTS) as cluster:
+        await cluster.ready()
+        follower = cluster.others(await cluster.leader())[0]
+        await cluster.write(follower, "kept", "before")
+        backup = await cluster.read(follower, "/v1/snapshot")
+        assert backup
+        for name in ("kept", "dropped"):
+            await cluster.write(follower, name, "after")
+        assert await restore(follower, backup)
+        for node in cluster.nodes:
+            node.kill()
+        for node in cluster.nodes:
+            node.flags = [flag for flag in node.flags if flag not in LONG_TIMEOUTS]
+            node.start()
+        await cluster.ready()
+        for node in cluster.nodes:
+            assert await cluster.dump(node) == {"kept": b"before"}
+        await digests_equal(cluster)

@@ -132,19 +132,10 @@ class Workload:
         except TimeoutError:
             pass
 
-    async def first_after(self, moment: float, timeout_s: float) -> float:
-        """Return the seconds from ``moment`` until a write sent after it is acknowledged.
-
-        Raises:
-            AssertionError: No such write was acknowledged within the timeout.
-        """
-        deadline = time.monotonic() + timeout_s
-        while time.monotonic() < deadline:
-            for called, at in self.acknowledged[-1000:]:
-                if called > moment:
-                    return at - moment
-            await asyncio.sleep(0.02)
-        raise AssertionError(f"no write in {timeout_s} s\n{self.cluster.tails()}")
+    async def progress(self, count: int = 1) -> None:
+        """Wait until ``count`` more writes are acknowledged, not counting those in flight."""
+        goal = len(self.acknowledged) + self.clients + count
+        await self.cluster.until(lambda: len(self.acknowledged) >= goal, f"{count} more writes")
 
     def completed(self) -> int:
         """Return the number of operations that got a definite, non-error response."""
@@ -357,10 +348,10 @@ class _Client:
         self._name = f"c{self._number}.{self._retired}"
 
     def _connection(self, node: Node) -> Connection:
-        found = self._connections.get(node.name)
+        found = self._connections.get(node.url)
         if found is None:
             found = Connection(self._load.cluster.socket, node.host, node.http_port)
-            self._connections[node.name] = found
+            self._connections[node.url] = found
         return found
 
     def _call(

@@ -13,12 +13,8 @@ from tests.consul_clients.programs import Program, Trio, find_consul
 @pytest.fixture(scope="module")
 def trio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Trio]:
     """A cluster shared by a module's tests, each of which uses its own key prefix."""
-    nodes = Trio(tmp_path_factory.mktemp("trio"), flags=("--session-ttl-min-s=1",))
-    try:
-        nodes.start()
+    with Trio(tmp_path_factory.mktemp("trio"), flags=("--session-ttl-min-s=1",)) as nodes:
         yield nodes
-    finally:
-        nodes.stop()
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ const test = (name, body) => tests.push([name, body]);
 const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
 async function until(condition) {
-  for (let round = 0; round < 400; round++) {
+  for (let round = 0; round < 2400; round++) {
     if (await condition()) return;
     await sleep(25);
   }
@@ -120,7 +120,7 @@ test("transaction: all or nothing", async () => {
 test("watch: a key, from creation to deletion", async () => {
   const seen = [];
   const errors = [];
-  const watch = consul.watch({ method: consul.kv.get, options: { key: "npm/watched", wait: "10s" } });
+  const watch = consul.watch({ method: consul.kv.get, options: { key: "npm/watched", wait: "5m" } });
   watch.on("change", (data) => seen.push(data === undefined ? null : data.Value));
   watch.on("error", (error) => errors.push(error));
   try {

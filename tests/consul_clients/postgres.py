@@ -6,10 +6,9 @@ import os
 import pwd
 import shutil
 import signal
+import socket
 import subprocess
 import sys
-import time
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -150,17 +149,10 @@ class Server:
             return int((self.directory / "data" / "postmaster.pid").read_text().split()[0])
         return None
 
-    def wait_until_gone(self, timeout_s: float = 10.0) -> None:
-        """Wait until the port is closed. The children of a killed postmaster exit on their own."""
-        import socket
-
-        deadline = time.monotonic() + timeout_s
-        while time.monotonic() < deadline:
-            with socket.socket() as probe:
-                if probe.connect_ex(("127.0.0.1", self.port)) != 0:
-                    return
-            time.sleep(0.1)
-        raise AssertionError(f"{self.name} still listens")
+    def is_gone(self) -> bool:
+        """Return whether the port is closed. The children of a killed postmaster exit on their own."""
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", self.port)) != 0
 
     async def role(self, session: aiohttp.ClientSession) -> str:
         """Return ``primary``, ``<role>/<state>``, or the name of the connection error."""
@@ -196,13 +188,3 @@ class Server:
         """Return the end of the log."""
         text = (self.directory / "log").read_text(errors="replace").splitlines()
         return f"--- {self.name}\n" + "\n".join(text[-lines:])
-
-
-def wait_for(condition: Callable[[], bool], what: str, timeout_s: float) -> float:
-    """Poll; return the seconds that it took."""
-    began = time.monotonic()
-    while time.monotonic() - began < timeout_s:
-        if condition():
-            return time.monotonic() - began
-        time.sleep(0.2)
-    raise AssertionError(f"timed out after {timeout_s} s waiting for: {what}")

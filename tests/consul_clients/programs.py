@@ -6,19 +6,19 @@ import json
 import os
 import shutil
 import subprocess
-import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from http.client import HTTPException
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
-from tests.support.ports import free_ports
-from tests.support.processes import Node
+from tests.support.processes import LONG_TIMEOUTS, Node, cluster_nodes
+from tests.support.waiting import HANG_S, block_until
 
-T = TypeVar("T")
 ROOT = Path(__file__).resolve().parents[2]
 TOOLS = ROOT / ".cache" / "tools"
 
@@ -38,40 +38,25 @@ class Trio:
     """A cluster, of three nodes by default, with synchronous request helpers."""
 
     def __init__(self, directory: Path, count: int = 3, flags: tuple[str, ...] = ()) -> None:
-        ports = free_ports(2 * count)
-        joins = [f"--retry-join=127.0.0.1:{port}" for port in ports[count:]]
-        self.nodes = [
-            Node(
-                f"kvnode-{number}",
-                directory / f"kvnode-{number}",
-                ports[number],
-                ports[count + number],
-                ["--bootstrap-expect", str(count), *joins, *flags],
-            )
-            for number in range(count)
-        ]
+        self.nodes = cluster_nodes(directory, count, flags=[*LONG_TIMEOUTS, *flags])
 
-    def start(self) -> None:
+    def __enter__(self) -> Trio:
         for node in self.nodes:
             node.start()
-        self.wait()
-
-    def wait(self, timeout_s: float = 60.0) -> None:
-        """Wait until every running node is ready."""
         for node in self.nodes:
-            if node.is_running:
-                wait_for(lambda node=node: self._is_ready(node), f"{node.name} is ready", timeout_s)  # type: ignore[misc]
+            block_until(partial(self._is_complete, node), node.tail)
+        return self
 
-    def _is_ready(self, node: Node) -> bool:
-        try:
-            return self.request(node, "GET", "/health/ready")[0] == 200
-        except OSError:
-            return False
-
-    def stop(self) -> None:
+    def __exit__(self, *_: object) -> None:
         for node in self.nodes:
-            if node.is_running:
-                node.kill()
+            node.kill()
+
+    def _is_complete(self, node: Node) -> bool:
+        """Return whether a node is ready and its catalog lists all servers as healthy."""
+        with suppress(OSError, HTTPException):
+            if self.request(node, "GET", "/health/ready")[0] == 200:
+                return len(self.json(node, "/v1/health/service/consul?passing")) == len(self.nodes)
+        return False
 
     def request(
         self, node: Node, method: str, path: str, body: bytes | None = None
@@ -79,7 +64,7 @@ class Trio:
         """Send a request and return the response's status and body."""
         request = urllib.request.Request(node.url + path, data=body, method=method)
         try:
-            with urllib.request.urlopen(request, timeout=15) as response:
+            with urllib.request.urlopen(request, timeout=HANG_S) as response:
                 return response.status, response.read()
         except urllib.error.HTTPError as error:
             with error:
@@ -100,25 +85,12 @@ class Trio:
             names = [server["Node"] for server in servers if server["Leader"]]
             return next((node for node in self.nodes if node.name in names), None)
 
-        leader = wait_for(found, "there is a leader")
-        assert leader is not None
-        return leader
+        return block_until(found, "there is a leader")
 
     @property
     def followers(self) -> list[Node]:
         leader = self.leader
         return [node for node in self.nodes if node is not leader and node.is_running]
-
-
-def wait_for(condition: Callable[[], T], what: str, timeout_s: float = 30.0) -> T:
-    """Poll until ``condition`` returns a true value, and return that value."""
-    deadline = time.monotonic() + timeout_s
-    while time.monotonic() < deadline:
-        found = condition()
-        if found:
-            return found
-        time.sleep(0.05)
-    raise AssertionError(f"timed out after {timeout_s} s waiting for: {what}")
 
 
 class Program:

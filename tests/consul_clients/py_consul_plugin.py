@@ -1,7 +1,7 @@
 """Fixtures that replace the container-based ones in py-consul's test suite.
 
 ``test_py_consul`` loads this plugin into a separate pytest process. There, ``tests`` is py-consul's
-package, so the plugin cannot import kvnode's test helpers. Nodes are started the way Consul client
+package, so the plugin imports ``tests/support`` as ``support``. Nodes are started the way Consul client
 suites start them: ``agent -dev -config-file FILE``.
 """
 
@@ -10,40 +10,27 @@ from __future__ import annotations
 import collections
 import json
 import os
-import random
-import socket
-import subprocess
-import sys
-import time
 import uuid
 from collections.abc import Iterator
-from contextlib import closing, suppress
+from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
 import pytest
 import requests
+from support.launcher import Launched, launch
+from support.ports import free_ports
+from support.waiting import HANG_S, block_until
 
 Instance = collections.namedtuple("Instance", ["container", "port", "version"])
-PATIENCE_S = 40.0
 
 
-def free_ports(count: int) -> list[int]:
-    """Return free ports from a range that is specific to this pytest worker.
-
-    The range lies below the ports of other tests and below Linux's ephemeral ports, which an outgoing
-    connection could take before the node binds them.
-    """
-    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
-    ports: list[int] = []
-    while len(ports) < count:
-        port = 14_000 + worker % 4 * 1_500 + random.randrange(1_500)
-        with socket.socket() as tcp, suppress(OSError):
-            tcp.bind(("127.0.0.1", port))
-            if port not in ports:
-                ports.append(port)
-    return ports
+def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
+    """Exclude tests by their exact names, because ``-k`` and ``--deselect`` also match longer ones."""
+    racy = os.environ["RACY_TESTS"].split()
+    items[:] = [item for item in items if f"{item.path.name}::{item.originalname}" not in racy]
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -62,7 +49,7 @@ class Server:
         self._token = token
         self._directory = directory
         self._nodes = nodes
-        self._processes: list[subprocess.Popen[bytes]] = []
+        self._processes: list[Launched] = []
         self._starts = 0
         self.port = 0
         self.version = ""
@@ -79,12 +66,12 @@ class Server:
         joins = [f"127.0.0.1:{port}" for port in peers]
         for number, (http, peer) in enumerate(zip(https, peers, strict=True)):
             self._start(number, http, peer, joins)
-        leader = _wait(https)
+        (leader,) = {block_until(partial(_leader, port), "a leader") for port in https}
         self.port = next((h for h, p in zip(https, joins, strict=True) if p != leader), https[0])
         found: dict[str, Any] = requests.get(
             f"http://127.0.0.1:{self.port}/v1/agent/self",
             headers={"X-Consul-Token": self._token},
-            timeout=5,
+            timeout=HANG_S,
         ).json()
         self.version = str(found["Config"]["Version"])
 
@@ -107,36 +94,29 @@ class Server:
             }  # fmt: skip
         file = self._directory / f"config-{self._starts}-{number}.json"
         file.write_text(json.dumps(config))
-        command = [sys.executable, "-m", "kvnode", "agent", *words, "-config-file", str(file)]
+        command = ["agent", *words, *os.environ["NODE_FLAGS"].split(), "-config-file", str(file)]
         with (self._directory / f"log-{self._starts}-{number}").open("wb") as log:
-            self._processes.append(
-                subprocess.Popen(command, stdout=log, stderr=log, stdin=subprocess.DEVNULL)
-            )
+            self._processes.append(launch(command, log.fileno(), os.environ))
 
     def stop(self) -> None:
         for process in self._processes:
-            process.terminate()
-        for process in self._processes:
-            try:
-                process.wait(10)
-            except subprocess.TimeoutExpired:
-                process.kill()
-                process.wait()
+            process.kill()
+            process.wait()
         self._processes = []
 
     def _clean(self) -> bool:
         """Remove the previous test's data, and return whether that succeeded completely."""
         base = f"http://127.0.0.1:{self.port}/v1"
         try:
-            requests.delete(f"{base}/kv/?recurse", timeout=5)
-            for session in requests.get(f"{base}/session/list", timeout=5).json():
-                requests.put(f"{base}/session/destroy/{session['ID']}", timeout=5)
-            requests.put(f"{base}/agent/maintenance?enable=false", timeout=5)
+            requests.delete(f"{base}/kv/?recurse", timeout=HANG_S)
+            for session in requests.get(f"{base}/session/list", timeout=HANG_S).json():
+                requests.put(f"{base}/session/destroy/{session['ID']}", timeout=HANG_S)
+            requests.put(f"{base}/agent/maintenance?enable=false", timeout=HANG_S)
             for kind in ("service", "check"):
-                for name in requests.get(f"{base}/agent/{kind}s", timeout=5).json():
-                    requests.put(f"{base}/agent/{kind}/deregister/{quote(name)}", timeout=5)
-            left = requests.get(f"{base}/catalog/nodes", timeout=5).json()
-            checks = requests.get(f"{base}/agent/checks", timeout=5).json()
+                for name in requests.get(f"{base}/agent/{kind}s", timeout=HANG_S).json():
+                    requests.put(f"{base}/agent/{kind}/deregister/{quote(name)}", timeout=HANG_S)
+            left = requests.get(f"{base}/catalog/nodes", timeout=HANG_S).json()
+            checks = requests.get(f"{base}/agent/checks", timeout=HANG_S).json()
         except (requests.RequestException, ValueError):
             return False
         return len(left) == self._nodes and not checks
@@ -144,7 +124,7 @@ class Server:
 
 @pytest.fixture(scope="session")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    server = Server(tmp_path_factory.mktemp("node"), int(os.environ.get("KVNODE_TEST_NODES", "1")))
+    server = Server(tmp_path_factory.mktemp("node"), int(os.environ.get("NODE_COUNT", "1")))
     yield server
     server.stop()
 
@@ -156,21 +136,10 @@ def consul_instance(server: Server) -> Instance:
     return Instance(None, server.port, server.version)
 
 
-def _wait(ports: list[int]) -> str:
-    """Wait until all nodes agree on the leader, and return its address."""
-    deadline = time.monotonic() + PATIENCE_S
-    while time.monotonic() < deadline:
-        leaders = {_leader(port) for port in ports}
-        if len(leaders) == 1 and "" not in leaders:
-            return leaders.pop()
-        time.sleep(0.05)
-    raise AssertionError(f"no leader within {PATIENCE_S} s")
-
-
 def _leader(port: int) -> str:
     try:
         with closing(
-            requests.get(f"http://127.0.0.1:{port}/v1/status/leader", timeout=2)
+            requests.get(f"http://127.0.0.1:{port}/v1/status/leader", timeout=HANG_S)
         ) as response:
             return str(response.json()) if response.status_code == 200 else ""
     except (requests.RequestException, ValueError):

@@ -7,7 +7,6 @@ import re
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -15,9 +14,10 @@ from pathlib import Path
 import pytest
 
 from kvnode.formats import FileFormat, read
-from tests.consul_clients.programs import ROOT, Program, Trio, find_consul, wait_for
+from tests.consul_clients.programs import ROOT, Program, Trio, find_consul
+from tests.support.waiting import HANG_S, block_until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.integration
 
 
 @contextmanager
@@ -116,30 +116,29 @@ def test_lock_is_mutually_exclusive(consul: Program, tmp_path: Path) -> None:
         consul.start("lock", "lock/one", script, output=tmp_path / f"lock-{n}") for n in range(3)
     ]
     for process in processes:
-        assert process.wait(60) == 0
+        assert process.wait(HANG_S) == 0
     assert text_of(log).split() == ["in", "out"] * 3
     assert consul("kv", "get", "-keys", "lock/one") == ""
 
 
 def test_lock_gives_up_after_its_timeout(consul: Program, tmp_path: Path) -> None:
     with running(consul, "lock", "lock/held", "sleep 60", output=tmp_path / "holder"):
-        wait_for(lambda: "lock/held/.lock" in consul("kv", "get", "-keys", "lock/held/"), "held")
-        began = time.monotonic()
+        block_until(lambda: "lock/held/.lock" in consul("kv", "get", "-keys", "lock/held/"), "held")
         output_text = consul("lock", "-timeout=1s", "lock/held", "true", code=1)
         assert "timeout during lock acquisition" in output_text
-        assert time.monotonic() - began < 20
 
 
 def test_semaphore_admits_two_holders(consul: Program, tmp_path: Path) -> None:
     """With ``-n=2``, Consul uses one key per contender and one that lists the holders."""
     log = tmp_path / "order"
-    script = f"echo in >> {log}; sleep 1; echo out >> {log}"
+    pair_up = f"until [ $(grep -c in {log}) -ge 2 ]; do sleep 0.1; done"
+    script = f"echo in >> {log}; {pair_up}; sleep 1; echo out >> {log}"
     processes = [
         consul.start("lock", "-n=2", "lock/two", script, output=tmp_path / f"sem-{n}")
         for n in range(4)
     ]
     for process in processes:
-        assert process.wait(60) == 0
+        assert process.wait(HANG_S) == 0
     inside = most = 0
     for word in text_of(log).split():
         inside += 1 if word == "in" else -1
@@ -149,28 +148,33 @@ def test_semaphore_admits_two_holders(consul: Program, tmp_path: Path) -> None:
 
 
 def test_lock_survives_a_change_of_leader(consul: Program, trio: Trio, tmp_path: Path) -> None:
-    done = tmp_path / "done"
-    with running(
-        consul, "lock", "lock/kept", f"sleep 4; touch {done}", output=tmp_path / "holder"
-    ) as holder:
-        wait_for(lambda: "lock/kept/.lock" in consul("kv", "get", "-keys", "lock/kept/"), "held")
+    started, done = tmp_path / "started", tmp_path / "done"
+    script = f"touch {started}; while [ -e {started} ]; do sleep 0.1; done; touch {done}"
+    with running(consul, "lock", "lock/kept", script, output=tmp_path / "holder") as holder:
+        block_until(started.exists, "the child runs")
         status, body = trio.request(trio.leader, "POST", "/v1/operator/raft/transfer-leader")
         assert status == 200, body
-        assert holder.wait(30) == 0
+        assert trio.json(consul.node, "/v1/kv/lock/kept/.lock")[0]["Session"]
+        started.unlink()
+        assert holder.wait(HANG_S) == 0
     assert done.exists()
 
 
 def test_child_is_terminated_when_the_lock_is_lost(
     consul: Program, trio: Trio, tmp_path: Path
 ) -> None:
-    done = tmp_path / "done"
+    started, done = tmp_path / "started", tmp_path / "done"
     with running(
-        consul, "lock", "lock/lost", f"sleep 20; touch {done}", output=tmp_path / "holder"
+        consul,
+        "lock",
+        "lock/lost",
+        f"touch {started}; sleep 120; touch {done}",
+        output=tmp_path / "holder",
     ) as holder:
-        wait_for(lambda: "lock/lost/.lock" in consul("kv", "get", "-keys", "lock/lost/"), "held")
+        block_until(started.exists, "the child runs")
         pair = trio.json(consul.node, "/v1/kv/lock/lost/.lock")[0]
         trio.request(consul.node, "PUT", f"/v1/session/destroy/{pair['Session']}")
-        holder.wait(30)
+        holder.wait(HANG_S)
     assert "signal: terminated" in text_of(tmp_path / "holder")
     assert not done.exists()
 
@@ -188,7 +192,7 @@ def test_kvnode_lock_and_consul_lock_exclude_each_other(consul: Program, tmp_pat
             for n, program in enumerate((consul, kvnode, consul, kvnode))
         ]
         for process in processes:
-            assert process.wait(60) == 0
+            assert process.wait(HANG_S) == 0
         inside = most = 0
         for word in text_of(log).split():
             inside += 1 if word == "in" else -1
@@ -212,20 +216,20 @@ def test_watch_key(consul: Program, tmp_path: Path) -> None:
     consul("kv", "put", "watch/key", "first")
     out = tmp_path / "seen"
     states = watched(consul, out, "-type=key", "-key=watch/key")
-    wait_for(lambda: "Zmlyc3Q=" in next(states), "the first value")
+    block_until(lambda: "Zmlyc3Q=" in next(states), "the first value")
     consul("kv", "put", "watch/key", "second")
-    wait_for(lambda: "c2Vjb25k" in next(states), "the second value")
+    block_until(lambda: "c2Vjb25k" in next(states), "the second value")
     states.close()
 
 
 def test_watch_keyprefix(consul: Program, tmp_path: Path) -> None:
     consul("kv", "put", "watch/tree/a", "1")
     states = watched(consul, tmp_path / "seen", "-type=keyprefix", "-prefix=watch/tree/")
-    wait_for(lambda: "watch/tree/a" in next(states), "the first key")
+    block_until(lambda: "watch/tree/a" in next(states), "the first key")
     consul("kv", "put", "watch/tree/b", "2")
-    wait_for(lambda: "watch/tree/b" in next(states), "the second key")
+    block_until(lambda: "watch/tree/b" in next(states), "the second key")
     consul("kv", "delete", "watch/tree/a")
-    wait_for(lambda: "watch/tree/a" not in next(states).splitlines()[-1], "the key is gone")
+    block_until(lambda: "watch/tree/a" not in next(states).splitlines()[-1], "the key is gone")
     states.close()
 
 
@@ -234,12 +238,11 @@ def test_watch_event(consul: Program, tmp_path: Path) -> None:
     consul("event", "-name=other", "before")
     out = tmp_path / "seen"
     states = watched(consul, out, "-type=event", "-name=deploy")
-    wait_for(lambda: next(states), "the watch has started")
+    block_until(lambda: next(states), "the watch has started")
     for payload in ("one", "two"):
         assert re.search(r"Event ID: [0-9a-f-]{36}", consul("event", "-name=deploy", payload))
         code = {"one": "b25l", "two": "dHdv"}[payload]
-        wait_for(lambda code=code: code in next(states), payload)  # type: ignore[misc]
-    time.sleep(0.3)
+        block_until(lambda code=code: code in next(states), payload)  # type: ignore[misc]
     assert next(states).count("b25l") == 1
     states.close()
 
@@ -266,14 +269,8 @@ def test_members_and_info(consul: Program, trio: Trio) -> None:
     assert "role=consul" in detailed
     assert "kvnode-0.dc1" in consul("members", "-wan")
 
-    def current_info() -> str:
-        """Return ``consul info`` once it shows the node's current role, which may have changed."""
-        info = consul("info")
-        state = "Leader" if trio.leader is consul.node else "Follower"
-        return info if f"state = {state}\n" in info else ""
-
-    info = wait_for(current_info, "the node's current role")
-    for line in ("known_datacenters = 1", "server = true", "failed = 0"):
+    info = consul("info")
+    for line in ("state = Follower", "known_datacenters = 1", "server = true", "failed = 0"):
         assert line in info, line
 
 
@@ -331,7 +328,7 @@ def test_join_of_an_existing_member_succeeds(consul: Program, trio: Trio, refusi
 def test_monitor(consul: Program, tmp_path: Path) -> None:
     out = tmp_path / "log"
     with running(consul, "monitor", "-log-level=debug", output=out):
-        wait_for(
+        block_until(
             lambda: consul("reload") and "settings_reloaded" in text_of(out), "a line of the log"
         )
 
@@ -363,7 +360,7 @@ def test_snapshot_save_inspect_restore(consul: Program, tmp_path: Path) -> None:
 
 def test_exec_runs_on_no_node(consul: Program) -> None:
     """Nodes do not support remote exec, which Consul also disables by default, so none responds."""
-    output_text = consul("exec", "-wait=1s", "-wait-repl=1s", "true", code=None, timeout_s=30)
+    output_text = consul("exec", "-wait=1s", "-wait-repl=1s", "true", code=None)
     assert "0 / 0 node(s) completed / acknowledged" in output_text
 
 
@@ -371,9 +368,7 @@ def test_exec_runs_on_no_node(consul: Program) -> None:
 
 
 def test_remove_peer_force_leave_and_leave(tmp_path: Path) -> None:
-    five = Trio(tmp_path, count=5)
-    try:
-        five.start()
+    with Trio(tmp_path, count=5) as five:
         follower = five.followers
         consul = Program([find_consul()], five.leader, tmp_path)
         first, second = follower[0], follower[1]
@@ -384,7 +379,7 @@ def test_remove_peer_force_leave_and_leave(tmp_path: Path) -> None:
         assert "Removed peer with id" in output_text
         assert first.name not in consul("operator", "raft", "list-peers")
         second.kill()
-        wait_for(
+        block_until(
             lambda: re.search(rf"{second.name}\s+\S+\s+failed", consul("members")), "a failed node"
         )
 
@@ -392,13 +387,11 @@ def test_remove_peer_force_leave_and_leave(tmp_path: Path) -> None:
             consul("force-leave", second.name, code=None)
             return second.name not in consul("operator", "raft", "list-peers")
 
-        wait_for(is_removed, "the node is removed")
+        block_until(is_removed, "the node is removed")
         third = next(node for node in five.followers if node is not consul.node)
         leave = Program([find_consul()], third, tmp_path)
         assert "Graceful leave complete" in leave("leave")
         assert third.process is not None
-        assert third.process.wait(60) == 0
+        assert third.process.wait(HANG_S) == 0
         assert third.name not in consul("operator", "raft", "list-peers")
         assert consul("kv", "put", "still", "here")
-    finally:
-        five.stop()

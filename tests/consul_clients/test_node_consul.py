@@ -11,7 +11,7 @@ import pytest
 
 from tests.consul_clients.programs import TOOLS, Trio
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.integration
 
 MODULES = TOOLS / "node_consul-2.0.1"
 SCRIPT = Path(__file__).with_name("node_consul.cjs")

@@ -2,23 +2,19 @@
 
 from __future__ import annotations
 
-import asyncio
 import shutil
 import tempfile
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.consul_clients.postgres import TTL_S, Server, find_programs
+from tests.consul_clients.postgres import Server, find_programs
 from tests.support.ports import free_ports
 from tests.support.processes import Cluster, Node, running_cluster
+from tests.support.waiting import HANG_S, until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(420)]
-
-FAILOVER_S = 2 * TTL_S + 20
-"""Time for the leader key's session to expire, plus a Patroni loop, an election and a promotion."""
+pytestmark = pytest.mark.soak  # Patroni demotes a primary after a pause of a few seconds
 
 
 @pytest.fixture
@@ -49,44 +45,21 @@ class Pair:
     def other(self, server: Server) -> Server:
         return next(one for one in self.servers if one is not server)
 
-    async def until(self, server: Server, wanted: str, timeout_s: float) -> float:
-        """Wait for a role; return the seconds that it took."""
-        began = time.monotonic()
-        role = ""
-        while time.monotonic() - began < timeout_s:
-            role = await server.role(self.cluster.session)
-            if role.startswith(wanted):
-                return time.monotonic() - began
-            await asyncio.sleep(0.2)
-        tails = "\n".join(one.tail() for one in self.servers)
-        raise AssertionError(
-            f"{server.name} is {role}, not {wanted}\n{tails}\n{self.cluster.tails()}"
-        )
+    async def becomes(self, server: Server, role: str) -> None:
+        async def has_role() -> bool:
+            return (await server.role(self.cluster.session)).startswith(role)
+
+        await until(has_role, lambda: f"{role}\n{server.tail()}", 2 * HANG_S)
 
     async def synchronous(self, primary: Server) -> None:
         """Wait until the standby is synchronous, so that a failover must not lose any commit."""
-        deadline = time.monotonic() + 60
-        while time.monotonic() < deadline:
+
+        async def is_synchronous() -> bool:
             facts = await primary.cluster(self.cluster.session)
             roles = {one["name"]: (one["role"], one["state"]) for one in facts["members"]}
-            if roles.get(self.other(primary).name) == ("sync_standby", "streaming"):
-                return
-            await asyncio.sleep(0.2)
-        raise AssertionError(f"no synchronous standby\n{primary.tail()}")
+            return roles.get(self.other(primary).name) == ("sync_standby", "streaming")
 
-
-async def lead(cluster: Cluster, node: Node) -> None:
-    """Transfer leadership to ``node``."""
-
-    async def leads() -> bool:
-        for member in await cluster.members(node):
-            if member["Node"] == node.name and not member["Leader"]:
-                route = f"{node.url}/v1/operator/raft/transfer-leader?id={member['ID']}"
-                async with cluster.session.post(route) as response:
-                    await response.read()  # may be rejected while the node lags; it is retried
-        return await cluster.leader() is node
-
-    await cluster.until(leads, f"{node.name} leads")
+        await until(is_synchronous, primary.tail)
 
 
 async def test_a_postgres_pair_fails_over(directory: Path) -> None:
@@ -103,37 +76,35 @@ async def test_a_postgres_pair_fails_over(directory: Path) -> None:
 
 
 async def fail_over_twice(pair: Pair) -> None:
-    made, (first, second) = pair.cluster, pair.servers
+    cluster, (first, second) = pair.cluster, pair.servers
     first.start()
-    await pair.until(first, "primary", 90)
+    await pair.becomes(first, "primary")
     second.start()
-    await pair.until(second, "replica", 90)
+    await pair.becomes(second, "replica")
     await pair.synchronous(first)
     first.query("create table kept (n int)")
     first.query("insert into kept values (1)")
-    leader_key = await made.get(made.nodes[2], "service/pair/leader")
+    leader_key = await cluster.get(cluster.nodes[2], "service/pair/leader")
     assert leader_key == first.name
 
     # The PostgreSQL primary fails.
     first.kill()
-    took = await pair.until(second, "primary", FAILOVER_S)
-    print(f"failed over in {took:.1f} s")
+    await pair.becomes(second, "primary")
     assert second.query("select n from kept") == [(1,)]
     second.query("insert into kept values (2)")
 
     # The old primary returns as a replica.
-    first.wait_until_gone()
+    await until(first.is_gone)
     first.start()
-    await pair.until(first, "replica", 90)
+    await pair.becomes(first, "replica")
     await pair.synchronous(second)
     second.query("insert into kept values (3)")
 
     # A machine fails that hosts both the PostgreSQL primary and the kvnode leader.
     lost = pair.node_of(second)
-    await lead(made, lost)
+    await cluster.make_leader(lost)
     lost.kill()
     second.kill()
-    took = await pair.until(first, "primary", FAILOVER_S)
-    print(f"failed over in {took:.1f} s, together with kvnode's leader")
+    await pair.becomes(first, "primary")
     assert first.query("select n from kept order by n") == [(1,), (2,), (3,)]
-    assert await made.get(made.nodes[2], "service/pair/leader") == first.name
+    assert await cluster.get(cluster.nodes[2], "service/pair/leader") == first.name

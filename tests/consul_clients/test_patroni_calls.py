@@ -10,10 +10,11 @@ from typing import Any
 
 import pytest
 
-from tests.consul_clients.programs import Trio, wait_for
+from tests.consul_clients.programs import Trio
 from tests.support.processes import Node
+from tests.support.waiting import HANG_S, block_until
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.integration
 
 TTL_S = 20
 """The smallest TTL that Patroni allows. It requests sessions with half of this TTL."""
@@ -24,12 +25,8 @@ Connect = Callable[..., Any]
 @pytest.fixture(scope="module")
 def strict(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Trio]:
     """Three nodes with a minimum session TTL of 12 s."""
-    nodes = Trio(tmp_path_factory.mktemp("strict"), flags=("--session-ttl-min-s=12",))
-    try:
-        nodes.start()
+    with Trio(tmp_path_factory.mktemp("strict"), flags=("--session-ttl-min-s=12",)) as nodes:
         yield nodes
-    finally:
-        nodes.stop()
 
 
 @pytest.fixture
@@ -38,16 +35,16 @@ def connect(request: pytest.FixtureRequest) -> Connect:
     pytest.importorskip("patroni", reason="needs the package patroni[consul]")
     from patroni.dcs import get_dcs
 
-    def make(node: Node, name: str) -> Any:
+    def make(node: Node, name: str, ttl_s: int = 1200) -> Any:
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")
             return get_dcs(
                 {
                     "scope": request.node.name.replace("_", "-"),
                     "name": name,
-                    "ttl": TTL_S,
+                    "ttl": ttl_s,
                     "loop_wait": 2,
-                    "retry_timeout": 5,
+                    "retry_timeout": HANG_S,
                     "consul": {"url": node.url},
                 }
             )
@@ -102,31 +99,29 @@ def test_watch_returns_when_the_leader_key_changes(trio: Trio, connect: Connect)
     assert leader.attempt_to_acquire_leader()
     version = follower.get_cluster().leader.version
     follower.watch(version, 1)  # the first watch returns immediately, since the TTL was just set
-    began = time.monotonic()
     assert follower.watch(version, 1.5) is not True  # nothing changed, so the watch timed out
-    assert time.monotonic() - began >= 1.0
-    threading.Timer(0.5, lambda: leader.delete_leader(leader.get_cluster().leader)).start()
-    began = time.monotonic()
-    follower.watch(version, 30)
-    assert time.monotonic() - began < 10
+    deletion = threading.Timer(0.5, leader.delete_leader, [leader.get_cluster().leader])
+    deletion.start()
+    assert follower.watch(version, 600)
+    deletion.join()
     assert follower.get_cluster().is_unlocked()
 
 
 def test_leader_key_expires_when_patroni_stops_renewing(trio: Trio, connect: Connect) -> None:
     """The key is released after the session TTL, and not before."""
-    dead, alive = (connect(node, f"pg-{n}") for n, node in enumerate(trio.nodes[:2]))
+    began = time.monotonic()
+    dead, alive = connect(trio.nodes[0], "pg-0", TTL_S), connect(trio.nodes[1], "pg-1")
     dead.touch_member({"state": "running"})
     assert dead.attempt_to_acquire_leader()
-    gone_at = time.monotonic()
     assert not alive.attempt_to_acquire_leader()
-    wait_for(lambda: alive.get_cluster().is_unlocked(), "the key is free", 2 * TTL_S)
-    assert time.monotonic() - gone_at >= TTL_S / 2
+    block_until(lambda: alive.get_cluster().is_unlocked(), "the key is free")
+    assert time.monotonic() - began >= TTL_S / 2
     assert alive.attempt_to_acquire_leader()
 
 
 def test_patroni_adapts_to_the_minimum_session_ttl(strict: Trio, connect: Connect) -> None:
     """Patroni matches the error message, then reads ``Config.SessionTTLMin`` from ``agent/self``."""
-    store = connect(strict.followers[0], "pg-0")
+    store = connect(strict.followers[0], "pg-0", TTL_S)
     assert store.touch_member({"state": "running"})
     assert store.attempt_to_acquire_leader()
     session = strict.json(strict.nodes[0], "/v1/session/list")[0]

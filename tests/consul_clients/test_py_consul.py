@@ -16,8 +16,9 @@ from pathlib import Path
 import pytest
 
 from tests.consul_clients.programs import ROOT, TOOLS
+from tests.support.processes import LONG_TIMEOUTS
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.integration
 
 SOURCE = (TOOLS / "py_consul-1.8.0").resolve()
 
@@ -51,7 +52,12 @@ EXCLUDED_TESTS = {
     "test_agent_register_check_no_service_id": "expects 404 (Consul 1.11), not 500 (Consul 1.8.7)",
 }
 """Excluded tests, with the reasons."""
-PASSED_MIN = 80
+RACY_TESTS = (
+    "test_aio.py::test_kv_missing", "test_aio.py::test_kv_subscribe", "test_aio.py::test_session",
+    "test_health.py::test_health_service", "test_health.py::test_health_state",
+)  # fmt: skip
+"""Excluded tests that fail unless their requests finish within 10 ms to 1 s."""
+PASSED_MIN = 75
 """A lower number of passed tests means that some were not collected."""
 
 
@@ -60,13 +66,13 @@ ON_THREE = (
     "tests/api/test_status.py", "tests/api/test_event.py", "tests/test_aio.py",
 )  # fmt: skip
 """Test files that do not assume a single server."""
-THREE_PASSED_MIN = 28
+THREE_PASSED_MIN = 25
 
 
 def test_py_consul_suite_passes_on_one_node(tmp_path: Path) -> None:
     """The suite is written for a single server."""
     ignored = [f"--ignore={file}" for file in EXCLUDED_FILES]
-    check(tmp_path, ["-n", "2", "tests", *ignored], PASSED_MIN, nodes=1)
+    check(tmp_path, ["tests", *ignored], PASSED_MIN, nodes=1)
 
 
 def test_py_consul_suite_passes_on_three_nodes(tmp_path: Path) -> None:
@@ -81,30 +87,25 @@ def check(directory: Path, chosen: list[str], at_least: int, *, nodes: int) -> N
         pytest.skip("py-consul's tests are missing: run scripts/fetch_clients.py")
     command = [
         sys.executable, "-m", "pytest", "-q", "-c", os.devnull, "--rootdir", str(SOURCE),
-        "--confcutdir", str(SOURCE / "tests"), "-p", "py_consul_plugin", "-p", "no:cacheprovider",
-        "-o", "asyncio_mode=auto", "-o", "python_classes=Test testQuery", "--timeout", "60", "-rf",
+        "--confcutdir", str(SOURCE / "tests"), "-p", "consul_clients.py_consul_plugin",
+        "-p", "no:cacheprovider", "-p", "no:schemathesis", "--basetemp", str(directory / "suite"),
+        "-o", "asyncio_mode=auto", "-o", "python_classes=Test testQuery", "--timeout", "120", "-rf",
         "--tb=short",
     ]  # fmt: skip
     left_out = ["-k", " and ".join(f"not {name}" for name in EXCLUDED_TESTS)]
-    output = run([*command, "--basetemp", str(directory / "first"), *chosen, *left_out], nodes)
-    # Retry failures once, because some tests allow only 20 ms for two requests.
-    again = re.findall(r"^FAILED (\S+)", output, re.MULTILINE)
-    if again:
-        second = run([*command, "--basetemp", str(directory / "second"), *again], nodes)
-        assert " passed" in second, output[-9000:] + second[-9000:]
-        assert not re.search(r"\d+ (failed|error)", second), second[-9000:]
-    found = re.search(r"(\d+) passed", output)
-    assert found is not None, output[-9000:]
-    assert int(found[1]) + len(again) >= at_least, output[-9000:]
-    assert not re.search(r"\d+ error", output), output[-9000:]
-    print(f"{found[1]} passed on {nodes} nodes, {len(again)} at the second try")
-
-
-def run(command: list[str], nodes: int) -> str:
-    path = os.pathsep.join([str(ROOT), str(ROOT / "tests" / "consul_clients")])
-    environment = {**os.environ, "PYTHONPATH": path, "KVNODE_TEST_NODES": str(nodes)}
+    environment = os.environ | {
+        "PYTHONPATH": str(ROOT / "tests"),
+        "NODE_COUNT": str(nodes),
+        "NODE_FLAGS": " ".join(LONG_TIMEOUTS),
+        "RACY_TESTS": " ".join(RACY_TESTS),
+    }
     done = subprocess.run(
-        command, cwd=SOURCE, env=environment, capture_output=True, text=True, timeout=300,
+        [*command, *chosen, *left_out],
+        cwd=SOURCE,
+        env=environment,
+        capture_output=True,
+        text=True,
         check=False,
-    )  # fmt: skip
-    return done.stdout + done.stderr
+    )
+    assert done.returncode == 0, (done.stdout + done.stderr)[-9000:]
+    assert int(re.findall(r"(\d+) passed", done.stdout)[-1]) >= at_least, done.stdout

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import random
+from functools import partial
 from pathlib import Path
 
 import aiohttp
@@ -13,8 +14,9 @@ import pytest
 from tests.chaos.guarantees import digests_equal
 from tests.support.processes import Cluster, Node, Writers, check_no_write_lost, running_cluster
 from tests.support.seeds import BASE_SEED
+from tests.support.tiers import soak
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(240)]
+pytestmark = pytest.mark.integration
 
 SMALL = [
     "--log-entries-max",
@@ -25,10 +27,6 @@ SMALL = [
     "0.2",
 ]
 HEAL = [*SMALL, "--heal-corruption"]
-
-
-def node_id(node: Node) -> str:
-    return str(json.loads((node.data / "identity.json").read_text())["identity"]["node_id"])
 
 
 def flip(path: Path, at: int, bit: int = 3) -> None:
@@ -85,16 +83,13 @@ def corrupt_tables(node: Node) -> None:
         flip(table, 100)
 
 
-async def written(cluster: Cluster, seconds: float = 1.5, prefix: str = "w") -> Writers:
-    """Write for ``seconds``, or longer if a busy host has produced too little data to corrupt."""
-    async with Writers(cluster, 6, prefix) as writers:
-        await writers.first_after(0.0, 10.0)
-        await asyncio.sleep(seconds)
-
-        async def is_enough() -> bool:
-            return len(writers.acknowledged) >= 200 * seconds
-
-        await cluster.until(is_enough, "enough writes are acknowledged")
+async def written(cluster: Cluster, count: int = 400) -> Writers:
+    """Write ``count`` keys, and wait until every node has applied them and compacted its log."""
+    async with Writers(cluster, 16, "w") as writers:
+        await writers.progress(count)
+    for node in cluster.nodes:
+        check_no_write_lost(writers, await cluster.dump(node, "w/"))
+        await cluster.until(partial(node.events, "log_compacted"), "the log is compacted")
     return writers
 
 
@@ -102,10 +97,7 @@ async def wait_until_replaced(cluster: Cluster, node: Node, old_id: str) -> None
     """Wait until ``node`` is a voter with a new ID and its old ID has been removed."""
 
     async def replaced() -> bool:
-        try:
-            members = await cluster.members(await cluster.leader())
-        except AssertionError:
-            return False
+        members = await cluster.members(await cluster.leader())
         voters = {member["ID"] for member in members if member["Voter"]}
         return len(members) == len(voters) == 3 and old_id not in voters
 
@@ -118,7 +110,7 @@ async def settled(cluster: Cluster) -> None:
 
     async def current() -> bool:
         members = await cluster.members(await cluster.leader())
-        now = {node_id(node) for node in cluster.nodes}
+        now = {node.node_id for node in cluster.nodes}
         return {m["ID"] for m in members} == {m["ID"] for m in members if m["Voter"]} == now
 
     await cluster.until(current, "the running nodes are the voters")
@@ -127,16 +119,14 @@ async def settled(cluster: Cluster) -> None:
 async def test_corrupt_node_does_not_start_and_logs_advice(tmp_path: Path) -> None:
     """By default, the node exits without changing its directory, and the others keep serving."""
     async with running_cluster(tmp_path, flags=SMALL) as cluster:
-        leader = await cluster.leader()
-        await cluster.ready()
-        await written(cluster, 0.5)
+        leader = await cluster.ready()
+        await written(cluster)
         victim = next(node for node in cluster.nodes if node is not leader)
         victim.kill()
         corrupt_log(victim)
         before = {p: p.read_bytes() for p in victim.data.rglob("*") if p.is_file()}
         victim.start()
-        assert victim.process is not None
-        assert await asyncio.to_thread(victim.process.wait, 30) == 1
+        assert await victim.exited() == 1
         [event] = victim.events("node_cannot_start")
         assert ".seg" in event["error"], event
         assert "--heal-corruption" in event["advice"], event
@@ -155,21 +145,18 @@ async def test_corrupt_node_does_not_start_and_logs_advice(tmp_path: Path) -> No
     [
         corrupt_log,
         lose_log_end,
-        corrupt_votes,
         corrupt_identity,
-        corrupt_manifest,
         corrupt_record_type,
-        corrupt_base,
+        *soak(corrupt_votes, corrupt_manifest, corrupt_base),
     ],
 )
 async def test_corrupt_node_heals_from_its_peers(tmp_path: Path, damage) -> None:
     """The node quarantines its data, rejoins as a learner, and regains every acknowledged write."""
     async with running_cluster(tmp_path, flags=HEAL) as cluster:
-        leader = await cluster.leader()
-        await cluster.ready()
+        leader = await cluster.ready()
         writers = await written(cluster)
         victim = next(node for node in cluster.nodes if node is not leader)
-        old_id = node_id(victim)
+        old_id = victim.node_id
         if damage is lose_log_end:
             # A clean stop records the synced end of the log.
             assert await asyncio.to_thread(victim.stop) == 0
@@ -191,11 +178,10 @@ async def test_corruption_found_by_a_read_stops_the_node_and_is_recorded(tmp_pat
     History is disabled, because its rows would fill the corrupt block instead of keys.
     """
     async with running_cluster(tmp_path, flags=[*HEAL, "--history-entries-max", "0"]) as cluster:
-        leader = await cluster.leader()
-        await cluster.ready()
-        writers = await written(cluster, 2.5)
+        leader = await cluster.ready()
+        writers = await written(cluster, 1500)
         victim = next(node for node in cluster.nodes if node is not leader)
-        old_id = node_id(victim)
+        old_id = victim.node_id
         assert await asyncio.to_thread(victim.stop) == 0
         corrupt_tables(victim)
         victim.start()
@@ -223,9 +209,8 @@ async def test_corruption_found_by_a_read_stops_the_node_and_is_recorded(tmp_pat
 async def test_corrupt_majority_is_not_quarantined(tmp_path: Path) -> None:
     """Two of three nodes may hold the only copies, so they keep their data for an operator."""
     async with running_cluster(tmp_path, flags=HEAL) as cluster:
-        leader = await cluster.leader()
-        await cluster.ready()
-        await written(cluster, 0.5)
+        leader = await cluster.ready()
+        await written(cluster)
         victims = [node for node in cluster.nodes if node is not leader]
         for victim in victims:
             victim.kill()
@@ -235,8 +220,7 @@ async def test_corrupt_majority_is_not_quarantined(tmp_path: Path) -> None:
         for victim in victims:
             victim.start()
         for victim in victims:
-            assert victim.process is not None
-            assert await asyncio.to_thread(victim.process.wait, 90) == 1
+            assert await victim.exited() == 1
             assert victim.events("healing_refused"), cluster.tails()
             assert not (victim.data / "set-aside-damaged").exists()
             assert (victim.data / "raft" / "base").exists()
@@ -245,9 +229,8 @@ async def test_corrupt_majority_is_not_quarantined(tmp_path: Path) -> None:
 async def test_no_new_cluster_is_bootstrapped_when_all_nodes_are_corrupt(tmp_path: Path) -> None:
     """Even with all data quarantined, an empty new cluster would hide the data loss (RC-50)."""
     async with running_cluster(tmp_path, flags=HEAL) as cluster:
-        await cluster.leader()
         await cluster.ready()
-        await written(cluster, 0.3)
+        await written(cluster)
         for node in cluster.nodes:
             node.kill()
             (node.data / "set-aside-damaged").mkdir()
@@ -256,12 +239,11 @@ async def test_no_new_cluster_is_bootstrapped_when_all_nodes_are_corrupt(tmp_pat
                     (node.data / name).rename(node.data / "set-aside-damaged" / name)
         for node in cluster.nodes:
             node.start()
-
-        async def waiting() -> bool:
-            return all(len(node.events("founding_ruled_out")) == 1 for node in cluster.nodes)
-
-        await cluster.until(waiting, "all nodes report that they found no peer")
-        await asyncio.sleep(4.0)  # Several discovery rounds.
+        await cluster.until(
+            lambda: all(len(node.events("founding_ruled_out")) == 1 for node in cluster.nodes),
+            "all nodes report that they found no peer",
+        )
+        assert not await cluster.put(cluster.nodes[0], "k", "v")  # waits for a leader in vain
         for node in cluster.nodes:
             facts = await cluster.status(node)
             assert facts is None or facts["state"].lower() != "leader"
@@ -275,16 +257,16 @@ PLACES = (
 )  # fmt: skip
 
 
+@pytest.mark.soak
 async def test_random_corruption_never_returns_a_wrong_value(tmp_path: Path) -> None:
     """After random bit flips and truncations, a killed node starts intact or heals.
 
-    ``test_recovery_attack`` tries hundreds of cases offline. This test includes healing from peers.
+    ``test_random_corruption.py`` tries hundreds of cases offline. This test includes healing from peers.
     """
     seed = BASE_SEED
     rng = random.Random(seed)
     outcomes = []
     async with running_cluster(tmp_path, flags=[*HEAL, "--history-entries-max", "0"]) as cluster:
-        await cluster.leader()
         await cluster.ready()
         writers = await written(cluster)
         for iteration, place in enumerate(rng.sample(PLACES, 5)):

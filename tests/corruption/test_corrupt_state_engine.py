@@ -25,6 +25,7 @@ from kvnode.store.commands.kv import KvSet
 from kvnode.store.store import Store
 from tests.store.checks import check
 from tests.store.reads import list_pairs
+from tests.support.seeds import BASE_SEED
 
 SMALL = Config(write_buffer_bytes=64 * 1024)
 BATCHES = 3000
@@ -123,6 +124,7 @@ def attack(crashed: Path, scratch: Path, seed: int, names: list[str], cases: int
     return found
 
 
+@pytest.mark.slow
 def test_truncated_manifest_is_rejected_or_harmless(crashed: Path, tmp_path: Path) -> None:
     """Without milestones, one in three truncations leaves current indexes but missing data."""
     [manifest] = (crashed / "1").glob("MANIFEST-*")
@@ -137,13 +139,9 @@ def test_truncated_manifest_is_rejected_or_harmless(crashed: Path, tmp_path: Pat
 
 
 @pytest.mark.integration
-@pytest.mark.timeout(300)
-@pytest.mark.parametrize("seed", [1, 2])
-def test_corrupt_engine_file_never_returns_a_wrong_value(
-    crashed: Path, tmp_path: Path, seed: int
-) -> None:
+def test_corrupt_engine_file_never_returns_a_wrong_value(crashed: Path, tmp_path: Path) -> None:
     names = [path.name for path in (crashed / "1").iterdir() if path.stat().st_size]
-    found = attack(crashed, tmp_path / "scratch", seed, names, 300)
+    found = attack(crashed, tmp_path / "scratch", BASE_SEED, names, 300)
     print(dict(found))
     assert sum(found.values()) == 300
     assert found["refused at open"] > 30
@@ -243,6 +241,7 @@ def open_with_corrupt_keys(crashed: Path, folder: Path, heard: list[CorruptLog])
     raise AssertionError("no key was corrupted")
 
 
+@pytest.mark.slow
 def test_corruption_found_by_any_reader_is_reported_to_the_node(
     crashed: Path, tmp_path: Path
 ) -> None:

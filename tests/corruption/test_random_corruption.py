@@ -43,12 +43,12 @@ from kvnode.replica.state.recovery import recover
 from tests.store.checks import check
 from tests.store.reads import list_pairs
 from tests.support.ports import free_ports
-from tests.support.processes import Node, running
+from tests.support.processes import LONG_TIMEOUTS, Node, running
 from tests.support.seeds import BASE_SEED
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.integration
 
-CASES = 400
+CASES = 200
 KEYS = 900
 SETTINGS = Config(write_buffer_bytes=64 * 1024)
 FLAGS = ["--bootstrap-expect=1", "--log-entries-max=400", "--write-buffer-bytes=65536"]
@@ -65,20 +65,19 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
     async def fill() -> Path:
         module = ("tests.corruption.small_volume_node",)
-        node = Node("kvnode-0", root / "kvnode-0", *free_ports(2), [*FLAGS], module=module)
+        node = Node(
+            "kvnode-0", root / "kvnode-0", *free_ports(2), [*FLAGS, *LONG_TIMEOUTS], module=module
+        )
         async with running([node]) as cluster:
             await cluster.leader()
             for iteration in range(0, KEYS, 30):
                 await asyncio.gather(
                     *(put(cluster, node, n) for n in range(iteration, iteration + 30))
                 )
-                await asyncio.sleep(0.05)
-            await asyncio.sleep(1.5)  # Compaction runs once per second.
+            await cluster.until(lambda: node.events("log_compacted"), "the log is compacted")
             for number in range(KEYS, KEYS + 60):
                 await put(cluster, node, number)
-            async with asyncio.timeout(30):
-                while not is_at_rest(node.data / "raft"):  # noqa: ASYNC110  # polls a file
-                    await asyncio.sleep(0.1)
+            await cluster.until(lambda: is_at_rest(node.data / "raft"), "the log is idle")
             node.kill()
             return node.data
 
@@ -207,13 +206,8 @@ def test_intact_directory_recovers_every_write(original: Path, tmp_path: Path) -
     assert attack(original, tmp_path / "scratch", lambda _: "nothing")[1] == "whole"
 
 
-@pytest.mark.parametrize("seed", [1, None])
-def test_corrupting_any_file_never_silently_loses_a_write(
-    original: Path, tmp_path: Path, seed: int | None
-) -> None:
-    seed = seed or BASE_SEED
-    print(f"seed {seed}")
-    rng = random.Random(seed)
+def test_corrupting_any_file_never_silently_loses_a_write(original: Path, tmp_path: Path) -> None:
+    rng = random.Random(BASE_SEED)
     names = sorted(p.relative_to(original) for p in original.rglob("*") if p.is_file())
     names = [name for name in names if (original / name).stat().st_size]
     # Pick each kind of file equally often, regardless of the number of tables.
@@ -223,7 +217,7 @@ def test_corrupting_any_file_never_silently_loses_a_write(
             name
         )
     outcomes: Counter[tuple[str, str]] = Counter()
-    for _ in range(CASES // 2):
+    for _ in range(CASES):
         kind = rng.choice(sorted(kinds))
         name = rng.choice(kinds[kind])
         _, verdict = attack(
@@ -232,7 +226,7 @@ def test_corrupting_any_file_never_silently_loses_a_write(
         outcomes[kind, verdict] += 1
     for (kind, verdict), count in sorted(outcomes.items()):
         print(f"{kind:40} {verdict:8} {count}")
-    assert sum(n for (_, verdict), n in outcomes.items() if verdict == "refused") > CASES // 10
+    assert sum(n for (_, verdict), n in outcomes.items() if verdict == "refused") > CASES // 5
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ import functools
 import pickle
 import re
 import subprocess
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -19,15 +19,9 @@ ROOT = Path(__file__).resolve().parents[2]
 CHART = ROOT / "helm" / "kvnode"
 HERE = Path(__file__).parent
 
-HELMS = (
-    pytest.param("helm-3.17", marks=pytest.mark.integration),
-    "helm-4",
-)
-"""The oldest and newest supported Helm versions. The quick test run uses only the newest."""
-KUBECTLS = (
-    pytest.param("kubectl-1.32", marks=pytest.mark.integration),
-    "kubectl-1.37",
-)
+HELMS = ("helm-3.17", "helm-4")
+"""The oldest and newest supported Helm versions."""
+KUBECTLS = ("kubectl-1.32", "kubectl-1.37")
 KUBERNETES = ("1.27", "1.32", "1.37")
 """The oldest supported Kubernetes version, an intermediate one and the newest."""
 
@@ -44,14 +38,6 @@ COMPONENT = "app.kubernetes.io/component"
 LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 DUMPER = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
 """The libyaml loader and dumper are about ten times faster, if PyYAML has them."""
-
-
-def sampled(names: Iterable[str]) -> list[Any]:
-    """Return test parameters with all but every sixth marked slow, because helm is slow to run."""
-    return [
-        pytest.param(name, marks=pytest.mark.integration if number % 6 else ())
-        for number, name in enumerate(names)
-    ]
 
 
 def tool(name: str) -> Path:

@@ -9,14 +9,13 @@ holder processes exit with the test.
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
 import resource
-import shutil
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import cache
@@ -25,7 +24,9 @@ from typing import Any
 
 import pytest
 
+from tests.chaos.machines import tool
 from tests.deployment.charts import ROOT, Object, expanded, the, voters
+from tests.support.waiting import HANG_S, block_until
 
 STORE = ROOT / ".cache" / "podman"
 BASE = ROOT / ".cache" / "tools" / "base-trixie.tar"
@@ -38,25 +39,20 @@ SUBNET = "10.99.0"
 _PATH = f"{os.environ.get('PATH', '')}:/usr/local/sbin:/usr/sbin:/sbin"
 
 
-def program(name: str) -> str | None:
-    """Return the path of a program, also searching the sbin directories."""
-    return shutil.which(name, path=_PATH)
-
-
 @cache
 def lacks_containers() -> str:
     """Return the reason that containers cannot run here, or an empty string."""
     if sys.platform != "linux" or os.geteuid() != 0:
         return "containers need root on Linux"
-    missing = [name for name in NEEDED if program(name) is None]
-    if not BASE.exists() and program("mmdebstrap") is None:
+    missing = [name for name in NEEDED if tool(name) is None]
+    if not BASE.exists() and tool("mmdebstrap") is None:
         missing.append("mmdebstrap")
     if missing:
         return f"not installed: {', '.join(missing)}"
     if "overlay" not in Path("/proc/filesystems").read_text():
         return "the kernel has no overlay file system"
     tried = subprocess.run(
-        [str(program("unshare")), "--net", str(program("ip")), "link", "add", "br0", "type", "bridge"],
+        [str(tool("unshare")), "--net", str(tool("ip")), "link", "add", "br0", "type", "bridge"],
         capture_output=True, text=True, check=False,
     )  # fmt: skip
     return (
@@ -78,7 +74,7 @@ def podman(
         "CONTAINERS_STORAGE_CONF": str(STORE / "storage.conf"),
     }
     done = subprocess.run(
-        [str(program("podman")), *words],
+        [str(tool("podman")), *words],
         env=environ, capture_output=True, text=True, check=False, timeout=timeout_s,
     )  # fmt: skip
     assert done.returncode == 0 or not check, f"podman {words[0]}: {done.stdout}{done.stderr}"
@@ -92,18 +88,34 @@ def _configure() -> None:
     # the ulimits, because podman's defaults exceed what some machines allow.
     files = min(16384, resource.getrlimit(resource.RLIMIT_NOFILE)[1])
     processes = min(16384, resource.getrlimit(resource.RLIMIT_NPROC)[1])
-    (STORE / "containers.conf").write_text(
+    _write_atomically(
+        STORE / "containers.conf",
         "[containers]\n"
         f'default_ulimits = ["nofile={files}:{files}", "nproc={processes}:{processes}"]\n'
-        '[engine]\nruntime = "runc"\ncgroup_manager = "cgroupfs"\nevents_logger = "file"\n'
+        '[engine]\nruntime = "runc"\ncgroup_manager = "cgroupfs"\nevents_logger = "file"\n',
     )
-    (STORE / "storage.conf").write_text(
-        f'[storage]\ndriver = "overlay"\ngraphroot = "{STORE / "root"}"\nrunroot = "{STORE / "run"}"\n'
+    _write_atomically(
+        STORE / "storage.conf",
+        f'[storage]\ndriver = "overlay"\ngraphroot = "{STORE / "root"}"\nrunroot = "{STORE / "run"}"\n',
     )
+
+
+def _write_atomically(path: Path, text: str) -> None:
+    """Replace a file that the podman of another test process may be reading."""
+    draft = path.with_suffix(f".{os.getpid()}")
+    draft.write_text(text)
+    draft.replace(path)
 
 
 def build_image(*, compiled: bool = False) -> None:
-    """Build the image from the working tree, reusing cached layers."""
+    """Build the image from the working tree, reusing cached layers. Test processes take turns."""
+    STORE.mkdir(parents=True, exist_ok=True)
+    with (STORE / "build.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        _build_image(compiled)
+
+
+def _build_image(compiled: bool) -> None:
     if podman("image", "exists", BASE_NAME, check=False).returncode:
         _make_base()
         podman("import", "--quiet", str(BASE), BASE_NAME, timeout_s=300)
@@ -140,7 +152,7 @@ def _make_base() -> None:
     BASE.parent.mkdir(parents=True, exist_ok=True)
     part = BASE.with_suffix(".part.tar")
     done = subprocess.run(
-        [str(program("mmdebstrap")), "--quiet", "--variant=apt", "--aptopt=Acquire::Languages \"none\"",
+        [str(tool("mmdebstrap")), "--quiet", "--variant=apt", "--aptopt=Acquire::Languages \"none\"",
          "--include=python3,python3-venv,python3-pip,ca-certificates", "trixie", str(part)],
         env=dict(os.environ) | {"PATH": _PATH}, capture_output=True, text=True, check=False, timeout=600,
     )  # fmt: skip
@@ -157,9 +169,9 @@ def _hold() -> subprocess.Popen[bytes]:
     """Start a process that holds a new network namespace open and exits with this process."""
     holder = subprocess.Popen(
         [
-            str(program("unshare")),
+            str(tool("unshare")),
             "--net",
-            str(program("setpriv")),
+            str(tool("setpriv")),
             "--pdeathsig",
             "KILL",
             "sleep",
@@ -167,19 +179,8 @@ def _hold() -> subprocess.Popen[bytes]:
         ]
     )
     own = os.readlink("/proc/self/ns/net")
-    until(lambda: os.readlink(f"/proc/{holder.pid}/ns/net") != own, 10, "a namespace")
+    block_until(lambda: os.readlink(f"/proc/{holder.pid}/ns/net") != own, "a namespace")
     return holder
-
-
-def until(check: Callable[[], Any], timeout_s: float, what: str) -> Any:
-    """Poll ``check`` until it returns a true value, and return that value."""
-    deadline = time.monotonic() + timeout_s
-    while True:
-        found = check()
-        if found:
-            return found
-        assert time.monotonic() < deadline, f"waited {timeout_s} s for {what}"
-        time.sleep(0.1)
 
 
 @dataclass
@@ -200,7 +201,7 @@ class Network:
     def inside(self, *words: str, check: bool = True) -> subprocess.CompletedProcess[str]:
         """Run a command in the bridge's namespace."""
         done = subprocess.run(
-            [str(program("nsenter")), "--target", str(self.hub.pid), "--net", *words],
+            [str(tool("nsenter")), "--target", str(self.hub.pid), "--net", *words],
             capture_output=True, text=True, check=False, timeout=60,
         )  # fmt: skip
         assert done.returncode == 0 or not check, done.stderr
@@ -210,7 +211,7 @@ class Network:
         """Create a namespace with a new address on the bridge, and return its holder and address."""
         holder = _hold()
         self.cables += 1
-        number, ip = self.cables, str(program("ip"))
+        number, ip = self.cables, str(tool("ip"))
         address = f"{SUBNET}.{number + 1}"
         self.inside(ip, "link", "add", f"v{number}", "type", "veth", "peer", "name", "eth0",
                     "netns", str(holder.pid))  # fmt: skip
@@ -220,7 +221,7 @@ class Network:
             ("address", "add", f"{address}/24", "dev", "eth0"),
             ("link", "set", "eth0", "up"),
         ):
-            enter = [str(program("nsenter")), "--target", str(holder.pid), "--net", ip, *command]
+            enter = [str(tool("nsenter")), "--target", str(holder.pid), "--net", ip, *command]
             subprocess.run(enter, check=True)
         return holder, address
 
@@ -229,8 +230,8 @@ class Network:
         self.hosts = dict(hosts)
         self.stop_dns()
         arguments = [
-            str(program("nsenter")), "--target", str(self.hub.pid), "--net",
-            str(program("dnsmasq")), "--keep-in-foreground", "--no-resolv", "--no-hosts", "--no-daemon",
+            str(tool("nsenter")), "--target", str(self.hub.pid), "--net",
+            str(tool("dnsmasq")), "--keep-in-foreground", "--no-resolv", "--no-hosts", "--no-daemon",
             f"--listen-address={SUBNET}.1", "--bind-interfaces", "--conf-file=/dev/null", "--pid-file=",
             "--user=root", "--local-ttl=1", "--local=/cluster.local/",
         ]  # fmt: skip
@@ -255,7 +256,7 @@ def network(service: str = "kvnode-headless") -> Iterator[Network]:
     """Create a bridge without any pods."""
     made = Network(_hold(), service)
     try:
-        ip = str(program("ip"))
+        ip = str(tool("ip"))
         made.inside(ip, "link", "set", "lo", "up")
         made.inside(ip, "link", "add", "br0", "type", "bridge")
         made.inside(ip, "address", "add", f"{SUBNET}.1/24", "dev", "br0")
@@ -314,7 +315,7 @@ class Pod:
         podman("kill", self.container, check=False)
         self._gone()
 
-    def wait(self, timeout_s: float = 30) -> int:
+    def wait(self, timeout_s: float = HANG_S) -> int:
         """Wait for the container to exit, and return the exit code."""
         return int(podman("wait", self.container, timeout_s=timeout_s).stdout)
 
@@ -353,7 +354,7 @@ class Pod:
     ) -> tuple[int, str]:
         """Send a request to the pod and return (status, body), or (0, "") without a response."""
         done = self.network.inside(
-            str(program("curl")), "--silent", "--max-time", "20", "--write-out", "\n%{http_code}",
+            str(tool("curl")), "--silent", "--max-time", "20", "--write-out", "\n%{http_code}",
             *curl, f"{scheme}://{self.address}:{port}{path}", check=False,
         )  # fmt: skip
         body, _, status = done.stdout.rpartition("\n")

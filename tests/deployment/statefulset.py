@@ -10,8 +10,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import subprocess
-import time
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -21,13 +20,13 @@ import aiohttp
 from tests.chaos.machines import Sandbox, lacks_machines, open_sandbox, tool
 from tests.chaos.sandbox_cluster import HTTP_PORT, PEER_PORT, SandboxCluster, SandboxNode, node_on
 from tests.deployment.api_server import ApiServer
+from tests.support.waiting import HANG_S, until
 
 NAME = "kvnode"
 DOMAIN = "kvnode-headless.default.svc.cluster.local"
 SERVICE = f"_raft._tcp.{DOMAIN}"
 API_PORT = 6443
 ROLE = ("get", "statefulsets", NAME)
-READY_S = 60.0
 
 
 def lacks_statefulsets() -> str:
@@ -97,9 +96,7 @@ class StatefulSet:
         """Send SIGTERM to the pods concurrently, remove them from DNS and return their exit codes."""
         for name in names:
             self.pods[name].signal(15)
-        codes = await asyncio.gather(
-            *(asyncio.to_thread(self.pods[name].process.wait, 60) for name in names)  # type: ignore[union-attr]
-        )
+        codes = await asyncio.gather(*(self.pods[name].exited() for name in names))
         for name in names:
             del self.pods[name]
         self._list()
@@ -131,7 +128,6 @@ class StatefulSet:
 
     def _list(self) -> None:
         self.cluster.nodes[:] = list(self.pods.values())
-        self.cluster.lab_nodes[:] = list(self.pods.values())
 
     # -- DNS ----------------------------------------------------------------------------------------
 
@@ -172,14 +168,14 @@ class StatefulSet:
 
     # -- observations -------------------------------------------------------------------------------
 
-    async def ready(self, *ordinals: int, timeout_s: float = READY_S) -> None:
+    async def ready(self, *ordinals: int) -> None:
         """Wait until these pods, or all, are ready."""
         nodes = [self[n] for n in ordinals] or list(self.pods.values())
 
         async def all_ready() -> bool:
             return all([await self.cluster.is_ready(node) for node in nodes])
 
-        await self.cluster.until(all_ready, f"ready: {[n.name for n in nodes]}", timeout_s)
+        await self.cluster.until(all_ready, f"ready: {[n.name for n in nodes]}")
 
     async def members(self) -> dict[str, bool]:
         """Return whether each member is a voter, according to the first pod that responds."""
@@ -193,7 +189,7 @@ class StatefulSet:
                     return {f"{m['Node']}": m["Voter"] for m in found}
         return {}
 
-    async def become(self, *voters: int, timeout_s: float = READY_S, **others: bool) -> None:
+    async def become(self, *voters: int, **others: bool) -> None:
         """Wait until the members are exactly these voters plus ``others`` (name: is a voter)."""
         wanted = {f"{NAME}-{n}": True for n in voters}
         wanted |= {name.replace("_", "-"): votes for name, votes in others.items()}
@@ -201,7 +197,7 @@ class StatefulSet:
         async def members_match() -> bool:
             return await self.members() == wanted
 
-        await self.cluster.until(members_match, f"members {wanted}", timeout_s)
+        await self.cluster.until(members_match, f"members {wanted}")
 
     async def probe(self, node: SandboxNode, path: str = "/health/ready") -> tuple[int, str]:
         """Return the status and body of a GET, or 0 and the error if there is no response."""
@@ -211,9 +207,7 @@ class StatefulSet:
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             return 0, repr(error)
 
-    async def until_readiness_contains(
-        self, node: SandboxNode, words: str, timeout_s: float = 30.0
-    ) -> str:
+    async def until_readiness_contains(self, node: SandboxNode, words: str) -> str:
         """Wait until the readiness response contains ``words``, and return its body."""
         output = ""
 
@@ -222,10 +216,7 @@ class StatefulSet:
             output = (await self.probe(node))[1]
             return words in output
 
-        try:
-            await self.cluster.until(mentions_words, words, timeout_s)
-        except AssertionError as error:
-            raise AssertionError(f"{words!r} is not in {output!r}\n{error}") from error
+        await until(mentions_words, lambda: f"{words!r} in {output!r}\n{self.cluster.tails()}")
         return output
 
     async def run(self, node: SandboxNode, *words: str) -> tuple[int, str]:
@@ -249,7 +240,7 @@ async def statefulset(
     """Create ``machines`` machines and bootstrap ``replicas`` pods. All pods get ``flags``."""
     with open_sandbox(folder, machines) as sandbox:
         connector = aiohttp.TCPConnector(socket_factory=sandbox.clients.socket)
-        timeout = aiohttp.ClientTimeout(total=15)
+        timeout = aiohttp.ClientTimeout(total=HANG_S)
         api = ApiServer(folder / "kubernetes", names=[sandbox.clients.address])
         async with aiohttp.ClientSession(connector=connector, timeout=timeout) as session:
             pods = StatefulSet(sandbox, session, api)
@@ -264,20 +255,10 @@ async def statefulset(
             finally:
                 pods.silence()
                 for node in pods._known.values():
-                    if node.is_running:
-                        node.signal(18)
-                        node.kill()
+                    node.kill()
                 await api.stop()
 
 
 def events(node: SandboxNode, name: str) -> list[dict[str, Any]]:
     """Return the log events with this name since the pod last started."""
     return node.events(name, since=node.life_at)
-
-
-async def eventually(condition: Callable[[], object], what: str, timeout_s: float = 30.0) -> None:
-    """Poll a synchronous condition until it is true."""
-    deadline = time.monotonic() + timeout_s
-    while not condition():
-        assert time.monotonic() < deadline, what
-        await asyncio.sleep(0.05)

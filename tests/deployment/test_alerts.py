@@ -11,6 +11,8 @@ import yaml
 
 from tests.deployment.charts import CHART, render, run, the
 
+pytestmark = pytest.mark.integration
+
 Series = dict[str, str]
 """Values in promtool's notation, one per minute, by series. The label ``pod`` defaults to ``kvnode-0``."""
 
@@ -221,7 +223,6 @@ def evaluate(directory: Path, rules: list[dict[str, Any]], scenarios: dict[str, 
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-@pytest.mark.integration
 def test_exactly_the_expected_alerts_fire(alerts: list[dict[str, Any]], tmp_path: Path) -> None:
     """The rules are widened to all namespaces, because a database for each scenario is slow to create."""
     widened = [
@@ -231,7 +232,6 @@ def test_exactly_the_expected_alerts_fire(alerts: list[dict[str, Any]], tmp_path
     evaluate(tmp_path, widened, SCENARIOS)
 
 
-@pytest.mark.integration
 def test_release_without_scraped_pods_has_no_leader(
     alerts: list[dict[str, Any]], tmp_path: Path
 ) -> None:

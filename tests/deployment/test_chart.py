@@ -28,12 +28,13 @@ from tests.deployment.charts import (
     helm,
     pod_specs,
     render,
-    sampled,
     schema_errors,
     the,
     voters,
 )
 from tests.deployment.variants import SETS, agent_config, rendered, values_of
+
+pytestmark = pytest.mark.integration
 
 FOREIGN_SECURITY = {"extras"}
 """Value sets that clear the security context."""
@@ -52,7 +53,7 @@ def test_helm_lint_passes(helm_name: str) -> None:
 
 
 @pytest.mark.parametrize("helm_name", HELMS)
-@pytest.mark.parametrize("name", sampled(SETS))
+@pytest.mark.parametrize("name", SETS)
 def test_output_matches_the_golden_file(
     name: str, helm_name: str, request: pytest.FixtureRequest
 ) -> None:
@@ -69,18 +70,14 @@ def test_every_golden_file_has_a_value_set() -> None:
     assert sorted(path.stem for path in (HERE / "golden").glob("*.yaml")) == SETS
 
 
-@pytest.mark.integration
-@pytest.mark.parametrize(
-    "version",
-    [*(pytest.param(v, marks=pytest.mark.integration) for v in KUBERNETES[:-1]), KUBERNETES[-1]],
-)
-@pytest.mark.parametrize("name", sampled(SETS))
+@pytest.mark.parametrize("version", KUBERNETES)
+@pytest.mark.parametrize("name", SETS)
 def test_objects_match_the_kubernetes_schemas(name: str, version: str) -> None:
     """Validation is strict, because the API server would silently drop a misspelled field."""
     assert schema_errors(rendered("helm-4", name), version) == []
 
 
-@pytest.mark.parametrize("name", sampled(SETS))
+@pytest.mark.parametrize("name", SETS)
 def test_agent_accepts_the_rendered_configuration(name: str, tmp_path: Path) -> None:
     """Load a pod's flags and files with the agent's own configuration loader."""
     objects = rendered("helm-4", name)
@@ -131,7 +128,7 @@ def test_read_replicas_join_the_voters_and_never_bootstrap(name: str, tmp_path: 
     assert ("replicas" in stateful["spec"]) is not bool(scaler), "exactly one must set the count"
 
 
-@pytest.mark.parametrize("name", sampled(SETS))
+@pytest.mark.parametrize("name", SETS)
 def test_certificate_covers_all_service_and_pod_names(name: str) -> None:
     """Peers connect through the headless Services' names, and clients through the client Services'."""
     objects = rendered("helm-4", name)
@@ -152,7 +149,7 @@ def test_certificate_covers_all_service_and_pod_names(name: str) -> None:
             assert {o["metadata"]["name"], f"{o['metadata']['name']}.default.svc"} <= set(names)
 
 
-@pytest.mark.parametrize("name", sampled(SETS))
+@pytest.mark.parametrize("name", SETS)
 def test_roles_grant_least_privilege(name: str) -> None:
     """Rules name their resources, except for creating Secrets and patching pods."""
     objects = rendered("helm-4", name)
@@ -174,7 +171,7 @@ def test_roles_grant_least_privilege(name: str) -> None:
             )
 
 
-@pytest.mark.parametrize("name", sampled(SETS))
+@pytest.mark.parametrize("name", SETS)
 def test_selectors_find_the_pods(name: str) -> None:
     objects = rendered("helm-4", name)
     stateful = [o for o in objects if o["kind"] == "StatefulSet"]
@@ -217,7 +214,7 @@ def matches(selector: Object, labels: Object) -> bool:
     )
 
 
-@pytest.mark.parametrize("name", sampled(SETS))
+@pytest.mark.parametrize("name", SETS)
 def test_pods_are_restricted(name: str) -> None:
     """Pods meet the "restricted" standard and get no automounted token or Service variables."""
     for owner, spec in pod_specs(rendered("helm-4", name)):
@@ -235,7 +232,7 @@ def test_pods_are_restricted(name: str) -> None:
             }, owner
 
 
-@pytest.mark.parametrize("name", sampled(SETS))
+@pytest.mark.parametrize("name", SETS)
 def test_disruption_budget_never_blocks_all_drains(name: str) -> None:
     for budget in (o for o in rendered("helm-4", name) if o["kind"] == "PodDisruptionBudget"):
         assert "minAvailable" not in budget["spec"]
@@ -245,7 +242,6 @@ def test_disruption_budget_never_blocks_all_drains(name: str) -> None:
 # -- upgrades ---------------------------------------------------------------------------------------
 
 
-@pytest.mark.integration
 def test_scaling_up_restarts_no_pods() -> None:
     """``bootstrap_expect`` is in the ConfigMap, not in the pod template."""
     three, five = render("helm-4"), render("helm-4", {"replicas": 5})
@@ -257,7 +253,6 @@ def test_scaling_up_restarts_no_pods() -> None:
     assert data == {f"kvnode-{n}.toml": "bootstrap_expect = 5\n" for n in range(5)}
 
 
-@pytest.mark.integration
 def test_a_changed_setting_restarts_the_pods() -> None:
     one = render("helm-4", {"settings": {"log_level": "debug"}})
     other = render("helm-4", {"settings": {"log_level": "info"}})
@@ -278,7 +273,6 @@ def test_immutable_fields_contain_only_stable_labels() -> None:
     assert spec["volumeClaimTemplates"][0]["metadata"]["labels"] == fixed
 
 
-@pytest.mark.integration
 def test_a_constraint_with_a_selector_changes_no_other_selector() -> None:
     """The claims' labels must not change either, because Kubernetes would reject the upgrade."""
     constraint = {
@@ -308,7 +302,6 @@ def test_names_stay_within_what_kubernetes_allows() -> None:
     assert all(len(o["metadata"]["name"]) <= 63 for o in objects)
 
 
-@pytest.mark.integration
 def test_the_longest_name_keeps_its_peer_secret() -> None:
     """Chart 0.1.0 did not truncate Secret names, which may exceed 63 characters."""
     objects = render("helm-4", {"peerSecret": {"generate": True}}, release="r" * 53)
@@ -316,7 +309,6 @@ def test_the_longest_name_keeps_its_peer_secret() -> None:
     assert f"{'r' * 52}-peer-secret" in [v.get("secret", {}).get("secretName") for v in volumes]
 
 
-@pytest.mark.integration
 def test_two_releases_in_a_namespace_do_not_conflict() -> None:
     one, other = render("helm-4", release="one"), render("helm-4", release="two")
     names = [{(o["kind"], o["metadata"]["name"]) for o in objects} for objects in (one, other)]
@@ -344,7 +336,7 @@ def test_jobs_values_apply_to_every_job() -> None:
             assert container["resources"]["limits"].keys() == {"cpu", "memory"}, container["name"]
 
 
-@pytest.mark.parametrize("name", sampled(SETS))
+@pytest.mark.parametrize("name", SETS)
 def test_every_job_has_a_network_policy_for_egress(name: str) -> None:
     """A hook that runs before the release's objects exist needs a policy with the same hook events."""
     objects = rendered("helm-4", name)
@@ -372,7 +364,6 @@ def test_permission_to_create_secrets_ends_with_the_hook() -> None:
         assert not creates or "hook-succeeded" in policy
 
 
-@pytest.mark.integration
 def test_backup_claim_is_mounted_immediately() -> None:
     """``--wait`` needs the claim bound. The Job is immutable, so its name changes with its spec."""
     names = set()
@@ -610,7 +601,6 @@ def test_memory_may_be_a_number_of_bytes() -> None:
     assert pod["spec"]["containers"][0]["resources"]["limits"] == resources["limits"]
 
 
-@pytest.mark.integration
 def test_load_balancer_gets_no_https_app_protocol() -> None:
     """Azure would probe ``/`` and treat the redirect to the web UI as a failure."""
     for kind, protocol in {"ClusterIP": "https", "LoadBalancer": None}.items():
@@ -723,7 +713,7 @@ REJECTED = {
 
 
 @pytest.mark.parametrize("helm_name", HELMS)
-@pytest.mark.parametrize("what", sampled(REJECTED))
+@pytest.mark.parametrize("what", REJECTED)
 def test_invalid_values_are_rejected(what: str, helm_name: str) -> None:
     """An invalid or ineffective value fails the install, and the error names it."""
     values, named = REJECTED[what]
@@ -782,7 +772,7 @@ NOTED = {
 }
 
 
-@pytest.mark.parametrize("values", sampled(NOTED))
+@pytest.mark.parametrize("values", NOTED)
 def test_notes_reflect_the_values(values: str) -> None:
     output = notes(values)
     warned = [text for other, text in NOTED.items() if other != values and text in output]

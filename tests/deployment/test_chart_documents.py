@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import json
 import re
-import subprocess
-import sys
-import urllib.request
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -17,6 +15,7 @@ from kvnode import __version__
 from kvnode.config.settings import SETTINGS
 from scripts import chart_docs
 from tests.deployment.charts import CHART, ROOT, render, the
+from tests.support.processes import running_cluster
 from tests.tls.conftest import Files
 
 RULES = {"metrics": {"prometheusRule": {"enabled": True}, "dashboard": {"enabled": True}}}
@@ -73,26 +72,15 @@ def test_versions_agree() -> None:
 # -- metrics ----------------------------------------------------------------------------------------
 
 
-@pytest.fixture(scope="module")
-def exported(tmp_path_factory: pytest.TempPathFactory) -> set[str]:
+@pytest.fixture
+async def exported(tmp_path: Path) -> set[str]:
     """Return the names of all samples that a node's ``/metrics`` can export."""
-    files = Files(tmp_path_factory.mktemp("tls"))
+    files = Files(tmp_path / "tls")
     files.issue()
-    command = [sys.executable, "-m", "kvnode", "agent", "--dev", "--http-port=0", "--peer-port=0"]
-    command += [f"--tls-{name}-file={getattr(files, name)}" for name in ("cert", "key", "ca")]
-    command += ["--no-tls-http"]
-    node = subprocess.Popen(command, stderr=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True)
-    try:
-        assert node.stderr is not None
-        started = next(e for e in map(json.loads, node.stderr) if e["event"] == "node_started")
-        address = f"http://{started['http_address']}/metrics"
-        with urllib.request.urlopen(address, timeout=10) as response:
-            text = response.read().decode()
-    finally:
-        node.kill()
-        node.wait()
-        if node.stderr is not None:
-            node.stderr.close()
+    flags = [f"--tls-{name}-file={getattr(files, name)}" for name in ("cert", "key", "ca")]
+    async with running_cluster(tmp_path, 1, flags=[*flags, "--no-tls-http"]) as cluster:
+        await cluster.ready()
+        text = (await cluster.read(cluster.nodes[0], "/metrics")).decode()
     names: set[str] = set()
     for name, kind in re.findall(r"^# TYPE (\S+) (\w+)$", text, re.MULTILINE):
         names.add(name)

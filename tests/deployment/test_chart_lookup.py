@@ -12,6 +12,8 @@ import pytest
 
 from tests.deployment.charts import HELMS, Object, helm, parsed, render, the
 
+pytestmark = pytest.mark.integration
+
 VALUES: dict[str, Any] = {
     "global": {"storageClass": "fast"},
     "readReplicas": {"enabled": True, "autoscaling": {"enabled": True}},
@@ -161,7 +163,6 @@ def test_upgrade_keeps_the_replica_count_and_storage_class(name: str, api: str) 
     assert backup["spec"]["storageClassName"] == "fast"
 
 
-@pytest.mark.integration
 @pytest.mark.parametrize(
     ("release", "values", "flags", "has_secret"),
     [
@@ -184,7 +185,6 @@ def test_only_a_new_install_with_acls_gains_a_peer_secret_and_keeps_it(
     assert ("kvnode/peer-secret" in recorded.get("annotations", {})) is has_secret
 
 
-@pytest.mark.integration
 @pytest.mark.parametrize(
     ("release", "chosen", "has_token"),
     [("new", None, True), ("new", False, False), ("dns", None, False), ("dns", True, True)],
@@ -197,7 +197,6 @@ def test_dns_gets_a_token_unless_it_already_runs_without_one(
     assert ("KVNODE_ACL_DNS_TOKEN" in json.dumps(pods)) is has_token
 
 
-@pytest.mark.integration
 @pytest.mark.parametrize(
     ("release", "given", "has_token"),
     [
@@ -222,7 +221,6 @@ def test_existing_claim_does_not_adopt_the_global_storage_class(api: str) -> Non
     assert "storageClassName" not in made["spec"]
 
 
-@pytest.mark.integration
 def test_a_release_whose_name_begins_with_a_digit_keeps_its_pods(api: str) -> None:
     """Chart 0.1.0 kept the leading digit, and Kubernetes 1.36 accepts such Service names."""
     assert the(upgraded("helm-4", api, "2kv", {}), "StatefulSet", "2kv-kvnode")

@@ -22,12 +22,13 @@ from tests.deployment.charts import (
     parsed,
     render,
     run,
-    sampled,
     schema_errors,
     the,
     voters,
 )
 from tests.deployment.variants import SETS, rendered
+
+pytestmark = pytest.mark.integration
 
 ALL: dict[str, Any] = {
     "settings": {"log_level": "debug"},
@@ -90,7 +91,7 @@ def everything(release: str) -> list[Object]:
     return render("helm-4", ALL, release=release)
 
 
-@pytest.mark.parametrize("name", sampled(SETS))
+@pytest.mark.parametrize("name", SETS)
 def test_each_value_set_passes_validation(name: str) -> None:
     assert problems(rendered("helm-4", name)) == []
 
@@ -103,7 +104,6 @@ def test_all_features_together_pass_validation(release: str) -> None:
     assert len({o["kind"] for o in objects}) >= 18
 
 
-@pytest.mark.integration
 def test_all_features_together_match_the_schemas() -> None:
     assert schema_errors(everything("kv"), "1.37") == []
 
@@ -187,7 +187,6 @@ def empty(defaults: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-@pytest.mark.integration
 def test_an_empty_key_is_the_default() -> None:
     """An empty key such as ``podAnnotations:`` renders the same as an absent one."""
     defaults = json.loads(chart_docs.defaults())

@@ -26,12 +26,12 @@ from tests.deployment.containers import (
     flags_of,
     lacks_containers,
     network,
-    until,
 )
+from tests.support.waiting import HANG_S, block_until
 
 pytestmark = [
     pytest.mark.integration,
-    pytest.mark.timeout(300),
+    pytest.mark.timeout(1200),
     pytest.mark.skipif(bool(lacks_containers()), reason=lacks_containers() or "containers"),
     pytest.mark.skipif(tool("openssl") is None, reason="openssl is not installed"),
 ]
@@ -72,10 +72,10 @@ def api_server(net: Network, folder: Path) -> Iterator[ApiServer]:
     thread = threading.Thread(target=loop.run_forever)
     thread.start()
     try:
-        asyncio.run_coroutine_threadsafe(server.start(listening(net)), loop).result(10)
+        asyncio.run_coroutine_threadsafe(server.start(listening(net)), loop).result(HANG_S)
         yield server
     finally:
-        asyncio.run_coroutine_threadsafe(server.stop(), loop).result(10)
+        asyncio.run_coroutine_threadsafe(server.stop(), loop).result(HANG_S)
         loop.call_soon_threadsafe(loop.stop)
         thread.join()
         loop.close()
@@ -105,7 +105,7 @@ def test_scaling_down_in_one_step_removes_members_and_they_rejoin(tmp_path: Path
                 pods[ordinal].start()
             publish()
             for ordinal in ordinals:
-                until(pods[ordinal].is_ready, 60, f"kvnode-{ordinal} to be ready")
+                block_until(pods[ordinal].is_ready, f"kvnode-{ordinal} to be ready")
 
         def voters() -> list[str]:
             text = pods[0].execute("kvnode", "operator", "raft", "list-peers")
@@ -124,7 +124,7 @@ def test_scaling_down_in_one_step_removes_members_and_they_rejoin(tmp_path: Path
             assert pods[0].http("/kv/a", "--data-binary", "c")[0] == 200
             api.statefulset("kvnode", 3)
             start(1, 2)
-            until(lambda: voters() == ["kvnode-0", "kvnode-1", "kvnode-2"], 60, "three voters")
+            block_until(lambda: voters() == ["kvnode-0", "kvnode-1", "kvnode-2"], "three voters")
             assert pods[2].http("/kv/a")[1] == "c"
             assert not [e for e in pods[0].events() if e["event"] == "scale_unknown"]
         finally:

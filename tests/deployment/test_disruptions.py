@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
-import time
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 
 import pytest
@@ -16,15 +13,13 @@ from tests.deployment.statefulset import (
     NAME,
     StatefulSet,
     events,
-    eventually,
     lacks_statefulsets,
     statefulset,
 )
-from tests.support.processes import Writers, check_no_write_lost, retry_scenario
+from tests.support.processes import LONG_TIMEOUTS, Writers, check_no_write_lost
 
 pytestmark = [
     pytest.mark.integration,
-    pytest.mark.timeout(240),
     pytest.mark.skipif(bool(lacks_statefulsets()), reason=lacks_statefulsets() or "machines"),
 ]
 NAMES = [f"{NAME}-{n}" for n in range(3)]
@@ -42,42 +37,35 @@ async def test_rolling_restart_under_load_transfers_leadership_and_loses_no_writ
     tmp_path: Path,
 ) -> None:
     """Restart from the highest ordinal down, waiting for readiness, and finally the leader."""
-    async with statefulset(tmp_path, 3, replicas=3) as pods:
-        async with Writers(pods.cluster, 4, "w") as writers:
-            await writers.first_after(0.0, 10.0)
+    async with statefulset(tmp_path, 3, replicas=3, flags=LONG_TIMEOUTS) as pods:
+        async with Writers(pods.cluster, 4, "w", paced=True) as writers:
+            await writers.progress()
             for name in (*reversed(NAMES), LEADER):
-                await retry_scenario(partial(restart, pods, name, writers))
+                await restart(pods, name)
+                await writers.progress()
         for node in pods.pods.values():
             check_no_write_lost(writers, await pods.cluster.dump(node, "w/"))
         await pods.become(0, 1, 2)
 
 
-async def restart(pods: StatefulSet, name: str, writers: Writers) -> list[str]:
-    """Restart a pod, or the current leader, and return the disruptions that this caused."""
-    leader = await pods.cluster.lab_leader()
+async def restart(pods: StatefulSet, name: str) -> None:
+    """Restart a pod, or the current leader, and check that the others see no election timeout."""
+    leader = await pods.cluster.leader()
     node = leader if name == LEADER else pods.pods[name]
-    began = time.monotonic()
-    elections_before = len(pods.cluster.events("became_pre_candidate"))
+    starts = [(other, other.log_end) for other in pods.cluster.others(node)]
     assert await pods.stop(node.name) == [0]
-    trouble = []
-    if node is leader and not events(node, "transfer_started"):
-        trouble.append("the leader stopped without transferring leadership")
+    assert node is not leader or events(node, "transfer_started")
     pods.start_names([node.name])
     await pods.ready()
-    if len(pods.cluster.events("became_pre_candidate")) > elections_before:
-        trouble.append("an election timeout instead of a leadership transfer")
-    gap = writers.longest_gap(began)
-    if gap >= 2.0:
-        trouble.append(f"nothing was written for {gap:.1f} s")
-    return trouble
+    for other, start in starts:
+        assert not other.events("became_pre_candidate", since=start), other.tail()
 
 
 async def test_cluster_recovers_when_all_pods_get_new_addresses(tmp_path: Path) -> None:
     """DNS returns the old addresses first, then some of the new ones, then all."""
     async with statefulset(tmp_path, 3, replicas=3) as pods:
         async with Writers(pods.cluster, 4, "w") as writers:
-            await writers.first_after(0.0, 10.0)
-            await asyncio.sleep(0.3)
+            await writers.progress(50)
         old = {n.replace("-", "_"): pods.pods[n].machine.address for n in NAMES}
         pods.kill(*NAMES)
         pods.move(*NAMES)
@@ -110,7 +98,9 @@ async def test_swapped_addresses_do_not_confuse_peers(tmp_path: Path) -> None:
         pods._list()
         rotated = {n.replace("-", "_"): addresses[i - 1] for i, n in enumerate(NAMES)}
         pods.publish(NAMES, **rotated)
-        await asyncio.sleep(3.0)
+        for node in pods.pods.values():
+            await node.started()
+        await pods.cluster.put(pods[0], "b", "1")  # the nodes dial while this waits for a leader
         pods.publish(NAMES)
         await pods.ready()
         assert await pods.cluster.get(pods[2], "a") == "1"
@@ -196,9 +186,7 @@ async def test_duplicate_pod_cannot_start_until_the_first_exits(
         pods.sandbox.network.cut([old.machine], others)
         newcomer = second_pod(pods, old)
         newcomer.start()
-        await eventually(lambda: not newcomer.is_running, "the duplicate pod did not exit")
-        assert newcomer.process is not None
-        assert newcomer.process.returncode == 1
+        assert await newcomer.exited() == 1
         output = newcomer.log.read_text()
         assert "is in use by process" in output
         assert "stop the other process" in output
@@ -228,18 +216,14 @@ async def test_older_duplicate_pod_exits_when_file_locks_do_not_work(tmp_path: P
         old = pods[2]
         newcomer = second_pod(pods, old)
         newcomer.start(*no_locks)
-
-        async def has_exited() -> bool:
-            return not old.is_running
-
-        await pods.cluster.until(has_exited, "the older process exits", 30.0)
+        await pods.cluster.until(lambda: not old.is_running, "the older process exits")
         assert "took this data directory over" in old.log.read_text()
         pods.pods[NAMES[2]] = pods._known[NAMES[2]] = newcomer
         pods._list()
         pods.publish()
         await pods.ready()
         await pods.become(0, 1, 2)
-        await pods.cluster.put(pods[0], "a", "1")
+        await pods.cluster.write(pods[0], "a", "1")
         assert await pods.cluster.get(newcomer, "a") == "1"
 
 

@@ -9,6 +9,8 @@ import pytest
 
 from tests.deployment.charts import ROOT
 
+pytestmark = pytest.mark.integration
+
 KUBECTL = """#!/bin/sh
 shift 2 # --namespace NAME
 echo "$*" >> "$CALLS"

@@ -29,6 +29,8 @@ from tests.deployment.charts import (
     tool,
 )
 
+pytestmark = pytest.mark.integration
+
 FOLDERS = sorted(
     str(path.parent.relative_to(ROOT / "k8s"))
     for path in (ROOT / "k8s").rglob("kustomization.yaml")
@@ -71,18 +73,13 @@ def normal(o: Object) -> Object:
     return o | {"metadata": metadata}
 
 
-@pytest.mark.integration
 @pytest.mark.parametrize("kubectl", KUBECTLS)
 @pytest.mark.parametrize("folder", FOLDERS)
 def test_kustomize_versions_produce_the_same_objects(folder: str, kubectl: str) -> None:
     assert objects_in(folder, kubectl) == objects_in(folder)
 
 
-@pytest.mark.integration
-@pytest.mark.parametrize(
-    "version",
-    [*(pytest.param(v, marks=pytest.mark.integration) for v in KUBERNETES[:-1]), KUBERNETES[-1]],
-)
+@pytest.mark.parametrize("version", KUBERNETES)
 @pytest.mark.parametrize("place", FOLDERS + PLAIN)
 def test_objects_match_the_kubernetes_schemas(place: str, version: str) -> None:
     assert schema_errors(objects_in(place), version) == []

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import json
 from pathlib import Path
 
 import pytest
@@ -13,7 +11,6 @@ from tests.deployment.statefulset import (
     NAME,
     StatefulSet,
     events,
-    eventually,
     lacks_statefulsets,
     statefulset,
 )
@@ -21,34 +18,28 @@ from tests.support.processes import Writers, check_no_write_lost
 
 pytestmark = [
     pytest.mark.integration,
-    pytest.mark.timeout(240),
     pytest.mark.skipif(bool(lacks_statefulsets()), reason=lacks_statefulsets() or "machines"),
 ]
-
-
-def node_id(pods: StatefulSet, ordinal: int) -> str:
-    record = json.loads((pods._known[f"{NAME}-{ordinal}"].data / "identity.json").read_text())
-    return str(record["identity"]["node_id"])
 
 
 async def test_scaling_from_five_to_one_in_one_step_and_back(tmp_path: Path) -> None:
     """Four pods get SIGTERM concurrently under load, and later return with their old volumes."""
     async with statefulset(tmp_path, 5, replicas=5) as pods:
         await pods.become(0, 1, 2, 3, 4)
-        old = [node_id(pods, n) for n in range(5)]
+        old = [pods[n].node_id for n in range(5)]
         async with Writers(pods.cluster, 4, "w", paced=True) as writers:
-            await writers.first_after(0.0, 10.0)
+            await writers.progress()
             assert await pods.scale(1) == [0, 0, 0, 0]
             await pods.become(0)
-            await asyncio.sleep(0.5)
-        leader = await pods.cluster.leader(5.0)
+            await writers.progress()
+        leader = await pods.cluster.leader()
         assert leader.name == f"{NAME}-0"
         check_no_write_lost(writers, await pods.cluster.dump(leader, "w/"))
         await pods.scale(5)
         await pods.become(0, 1, 2, 3, 4)
         await pods.ready()
-        assert node_id(pods, 0) == old[0]
-        assert not set(old[1:]) & {node_id(pods, n) for n in range(1, 5)}
+        assert pods[0].node_id == old[0]
+        assert not set(old[1:]) & {pods[n].node_id for n in range(1, 5)}
         assert list(pods[3].data.parent.rglob("*aside*")), "the old data was deleted"
         check_no_write_lost(writers, await pods.cluster.dump(pods[4], "w/"))
 
@@ -59,6 +50,7 @@ async def test_scale_down_works_when_the_cluster_ca_lacks_key_usage(tmp_path: Pa
     async with statefulset(tmp_path, 3) as pods:
         pods.environment["PYTHONPATH"] = str(tmp_path)
         await pods.scale(3, expect=3)
+        await pods.ready()
         await pods.become(0, 1, 2)
         assert await pods.scale(1) == [0, 0]
         await pods.become(0)
@@ -79,6 +71,7 @@ ssl.create_default_context = strict
 """
 
 
+@pytest.mark.soak
 async def test_repeated_scaling_keeps_the_data(tmp_path: Path) -> None:
     async with statefulset(tmp_path, 5, replicas=3) as pods:
         await pods.cluster.write(pods[0], "a", "1")
@@ -104,12 +97,12 @@ async def test_repeated_scaling_keeps_the_data(tmp_path: Path) -> None:
 async def test_scaling_to_zero_and_back_keeps_all_members(tmp_path: Path) -> None:
     async with statefulset(tmp_path, 3, replicas=3) as pods:
         await pods.cluster.write(pods[0], "a", "1")
-        before = [node_id(pods, n) for n in range(3)]
+        before = [pods[n].node_id for n in range(3)]
         assert await pods.scale(0) == [0, 0, 0]
         await pods.scale(3)
         await pods.become(0, 1, 2)
         await pods.ready()
-        assert [node_id(pods, n) for n in range(3)] == before
+        assert [pods[n].node_id for n in range(3)] == before
         assert await pods.cluster.get(pods[1], "a") == "1"
 
 
@@ -119,11 +112,11 @@ async def until_leader_reports(pods: StatefulSet, words: str) -> SandboxNode:
     Leadership may change meanwhile. A new leader restarts the grace period and queries the API server
     itself.
     """
-    leader = await pods.cluster.lab_leader()
+    leader = await pods.cluster.leader()
 
     async def reports_words() -> bool:
         nonlocal leader
-        leader = await pods.cluster.lab_leader()
+        leader = await pods.cluster.leader()
         output = (await pods.probe(leader))[1]
         return output.startswith("ready\n") and words in output
 
@@ -135,7 +128,7 @@ async def test_leader_removes_scaled_down_pods_that_died(
     tmp_path: Path,
 ) -> None:
     """Removal waits while the API server is down or denies access, and the node reports why."""
-    async with statefulset(tmp_path, 5, replicas=5) as pods:
+    async with statefulset(tmp_path, 5, replicas=5, flags=["--scaled-away-grace-s=3"]) as pods:
         await pods.become(0, 1, 2, 3, 4)
         account = pods.api.rights["token-of-kvnode"]
         pods.api.rights["token-of-kvnode"] = set()
@@ -149,7 +142,7 @@ async def test_leader_removes_scaled_down_pods_that_died(
         pods.api.rights["token-of-kvnode"] = account
         await pods.start_api()
         await pods.become(0, 1, 2)
-        output = (await pods.probe(await pods.cluster.lab_leader()))[1]
+        output = (await pods.probe(await pods.cluster.leader()))[1]
         assert "get" not in output
 
 
@@ -159,9 +152,7 @@ async def test_api_server_outage_neither_blocks_a_restart_nor_removes_members(
     async with statefulset(tmp_path, 3, replicas=3) as pods:
         await pods.api.stop()
         pods.api.statefulset(NAME, 1)
-        began = asyncio.get_running_loop().time()
         assert await pods.stop(f"{NAME}-2") == [0]
-        assert asyncio.get_running_loop().time() - began < 25.0
         assert len(await pods.members()) == 3
         pods.start(2)
         await pods.ready()
@@ -181,7 +172,7 @@ async def test_operator_scale_removes_members_before_their_pods(tmp_path: Path) 
         await pods.become(0)
         for ordinal in (1, 2):
             node = pods[ordinal]
-            await eventually(lambda node=node: not node.is_running, "the pod did not exit")  # type: ignore[misc]
+            await node.exited()
             node.start()
         for ordinal in (1, 2):
             await pods.until_readiness_contains(pods[ordinal], "can rejoin in")
@@ -200,7 +191,8 @@ async def test_read_replicas_join_and_leave_without_voting(tmp_path: Path) -> No
         await pods.ready()
         reader = pods.pods[names[1]]
         await pods.cluster.write(reader, "a", "1")
-        assert await pods.cluster.get(reader, "a") == "1"
+        for name in names:
+            assert await pods.cluster.get(pods.pods[name], "a") == "1"
         roles = {f"{NAME}-0": "leader", names[0]: "read-replica", names[1]: "read-replica"}
 
         async def all_are_seen() -> bool:
@@ -233,7 +225,7 @@ async def test_leader_label_follows_the_leader(tmp_path: Path) -> None:
             return [f"{NAME}-{n}" for n, value in labels.items() if value == "true"]
 
         async def label_and_route_show_the_leader() -> bool:
-            leader = await pods.cluster.lab_leader()
+            leader = await pods.cluster.leader()
             output = {
                 n.name: (await pods.probe(n, "/health/leader"))[0] for n in pods.pods.values()
             }

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import shutil
 import subprocess
-import time
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -14,14 +14,14 @@ import yaml
 from tests.chaos.machines import ROOT
 from tests.support.dns_server import DnsServer
 from tests.support.ports import free_ports
-from tests.support.processes import Node
+from tests.support.processes import LONG_TIMEOUTS, Node
+from tests.support.waiting import block_until
 
 EXAMPLES = ROOT / "k8s" / "examples"
 GIVEN = ("--node-name", "--data-dir", "--client", "--http-port")
 """Flags that ``Node`` sets itself."""
 pytestmark = [
     pytest.mark.integration,
-    pytest.mark.timeout(120),
     pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed"),
 ]
 
@@ -35,12 +35,12 @@ def curl(node: Node, *words: str) -> list[str]:
 
 
 def ready(*nodes: Node) -> None:
-    deadline = time.monotonic() + 60
+    def is_ready(node: Node) -> bool:
+        command = ["curl", "--silent", "--fail", f"{node.url}/health/ready"]
+        return subprocess.run(command, capture_output=True).returncode == 0
+
     for node in nodes:
-        url = f"{node.url}/health/ready"
-        while subprocess.run(["curl", "--silent", "--fail", url], capture_output=True).returncode:
-            assert time.monotonic() < deadline, node.log.read_text()[-3000:]
-            time.sleep(0.1)
+        block_until(partial(is_ready, node), node.tail)
 
 
 @pytest.fixture
@@ -63,7 +63,7 @@ def pods(tmp_path: Path) -> Iterator[list[Node]]:
                 for word in container["args"][1:]
                 if word.partition("=")[0] not in GIVEN
             ]
-            flags.append(f"--dns-servers={dns.address}")
+            flags += [f"--dns-servers={dns.address}", *LONG_TIMEOUTS]
             created.append(
                 Node(name, tmp_path / name, http, peer, flags, host=f"127.0.0.{number + 1}")
             )
@@ -99,7 +99,5 @@ def test_example_commands_give_the_documented_output(pods: list[Node]) -> None:
         "Data stored on each cluster node:",
         *(f"- kubia-{number}.{service}: The weather is sweet" for number in range(3)),
     ]
-    deadline = time.monotonic() + 20
-    while (found := curl(third)) != expected:
-        assert time.monotonic() < deadline, found  # followers apply the write slightly later
-        time.sleep(0.1)
+    # Followers apply the write slightly later.
+    block_until(lambda: curl(third) == expected, lambda: f"{expected}, not {curl(third)}")

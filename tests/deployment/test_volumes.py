@@ -12,14 +12,14 @@ from typing import Any
 
 import pytest
 
-from tests.chaos.machines import ROOT, tool
+from tests.chaos.machines import tool
 from tests.support.ports import free_ports
 from tests.support.processes import Node
+from tests.support.waiting import HANG_S, block_until
 
 USER = 10001
 pytestmark = [
     pytest.mark.integration,
-    pytest.mark.timeout(60),
     pytest.mark.skipif(
         os.geteuid() != 0 or not all(map(tool, ("setpriv", "unshare", "mount"))),
         reason="other users and mounts need root, setpriv, unshare and mount",
@@ -30,11 +30,7 @@ NOBODY = [f"--reuid={USER}", f"--regid={USER}", "--clear-groups"]
 
 def node(folder: Path, *, name: str = "kvnode-0", wrapper: Sequence[str] = ()) -> Node:
     http, peer = free_ports(2)
-    new_node = Node(
-        name, folder, http, peer, ["--bootstrap"], environment={"PYTHONPATH": str(ROOT)}
-    )
-    new_node.wrapper = list(wrapper)
-    return new_node
+    return Node(name, folder, http, peer, ["--bootstrap"], wrapper=list(wrapper))
 
 
 def as_nobody() -> list[str]:
@@ -46,7 +42,7 @@ def startup_error(started: Node) -> dict[str, Any]:
     started.start()
     assert started.process is not None
     try:
-        assert started.process.wait(20) == 1
+        assert started.process.wait(HANG_S) == 1
     except subprocess.TimeoutExpired:
         started.kill()
         raise AssertionError(f"the node started\n{started.log.read_text()[-2000:]}") from None
@@ -62,14 +58,7 @@ def used(tmp_path_factory: pytest.TempPathFactory) -> Path:
     new_node = node(tmp_path_factory.mktemp("used"))
     new_node.start()
     try:
-        for _ in range(400):
-            if new_node.log.exists() and b"became_leader" in new_node.log.read_bytes():
-                break
-            assert new_node.process is not None
-            try:
-                new_node.process.wait(0.05)
-            except subprocess.TimeoutExpired:
-                continue
+        block_until(lambda: new_node.events("became_leader"), new_node.tail)
         assert new_node.stop() == 0
     finally:
         if new_node.is_running:

@@ -18,8 +18,6 @@ from tests.support import processes
 from tests.support.ports import free_ports
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.integration
-
 
 def answers(port: int, name: str) -> list[str] | None:
     """Like ``look_up``, but return None while the port is closed."""
@@ -47,6 +45,7 @@ def forwarder(port: int, to: int) -> Iterator[None]:
         process.wait()
 
 
+@pytest.mark.slow
 async def test_service_discovery_while_nodes_and_checks_fail(tmp_path: Path) -> None:
     port, watched = free_ports(2)
     service = {
@@ -79,6 +78,7 @@ async def test_service_discovery_while_nodes_and_checks_fail(tmp_path: Path) -> 
         await until(lambda: look_up(port, "web.service.consul") == [])
 
 
+@pytest.mark.integration
 async def test_client_agent_keeps_serving_dns_without_any_server(tmp_path: Path) -> None:
     """Like Consul's ``server: false``, it registers, checks and resolves services for local
     applications.

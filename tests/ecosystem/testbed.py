@@ -6,11 +6,11 @@ import json
 import os
 import re
 import subprocess
-import time
 import urllib.error
 import urllib.request
 import uuid
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -19,7 +19,8 @@ import dns.query
 
 from tests.ecosystem.load_balancer import LoadBalancer
 from tests.support.ports import free_ports
-from tests.support.processes import Node
+from tests.support.processes import Node, cluster_nodes
+from tests.support.waiting import block_until
 
 T = TypeVar("T")
 
@@ -66,17 +67,14 @@ class Testbed:
         self._token = ""
         self._balancer: LoadBalancer | None = None
         self._processes: list[subprocess.Popen[bytes]] = []
-        ports = free_ports(9)
-        self._dns_ports = {f"kvnode-{number}": ports[6 + number] for number in range(3)}
+        self._dns_ports = {f"kvnode-{number}": port for number, port in enumerate(free_ports(3))}
         flags = [
-            "--bootstrap-expect=3", *[f"--retry-join=127.0.0.1:{port}" for port in ports[3:6]],
             "--acl-enabled", "--acl-default-policy=deny", f"--acl-initial-management={self.management}",
             f"--acl-dns-token={self._dns_secret}",
         ]  # fmt: skip
-        self.nodes = [
-            Node(name, directory / name, ports[at], ports[3 + at], [*flags, f"--dns-port={port}"])
-            for at, (name, port) in enumerate(self._dns_ports.items())
-        ]
+        self.nodes = cluster_nodes(directory, flags=flags)
+        for node in self.nodes:
+            node.flags.append(f"--dns-port={self._dns_ports[node.name]}")
         self.node = self.nodes[0]
 
     def close(self) -> None:
@@ -211,17 +209,16 @@ class Testbed:
 
     def until(self, poll: Callable[[], T | None]) -> T:
         """Return the first true result of ``poll``. A failed request counts as a false result."""
-        deadline = time.monotonic() + _TIMEOUT_S
-        last: object = None
-        while time.monotonic() < deadline:
-            try:
-                if result := poll():
-                    return result
-                last = result
-            except OSError as error:
-                last = error
-            time.sleep(0.2)
-        logs = [
-            f"--- {log.name}\n{log.read_text()[-3000:]}" for log in self.directory.glob("*.log")
-        ]
-        raise AssertionError("\n".join([f"timed out: {last}; denied: {self.denied()}", *logs]))
+
+        def attempt() -> T | None:
+            with suppress(OSError):
+                return poll()
+            return None
+
+        def describe() -> str:
+            logs = [
+                f"--- {log.name}\n{log.read_text()[-3000:]}" for log in self.directory.glob("*.log")
+            ]
+            return "\n".join([f"{poll}; denied: {self.denied()}", *logs])
+
+        return block_until(attempt, describe, _TIMEOUT_S)

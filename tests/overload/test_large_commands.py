@@ -8,13 +8,12 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import aiohttp
 import pytest
 
-from tests.overload.monitor import watched
+from tests.overload.monitor import LOADS, watched
 from tests.support.processes import Cluster, Node, running_cluster
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(240)]
+pytestmark = pytest.mark.integration
 
 OPS = 64
 """Maximum number of operations per transaction."""
@@ -39,34 +38,35 @@ async def fill(cluster: Cluster, node: Node, prefix: str, count: int, **op: str)
 async def send_request(
     cluster: Cluster, node: Node, method: str, path: str, body: Any = None
 ) -> Any:
-    limit = aiohttp.ClientTimeout(total=60)
-    async with cluster.session.request(
-        method, node.url + path, json=body, timeout=limit
-    ) as response:
+    async with cluster.session.request(method, node.url + path, json=body) as response:
         assert response.status == 200, await response.text()
         return await response.json()
 
 
-async def test_deleting_100_000_keys_causes_no_election(tmp_path: Path) -> None:
-    async with running_cluster(tmp_path) as cluster:
+@LOADS
+async def test_deleting_many_keys_causes_no_election(
+    tmp_path: Path, scale: int, flags: list[str]
+) -> None:
+    async with running_cluster(tmp_path, flags=flags) as cluster:
         await cluster.ready()
         leader = await cluster.leader()
-        await fill(cluster, leader, "big/", 100_000)
+        await fill(cluster, leader, "big/", 10_000 * scale)
         async with watched(cluster):
             assert await send_request(cluster, leader, "DELETE", "/v1/kv/big/?recurse") is True
             await cluster.write(leader, "after", "1")
         assert list(await cluster.dump(leader)) == ["after"]
 
 
+@LOADS
 async def test_destroying_a_session_with_thousands_of_locks_causes_no_election(
-    tmp_path: Path,
+    tmp_path: Path, scale: int, flags: list[str]
 ) -> None:
-    async with running_cluster(tmp_path) as cluster:
+    async with running_cluster(tmp_path, flags=flags) as cluster:
         await cluster.ready()
         leader = await cluster.leader()
         session = {"Behavior": "delete"}
         found = await send_request(cluster, leader, "PUT", "/v1/session/create", session)
-        await fill(cluster, leader, "locks/", 20_000, Verb="lock", Session=found["ID"])
+        await fill(cluster, leader, "locks/", 2_000 * scale, Verb="lock", Session=found["ID"])
         async with watched(cluster):
             assert (
                 await send_request(cluster, leader, "PUT", f"/v1/session/destroy/{found['ID']}")

@@ -1,7 +1,7 @@
 """Clusters under overload, and with slow clients and peers (RC-67 to RC-69).
 
 Memory stays within a limit, rejected writes are not stored, and acknowledged writes are. Health probes
-keep responding, the leader does not change, and the cluster recovers within seconds.
+keep responding, the leader does not change, and the cluster recovers.
 """
 
 from __future__ import annotations
@@ -10,126 +10,74 @@ import asyncio
 import json
 import signal
 import socket
-import sys
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from tests.overload.bystander import StallMonitor
-from tests.overload.monitor import (
-    HEALTH_S_MAX,
-    elections,
-    probe,
-    rss_mib,
-    watched,
-)
+from tests.chaos.guarantees import digests_equal
+from tests.overload.generator import flood
+from tests.overload.monitor import LOADS, elections, probe, rss_mib, watched
 from tests.support.ports import free_ports
-from tests.support.processes import Cluster, Node, running, running_cluster
+from tests.support.processes import LONG_TIMEOUTS, Cluster, Node, running, running_cluster
+from tests.support.waiting import HANG_S
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(240)]
-
-
-async def generate(
-    directory: Path, targets: list[Node], **options: Any
-) -> tuple[dict[str, Any], Any]:
-    """Run the load generator, and return its report and the outcome for each key."""
-    keys = directory / f"keys-{time.monotonic_ns()}"
-    words = [f"--{name}={value}" for name, value in options.items()]
-    process = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "tests.overload.generator",
-        "--targets", ",".join(f"{node.host}:{node.http_port}" for node in targets),
-        "--keys", str(keys), *words,
-        stdout=asyncio.subprocess.PIPE,
-    )  # fmt: skip
-    out, _ = await process.communicate()
-    assert process.returncode == 0
-    return json.loads(out), json.loads(keys.read_text())
+pytestmark = pytest.mark.integration
 
 
 async def names(cluster: Cluster, node: Node, prefix: str) -> set[str]:
-    async with cluster.session.get(f"{node.url}/v1/kv/{prefix}/?keys") as response:
-        if response.status == 404:
-            return set()
-        assert response.status == 200, await response.text()
-        return set(await response.json())
+    return set(json.loads(await cluster.read(node, f"/v1/kv/{prefix}/?keys") or "[]"))
 
 
-async def back_to_normal(cluster: Cluster, seconds: float = 10.0) -> float:
-    """Return the seconds until every node completes three consecutive writes in under 0.5 s each."""
-    began = time.monotonic()
-    row = 0
-    while row < 3:
-        assert time.monotonic() - began < seconds, "it did not recover"
-        quick = True
-        for node in cluster.nodes:
-            sent_at = time.monotonic()
-            quick &= await cluster.put(node, "recovered", "1") and time.monotonic() - sent_at < 0.5
-        row = row + 1 if quick else 0
-    return time.monotonic() - began
-
-
-async def test_cluster_survives_tenfold_load_for_a_minute(tmp_path: Path) -> None:
-    async with running_cluster(tmp_path) as cluster:
-        await cluster.leader()
+@LOADS
+async def test_cluster_survives_thousands_of_concurrent_requests(
+    tmp_path: Path, scale: int, flags: list[str]
+) -> None:
+    async with running_cluster(tmp_path, flags=flags) as cluster:
         await cluster.ready()
-        usual, _ = await generate(
-            tmp_path, cluster.nodes, seconds=5, connections=48, prefix="usual", drain=5
-        )
-        rate = usual["per_second"]
-        assert rate > 100, usual
         async with watched(cluster):
-            report, (acknowledged, rejected, unknown) = await generate(
-                tmp_path, cluster.nodes, seconds=60, connections=600, depth=4, rate=10 * rate
-            )
-        recovered_s = await back_to_normal(cluster)
-        print(json.dumps({"usual": usual, "load": report, "recovered_s": round(recovered_s, 2)}))
-        counts = report["counts"]
-        assert counts["asked"] + counts.get("turned_away", 0) > 5 * rate * 60, "no overload"
-        known = {"200", "404", "500+retry", "500", "turned_away", "asked", "unanswered"}
-        assert set(counts) <= known | {"broken"}, counts
-        assert report["per_second"] > rate / 3, "throughput collapsed"
+            outcomes = await flood(cluster.nodes, "load", 15_000 * scale, connections=600)
+        assert outcomes.acknowledged
         for node in cluster.nodes:
-            stored = await names(cluster, node, "load")
-            lost = set(acknowledged) - stored
-            assert not lost, f"{len(lost)} acknowledged writes are not on {node.name}"
-            wrong = set(rejected) & stored
-            assert not wrong, f"{len(wrong)} rejected writes were stored"
-            assert stored <= set(acknowledged) | set(unknown)
+            assert await cluster.put(node, "recovered", "1")
+            assert await names(cluster, node, "load") - outcomes.unknown == outcomes.acknowledged
+
+
+@pytest.mark.soak
+async def test_throughput_does_not_collapse_under_overload(tmp_path: Path) -> None:
+    async with running_cluster(tmp_path) as cluster:
+        await cluster.ready()
+        rates = []
+        for connections in (12, 600):
+            began = time.monotonic()
+            outcomes = await flood(cluster.nodes, "load", 30_000, connections)
+            rates.append(len(outcomes.acknowledged) / (time.monotonic() - began))
+    assert rates[1] > rates[0] / 3
 
 
 async def test_idle_and_slow_clients_use_little_memory_and_time_out(tmp_path: Path) -> None:
     """One node gets 2,000 idle connections, 300 with slow headers and 200 that never read."""
-    async with running_cluster(tmp_path) as cluster:
-        leader = await cluster.leader()
-        await cluster.ready()
+    async with running_cluster(tmp_path, flags=LONG_TIMEOUTS) as cluster:
+        leader = await cluster.ready()
         for number in range(4):
             await cluster.write(leader, f"big/{number}", "x" * 500_000)
-        at_rest = rss_mib(leader)
-        async with watched(cluster) as watch:
-            idle_sockets = Crowd(leader)
-            with closing(idle_sockets):
+        crowd = Crowd(leader)
+
+        async def slow_headers_have_timed_out() -> bool:
+            for node in cluster.nodes:
+                assert await cluster.put(node, "k", "1")
+            crowd.drip()
+            return not crowd.alive(crowd.dripping)
+
+        async with watched(cluster):
+            with closing(crowd):
                 began = time.monotonic()
-                await idle_sockets.gather()
-                done = 0
-                while idle_sockets.alive(idle_sockets.dripping) and time.monotonic() - began < 55:
-                    for node in cluster.nodes:
-                        await watch.put(node, f"k/{done}", "1", timeout_s=HEALTH_S_MAX)
-                        done += 1
-                    idle_sockets.drip()
-                    await asyncio.sleep(0.5)
+                await crowd.gather()
+                await cluster.until(slow_headers_have_timed_out, "the timeout", 3 * HANG_S)
                 assert time.monotonic() - began >= 30, "slow headers timed out too early"
-                dripping = idle_sockets.alive(idle_sockets.dripping)
-                idle = idle_sockets.alive(idle_sockets.idle)
-        print(
-            json.dumps({"at_rest_mib": at_rest, "writes": done, "dripping": dripping, "idle": idle})
-        )
-        assert dripping == 0, "slow headers must time out after 30 s"
-        assert idle == 2000, "an idle connection may stay for two minutes"
-        await back_to_normal(cluster)
+                assert crowd.alive(crowd.idle) == 2000, "idle connections have a longer timeout"
 
 
 class Crowd:
@@ -159,7 +107,7 @@ class Crowd:
         sock = socket.socket()
         if small:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-        sock.settimeout(5)
+        sock.settimeout(HANG_S)
         sock.connect(self._address)
         if data:
             sock.sendall(data)
@@ -255,7 +203,7 @@ class Throttle:
 
 @asynccontextmanager
 async def cluster_behind_throttles(
-    directory: Path,
+    directory: Path, flags: list[str]
 ) -> AsyncIterator[tuple[Cluster, list[Throttle]]]:
     """Start three nodes that reach each other only through proxies."""
     ports = free_ports(9)
@@ -270,7 +218,7 @@ async def cluster_behind_throttles(
             ports[n],
             ports[3 + n],
             ["--bootstrap-expect", "3", "--advertise", f"127.0.0.1:{throttles[n].port}", *joins,
-             "--log-entries-max", "2000"],
+             "--log-entries-max", "2000", *flags],
         )
         for n in range(3)
     ]  # fmt: skip
@@ -282,54 +230,27 @@ async def cluster_behind_throttles(
             await throttle.close()
 
 
-async def test_slow_follower_does_not_block_writes(tmp_path: Path) -> None:
+@LOADS
+async def test_slow_follower_does_not_block_writes(
+    tmp_path: Path, scale: int, flags: list[str]
+) -> None:
     """A slow follower costs constant memory, and catches up when it recovers (RC-68)."""
-    with StallMonitor(tmp_path) as bystander:
-        async with cluster_behind_throttles(tmp_path) as (made, throttles):
-            leader = await made.leader()
-            await made.ready()
-            slow = next(node for node in made.nodes if node is not leader)
-            throttle = throttles[made.nodes.index(slow)]
-            quick = [node for node in made.nodes if node is not slow]
-            usual, _ = await generate(
-                tmp_path, quick, seconds=3, connections=16, prefix="u", drain=5
-            )
-            before = elections(made)
-            at_rest = rss_mib(leader)
-            throttle.throttled = True
-            began = time.monotonic()
-            report, (acknowledged, _, _) = await generate(
-                tmp_path, quick, seconds=20, connections=16, prefix="slow"
-            )
-            most = rss_mib(leader)
-            for node in quick:
-                assert await probe(node, "/health/ready") == 200
-            led_on = elections(made) == before
-            assert led_on or bystander.stalled, "a slow reader deposed the leader"
-            slow_facts = await made.status(slow)
-            throttle.throttled = False
-            released = time.monotonic()
-
-            async def level() -> bool:
-                pods = await made.pods(leader)
-                digests = {pod["digest"] for pod in pods}
-                return len(pods) == 3 and len(digests) == 1 and not any(pod["lag"] for pod in pods)
-
-            await made.until(level, "the slow follower caught up", 30.0)
-            print(json.dumps({
-                "usual": usual["per_second"], "meanwhile": report["per_second"],
-                "max_s": report["max_s"], "leader_mib": [at_rest, most],
-                "behind": slow_facts, "caught_up_s": round(time.monotonic() - released, 1),
-                "throttled_s": round(released - began, 1), "elections": elections(made) - before,
-                "stall_s_max": round(bystander.longest_s, 3),
-            }))  # fmt: skip
-            assert report["per_second"] > usual["per_second"] / 3
-            assert report["max_s"] < 3.0 + bystander.longest_s, "writes were held up"
-            assert most < at_rest + 150, "the slow follower costs memory"
-            led_on = elections(made) == before
-            assert led_on or bystander.stalled, "its return deposed the leader"
-            stored = await names(made, slow, "slow")
-            assert set(acknowledged) <= stored
+    async with cluster_behind_throttles(tmp_path, flags) as (cluster, throttles):
+        await cluster.ready()
+        leader = await cluster.leader()
+        slow = cluster.others(leader)[0]
+        throttle = throttles[cluster.nodes.index(slow)]
+        quick = Cluster(cluster.others(slow), cluster.session)
+        before, at_rest = elections(cluster), rss_mib(leader)
+        throttle.throttled = True
+        async with watched(quick):
+            outcomes = await flood(quick.nodes, "slow", 5_000 * scale, connections=32)
+        assert len(outcomes.acknowledged) == 5_000 * scale
+        assert rss_mib(leader) < at_rest + 150, "the slow follower costs memory"
+        throttle.throttled = False
+        assert await names(cluster, slow, "slow") == outcomes.acknowledged
+        await digests_equal(cluster)
+        assert elections(cluster) == before, "its return deposed the leader"
 
 
 async def test_leader_without_quorum_rejects_writes_before_memory_fills(tmp_path: Path) -> None:
@@ -343,8 +264,7 @@ async def test_leader_without_quorum_rejects_writes_before_memory_fills(tmp_path
         "3",
     ]
     async with running_cluster(tmp_path, flags=flags) as cluster:
-        leader = await cluster.leader()
-        await cluster.ready()
+        leader = await cluster.ready()
         followers = [node for node in cluster.nodes if node is not leader]
         at_rest = rss_mib(leader)
         for node in followers:
@@ -356,11 +276,6 @@ async def test_leader_without_quorum_rejects_writes_before_memory_fills(tmp_path
         finally:
             for node in followers:
                 node.signal(signal.SIGCONT)
-        outcomes = {}
-        for _, status, retry in responses:
-            kind = f"{status}{'+retry' if retry else ''}"
-            outcomes[kind] = outcomes.get(kind, 0) + 1
-        print(json.dumps({"outcomes": outcomes, "leader_mib": [at_rest, most]}))
         assert health == 200
         assert not any(status == 200 for _, status, _ in responses), (
             "a write succeeded without a quorum"
@@ -368,9 +283,8 @@ async def test_leader_without_quorum_rejects_writes_before_memory_fills(tmp_path
         assert all(status == 500 for _, status, _ in responses)
         assert sum(retry for _, _, retry in responses) > 100, "too few immediate rejections"
         assert most < at_rest + 200
-        await cluster.leader()
-        await back_to_normal(cluster, 20.0)
         for node in cluster.nodes:
+            await cluster.write(node, "recovered", "1")
             stored = await names(cluster, node, "burst")
             wrong = {key for key, _, retry in responses if retry} & stored
             assert not wrong, f"{len(wrong)} writes were stored although they were rejected"

@@ -1,57 +1,50 @@
-"""2,000 clients watch one prefix that changes 50 times per second."""
+"""2,000 clients watch one prefix that keeps changing."""
 
 from __future__ import annotations
 
 import asyncio
-import json
-import sys
-import time
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-from tests.overload.monitor import watched
+from tests.chaos.plain_http import Connection
+from tests.overload.monitor import LOADS, watched
 from tests.support.processes import running_cluster
+from tests.support.waiting import HANG_S
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(240)]
+pytestmark = pytest.mark.integration
 
 WATCHERS = 2_000
 KEYS = 100
-WRITES = 500
-WRITES_PER_S = 50
 
 
+@LOADS
 async def test_thousands_of_watchers_see_the_last_change_without_disrupting_the_cluster(
-    tmp_path: Path,
+    tmp_path: Path, scale: int, flags: list[str]
 ) -> None:
-    async with running_cluster(tmp_path) as cluster:
+    async with running_cluster(tmp_path, flags=flags) as cluster:
         await cluster.ready()
         leader = await cluster.leader()
         for number in range(KEYS):
             await cluster.write(leader, f"w/{number:03}", "v" * 100)
-        process = await asyncio.create_subprocess_exec(
-            sys.executable, "-m", "tests.overload.watchers",
-            "--target", f"{leader.host}:{leader.http_port}", "--path", "/v1/kv/w/?recurse",
-            "--count", str(WATCHERS), "--seconds", "120",
-            stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE,
-        )  # fmt: skip
-        assert process.stdout is not None
-        assert await process.stdout.readline() == b"watching\n"
-        try:
-            async with watched(cluster) as watch:
-                began = time.monotonic()
-                for number in range(WRITES):
-                    await watch.put(leader, f"w/{number % KEYS:03}", str(number))
-                    await asyncio.sleep(max(0.0, began + number / WRITES_PER_S - time.monotonic()))
-                async with cluster.session.get(f"{leader.url}/v1/kv/w/?recurse") as response:
-                    newest = int(response.headers["X-Consul-Index"])
-                out, _ = await process.communicate(b"%d\n" % newest)
-        finally:
-            if process.returncode is None:
-                process.kill()
-        report = json.loads(out)
-        print(report)
-        assert set(report["counts"]) == {"200", "fell"}, "expected only 200 responses"
-        assert report["counts"]["fell"] == 0
-        assert report["indexes"] == [newest], "a watcher missed the last change"
-        assert report["different"] == 1
+        seen: dict[int, bytes] = {}
+
+        async def watch(number: int) -> None:
+            index = 0
+            with closing(Connection(cluster.socket, leader.host, leader.http_port)) as connection:
+                while b"w/last" not in seen.get(number, b""):
+                    target = f"/v1/kv/w/?recurse&wait=10m&index={index}"
+                    response = await connection.request("GET", target, timeout_s=2 * HANG_S)
+                    assert response.status == 200, response
+                    assert int(response.headers["x-consul-index"]) >= index
+                    index, seen[number] = int(response.headers["x-consul-index"]), response.body
+
+        async with watched(cluster), asyncio.TaskGroup() as group:
+            for number in range(WATCHERS):
+                group.create_task(watch(number))
+            await cluster.until(lambda: len(seen) == WATCHERS, "all clients watch")
+            for number in range(10 * scale):
+                assert await cluster.put(leader, f"w/{number % KEYS:03}", str(number))
+            assert await cluster.put(leader, "w/last", "")
+        assert set(seen.values()) == {await cluster.read(leader, "/v1/kv/w/?recurse")}

@@ -3,19 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import json
 import os
 import shutil
-import signal
 import socket
 import ssl
 import subprocess
 import sys
-import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field
-from itertools import pairwise
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -23,11 +22,12 @@ import aiohttp
 
 from tests.support.launcher import Launched, launch
 from tests.support.ports import free_ports
+from tests.support.waiting import HANG_S, until
 
-START_TIMEOUT_S = 60.0
-POLL_S = 0.05
 PACE_S = 0.04
-LONG_TIMEOUTS = ["--request-timeout-s=60", "--leader-wait-s=60", "--election-timeout-ms=3000"]
+_PROBE_TIMEOUT = aiohttp.ClientTimeout(total=5)
+"""Keeps a paused or partitioned node from using up the deadline of a wait."""
+LONG_TIMEOUTS = ["--request-timeout-s=60", "--leader-wait-s=60", "--election-timeout-ms=5000"]
 """Flags for a cluster that suffers no faults, so that a busy machine causes no timeout or election."""
 _ENVIRONMENT = {
     **{name: os.environ[name] for name in os.environ if not name.startswith("KVNODE_")},
@@ -50,7 +50,7 @@ class Node:
     wrapper: list[str] = field(default_factory=list)
     """Command prefix before the interpreter, such as nsenter or strace."""
     module: tuple[str, ...] = ("kvnode",)
-    """The module to run, and its arguments. ``planted`` is an alternative to ``kvnode``."""
+    """The module to run, and its arguments. ``tests.chaos.planted_bugs`` is an alternative to ``kvnode``."""
     process: subprocess.Popen[bytes] | Launched | None = None
     scheme: str = "http"
     machine_pid: int | None = None
@@ -112,11 +112,26 @@ class Node:
             self.process.kill()
             self.process.wait()
 
-    def stop(self, timeout_s: float = 30.0) -> int:
+    def stop(self, timeout_s: float = HANG_S) -> int:
         """Send SIGTERM and return the exit code."""
         assert self.process is not None
         self.process.terminate()
         return self.process.wait(timeout_s)
+
+    async def exited(self) -> int:
+        """Wait until the process exits, and return its exit code."""
+        assert self.process is not None
+        await until(lambda: not self.is_running, lambda: f"the node exits\n{self.tail()}")
+        return self.process.wait()
+
+    def tail(self) -> str:
+        """Return the last lines of the log, for use in a failure message."""
+        lines = self.log.read_text(errors="replace").splitlines() if self.log.exists() else []
+        return "\n".join([f"--- {self.name}", *(line[:300] for line in lines[-15:])])
+
+    @property
+    def node_id(self) -> str:
+        return str(json.loads((self.data / "identity.json").read_text())["identity"]["node_id"])
 
     def wipe(self) -> None:
         """Delete the data directory, as if the volume were lost."""
@@ -160,9 +175,10 @@ class Cluster:
     async def status(self, node: Node) -> dict[str, Any] | None:
         """Return a node's Raft statistics from ``/v1/agent/self``, or None if it does not respond."""
         try:
-            async with self.session.get(f"{node.url}/v1/agent/self") as response:
-                body = await response.json()
-                return dict(body["Stats"]["raft"])
+            async with self.session.get(
+                f"{node.url}/v1/agent/self", timeout=_PROBE_TIMEOUT
+            ) as response:
+                return (await response.json())["Stats"]["raft"] if response.ok else None
         except (aiohttp.ClientError, TimeoutError, OSError):
             return None
 
@@ -175,19 +191,50 @@ class Cluster:
         facts = [await self.status(node) for node in self.nodes if node.is_running]
         return max(int(found["term"]) for found in facts if found is not None)
 
-    async def leader(self, timeout_s: float = START_TIMEOUT_S) -> Node:
-        """Wait until a running node reports that it is the leader, and return that node."""
-        deadline = time.monotonic() + timeout_s
-        while time.monotonic() < deadline:
-            for node in self.nodes:
-                if node.is_running:
-                    facts = await self.status(node)
-                    if facts is not None and facts["state"].lower() == "leader":
-                        return node
-            await asyncio.sleep(POLL_S)
-        raise AssertionError(f"no leader within {timeout_s} s\n{self.tails()}")
+    async def leader(self, *, besides: Node | None = None) -> Node:
+        """Wait until a node other than ``besides`` leads. Of several, return the one with the highest term."""
 
-    async def ready(self, timeout_s: float = START_TIMEOUT_S) -> None:
+        async def find() -> Node | None:
+            by_term = {}
+            for node in self.others(besides):
+                facts = await self.status(node) if node.is_running else None
+                if facts is not None and facts["state"].lower() == "leader":
+                    by_term[int(facts["term"])] = node
+            return by_term[max(by_term)] if by_term else None
+
+        return await self.until(find, "there is a leader")
+
+    def others(self, node: Node | None) -> list[Node]:
+        return [other for other in self.nodes if other is not node]
+
+    async def make_leader(self, node: Node) -> None:
+        """Transfer leadership to a node. The leader rejects the request while that node lags."""
+
+        async def leads() -> bool:
+            if (leader := await self.leader()) is not node:
+                url = f"{leader.url}/v1/operator/raft/transfer-leader?id={node.node_id}"
+                async with self.session.post(url) as response:
+                    await response.read()
+            return leader is node
+
+        await self.until(leads, f"{node.name} leads")
+
+    async def compacted(self) -> None:
+        """Wait until the running nodes have dropped the current log, so a stopped one needs a snapshot.
+
+        Clients must keep writing meanwhile.
+        """
+        facts = await self.until(partial(self.status, await self.leader()), "the leader responds")
+
+        def has_compacted(node: Node) -> bool:
+            return any(
+                e["index"] > int(facts["last_log_index"]) for e in node.events("log_compacted")
+            )
+
+        alive = [node for node in self.nodes if node.is_running]
+        await self.until(lambda: all(map(has_compacted, alive)), "the logs are compacted")
+
+    async def ready(self, timeout_s: float = HANG_S) -> None:
         """Wait until every running node is ready."""
 
         async def all_ready() -> bool:
@@ -200,23 +247,20 @@ class Cluster:
 
     async def is_ready(self, node: Node) -> bool:
         try:
-            async with self.session.get(f"{node.url}/health/ready") as response:
+            async with self.session.get(
+                f"{node.url}/health/ready", timeout=_PROBE_TIMEOUT
+            ) as response:
                 return response.status == 200
         except (aiohttp.ClientError, TimeoutError, OSError):
             return False
 
     async def until(
-        self, condition: Callable[[], Any], what: str, timeout_s: float = START_TIMEOUT_S
-    ) -> None:
-        """Poll an asynchronous condition."""
-        deadline = time.monotonic() + timeout_s
-        while time.monotonic() < deadline:
-            if await condition():
-                return
-            await asyncio.sleep(POLL_S)
-        raise AssertionError(f"timed out after {timeout_s} s waiting until: {what}\n{self.tails()}")
+        self, condition: Callable[[], Any], what: str, timeout_s: float = HANG_S
+    ) -> Any:
+        """Wait like ``waiting.until``, and show the nodes' logs on failure."""
+        return await until(condition, lambda: f"{what}\n{self.tails()}", timeout_s)
 
-    async def put(self, node: Node, key: str, value: str, timeout_s: float = 15.0) -> bool:
+    async def put(self, node: Node, key: str, value: str, timeout_s: float = HANG_S) -> bool:
         """Write a key and return whether the write was acknowledged. If not, its outcome is unknown.
 
         Even a refused connection does not prove that the write failed, because aiohttp resends a
@@ -236,9 +280,7 @@ class Cluster:
             body = await response.text()
             return response.status == 200 and body == "true"
 
-    async def write(
-        self, node: Node, key: str, value: str, timeout_s: float = START_TIMEOUT_S
-    ) -> None:
+    async def write(self, node: Node, key: str, value: str, timeout_s: float = HANG_S) -> None:
         """Retry a write until it is acknowledged.
 
         A leader that loses leadership may leave the outcome unknown, and repeating the write is
@@ -246,24 +288,27 @@ class Cluster:
         """
         await self.until(lambda: self.put(node, key, value), f"{key} is written", timeout_s)
 
+    async def read(self, node: Node, path: str) -> bytes | None:
+        """Return the body of a GET, or None for a 404. Waits while the node cannot reach a leader."""
+
+        async def respond() -> tuple[int, bytes] | None:
+            async with self.session.get(node.url + path) as response:
+                body = await response.read()
+            is_leaderless = response.headers.get("X-Kvnode-Error") in {"no_leader", "unavailable"}
+            return None if is_leaderless else (response.status, body)
+
+        status, body = await self.until(respond, f"{node.name} reaches a leader")
+        assert status in {200, 404}, (node.name, status, body)
+        return body if status == 200 else None
+
     async def get(self, node: Node, key: str, query: str = "") -> str | None:
-        async with self.session.get(f"{node.url}/v1/kv/{key}?raw{query}") as response:
-            if response.status == 404:
-                return None
-            assert response.status == 200, (response.status, await response.text())
-            return await response.text()
+        body = await self.read(node, f"/v1/kv/{key}?raw{query}")
+        return None if body is None else body.decode()
 
     async def dump(self, node: Node, prefix: str = "") -> dict[str, bytes]:
         """Return all keys and values under a prefix, using a linearizable read."""
-        import base64
-
-        async with self.session.get(f"{node.url}/v1/kv/{prefix}?recurse") as response:
-            if response.status == 404:
-                return {}
-            assert response.status == 200, (response.status, await response.text())
-            return {
-                item["Key"]: base64.b64decode(item["Value"] or "") for item in await response.json()
-            }
+        items = json.loads(await self.read(node, f"/v1/kv/{prefix}?recurse") or "[]")
+        return {item["Key"]: base64.b64decode(item["Value"] or "") for item in items}
 
     async def members(self, node: Node) -> list[dict[str, Any]]:
         async with self.session.get(f"{node.url}/v1/operator/raft/configuration") as response:
@@ -279,26 +324,20 @@ class Cluster:
 
     def tails(self) -> str:
         """Return the last lines of every node's log, for use in a failure message."""
-        parts = []
-        for node in self.nodes:
-            if node.log.exists():
-                lines = node.log.read_text(errors="replace").splitlines()[-15:]
-                parts.append(f"--- {node.name}\n" + "\n".join(line[:300] for line in lines))
-        return "\n".join(parts)
+        return "\n".join(node.tail() for node in self.nodes)
 
 
-@asynccontextmanager
-async def running_cluster(
+def cluster_nodes(
     directory: Path,
     count: int = 3,
     *,
-    flags: list[str] | None = None,
+    flags: Sequence[str] | None = None,
     environment: Mapping[str, str] | None = None,
-) -> AsyncIterator[Cluster]:
-    """Start ``count`` nodes that join each other by address, and kill them on exit."""
+) -> list[Node]:
+    """Return ``count`` nodes that join each other by address once they are started."""
     ports = free_ports(2 * count)
     joins = [f"--retry-join=127.0.0.1:{port}" for port in ports[count:]]
-    nodes = [
+    return [
         Node(
             f"kvnode-{number}",
             directory / f"kvnode-{number}",
@@ -309,14 +348,19 @@ async def running_cluster(
         )
         for number in range(count)
     ]
-    async with running(nodes) as cluster:
-        yield cluster
+
+
+def running_cluster(
+    directory: Path, count: int = 3, **options: Any
+) -> AbstractAsyncContextManager[Cluster]:
+    """Start the nodes of ``cluster_nodes``, and kill them on exit."""
+    return running(cluster_nodes(directory, count, **options))
 
 
 @asynccontextmanager
 async def running(nodes: list[Node], tls: ssl.SSLContext | None = None) -> AsyncIterator[Cluster]:
     """Start the given nodes and kill them on exit. Pass ``tls`` if they serve HTTPS."""
-    timeout = aiohttp.ClientTimeout(total=15)
+    timeout = aiohttp.ClientTimeout(total=HANG_S)
     connector = aiohttp.TCPConnector(ssl=tls if tls is not None else True)
     async with aiohttp.ClientSession(timeout=timeout, connector=connector) as session:
         try:
@@ -325,9 +369,7 @@ async def running(nodes: list[Node], tls: ssl.SSLContext | None = None) -> Async
             yield Cluster(nodes, session)
         finally:
             for node in nodes:
-                if node.is_running:
-                    node.signal(signal.SIGCONT)
-                    node.kill()
+                node.kill()
 
 
 class Writers:
@@ -337,7 +379,16 @@ class Writers:
     pause between writes, which suits tests that mostly wait for timers.
     """
 
-    def __init__(self, cluster: Cluster, count: int, prefix: str, *, paced: bool = False) -> None:
+    def __init__(
+        self,
+        cluster: Cluster,
+        count: int,
+        prefix: str,
+        *,
+        paced: bool = False,
+        timeout_s: float = 4.0,
+    ) -> None:
+        self._timeout_s = timeout_s
         self._paced = paced
         self._cluster = cluster
         self._count = count
@@ -346,10 +397,6 @@ class Writers:
         self.unknown: dict[str, str] = {}
         self.broken: list[str] = []
         """The error of each connection that broke or failed to open. Its write also counts as unknown."""
-        self.timeouts = 0
-        """The number of writes that got no response in time. They also count as unknown."""
-        self.times: list[float] = []
-        """When each acknowledgement arrived, ``time.monotonic``."""
         self._stop = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -367,56 +414,31 @@ class Writers:
         while not self._stop.is_set():
             running = [node for node in self._cluster.nodes if node.is_running]
             if not running:
-                await asyncio.sleep(POLL_S)
+                await asyncio.sleep(PACE_S)
                 continue
             node = running[at % len(running)]
             key, value = f"{self._prefix}/{number}/{sequence}", f"{number}-{sequence}"
             sequence += 1
             outcome = False
             try:
-                outcome = await self._cluster.put_once(node, key, value, timeout_s=4.0)
+                outcome = await self._cluster.put_once(node, key, value, self._timeout_s)
             except TimeoutError:
-                self.timeouts += 1
+                pass
             except (aiohttp.ClientError, OSError) as error:
                 self.broken.append(f"{node.name}: {error!r}")
             if outcome:
                 self.acknowledged[key] = value
-                self.times.append(time.monotonic())
                 if self._paced:
                     await asyncio.sleep(PACE_S)
             else:
                 at += 1
                 self.unknown[key] = value
-                await asyncio.sleep(0.01)
+                await asyncio.sleep(PACE_S)
 
-    async def first_after(self, moment: float, timeout_s: float) -> float:
-        """Wait for the first acknowledgement after ``moment`` and return the delay in seconds.
-
-        The timeout is counted in polls, so a pause of this process does not use it up.
-        """
-        for _ in range(round(timeout_s / POLL_S) + 1):
-            later = [at for at in self.times[-4096:] if at > moment]
-            if later:
-                return later[0] - moment
-            await asyncio.sleep(POLL_S)
-        raise AssertionError(f"no write in {timeout_s} s\n{self._cluster.tails()}")
-
-    def longest_gap(self, since: float) -> float:
-        """Return the longest interval without an acknowledgement since ``since``, in seconds."""
-        times = [since, *(at for at in self.times if at >= since), time.monotonic()]
-        return max(later - at for at, later in pairwise(times))
-
-
-async def retry_scenario(scenario: Callable[[], Awaitable[list[str]]]) -> None:
-    """Run a scenario up to three times, until it returns no problems.
-
-    The retries keep a stall of the test host from failing a timing-sensitive test.
-    """
-    for _ in range(3):
-        problems = await scenario()
-        if not problems:
-            return
-    raise AssertionError(problems)
+    async def progress(self, count: int = 1) -> None:
+        """Wait until ``count`` more writes are acknowledged, not counting those in flight."""
+        goal = len(self.acknowledged) + self._count + count
+        await self._cluster.until(lambda: len(self.acknowledged) >= goal, f"{count} more writes")
 
 
 def check_no_write_lost(writers: Writers, found: dict[str, bytes]) -> None:

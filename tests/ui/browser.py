@@ -20,10 +20,10 @@ from urllib.parse import urlsplit
 
 import aiohttp
 
+from tests.support.waiting import HANG_S, until
+
 PROGRAM = shutil.which("chromium-headless-shell") or shutil.which("chromium")
 """The headless shell has the same engine, but saves the CPU time of drawing a browser window."""
-START_TIMEOUT_S = 60.0
-WAIT_S = 45.0
 _FLAGS = (
     "--headless", "--disable-gpu", "--disable-quic", "--no-first-run",
     "--disable-background-networking", "--disable-component-update", "--disable-sync",
@@ -55,7 +55,7 @@ class Tab:
         number = self._sent
         response = self._waiting[number] = asyncio.get_running_loop().create_future()
         await self._socket.send_json({"id": number, "method": method, "params": parameters})
-        async with asyncio.timeout(WAIT_S):
+        async with asyncio.timeout(HANG_S):
             return await response
 
     async def _read(self) -> None:
@@ -98,16 +98,14 @@ class Tab:
     async def until(self, script: str) -> None:
         """Wait until an expression is true."""
         try:
-            async with asyncio.timeout(WAIT_S):
-                while not await self.run(f"Boolean({script})"):  # noqa: ASYNC110  # the state is in the browser
-                    await asyncio.sleep(0.05)
-        except TimeoutError:
-            shown = await self.run("document.body.innerText")
-            raise AssertionError(f"timed out waiting for: {script}\n{shown}") from None
+            await until(lambda: self.run(f"Boolean({script})"), script)
+        except AssertionError as error:
+            error.add_note(await self.run("document.body.innerText"))
+            raise
 
     async def next_dialog(self) -> str:
         """Wait for the next dialog and return its message."""
-        async with asyncio.timeout(WAIT_S):
+        async with asyncio.timeout(HANG_S):
             return await self.dialogs.get()
 
     async def open(self, url: str) -> None:
@@ -235,10 +233,9 @@ async def chromium(directory: Path) -> AsyncIterator[Browser]:
         )
     try:
         port_file = directory / "DevToolsActivePort"
-        async with asyncio.timeout(START_TIMEOUT_S):
-            while not port_file.exists() or not port_file.read_text():
-                assert process.returncode is None, (directory / "log").read_text()
-                await asyncio.sleep(0.05)
+        await until(
+            lambda: port_file.exists() and port_file.read_text(), (directory / "log").read_text
+        )
         async with aiohttp.ClientSession() as session:
             yield Browser(session, int(port_file.read_text().split()[0]))
     finally:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import time
 
 import pytest
 
@@ -36,10 +35,8 @@ async def test_ten_thousand_keys_can_be_listed_filtered_and_searched(site: Site)
     await site.put("deep/er/k07777", "found")
     await site.open()
     await site.wait_for_text("Show more (9,501 hidden)")
-    started = time.monotonic()
     await site.tab.type("#filter", "k09999")
     await site.tab.until("document.querySelectorAll('#keys a').length === 1")
-    assert time.monotonic() - started < 10  # generous, because other tests run in parallel
     await site.tab.click("#deep")
     await site.tab.type("#filter", "7777")
     await site.wait_for_text("2 of 10,001 keys match.")

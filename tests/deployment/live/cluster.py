@@ -7,10 +7,10 @@ import re
 import shutil
 import subprocess
 import textwrap
-import time
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +19,7 @@ import yaml
 from kvnode import __version__
 from tests.deployment import containers
 from tests.deployment.charts import ROOT
+from tests.support.waiting import block_until
 from tests.upgrades import released
 
 SCRIPT = ROOT / "tests" / "deployment" / "kubernetes.sh"
@@ -102,13 +103,7 @@ def example(folder: str) -> str:
     return "".join(re.findall(r"(?m)^#   (.*\n)", text))
 
 
-def until(check: Callable[[], Any], what: str) -> Any:
-    """Poll ``check`` slowly, because each call starts processes, and return its first true value."""
-    deadline = time.monotonic() + PATIENCE_S
-    while not (found := check()):
-        assert time.monotonic() < deadline, f"timed out waiting for {what}"
-        time.sleep(3)
-    return found
+until = partial(block_until, timeout_s=PATIENCE_S)
 
 
 class Namespace:
