@@ -29,7 +29,33 @@ _FLAGS = (
     "--disable-background-networking", "--disable-component-update", "--disable-sync",
     "--host-resolver-rules=MAP page.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
     "--remote-debugging-port=0",
+    # A background renderer has the lowest priority, so it would starve on a busy machine.
+    "--disable-renderer-backgrounding", "--disable-background-timer-throttling",
+    # Tabs share a renderer, because starting one costs more than most tests.
+    "--renderer-process-limit=1", "--disable-site-isolation-trials",
 )  # fmt: skip
+
+
+_RECORD_TOASTS = """new MutationObserver(() => {
+  const toast = document.getElementById('toast');
+  if (toast && !toast.hidden) window.lastToast = toast.textContent;
+}).observe(document, { subtree: true, childList: true, attributeFilter: ['hidden'] })"""
+"""A toast disappears after a few seconds, possibly between two polls."""
+_AIM = """(selector) => {
+  const element = document.querySelector(selector);
+  if (!element?.checkVisibility() || element.disabled) return null;
+  element.scrollIntoView({ block: 'center', inline: 'nearest' });
+  const box = element.getBoundingClientRect();
+  const centre = [box.x + box.width / 2, box.y + box.height / 2];
+  if (!element.contains(document.elementFromPoint(...centre))) return null;
+  const aim = window.aim = new AbortController();
+  for (const type of ['mousedown', 'mouseup', 'click']) addEventListener(type, (event) => {
+    if (type !== 'click' && !element.contains(event.target)) aim.missed = true;
+    if (aim.missed) { event.preventDefault(); event.stopImmediatePropagation(); }
+  }, { capture: true, signal: aim.signal });
+  return centre;
+}"""
+"""Returns the centre of a clickable element, and discards the next click if the element has moved."""
 
 
 class Tab:
@@ -95,10 +121,19 @@ class Tab:
         assert "exceptionDetails" not in response, response["exceptionDetails"]
         return response["result"].get("value")
 
+    async def _is_true(self, script: str) -> bool:
+        """Evaluate a condition. It is false while a navigation replaces the document."""
+        try:
+            return bool(await self.run(f"Boolean(document.body && ({script}))"))
+        except RuntimeError as error:
+            if "navigated" in str(error) or "context" in str(error):
+                return False
+            raise
+
     async def until(self, script: str) -> None:
         """Wait until an expression is true."""
         try:
-            await until(lambda: self.run(f"Boolean({script})"), script)
+            await until(lambda: self._is_true(script), script)
         except AssertionError as error:
             error.add_note(await self.run("document.body.innerText"))
             raise
@@ -113,17 +148,19 @@ class Tab:
         await self.until("document.readyState === 'complete'")
 
     async def click(self, selector: str) -> None:
-        """Click the centre of an element, asserting that no other element covers it."""
-        found = f"document.querySelector({json.dumps(selector)})"
-        await self.until(f"{found}?.checkVisibility() && !{found}.disabled")
-        await self.run(f"{found}.scrollIntoView({{ block: 'center', inline: 'nearest' }})")
-        box = f"{found}.getBoundingClientRect()"
-        x, y = await self.run(f"(b => [b.x + b.width / 2, b.y + b.height / 2])({box})")
-        assert await self.run(f"{found}.contains(document.elementFromPoint({x}, {y}))"), selector
-        for kind in ("mousePressed", "mouseReleased"):
-            await self.call(
-                "Input.dispatchMouseEvent", type=kind, x=x, y=y, button="left", clickCount=1
-            )
+        """Click the centre of an element, once it is enabled and no other element covers it."""
+
+        async def hits() -> bool:
+            if not (centre := await self.run(f"({_AIM})({json.dumps(selector)})")):
+                return False
+            x, y = centre
+            for kind in ("mousePressed", "mouseReleased"):
+                await self.call(
+                    "Input.dispatchMouseEvent", type=kind, x=x, y=y, button="left", clickCount=1
+                )
+            return not await self._is_true("(window.aim?.abort(), window.aim?.missed)")
+
+        await until(hits, f"a click on {selector}")
 
     async def type(self, selector: str, text: str) -> None:
         """Replace the contents of a field by typing."""
@@ -170,7 +207,9 @@ class Tab:
         raise AssertionError(f"Tab does not reach {selector}")
 
     async def wait_for_text(self, text: str) -> None:
-        await self.until(f"document.body.innerText.includes({json.dumps(text)})")
+        await self.until(
+            f"(document.body.innerText + window.lastToast).includes({json.dumps(text)})"
+        )
 
     async def texts(self, selector: str) -> list[str]:
         """Return the text of every visible element that matches a selector."""
@@ -214,6 +253,7 @@ class Browser:
         tab = Tab(await self._session.ws_connect(address, max_msg_size=0))
         for domain in ("Page", "Runtime", "Log", "Network"):
             await tab.call(f"{domain}.enable")
+        await tab.call("Page.addScriptToEvaluateOnNewDocument", source=_RECORD_TOASTS)
         try:
             yield tab
         finally:

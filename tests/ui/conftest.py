@@ -52,7 +52,7 @@ class Site:
 
     async def save(self) -> None:
         # hide the previous save's toast
-        await self.tab.run("document.getElementById('toast').hidden = true")
+        await self.tab.run("document.getElementById('toast').hidden = true; window.lastToast = ''")
         await self.tab.click("#save")
         await self.wait_for_text("Saved.")
 

@@ -474,7 +474,7 @@ async def test_value_is_validated_but_not_modified(
         f"[...{editor}.querySelectorAll('.cm-line')].map((line) => line.textContent).join('\\n')"
     )
     assert await site.tab.run(shown) == text
-    assert await site.tab.run(
+    await site.tab.until(
         f"{editor}.querySelectorAll('.cm-line span[class]').length"
     )  # the text is highlighted
     assert await site.tab.run("document.getElementById('save').disabled")

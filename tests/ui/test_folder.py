@@ -54,7 +54,7 @@ async def test_list_shows_previews_without_downloading_values(site: Site) -> Non
     await site.open()
     await site.wait_for_text("390.6 KiB")
     assert await site.tab.texts(".preview") == ["(binary)", f"a{'ü' * 59}…", "<b>one</b> two"]
-    await site.tab.until("document.querySelector('#keys time').innerText === 'just now'")
+    await site.tab.until("document.querySelector('#keys time')?.innerText === 'just now'")
     fetched = (
         "performance.getEntriesByType('resource').filter((each) => each.initiatorType === 'fetch')"
     )

@@ -225,7 +225,7 @@ async def test_leadership_transfer_member_failure_and_quorum_loss(
         cluster.nodes[1].start()
         await cluster.leader()
         await tab.until("document.getElementById('value').value === 'known'")
-        assert not await tab.run("document.body.innerText.includes('has no leader')")
+        await tab.until("!document.body.innerText.includes('has no leader')")
 
         cluster.nodes[1].kill()
         await tab.open("about:blank")
