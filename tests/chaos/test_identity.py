@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import shutil
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -18,6 +20,10 @@ from tests.support.processes import (
 )
 
 pytestmark = pytest.mark.integration
+
+
+def identity(node: Node) -> dict[str, Any]:
+    return json.loads((node.data / "identity.json").read_text())["identity"]
 
 
 async def voters(cluster: Cluster, node: Node) -> dict[str, str]:
@@ -119,6 +125,13 @@ async def test_rolled_back_volume_is_detected_after_all_nodes_restart(
         victim.start()
         await cluster.ready()
         await cluster.write(leader, "newer", "1")
+        run = identity(victim)["runs"][0]
+        await cluster.until(
+            lambda: all(
+                str(run) in str(identity(node)["peers"]) for node in cluster.others(victim)
+            ),
+            "the peers have stored the node's current run",
+        )
         for node in cluster.nodes:
             node.kill()
         shutil.rmtree(victim.data)

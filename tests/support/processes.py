@@ -192,7 +192,7 @@ class Cluster:
         return max(int(found["term"]) for found in facts if found is not None)
 
     async def leader(self, *, besides: Node | None = None) -> Node:
-        """Wait until a node other than ``besides`` leads. Of several, return the one with the highest term."""
+        """Wait until a node other than ``besides`` leads. If several do, the highest term wins."""
 
         async def find() -> Node | None:
             by_term = {}
