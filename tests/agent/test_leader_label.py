@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import shutil
 from pathlib import Path
 
 import pytest
@@ -15,8 +14,6 @@ from kvnode.config import Config
 from kvnode.kubernetes import ApiServer
 from tests.deployment import api_server
 from tests.support.waiting import until
-
-pytestmark = pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed")
 
 
 async def until_label_is(server: api_server.ApiServer, value: str) -> None:

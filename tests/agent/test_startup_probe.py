@@ -96,7 +96,6 @@ def test_port_in_use_or_disabled_is_not_an_error() -> None:
             probes.close()
 
 
-@pytest.mark.skipif(tool("openssl") is None, reason="openssl is not installed")
 def test_probe_server_uses_https_if_the_node_does(tmp_path: Path) -> None:
     ca, crt, key = certificates(tmp_path, ["127.0.0.1"])
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

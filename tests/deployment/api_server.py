@@ -12,12 +12,16 @@ import base64
 import json
 import socket
 import ssl
-import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 from aiohttp import web
+from cryptography import x509
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
+
+from kvnode.tls import authority
 
 REASONS = {
     401: "Unauthorized",
@@ -42,22 +46,18 @@ def certificates(folder: Path, names: Sequence[str]) -> tuple[Path, Path, Path]:
     3.13 and later reject such a CA by default, but kubectl accepts it.
     """
     folder.mkdir(parents=True, exist_ok=True)
-    ca, ca_key = folder / "ca.crt", folder / "ca.key"
-    crt, key, request = folder / "server.crt", folder / "server.key", folder / "server.csr"
-    alternatives = ",".join(
-        f"{'IP' if name.replace('.', '').isdigit() else 'DNS'}:{name}" for name in names
-    )
-    new = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
-    extensions = folder / "extensions"
-    extensions.write_text(f"subjectAltName={alternatives}\n")
-    for words in (
-        ["req", "-x509", *new, "-days", "2", "-subj", "/CN=kubernetes", "-keyout", ca_key,
-         "-out", ca],
-        ["req", *new, "-subj", "/CN=kube-apiserver", "-keyout", key, "-out", request],
-        ["x509", "-req", "-in", request, "-CA", ca, "-CAkey", ca_key, "-days", "2",
-         "-CAcreateserial", "-extfile", extensions, "-out", crt],
-    ):  # fmt: skip
-        subprocess.run(["openssl", *map(str, words)], check=True, capture_output=True)
+    issuer = authority.make_ca("kubernetes")
+    server = authority.make_certificate(issuer, "kube-apiserver", names)
+    complete = x509.load_pem_x509_certificate(issuer.cert)
+    reduced = x509.CertificateBuilder(
+        complete.issuer, complete.subject, complete.public_key(), complete.serial_number,
+        complete.not_valid_before_utc, complete.not_valid_after_utc,
+        [each for each in complete.extensions if not isinstance(each.value, x509.KeyUsage)],
+    ).sign(load_pem_private_key(issuer.key, None), SHA256())  # fmt: skip
+    ca, crt, key = folder / "ca.crt", folder / "server.crt", folder / "server.key"
+    ca.write_bytes(reduced.public_bytes(Encoding.PEM))
+    crt.write_bytes(server.cert)
+    key.write_bytes(server.key)
     return ca, crt, key
 
 

@@ -31,8 +31,7 @@ ROLE = ("get", "statefulsets", NAME)
 
 def lacks_statefulsets() -> str:
     """Return the reason that these tests cannot run here, or an empty string."""
-    missing = [name for name in ("dnsmasq", "openssl") if tool(name) is None]
-    return f"not installed: {', '.join(missing)}" if missing else lacks_machines()
+    return lacks_machines() if tool("dnsmasq") else "dnsmasq is not installed"
 
 
 class StatefulSet:

@@ -13,7 +13,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.machines import tool
 from tests.chaos.netswitch import enter_network
 from tests.deployment.api_server import ApiServer
 from tests.deployment.charts import Object, render, the
@@ -33,7 +32,6 @@ pytestmark = [
     pytest.mark.integration,
     pytest.mark.timeout(1200),
     pytest.mark.skipif(bool(lacks_containers()), reason=lacks_containers() or "containers"),
-    pytest.mark.skipif(tool("openssl") is None, reason="openssl is not installed"),
 ]
 PORT = 6443
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import shutil
 import socket
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -16,8 +15,6 @@ from kvnode.errors import ApiServerFailed
 from kvnode.kubernetes import ApiServer
 from kvnode.ports import Scale
 from tests.deployment import api_server
-
-pytestmark = pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed")
 
 GET = ("get", "statefulsets", "kvnode")
 PATCH = ("patch", "pods", "")
