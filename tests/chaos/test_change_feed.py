@@ -21,7 +21,8 @@ pytestmark = pytest.mark.integration
 async def storm(cluster: Cluster, writers: Writers, kills: int, rng: random.Random) -> None:
     """Alternately kill and restart the leader and a follower, which then needs a snapshot."""
     for number in range(kills):
-        leader = await cluster.ready()
+        await cluster.ready()
+        leader = await cluster.leader()
         victim = leader
         if number % 2:
             victim = rng.choice([node for node in cluster.nodes if node is not leader])

@@ -46,7 +46,8 @@ async def remove(cluster: Cluster, via: Node, member: str) -> None:
 async def test_a_wiped_voter_is_replaced_through_a_learner(tmp_path: Path) -> None:
     """The node never votes under its old ID, and the cluster ends up with three voters (RC-49)."""
     async with running_cluster(tmp_path) as cluster:
-        leader = await cluster.ready()
+        await cluster.ready()
+        leader = await cluster.leader()
         async with Writers(cluster, 4, "before") as writers:
             await writers.progress(50)
         victim = next(node for node in cluster.nodes if node is not leader)
@@ -118,7 +119,8 @@ async def test_rolled_back_volume_is_detected_after_all_nodes_restart(
 ) -> None:
     """Peers persist what they know of the node, so it logs the cause and stays down (RC-54)."""
     async with running_cluster(tmp_path) as cluster:
-        leader = await cluster.ready()
+        await cluster.ready()
+        leader = await cluster.leader()
         victim = next(node for node in cluster.nodes if node is not leader)
         victim.kill()
         shutil.copytree(victim.data, tmp_path / "copy")
@@ -151,7 +153,8 @@ async def test_rolled_back_volume_is_detected_after_all_nodes_restart(
 async def test_a_live_member_that_is_removed_stops_with_a_clear_status(tmp_path: Path) -> None:
     """The node learns of its removal, exits with an error and does not rejoin (RC-47)."""
     async with running_cluster(tmp_path, flags=LONG_TIMEOUTS) as cluster:
-        leader = await cluster.ready()
+        await cluster.ready()
+        leader = await cluster.leader()
         victim = next(node for node in cluster.nodes if node is not leader)
         await remove(cluster, leader, victim.node_id)
         assert await victim.exited() != 0
@@ -162,7 +165,8 @@ async def test_a_live_member_that_is_removed_stops_with_a_clear_status(tmp_path:
 async def test_leave_removes_the_node_and_exits_cleanly(tmp_path: Path) -> None:
     """The leader gets ``PUT /v1/agent/leave``. After a restart it joins as a new member."""
     async with running_cluster(tmp_path, flags=LONG_TIMEOUTS) as cluster:
-        leader = await cluster.ready()
+        await cluster.ready()
+        leader = await cluster.leader()
         old_id = leader.node_id
         async with cluster.session.put(f"{leader.url}/v1/agent/leave") as response:
             assert response.status == 200

@@ -119,7 +119,8 @@ async def settled(cluster: Cluster) -> None:
 async def test_corrupt_node_does_not_start_and_logs_advice(tmp_path: Path) -> None:
     """By default, the node exits without changing its directory, and the others keep serving."""
     async with running_cluster(tmp_path, flags=SMALL) as cluster:
-        leader = await cluster.ready()
+        await cluster.ready()
+        leader = await cluster.leader()
         await written(cluster)
         victim = next(node for node in cluster.nodes if node is not leader)
         victim.kill()
@@ -153,7 +154,8 @@ async def test_corrupt_node_does_not_start_and_logs_advice(tmp_path: Path) -> No
 async def test_corrupt_node_heals_from_its_peers(tmp_path: Path, damage) -> None:
     """The node quarantines its data, rejoins as a learner, and regains every acknowledged write."""
     async with running_cluster(tmp_path, flags=HEAL) as cluster:
-        leader = await cluster.ready()
+        await cluster.ready()
+        leader = await cluster.leader()
         writers = await written(cluster)
         victim = next(node for node in cluster.nodes if node is not leader)
         old_id = victim.node_id
@@ -178,7 +180,8 @@ async def test_corruption_found_by_a_read_stops_the_node_and_is_recorded(tmp_pat
     History is disabled, because its rows would fill the corrupt block instead of keys.
     """
     async with running_cluster(tmp_path, flags=[*HEAL, "--history-entries-max", "0"]) as cluster:
-        leader = await cluster.ready()
+        await cluster.ready()
+        leader = await cluster.leader()
         writers = await written(cluster, 1500)
         victim = next(node for node in cluster.nodes if node is not leader)
         old_id = victim.node_id
@@ -209,7 +212,8 @@ async def test_corruption_found_by_a_read_stops_the_node_and_is_recorded(tmp_pat
 async def test_corrupt_majority_is_not_quarantined(tmp_path: Path) -> None:
     """Two of three nodes may hold the only copies, so they keep their data for an operator."""
     async with running_cluster(tmp_path, flags=HEAL) as cluster:
-        leader = await cluster.ready()
+        await cluster.ready()
+        leader = await cluster.leader()
         await written(cluster)
         victims = [node for node in cluster.nodes if node is not leader]
         for victim in victims:

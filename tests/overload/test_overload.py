@@ -60,7 +60,8 @@ async def test_throughput_does_not_collapse_under_overload(tmp_path: Path) -> No
 async def test_idle_and_slow_clients_use_little_memory_and_time_out(tmp_path: Path) -> None:
     """One node gets 2,000 idle connections, 300 with slow headers and 200 that never read."""
     async with running_cluster(tmp_path, flags=LONG_TIMEOUTS) as cluster:
-        leader = await cluster.ready()
+        await cluster.ready()
+        leader = await cluster.leader()
         for number in range(4):
             await cluster.write(leader, f"big/{number}", "x" * 500_000)
         crowd = Crowd(leader)
@@ -264,7 +265,8 @@ async def test_leader_without_quorum_rejects_writes_before_memory_fills(tmp_path
         "3",
     ]
     async with running_cluster(tmp_path, flags=flags) as cluster:
-        leader = await cluster.ready()
+        await cluster.ready()
+        leader = await cluster.leader()
         followers = [node for node in cluster.nodes if node is not leader]
         at_rest = rss_mib(leader)
         for node in followers:
