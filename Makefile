@@ -53,14 +53,20 @@ logs: ## follow the logs of the nodes
 
 # With work stealing, each worker starts with adjacent tests, which share servers and rendered charts.
 # There is one more worker than cores, because some tests wait for a timer or the disk.
-QUICK_TESTS = $(BIN)/pytest -q -n $$(($$(getconf _NPROCESSORS_ONLN) + 1)) --dist worksteal $(PYTEST_ARGS)
+PYTEST = $(BIN)/pytest -q -rfEs -n $$(($$(getconf _NPROCESSORS_ONLN) + 1))
 
-check: install-dev ## lint, types, import rules and the quick tests
+check: install-dev ## the linters and the quickest tests
 	@$(MAKE) --no-print-directory -j 2 lint quick-tests
 
-.PHONY: lint quick-tests
+test: install-dev ## the linters and all tests that need nothing but .venv
+	@$(MAKE) --no-print-directory -j 2 lint venv-tests
+
+.PHONY: lint quick-tests venv-tests
 quick-tests: install-dev
-	$(QUICK_TESTS)
+	$(PYTEST) --dist worksteal -m "not slow and not integration and not soak" $(PYTEST_ARGS)
+
+venv-tests: install-dev
+	$(PYTEST) --dist worksteal --hypothesis-profile whole $(PYTEST_ARGS)
 
 lint: install-dev ## lint, format, types and import rules
 	$(BIN)/ruff check
@@ -68,30 +74,24 @@ lint: install-dev ## lint, format, types and import rules
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 
-# A test may time out by chance on a busy machine, so it is rerun once and listed in the summary.
-# tests/reruns.py lists these failures; others are never retried.
-RERUN_TIMEOUTS = --reruns 1 -r fER
-
-# Five times as many random examples as in a quick run.
-WHOLE = --hypothesis-profile whole $(RERUN_TIMEOUTS)
-
-test: ## run the linters and all tests, including simulation and fault injection
-	@$(MAKE) --no-print-directory -j 3 lint system-packages lowest
-	@$(MAKE) --no-print-directory tools
-	$(QUICK_TESTS) $(WHOLE)
-	@$(MAKE) --no-print-directory test-lowest
-	scripts/long_tests.sh $(WHOLE) $(PYTEST_ARGS)
+.PHONY: test-integration
+test-integration: ## chaos, planted bugs, the chart, the browser, Consul, earlier releases, the compiled build
+	@echo 'This downloads Helm, kubectl, promtool, Consul and its clients into .cache. As root on Debian,' >&2
+	@echo 'it also installs the packages in scripts/system-packages.sh that are missing.' >&2
+	@$(MAKE) --no-print-directory -j 3 install-dev system-packages lowest
+	@$(MAKE) --no-print-directory -j 2 tools test-lowest
+	$(PYTEST) --dist loadfile --no-loadscope-reorder -m "integration and not soak" --durations 10 $(PYTEST_ARGS)
 
 LOWEST := .cache/venv-lowest
 # Together, these tests exercise every dependency.
 USING := $(addprefix tests/,cli/test_main.py cli/test_streams.py cli/commands/test_tls.py client/test_client.py client/test_keys.py bench/test_load.py \
 	discovery acl/test_login.py http/server/test_https.py catalog/test_filters.py formats cli/commands/test_render.py transport/test_metrics.py transport/test_uvloop.py process/test_logs.py)
 .PHONY: lowest test-lowest
-lowest: # separate, so that `make test` can install it while lint runs
+lowest: # separate, so that it can be installed together with the system packages
 	@$(INSTALL) --lowest $(LOWEST) test
 
 test-lowest: lowest ## test with the lowest dependency versions that pyproject.toml allows
-	$(LOWEST)/bin/pytest -q -n auto -p no:cacheprovider $(RERUN_TIMEOUTS) $(USING) $(PYTEST_ARGS)
+	$(LOWEST)/bin/pytest -q -n auto -p no:cacheprovider $(USING) $(PYTEST_ARGS)
 
 .PHONY: compiled
 compiled: install-dev ## compile kvnode, as in a release, into .cache/compiled (needs a C compiler)
@@ -100,8 +100,8 @@ compiled: install-dev ## compile kvnode, as in a release, into .cache/compiled (
 
 SOAK_MINUTES ?= 60
 .PHONY: soak
-soak: install-dev ## simulate random seeds on all cores for SOAK_MINUTES=60, or until three fail
-	$(BIN)/python -m tests.simulation.soak --minutes $(SOAK_MINUTES)
+soak: install-dev ## new seeds, fuzzing, long runs and the full conformance matrix for SOAK_MINUTES=60
+	$(BIN)/python -m tests.soak --minutes $(SOAK_MINUTES)
 
 .PHONY: test-kubernetes
 test-kubernetes: install-dev system-packages tools ## test the chart on a three-node Kubernetes (needs root and micromamba)

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import gc
+import inspect
 import os
 import signal
 import socket
 import sys
-from collections.abc import Generator, Iterator
+from collections.abc import AsyncIterator, Generator, Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
+from tests.support.event_loop import VirtualTime
 from tests.support.seeds import BASE_SEED
 
 # A failed assertion in these helpers then shows its values.
@@ -44,6 +47,7 @@ settings.register_profile(
     "whole",
     deadline=None,
     suppress_health_check=[HealthCheck.too_slow],
+    database=None,  # saved examples would make a run depend on earlier ones
     derandomize=False,  # the seed is given below, also where the variable CI is set
 )
 settings.register_profile("quick", settings.get_profile("whole"), max_examples=20)
@@ -56,6 +60,7 @@ providers._get_local_constants = lambda: providers._local_constants
 # Collect young objects less often, as a node does.
 gc.set_threshold(5_000)
 
+IS_CI = bool(os.environ.get("CI"))
 LONG_S = 300
 """The default timeout of a long test, which allows for a busy machine."""
 
@@ -93,6 +98,24 @@ def pytest_runtest_teardown(
     return result
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    return _fail_skip_under_ci((yield))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    return _fail_skip_under_ci((yield))
+
+
+def _fail_skip_under_ci(report: Any) -> Any:
+    """Turn a skip into a failure, because a missing program would otherwise hide tests from CI."""
+    if report.skipped and IS_CI:
+        report.outcome = "failed"
+        report.longrepr = f"no test may be skipped when CI is set: {report.longrepr}"
+    return report
+
+
 @pytest.hookimpl(trylast=True)  # runs after deselection
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Give long tests a longer timeout, and sort the files that may take longest first.
@@ -108,6 +131,16 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         seconds = float(marker.args[0]) if marker is not None else 0.0
         allowed[item.path] = max(seconds, allowed.get(item.path, 0.0))
     items.sort(key=lambda item: -allowed[item.path])
+
+
+@pytest.fixture
+async def virtual_time(request: pytest.FixtureRequest) -> AsyncIterator[None]:
+    """Run an async test on virtual time, unless it talks to Consul or is marked ``real_time``."""
+    is_real = request.node.get_closest_marker("real_time") or "consul" in request.fixturenames
+    with pytest.MonkeyPatch.context() as patch:
+        if inspect.iscoroutinefunction(request.function) and not is_real:
+            VirtualTime(patch)
+        yield
 
 
 @pytest.fixture

@@ -148,7 +148,7 @@ def test_no_module_imports_a_test_module() -> None:
     assert found(r"^\s*(from|import) tests\.\S*\btest_", SOURCES) == []
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 def test_no_reference_to_documents_outside_the_repository() -> None:
     assert found(r"\b(spec|specification|design|guide|style) §", TEXTS, re.IGNORECASE) == []
 

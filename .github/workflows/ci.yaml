@@ -11,7 +11,7 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    timeout-minutes: 60
     # The tests use Debian 12's packages, including Consul, and create network and mount namespaces.
     container:
       image: python:3.11-bookworm

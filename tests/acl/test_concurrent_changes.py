@@ -21,16 +21,15 @@ MANAGES = 'acl = "write"\noperator = "write"'
 
 def before(
     acl_client: AclClient, monkeypatch: pytest.MonkeyPatch, name: str, change: Command
-) -> list[int]:
+) -> list[Command]:
     """Apply a concurrent change just before this node's next read or write."""
     replica, done = acl_client.node.replica, []
     send: Callable[..., None] = getattr(replica, name)
 
     def late(*args: Any, **kwargs: Any) -> None:
         if not done:
-            done.append(replica.next_index)
-            replica.store.apply_batch([(replica.next_index, change)])
-            replica.next_index += 1
+            done.append(change)
+            replica.apply(change)
         send(*args, **kwargs)
 
     monkeypatch.setattr(replica, name, late)
@@ -57,11 +56,13 @@ async def test_permission_that_is_revoked_during_a_request_is_not_used(
     """Otherwise a token that is being revoked could create its own replacement."""
     method, _, path = request_line.partition(" ")
     token = await acl_client.token(MANAGES)
+    transfers = []
+    acl_client.node.replica.transfer_leadership = lambda *request: transfers.append(request)
     changed = before(acl_client, monkeypatch, name, without_policy(token))
     response = await acl_client.request(method, path, b"{}", token["SecretID"])
     assert changed
     assert response.status == 403
-    assert not acl_client.node.replica.transferred
+    assert not transfers
     assert len((await acl_client.request("GET", "/v1/acl/tokens")).json) == 3, "two are built in"
 
 
@@ -71,18 +72,16 @@ async def test_transaction_returns_its_result_although_its_token_was_deleted(
     """The transaction took effect before the deletion."""
     token = await acl_client.token('key_prefix "a/" { policy = "write" }')
     replica = acl_client.node.replica
-    apply = replica._apply
+    write = replica.write
 
     def and_delete(command: Command, done: Callable[..., None]) -> None:
         def after(result: Any, error: Any) -> None:
             gone = AclWrite(2**40, (), (("token", token["AccessorID"]),))
-            replica.store.apply_batch([(replica.next_index, gone)])
-            replica.next_index += 1
-            done(result, error)
+            write(gone, lambda *_: done(result, error))
 
-        apply(command, after)
+        write(command, after)
 
-    monkeypatch.setattr(replica, "_apply", and_delete)
+    monkeypatch.setattr(replica, "write", and_delete)
     items = [{"KV": {"Verb": "set", "Key": "a/x", "Value": "MQ=="}}]
     async with asyncio.timeout(5):
         response = await acl_client.request(
@@ -122,8 +121,7 @@ async def test_transaction_with_many_keys_is_filtered_by_ranges(acl_client, monk
     replica, requested, allows = acl_client.node.replica, [], Authorizer.allows
     keys = [f"t/{number:04d}" for number in range(1200)]
     commands = [KvSet(key.encode(), b"") for key in keys]
-    replica.store.apply_batch(list(enumerate(commands, replica.next_index)))
-    replica.next_index += len(keys)
+    replica.apply(*commands)
     monkeypatch.setattr(Authorizer, "allows", lambda *args: requested.append(args) or allows(*args))
     body = [{"KV": {"Verb": verb, "Key": "t/"}} for verb in ("delete", "get-tree")]
     response = await acl_client.request("PUT", "/v1/txn", json.dumps(body).encode(), secret)

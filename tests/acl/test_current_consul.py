@@ -20,6 +20,7 @@ async def acl_client(start):
     return await start_with_acls(start)
 
 
+@pytest.mark.feature_level(1)
 async def test_read_only_policy_exists_once_the_upgrade_is_finalized(acl_client):
     link = json.dumps({"Policies": [{"ID": READ_ONLY_ID}]}).encode()
     assert (await acl_client.request("PUT", "/v1/acl/token", link)).status == 500

@@ -4,24 +4,14 @@ from __future__ import annotations
 
 from kvnode.acl.builtin import MANAGEMENT_ID
 from kvnode.store.commands.acl import Permitted
-from kvnode.store.commands.cluster import RaiseLevel
-from tests.http.history import apply
 
 WRITER = 'key_prefix "app/" { policy = "write" }'
 
 
-async def test_write_carries_the_accessor_id_from_feature_level_2(acl_client, monkeypatch):
+async def test_write_carries_the_accessor_id_from_feature_level_2(acl_client):
     token = await acl_client.token(WRITER)
-    apply(acl_client.node, RaiseLevel(2))
-    store, commands = acl_client.node.replica.store, []
-    real = type(store).applying
-    monkeypatch.setattr(
-        type(store),
-        "applying",
-        lambda self, entries, **more: commands.extend(entries) or real(self, entries, **more),
-    )
     assert (await acl_client.request("PUT", "/v1/kv/app/a", b"1", token["SecretID"])).status == 200
-    ((_, command),) = commands
+    command = acl_client.node.replica.commands[-1]
     assert isinstance(command, Permitted)
     assert command.author == token["AccessorID"].encode()
 
@@ -40,7 +30,6 @@ async def test_purge_requires_write_on_the_keys_and_on_operator(acl_client):
 
 
 async def test_author_is_recorded_without_acl_rows_and_is_never_a_secret(acl_client, monkeypatch):
-    apply(acl_client.node, RaiseLevel(2))
     real, authors = acl_client.node.replica.write, []
 
     def write(command, done):

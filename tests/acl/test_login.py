@@ -137,12 +137,10 @@ async def test_rule_that_uses_an_unmapped_claim_fails_the_login(acl_client):
 
 
 async def test_login_fails_if_its_method_is_deleted_concurrently(acl_client, serve):
-    store = acl_client.node.replica.store
 
     def delete(_) -> dict:
         gone = AclWrite(2**40, (), (("auth-method", "m"),))
-        store.apply_batch([(acl_client.node.replica.next_index, gone)])
-        acl_client.node.replica.next_index += 1
+        acl_client.node.replica.apply(gone)
         return {"keys": [JWK]}
 
     url, _ = await serve({"/keys": delete})
@@ -224,8 +222,7 @@ async def test_logins_remove_expired_tokens(acl_client):
     for number in range(150):
         accessor = f"{number:08x}-1111-4111-8111-111111111111"
         rows += token_rows(Token(accessor, hashed(accessor), expires="2020-01-01T00:00:00Z"))
-    store.apply_batch([(acl_client.node.replica.next_index, AclWrite(2**40, tuple(rows)))])
-    acl_client.node.replica.next_index += 1
+    acl_client.node.replica.apply(AclWrite(2**40, tuple(rows)))
     left = []
     for _ in range(2):
         assert (await login(acl_client, signed())).status == 200

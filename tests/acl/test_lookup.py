@@ -13,7 +13,6 @@ from kvnode.acl.rules import Access, Rule
 from kvnode.config.hcl import parse_hcl
 from kvnode.errors import PermissionDenied
 from kvnode.http.routes.acl_crud import plan_method_removal
-from kvnode.process.build_info import is_compiled
 from kvnode.scheduling.steps import finish
 from kvnode.store.commands.acl import AclWrite
 from kvnode.store.store import Store
@@ -57,7 +56,7 @@ def test_rows_are_written_and_removed_one_per_step() -> None:
     assert not list(lookup.find_all(store.engine, Role))
 
 
-@pytest.mark.skipif(is_compiled(), reason="compiled code ignores a patched built-in")
+@pytest.mark.interpreted
 def test_lengths_of_prefixes_are_not_sorted_for_each_rule(monkeypatch: pytest.MonkeyPatch) -> None:
     sorts: list[None] = []
 

@@ -164,8 +164,7 @@ async def test_lagging_node_authorizes_against_the_latest_names(
     def catch_up(consistency: Consistency, done: Any) -> None:
         if consistency is not Consistency.STALE:
             renamed = Register("there", service=Service("there", "y", "yours"))
-            replica.store.apply_batch([(replica.next_index, renamed)])
-            replica.next_index += 1
+            replica.apply(renamed)
         read(consistency, done)
 
     monkeypatch.setattr(replica, "read", catch_up)

@@ -31,21 +31,20 @@ from kvnode.http.routes import acl_crud, acl_requests
 from kvnode.net.api_error import ApiError
 from kvnode.store.commands.acl import AclPut, AclWrite, read_acl_rows
 from tests.acl.conftest import AclClient
-from tests.http.fake_replica import FakeReplica
 from tests.store import memory
+from tests.support.replicas import ObservedReplica
 from tests.support.work import ROWS, ROWS_MAX, Counted, measure
 
 
-def write(replica: FakeReplica, *puts: AclPut) -> None:
-    replica.store.apply_batch([(replica.next_index, AclWrite(1 << 40, puts))])
-    replica.next_index += 1
+def write(replica: ObservedReplica, *puts: AclPut) -> None:
+    replica.apply(AclWrite(1 << 40, puts))
 
 
-def log_in(replica: FakeReplica, method: str, accessor: str) -> None:
+def log_in(replica: ObservedReplica, method: str, accessor: str) -> None:
     write(replica, *token_rows(Token(accessor, hashed(accessor), auth_method=method)))
 
 
-def fill(replica: FakeReplica, monkeypatch: pytest.MonkeyPatch) -> Counted:
+def fill(replica: ObservedReplica, monkeypatch: pytest.MonkeyPatch) -> Counted:
     """Create the auth methods ``gone`` and ``kept``, each with a binding rule and many tokens."""
     for method in ("gone", "kept"):
         write(
@@ -59,7 +58,7 @@ def fill(replica: FakeReplica, monkeypatch: pytest.MonkeyPatch) -> Counted:
     return counted
 
 
-def assert_one_is_left(replica: FakeReplica) -> None:
+def assert_one_is_left(replica: ObservedReplica) -> None:
     engine = replica.store.engine
     assert [token.auth_method for token in find_all(engine, Token)] == ["kept"] * ROWS
     assert len(list(read_acl_rows(engine, SECRET))) == ROWS
@@ -76,7 +75,7 @@ async def delete(replica: Any, seen: Any = None) -> None:
 async def test_tokens_of_a_method_are_scanned_in_slices_and_removed_in_one_entry(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    replica = FakeReplica()
+    replica = ObservedReplica()
     counted = fill(replica, monkeypatch)
     await measure(counted, partial(delete, replica))
     assert counted.most <= ROWS_MAX < counted.all
@@ -99,7 +98,7 @@ async def test_deleting_a_method_over_http_is_sliced(
 async def test_concurrent_logins_neither_survive_nor_prevent_the_deletion(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    replica = FakeReplica()
+    replica = ObservedReplica()
     fill(replica, monkeypatch)
     deleting = asyncio.ensure_future(delete(replica))
     for iteration in range(1000):
@@ -115,7 +114,7 @@ async def test_concurrent_logins_neither_survive_nor_prevent_the_deletion(
 async def test_losing_the_permission_during_the_scan_changes_nothing(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    replica = FakeReplica()
+    replica = ObservedReplica()
     counted = fill(replica, monkeypatch)
     seen = [replica.store]
     deleting = asyncio.ensure_future(delete(replica, lambda: seen[-1]))
@@ -150,7 +149,7 @@ def long_rules(last: str) -> str:
 async def test_written_rules_are_parsed_once_and_off_the_event_loop(
     monkeypatch: pytest.MonkeyPatch, last: str
 ) -> None:
-    replica: Any = FakeReplica()
+    replica: Any = ObservedReplica()
     readers = note_readers(monkeypatch)
     body = json.dumps({"Name": "p", "Rules": long_rules(last)}).encode()
     members = acl_requests.decode_body(body, "Policy")

@@ -22,7 +22,7 @@ ATTEMPTS = {
     "GET /v1/kv/b/x?raw": 'key_prefix "b/" { policy = "read" }',
     "GET /kv/b/x": 'key_prefix "" { policy = "read" }',
     "GET /kv/b/x?history": 'key "b/x" { policy = "read" }',
-    "GET /v1/kv/b/x?as_of=12": 'key "b/x" { policy = "read" }',
+    "GET /v1/kv/b/x?as_of={index}": 'key "b/x" { policy = "read" }',
     "GET /v1/kv/b/?recurse": 'key_prefix "b/" { policy = "read" }',
     "GET /v1/kv/?keys": 'key_prefix "b/" { policy = "read" }',
     "GET /v1/kv/?keys&separator=/": 'key_prefix "b/" { policy = "read" }',
@@ -86,8 +86,7 @@ async def expired(acl_client) -> str:
         AclPut("secret", token.secret, accessor.encode()),
     )
     command = AclWrite(read_acl_index(store.engine.get), rows)
-    store.apply_batch([(acl_client.node.replica.next_index, command)])
-    acl_client.node.replica.next_index += 1
+    acl_client.node.replica.apply(command)
     return secret
 
 
@@ -118,7 +117,10 @@ async def test_unauthorized_request_changes_and_reveals_nothing(acl_client, atte
     secret = await who(acl_client)
     store = acl_client.node.replica.store
     before = store.digest
-    method, _, path = attempt.partition(" ")
+    method, _, path = attempt.replace("{index}", str(store.data_index)).partition(" ")
+    acl_client.node.replica.transfer_leadership = lambda _target, done: done(
+        None, None
+    )  # it has no peer
     response = await acl_client.request(method, path, BODIES.get(attempt, b"1"), secret)
     assert store.digest == before, "nothing was changed"
     assert response.status in {403, 404} or response.body in {b"[]", b"[]\n", b"0\n"}, response

@@ -13,7 +13,7 @@ from kvnode.agent.catalog_entry import CatalogEntry
 from kvnode.catalog.serializers import node_meta
 from kvnode.errors import NoLeader
 from kvnode.store.commands.catalog import Deregister
-from tests.http.fake_replica import REGISTERED, FakeReplica
+from tests.support.replicas import ObservedReplica
 from tests.support.waiting import until
 
 NODE = "kvnode-0"
@@ -21,17 +21,15 @@ ALL = {"consul-network-segment": "", "why": "a:b", "zone": "a"}
 
 
 @pytest.fixture
-async def replica(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[FakeReplica]:
-    monkeypatch.setattr(catalog_entry, "POLL_S", 0.005)
-    monkeypatch.setattr(catalog_entry, "RETRY_S", 0.005)
-    fake = FakeReplica()
-    entry = CatalogEntry(fake, NODE, ("zone:a", "why:a:b"))
-    fake.write_error = NoLeader("nobody leads", took_effect="no")
+async def replica(virtual_time: None) -> AsyncIterator[ObservedReplica]:
+    replica = ObservedReplica()
+    entry = CatalogEntry(replica, NODE, ("zone:a", "why:a:b"))
+    replica.write_error = NoLeader("nobody leads", took_effect="no")
     async with background(entry.run(), "catalog entry"):
-        yield fake
+        yield replica
 
 
-async def test_metadata_is_written_once_and_restored_when_lost(replica: FakeReplica) -> None:
+async def test_metadata_is_written_once_and_restored_when_lost(replica: ObservedReplica) -> None:
     def meta() -> dict[str, str]:
         node = replica.store.catalog().node(NODE)
         return dict(node.meta) if node is not None else {}
@@ -40,11 +38,10 @@ async def test_metadata_is_written_once_and_restored_when_lost(replica: FakeRepl
     replica.write_error = None
     await until(lambda: meta() == ALL)
     written = len(replica.commands)
-    await asyncio.sleep(0.05)
+    await asyncio.sleep(3 * catalog_entry.POLL_S)
     assert len(replica.commands) == written
-    replica.write(Deregister(NODE), lambda *_: None)
-    await until(lambda: not meta())
-    replica.write(REGISTERED, lambda *_: None)  # as the leader would, without the metadata
+    replica.apply(Deregister(NODE))
+    assert not meta()  # the leader registers the node again, without the metadata
     await until(lambda: meta() == ALL)
 
 

@@ -8,14 +8,14 @@ from kvnode.agent import change_times
 from kvnode.agent.change_times import ChangeTimes
 from kvnode.errors import NoLeader
 from kvnode.store.commands.kv import KvSet
-from tests.http.fake_replica import FakeReplica
+from tests.support.replicas import ObservedReplica
 
 
 class Watched:
     """The commit-time estimates of a node with a manual clock."""
 
     def __init__(self) -> None:
-        self.replica = FakeReplica()
+        self.replica = ObservedReplica(history_entries_max=0)  # the history has exact times
         self.now = 1_000_000.0
         self.times = ChangeTimes(self.replica, lambda: self.now)
 
@@ -25,7 +25,7 @@ class Watched:
 
     def write(self) -> int:
         index = self.replica.store.applied_index + 1
-        self.replica.store.apply_batch([(index, KvSet(b"a", b"%d" % index))])
+        self.replica.apply(KvSet(b"a", b"%d" % index))
         return index
 
 
@@ -61,6 +61,7 @@ async def test_partitioned_node_withholds_imprecise_times() -> None:
     assert node.times.find(missed) is not None  # ten minutes of uncertainty are now acceptable
 
 
+@pytest.mark.slow
 async def test_old_samples_are_thinned(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(change_times, "MARKS_MAX", 800)
     node = Watched()

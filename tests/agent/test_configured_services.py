@@ -15,8 +15,10 @@ from kvnode.config import Definition, load
 from kvnode.errors import BadRequest, LevelTooLow, NoLeader
 from kvnode.store.commands.catalog import Register, UpdateCheck
 from kvnode.store.encoding.catalog import Check, Service
-from tests.http.fake_replica import FakeReplica
+from tests.support.replicas import ObservedReplica
 from tests.support.waiting import until
+
+pytestmark = pytest.mark.usefixtures("virtual_time")
 
 NODE = "kvnode-0"
 HCL = """
@@ -51,18 +53,18 @@ def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-async def replica() -> FakeReplica:
-    return FakeReplica()
+async def replica() -> ObservedReplica:
+    return ObservedReplica()
 
 
-def found(replica: FakeReplica) -> tuple[set[str], set[str]]:
+def found(replica: ObservedReplica) -> tuple[set[str], set[str]]:
     catalog = replica.store.catalog()
     services = {service.service_id for service in catalog.services(NODE)}
     checks = {check.check_id for check in catalog.checks(NODE)}
     return services - {"consul"}, checks - {"serfHealth"}
 
 
-async def test_registrations_follow_their_files(replica: FakeReplica, tmp_path: Path) -> None:
+async def test_registrations_follow_their_files(replica: ObservedReplica, tmp_path: Path) -> None:
     """This holds across a restart, and registrations from the API are kept."""
     by_api = Register(NODE, service=Service(NODE, "api", "api"))
     replica.write(by_api, lambda *_: None)
@@ -85,7 +87,7 @@ async def test_registrations_follow_their_files(replica: FakeReplica, tmp_path: 
 
 
 async def test_invalid_definition_keeps_the_earlier_registration(
-    replica: FakeReplica, tmp_path: Path
+    replica: ObservedReplica, tmp_path: Path
 ) -> None:
     text = """
     service { name = "web" check { id = "own" ttl = "1h" } }
@@ -103,7 +105,7 @@ async def test_invalid_definition_keeps_the_earlier_registration(
 
 
 async def test_definition_that_waits_for_an_upgrade_does_not_block_others(
-    replica: FakeReplica, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    replica: ObservedReplica, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write, tried, finished = replica.write, [], False
 
@@ -126,7 +128,7 @@ async def test_definition_that_waits_for_an_upgrade_does_not_block_others(
 
 
 async def test_rejected_definition_is_logged_by_name(
-    replica: FakeReplica, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    replica: ObservedReplica, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     services = ConfiguredServices(replica, NODE, str(tmp_path), read(HCL, tmp_path))
     async with background(services.run(), "services"):
@@ -143,13 +145,12 @@ async def test_definition_with_a_value_that_json_lacks_is_skipped(replica, tmp_p
     definitions = load(["--dev", f"--config-file={file}"], {}).definitions
     services = ConfiguredServices(replica, NODE, str(tmp_path), definitions)
     async with background(services.run(), "configured services"), asyncio.timeout(10):
-        while not found(replica)[0] - {"consul"}:  # noqa: ASYNC110
-            await asyncio.sleep(0.005)
+        await until(lambda: found(replica)[0] - {"consul"})
     assert found(replica)[0] - {"consul"} == {"good"}
 
 
 async def test_reload_waits_for_the_registrations_and_reports_failures(
-    replica: FakeReplica, tmp_path: Path
+    replica: ObservedReplica, tmp_path: Path
 ) -> None:
     services = ConfiguredServices(replica, NODE, str(tmp_path), ())
     async with background(services.run(), "services"):
@@ -167,7 +168,7 @@ async def test_reload_waits_for_the_registrations_and_reports_failures(
 
 
 async def test_definition_that_the_cluster_rejects_changes_nothing(
-    replica: FakeReplica, tmp_path: Path
+    replica: ObservedReplica, tmp_path: Path
 ) -> None:
     replica.write(Register(NODE, checks=(Check(NODE, "api", "api", "passing"),)), lambda *_: None)
     good = 'service { name = "web" check { id = "own" ttl = "1h" } }\n'

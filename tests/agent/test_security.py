@@ -1,6 +1,5 @@
 """Loading, reloading and monitoring of a node's certificate and peer secret."""
 
-import asyncio
 import time
 
 import pytest
@@ -9,6 +8,7 @@ from structlog.testing import capture_logs
 from kvnode.agent.background import background
 from kvnode.agent.security import Security, read_secrets, tls_files
 from kvnode.config import SettingError, load
+from tests.support.waiting import until
 from tests.tls.conftest import Files
 
 ONE, TWO = "first-secret-0123456789", "second-secret-0123456789"
@@ -124,9 +124,7 @@ async def test_files_are_polled_without_a_signal(files, monkeypatch):
     before = security.http()
     async with background(security.watch(), "certificates"):
         files.issue()
-        async with asyncio.timeout(5):
-            while security.http() is before:  # noqa: ASYNC110 - it is a thread that changes it
-                await asyncio.sleep(0.01)
+        await until(lambda: security.http() is not before)
 
 
 @pytest.mark.parametrize(

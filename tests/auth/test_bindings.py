@@ -14,7 +14,6 @@ from kvnode.store.commands.acl import AclWrite
 from kvnode.store.commands.cluster import RaiseLevel
 from tests.acl.conftest import MANAGEMENT
 from tests.acl.logins import CONFIG, KEY, login, signed
-from tests.auth.stored_rows import apply
 from tests.conformance.conftest import consul
 
 __all__ = ["consul"]
@@ -147,6 +146,7 @@ async def test_standard_binding_rules_of_nomad(acl_client):
     assert "Roles" not in service
 
 
+@pytest.mark.feature_level(1)
 async def test_rule_binds_a_policy_once_the_cluster_is_upgraded(acl_client):
     config = CONFIG | {"ClaimMappings": {"/a~1b/1": "x"}}
     await acl_client.make(
@@ -156,7 +156,7 @@ async def test_rule_binds_a_policy_once_the_cluster_is_upgraded(acl_client):
     rule = {"AuthMethod": "m", "BindType": "policy", "BindName": "${value.x}"}
     early = await acl_client.request("PUT", "/v1/acl/binding-rule", json.dumps(rule).encode())
     assert (early.status, "0.3.0" in early.text) == (400, True)
-    apply(acl_client, RaiseLevel(2))
+    acl_client.node.replica.apply(RaiseLevel(2))
     await acl_client.make("binding-rule", **rule)
     token = (await login(acl_client, signed(**{"a/b": ["bank", "shop"]}))).json
     assert token["Local"] is False
@@ -165,7 +165,7 @@ async def test_rule_binds_a_policy_once_the_cluster_is_upgraded(acl_client):
 
 async def test_stored_rule_of_an_unknown_type_is_skipped(acl_client):
     await acl_client.make("auth-method", Name="m", Type="jwt", Config=CONFIG)
-    apply(acl_client, AclWrite(2**40, (put(BindingRule("r", "m", "future", "x")),)))
+    acl_client.node.replica.apply(AclWrite(2**40, (put(BindingRule("r", "m", "future", "x")),)))
     assert (await login(acl_client, signed())).status == 403
     await acl_client.make("binding-rule", AuthMethod="m", BindType="service", BindName="web")
     assert (await login(acl_client, signed())).status == 200
@@ -179,5 +179,5 @@ async def test_stored_selector_above_the_regex_limits_still_selects(acl_client):
     rejected = await acl_client.request("PUT", "/v1/acl/binding-rule", json.dumps(rule).encode())
     assert "exceeds the limit" in rejected.text
     stored = BindingRule("r", "m", "service", "web", selector=selector)
-    apply(acl_client, AclWrite(2**40, (put(stored),)))
+    acl_client.node.replica.apply(AclWrite(2**40, (put(stored),)))
     assert (await login(acl_client, signed())).status == 200

@@ -14,6 +14,7 @@ from tests.acl.conftest import MANAGEMENT
 from tests.auth.conftest import finalize_upgrade, secret_for, start_with_acls
 from tests.conformance.conftest import consul
 from tests.conformance.wire import Wire
+from tests.support.waiting import until
 
 __all__ = ["consul"]
 
@@ -156,6 +157,7 @@ async def test_hidden_rows_change_neither_usage_nor_filters_on_services(start) -
     assert (await acl_client.request("GET", path + 'Node=="kvnode-0"', secret=secret)).json == {}
 
 
+@pytest.mark.feature_level(1)
 async def test_writing_a_prepared_query_is_not_an_acl_change(start) -> None:
     acl_client = await start_with_acls(start)
     get = acl_client.node.replica.store.engine.get
@@ -176,8 +178,7 @@ async def test_writing_a_prepared_query_is_not_an_acl_change(start) -> None:
     assert index, "entries below level 2 apply as they always did"
     await finalize_upgrade(acl_client)
     waiting = asyncio.create_task(send("GET", f"/v1/query?index={index}"))
-    while not acl_client.node.server.admission_control.parked:  # noqa: ASYNC110
-        await asyncio.sleep(0.001)
+    await until(lambda: acl_client.node.server.admission_control.parked)
     assert sorted(await asyncio.gather(create("after"), create("after"))) == [200, 500]
     listed = await waiting
     assert len(listed.json) == 2
@@ -196,7 +197,7 @@ async def test_renewal_is_authorized_on_a_node_that_does_not_know_the_session_ye
     def catch_up(consistency, done) -> None:
         if replica.store.session(session) is None:
             command = SessionCreate(session, "", "kvnode-0", 0, RELEASE, "", 0, (), ())
-            replica.write(command, lambda *_: None)
+            replica.apply(command)
         read(consistency, done)
 
     replica.read = catch_up

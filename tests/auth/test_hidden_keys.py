@@ -15,7 +15,7 @@ from kvnode.replica.codec import decode_foreign, encode
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.store import Store
-from tests.auth.conftest import finalize_upgrade, secret_for, start_with_acls
+from tests.auth.conftest import secret_for, start_with_acls
 from tests.store.memory import MemoryEngine
 
 SHOP = 'key_prefix "shop/" { policy = "write" }\nkey_prefix "shop/secret/" { policy = "deny" }'
@@ -32,7 +32,6 @@ def keys_of(response) -> list[str]:
 @pytest.mark.parametrize("headers", [{}, {"Idempotency-Key": "k"}], ids=["plain", "idempotent"])
 async def test_hidden_keys_do_not_count_toward_the_read_budget(start, headers) -> None:
     acl_client = await start_with_acls(start, txn_read_bytes_max=1024)
-    await finalize_upgrade(acl_client)
     secret = await secret_for(acl_client, SHOP)
     for key in ("bank/a", "shop/secret/a", "zoo"):
         await acl_client.request("PUT", f"/v1/kv/{key}", b"x" * 2000)
@@ -54,6 +53,7 @@ async def test_hidden_keys_do_not_count_toward_the_read_budget(start, headers) -
     )
 
 
+@pytest.mark.feature_level(1)
 async def test_transactions_keep_their_old_format_until_the_upgrade_is_finalized(
     acl_client,
 ) -> None:
@@ -68,7 +68,6 @@ async def test_transactions_keep_their_old_format_until_the_upgrade_is_finalized
 
 async def test_too_many_hidden_ranges_are_rejected(start) -> None:
     acl_client = await start_with_acls(start)
-    await finalize_upgrade(acl_client)
     rules = [f'key "a/{number}" {{ policy = "write" }}' for number in range(100)]
     secret = await secret_for(acl_client, "\n".join(rules))
     trees = [("get-tree", "a/")] * (HIDDEN_RANGES.maximum // 100 + 1)

@@ -10,6 +10,7 @@ import pytest
 from kvnode.acl.models import Token
 from kvnode.auth import revocation
 from tests.acl.conftest import MANAGEMENT, AclClient
+from tests.support.waiting import until
 
 RULES = 'operator = "read" key_prefix "" { policy = "read" }'
 
@@ -56,8 +57,7 @@ class Tenant:
     async def parked_query(self) -> asyncio.StreamReader:
         index = (await self.acl_client.request("PUT", "/v1/kv/a", b"1")).headers["x-kvnode-index"]
         reader = await self.get(f"/v1/kv/a?index={index}")
-        while not self.acl_client.node.replica.watches.count:  # noqa: ASYNC110
-            await asyncio.sleep(0.001)
+        await until(lambda: self.acl_client.node.replica.watches.count)
         return reader
 
     async def revoke(self, how: str, monkeypatch) -> None:

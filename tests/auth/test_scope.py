@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import msgpack
+import pytest
 
 from kvnode.acl.models import Grants, Token
 from kvnode.auth.scope import idempotency_scope
@@ -23,7 +24,6 @@ async def send(acl_client, secret: str, path: str, key: str = "1"):
 
 
 async def test_tokens_do_not_share_idempotency_keys(acl_client) -> None:
-    await finalize_upgrade(acl_client)
     one, other = await secret_for(acl_client, RULES), await secret_for(acl_client, RULES)
     ids = [
         (await send(acl_client, each, "/v1/session/create")).json["ID"] for each in (one, other) * 2
@@ -35,6 +35,7 @@ async def test_tokens_do_not_share_idempotency_keys(acl_client) -> None:
     assert (await send(acl_client, one, "/v1/kv/b?add=1", "k" * 255)).status == 422
 
 
+@pytest.mark.feature_level(1)
 async def test_retry_after_the_upgrade_is_not_executed_again(acl_client) -> None:
     one, other = await secret_for(acl_client, RULES), await secret_for(acl_client, RULES)
     acl_client.node.replica.reads.clear()

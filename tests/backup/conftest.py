@@ -8,11 +8,10 @@ from typing import Any
 
 import pytest
 
-from kvnode.store.commands.catalog import Register
-from kvnode.store.commands.cluster import RaiseLevel
+from kvnode.feature_levels import LEVEL
 from tests.acl.conftest import MANAGEMENT, AclClient
 from tests.http.conftest import Start, short_linger, start
-from tests.http.fake_replica import REGISTERED
+from tests.support.replicas import ME, ObservedReplica
 
 __all__ = ["short_linger", "start"]
 
@@ -24,9 +23,7 @@ class Site(AclClient):
     """A single-node cluster with ACLs, and helpers to fill, save and restore it."""
 
     def apply(self, command: Any) -> None:
-        replica = self.node.replica
-        replica.store.apply_batch([(replica.next_index, command)])
-        replica.next_index += 1
+        self.node.replica.apply(command)
 
     async def send(self, method: str, path: str, body: object = None) -> Any:
         response = await self.request(
@@ -69,15 +66,10 @@ NewSite = Callable[..., Awaitable[Site]]
 
 @pytest.fixture
 def new_site(start: Start) -> NewSite:
-    async def new(level: int = 2, *, member_id: str = "", **settings: Any) -> Site:
+    async def new(level: int = LEVEL, *, member_id: str = ME, **settings: Any) -> Site:
         chosen = {"acl_default_policy": "deny", "acl_initial_management": MANAGEMENT} | settings
-        site = Site(await start(acl_enabled=True, **chosen))
-        site.apply(RaiseLevel(level))
-        if member_id:
-            assert REGISTERED.record is not None
-            record = REGISTERED.record._replace(node_id=member_id)
-            site.apply(Register(REGISTERED.node, record, forced=True))
-        return site
+        replica = ObservedReplica(level=level, node_id=member_id)
+        return Site(await start(replica=replica, acl_enabled=True, **chosen))
 
     return new
 

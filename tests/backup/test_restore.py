@@ -19,6 +19,7 @@ from kvnode.store.commands.restore import RestoreDrop, RestoreFinish, RestorePie
 from tests.backup.archive.archives import archive, key, state
 from tests.backup.conftest import PATH, NewSite, Site
 from tests.store.checks import check
+from tests.support.waiting import until
 
 HIGH = 10**9
 LARGE = state([key(b"%03d" % number, bytes(200_000)) for number in range(20)])
@@ -145,8 +146,7 @@ async def test_a_cancelled_restore_leaves_the_old_state_or_the_new_one(
     await reached.wait()
     restoring.cancel()
     await target.node.wire.close()
-    while not isinstance(replica.commands[-1], RestoreDrop):  # noqa: ASYNC110  # there is no event
-        await asyncio.sleep(0.005)
+    await until(lambda: isinstance(replica.commands[-1], RestoreDrop))
     replica.release()
     is_finished = any(isinstance(one, RestoreFinish) for one in replica.commands)
     assert is_finished == (step == 4)

@@ -11,9 +11,6 @@ from uuid import uuid4
 import pytest
 
 from kvnode.acl.builtin import READ_ONLY_ID
-from kvnode.feature_levels import LEVEL
-from kvnode.store.commands.catalog import Deregister
-from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.encoding.catalog import MEMBER_CHECK
 from kvnode.store.encoding.records import ACL, DELAYS, decode_delay
 from kvnode.store.store import Store
@@ -22,8 +19,8 @@ from tests.backup.random_writes import RandomWrites, SendRequest, dump, jwt_conf
 from tests.conformance.conftest import consul, consul_settings
 from tests.conformance.wire import Wire, WireResponse
 from tests.http.conftest import Start, start
-from tests.http.fake_replica import REGISTERED
 from tests.support.processes import Cluster, running_cluster
+from tests.support.replicas import ObservedReplica
 from tests.upgrades import released
 
 __all__ = ["consul", "consul_settings", "start"]
@@ -42,13 +39,11 @@ TESTED_ELSEWHERE = ("/v1/acl/bootstrap",)
 
 async def empty_node(start: Start) -> AclClient:
     node = await start(
-        acl_enabled=True, acl_default_policy="deny", acl_initial_management=MANAGEMENT
+        replica=ObservedReplica(node_id=str(uuid4())),
+        acl_enabled=True,
+        acl_default_policy="deny",
+        acl_initial_management=MANAGEMENT,
     )
-    # Each cluster's member has its own ID, as on real nodes.
-    assert REGISTERED.record is not None
-    member = REGISTERED._replace(record=REGISTERED.record._replace(node_id=str(uuid4())))
-    for command in (RaiseLevel(LEVEL), Deregister(member.node), member):
-        node.replica.write(command, lambda _result, _error: None)
     return AclClient(node)
 
 

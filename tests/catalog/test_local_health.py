@@ -11,7 +11,7 @@ from kvnode.catalog.definitions import service_registration
 from kvnode.catalog.local_health import LocalHealth
 from kvnode.errors import NoLeader
 from kvnode.http import HttpContext, HttpServer, HttpSettings
-from tests.http.fake_replica import FakeReplica
+from tests.support.replicas import ObservedReplica
 
 
 class Agent:
@@ -20,14 +20,14 @@ class Agent:
     def __init__(self) -> None:
         self.now = 0.0
         self.local = LocalHealth(lambda: self.now)
-        self.replica = FakeReplica()
+        self.replica = ObservedReplica()
         checks = [
             {"CheckID": "ttl", "TTL": "10s", "Status": "passing"},
             {"CheckID": "tcp", "TCP": "h:1", "Interval": "1s", "Status": "passing"},
         ]
         body = {"Name": "web", "Checks": checks}
         command = service_registration(body, "kvnode-0", replace_checks=False)
-        self.replica.store.apply_batch([(10, command)])
+        self.replica.apply(command)
         self.replica.write_error = NoLeader("No cluster leader")
         settings = HttpSettings(node_name="kvnode-0")
         self.server = HttpServer(

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
-import time
 from collections.abc import AsyncIterator, Iterator
-from typing import Any
 from urllib.request import Request, urlopen
 
 import pytest
@@ -13,48 +10,23 @@ import pytest
 from kvnode.client import KvnodeClient
 from kvnode.client.loop_thread import LoopThread
 from kvnode.http import HttpContext, HttpServer, HttpSettings
-from tests.http.fake_replica import FakeReplica
+from tests.support.replicas import ObservedReplica
 
 
 async def serve() -> HttpServer:
-    """Start an HTTP server on a fake replica."""
+    """Start an HTTP server on a new single-node cluster."""
     settings = HttpSettings(node_name="kvnode-0", session_ttl_min_s=0.1)
-    server = HttpServer(HttpContext(replica=FakeReplica(), settings=settings))
+    server = HttpServer(HttpContext(replica=ObservedReplica(), settings=settings))
     await server.start("127.0.0.1", 0)
     return server
 
 
 @pytest.fixture
-async def kv() -> AsyncIterator[KvnodeClient]:
+async def kv(virtual_time: None) -> AsyncIterator[KvnodeClient]:
     server = await serve()
     async with KvnodeClient(f"127.0.0.1:{server.port}", timeout_s=5) as client:
         yield client
     await server.close()
-
-
-@pytest.fixture
-async def pause_free_clock(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Stop the event loop's clock while the process is paused, so that a pause expires no timeout.
-
-    The clock counts only CPU time and the waits that the loop requests. The client and its server must
-    both run on this loop.
-    """
-    loop = asyncio.get_running_loop()
-    selector = loop._selector  # type: ignore[attr-defined]
-    real_select = selector.select
-    offset_s = loop.time() - time.thread_time()
-
-    def select(timeout_s: float | None) -> Any:
-        nonlocal offset_s
-        if (events := real_select(0)) or timeout_s == 0:
-            return events
-        began = time.monotonic()
-        events = real_select(timeout_s)
-        offset_s += min(time.monotonic() - began, timeout_s or 0)
-        return events
-
-    monkeypatch.setattr(selector, "select", select)
-    monkeypatch.setattr(loop, "time", lambda: offset_s + time.thread_time())
 
 
 @pytest.fixture(scope="session")

@@ -31,6 +31,9 @@ from tests.client.scripted_server import (
     scripted_handler,
     serving,
 )
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.usefixtures("virtual_time")
 
 
 @asynccontextmanager
@@ -145,7 +148,6 @@ async def test_impatient_client_tries_each_address_once() -> None:
             await kv.get("k")
 
 
-@pytest.mark.usefixtures("pause_free_clock")
 async def test_write_that_times_out_has_an_unknown_outcome() -> None:
     async def handler(request: web.Request) -> web.StreamResponse:
         await asyncio.sleep(30)
@@ -216,7 +218,6 @@ async def test_the_raft_group_is_read_and_changed() -> None:
 
 
 @pytest.mark.parametrize("writing", [False, True])
-@pytest.mark.usefixtures("pause_free_clock")
 async def test_timeout_mentions_an_earlier_missing_leader(writing: bool) -> None:
     """A node without a leader holds each attempt for seven seconds, so the last attempt usually times
     out.
@@ -244,7 +245,6 @@ async def test_leader_is_empty_without_a_leader() -> None:
         assert await kv.leader() == ""
 
 
-@pytest.mark.usefixtures("pause_free_clock")
 async def test_persistent_lack_of_a_leader_raises_no_leader(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -257,8 +257,7 @@ async def test_persistent_lack_of_a_leader_raises_no_leader(
     assert caught.value.took_effect == "no"
 
 
-@pytest.mark.integration
-@pytest.mark.usefixtures("pause_free_clock")
+@pytest.mark.slow
 async def test_no_retry_after_sleeping_past_the_deadline(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -390,8 +389,7 @@ async def test_waiting_for_an_unreachable_cluster_is_logged_once(
     monkeypatch.setattr("kvnode.client.requester._LOG_AFTER_S", 0)
     async with KvnodeClient(refusing) as client:
         waiting = asyncio.gather(client.get("a"), client.get("b"))
-        while not caplog.messages:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await until(lambda: caplog.messages)
         waiting.cancel()
         await asyncio.gather(waiting, return_exceptions=True)
     (message,) = caplog.messages

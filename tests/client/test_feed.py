@@ -17,6 +17,8 @@ from kvnode.client import ChangeFeed, KvnodeClient
 from kvnode.client.events import Event, EventParser
 from kvnode.errors import BadRequest, Compacted, NoLeader, RemoteProtocolError
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 Script = Callable[[web.Request, web.StreamResponse], Awaitable[None]]
 
 

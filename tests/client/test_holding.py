@@ -14,6 +14,8 @@ from kvnode.client.requester import Reply
 from kvnode.client.routes import Query
 from kvnode.errors import BadRequest, LockLost, Timeout, TransactionFailed
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 
 async def end_session(kv: KvnodeClient, session_id: str) -> None:
     """Destroy a session, as an operator or its expiry would."""
@@ -169,7 +171,6 @@ async def both(kv: KvnodeClient) -> AsyncIterator[KvnodeClient]:
         closed.set()
 
 
-@pytest.mark.usefixtures("pause_free_clock")
 async def test_renewal_fails_over_from_a_silent_node(both: KvnodeClient) -> None:
     lease = Lease(both, name="", ttl_s=2, delete=False, lock_delay_s=0)
     await lease.begin()
@@ -177,7 +178,7 @@ async def test_renewal_fails_over_from_a_silent_node(both: KvnodeClient) -> None
     assert await lease._renew(lease.valid_until)
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 async def test_loss_is_noticed_despite_a_silent_node(kv: KvnodeClient, both: KvnodeClient) -> None:
     lease = Lease(both, name="", ttl_s=4, delete=False, lock_delay_s=0)
     await lease.begin()
@@ -193,7 +194,6 @@ async def test_loss_is_noticed_despite_a_silent_node(kv: KvnodeClient, both: Kvn
         ]
 
 
-@pytest.mark.usefixtures("pause_free_clock")
 async def test_slow_session_creation_is_followed_by_a_renewal(
     kv: KvnodeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:

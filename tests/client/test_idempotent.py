@@ -13,6 +13,8 @@ from aiohttp.test_utils import TestServer
 from kvnode.client import KvnodeClient, Page
 from kvnode.errors import BadRequest, NotNow, PermissionDenied
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 Answer = Callable[[web.Request], web.StreamResponse]
 KVNODE = {"X-Kvnode-Node": "n1"}
 UNKNOWN = "leadership lost while committing log: the outcome of this write is unknown"
@@ -102,7 +104,6 @@ async def test_write_to_consul_is_not_retried(failure: str) -> None:
     assert server.probes <= 1
 
 
-@pytest.mark.usefixtures("pause_free_clock")
 async def test_unknown_outcome_is_kept_despite_later_definite_failures() -> None:
     server = Server("hang up", *["No cluster leader"] * 50, headers=KVNODE)
     async with serving(server, timeout_s=1.5) as kv:
@@ -142,7 +143,7 @@ async def test_counters(kv: KvnodeClient) -> None:
         await kv.add("word")
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 async def test_key_expires_after_its_ttl(kv: KvnodeClient) -> None:
     # a stall counts for at most one second, so the key is still there
     await kv.put("a", "1", ttl_s=2)

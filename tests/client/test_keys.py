@@ -12,6 +12,8 @@ from kvnode.errors import (
 )
 from tests.client.scripted_server import PAIR, client, refused_address, scripted_handler, serving
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 
 async def test_get_returns_the_pair_as_it_is_stored() -> None:
     """Flags use all 64 bits, and keys may contain spaces and non-ASCII letters."""

@@ -12,6 +12,8 @@ from kvnode.client import KvnodeClient
 from kvnode.errors import RemoteProtocolError
 from tests.client.scripted_server import TOKEN, Handler, serving
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 
 @pytest.fixture
 def proof(tmp_path: Path) -> str:

@@ -13,6 +13,8 @@ from kvnode.client.routes import base_url, kv_path, route_url
 from kvnode.errors import BadRequest, KvnodeError, PeerUnreachable, RemoteProtocolError
 from tests.client.scripted_server import scripted_handler, serving
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 CONSUL = {"X-Consul-Index": "9"}
 KVNODE = {**CONSUL, "X-Kvnode-Node": "n1"}
 
@@ -124,7 +126,6 @@ async def test_unexpected_restore_response_is_a_protocol_error() -> None:
         ({"status": 599}, "HTTP 599$"),
     ],
 )
-@pytest.mark.usefixtures("pause_free_clock")
 async def test_error_response_names_its_cause(response: dict[str, object], message: str) -> None:
     async def handler(request: web.Request) -> web.StreamResponse:
         return web.Response(**response)  # type: ignore[arg-type]
@@ -163,7 +164,6 @@ async def test_reads_that_require_kvnode_fail_against_consul() -> None:
         assert (await kv.page(limit=2)).items == ()
 
 
-@pytest.mark.usefixtures("pause_free_clock")
 async def test_404_from_a_proxy_does_not_end_a_session() -> None:
     """A proxy may respond by itself while its backends change. Only the server can end a session."""
     session = {"text": '{"ID":"s"}'}

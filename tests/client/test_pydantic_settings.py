@@ -10,7 +10,7 @@ from kvnode.client import SyncKvnodeClient
 from kvnode.formats import read
 
 
-@pytest.mark.integration  # pydantic is slow to import
+@pytest.mark.slow  # pydantic is slow to import
 def test_fields_are_read_from_keys(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
     settings = pytest.importorskip("pydantic_settings")
     from kvnode.client.pydantic_settings import KvnodeSettingsSource
@@ -40,7 +40,7 @@ def test_fields_are_read_from_keys(address: str, monkeypatch: pytest.MonkeyPatch
     assert Shop().model_dump() == expected
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 def test_lists_and_nulls_of_an_imported_file_are_restored() -> None:
     settings = pytest.importorskip("pydantic_settings")
     from pydantic import create_model

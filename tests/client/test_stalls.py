@@ -16,6 +16,8 @@ from kvnode.client.routes import Reply
 from kvnode.errors import PeerUnreachable
 from tests.client.scripted_server import TOKEN, serving
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 
 @pytest.fixture(autouse=True)
 def _short_intervals(monkeypatch: pytest.MonkeyPatch) -> None:

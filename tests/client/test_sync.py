@@ -99,7 +99,7 @@ def test_callback_cannot_call_the_client(kv: SyncKvnodeClient) -> None:
         kv.save_snapshot(lambda _piece: kv.put("a", "1") and None)
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 def test_wsgi_views_in_threads_share_one_client(kv: SyncKvnodeClient) -> None:
     """As in Flask or Django, there is one client for the module and requests run in many threads."""
 

@@ -1,7 +1,6 @@
 """Fixtures that provide the targets of the conformance tests.
 
-Every test runs once per target: an in-process server or a node of a real cluster. Tests that inject
-failures use the ``fake`` fixture and are skipped on real nodes.
+Every test runs once per target: an in-process node on virtual time, or a process of a real cluster.
 """
 
 from __future__ import annotations
@@ -18,9 +17,9 @@ import pytest
 from kvnode.http import HttpContext, HttpServer, HttpSettings
 from tests.conformance.wire import Kv, Sessions, Wire
 from tests.consul_clients.programs import find_consul
-from tests.http.fake_replica import FakeReplica
 from tests.support import processes
 from tests.support.ports import free_ports
+from tests.support.replicas import ObservedReplica
 
 
 class Target(NamedTuple):
@@ -28,17 +27,38 @@ class Target(NamedTuple):
 
     host: str
     port: int
-    fake: FakeReplica | None
+    replica: ObservedReplica | None
 
 
 TTL_MIN_MS = 500
 """The ``session_ttl_min`` of every target, low enough that no test waits twenty seconds."""
 NODE_NAME = "kvnode-0"
-"""The node name of the fake replica, and of the Consul server that it is compared with."""
-SHELLS = [pytest.param("aiohttp", marks=pytest.mark.integration), "fast"]
-"""The in-process servers. The fast path hands the requests that it does not serve to aiohttp."""
-PROCESSES = ["leader", "follower"]
-"""Nodes of a real three-node cluster; run with ``-m chaos``."""
+"""The node name of the in-process replica, and of the Consul server that it is compared with."""
+IN_PROCESS = ["fast", pytest.param("aiohttp", marks=pytest.mark.integration)]
+"""A leader with each of the HTTP servers. The fast path delegates some requests to aiohttp."""
+FOLLOWER = pytest.param("follower", marks=pytest.mark.slow)
+PROCESSES = [
+    pytest.param(name, marks=[pytest.mark.soak, pytest.mark.real_time])
+    for name in ("leader-process", "follower-process")
+]
+
+
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    """Choose the targets. A test that uses the ``replica`` fixture needs an in-process leader."""
+    if "place" not in metafunc.fixturenames:
+        return
+    if "replica" in metafunc.fixturenames:
+        places = IN_PROCESS
+    elif "virtual_only" in metafunc.fixturenames:
+        places = [*IN_PROCESS, FOLLOWER]
+    else:
+        places = [*IN_PROCESS, FOLLOWER, *PROCESSES]
+    metafunc.parametrize("place", places, indirect=True)
+
+
+@pytest.fixture
+def virtual_only() -> None:
+    """Exclude the targets that are real processes, because the test asserts on durations."""
 
 
 @pytest.fixture(scope="session")
@@ -53,37 +73,41 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Targ
             leader = runner.run(made.leader())
             follower = next(other for other in made.nodes if other is not leader)
             yield {
-                "leader": Target(leader.host, leader.http_port, None),
-                "follower": Target(follower.host, follower.http_port, None),
+                "leader-process": Target(leader.host, leader.http_port, None),
+                "follower-process": Target(follower.host, follower.http_port, None),
             }
         finally:
             runner.run(context.__aexit__(None, None, None))
 
 
-@pytest.fixture(
-    params=[*SHELLS, *(pytest.param(name, marks=pytest.mark.integration) for name in PROCESSES)]
-)
+@pytest.fixture
+def nodes() -> int:
+    """The size of an in-process leader's cluster. Tests override it with ``parametrize``."""
+    return 1
+
+
+@pytest.fixture
 def place(request: pytest.FixtureRequest) -> Target | str:
     """Return a running node, or the name of the in-process server to start."""
-    if request.param in PROCESSES:
+    if request.param.endswith("-process"):
         chosen: Target = request.getfixturevalue("cluster")[request.param]
         return chosen
     return str(request.param)
 
 
 @pytest.fixture
-async def node(place: Target | str) -> AsyncIterator[Target]:
+async def node(place: Target | str, nodes: int, virtual_time: None) -> AsyncIterator[Target]:
     """Return the target node. An in-process one is started for each test."""
     if isinstance(place, Target):
         yield place
         return
-    fake = FakeReplica()
+    replica = ObservedReplica(3, leader=1) if place == "follower" else ObservedReplica(nodes)
     settings = HttpSettings(
-        node_name="kvnode-0", fast_path=place == "fast", session_ttl_min_s=TTL_MIN_MS / 1000
+        node_name="kvnode-0", fast_path=place != "aiohttp", session_ttl_min_s=TTL_MIN_MS / 1000
     )
-    server = HttpServer(HttpContext(replica=fake, settings=settings))
+    server = HttpServer(HttpContext(replica=replica, settings=settings))
     await server.start("127.0.0.1", 0)
-    yield Target("127.0.0.1", server.port, fake)
+    yield Target("127.0.0.1", server.port, replica)
     await server.close()
 
 
@@ -107,10 +131,9 @@ async def sessions(wire: Wire) -> AsyncIterator[Sessions]:
 
 
 @pytest.fixture
-def fake(node: Target) -> FakeReplica:
-    if node.fake is None:
-        pytest.skip("needs an in-process replica")
-    return node.fake
+def replica(node: Target) -> ObservedReplica:
+    assert node.replica is not None
+    return node.replica
 
 
 # --- a real Consul, and an in-process node to compare it with
@@ -181,7 +204,7 @@ async def _started(wire: Wire) -> None:
 
 @pytest.fixture
 async def ours() -> AsyncIterator[Wire]:
-    replica = FakeReplica()
+    replica = ObservedReplica()
     server = HttpServer(HttpContext(replica=replica, settings=HttpSettings(node_name=NODE_NAME)))
     await server.start("127.0.0.1", 0)
     wire = Wire("127.0.0.1", server.port)

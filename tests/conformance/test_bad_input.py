@@ -9,7 +9,7 @@ import random
 import pytest
 
 from tests.conformance.wire import Kv, Wire, read_wire_response
-from tests.http.fake_replica import FakeReplica
+from tests.support.replicas import ObservedReplica
 
 KIB = 1024
 
@@ -177,7 +177,7 @@ async def test_a_gzipped_body_is_stored_as_sent(kv: Kv) -> None:
     assert (await kv.get("a", "raw")).body == body
 
 
-async def test_rejected_writes_are_never_proposed(kv: Kv, fake: FakeReplica) -> None:
+async def test_rejected_writes_are_never_proposed(kv: Kv, replica: ObservedReplica) -> None:
     bad = ["cas=x", "flags=-1", "index=x", "wait=1", "cas&acquire", "dc=other", "ns=x", "acquire=y"]
     for query in bad:
         assert (await kv.put("a", "1", query)).status >= 400
@@ -186,4 +186,4 @@ async def test_rejected_writes_are_never_proposed(kv: Kv, fake: FakeReplica) -> 
     await kv.wire("PUT", f"/v1/kv/{kv.prefix}a/../b", b"1")
     await kv.wire("PUT", "/v1/kv/", b"1")
     await kv.wire("PUT", "/kv/", b"1")
-    assert fake.commands == []
+    assert replica.commands == []

@@ -7,7 +7,7 @@ import pytest
 from kvnode import errors
 from kvnode.replica.facade import Consistency, ReadView
 from tests.conformance.wire import Kv, Wire
-from tests.http.fake_replica import FakeReplica
+from tests.support.replicas import ObservedReplica
 
 
 @pytest.mark.parametrize(
@@ -92,30 +92,34 @@ async def test_valid_options_without_an_index_do_not_block(kv: Kv, query: str) -
     assert (await kv.get("a", query)).status == 200
 
 
-async def test_stale_read_works_without_a_leader_and_reports_it(kv: Kv, fake: FakeReplica) -> None:
+async def test_stale_read_works_without_a_leader_and_reports_it(
+    kv: Kv, replica: ObservedReplica
+) -> None:
     """See RC-35."""
     await kv.put("a", "1")
-    fake.read_error = errors.NoLeader()
-    fake.stale_view = ReadView(False, 11385)
+    replica.read_error = errors.NoLeader()
+    replica.stale_view = ReadView(False, 11385)
     response = await kv.get("a", "stale")
     assert response.status == 200
     assert response.headers["x-consul-knownleader"] == "false"
     assert response.headers["x-consul-lastcontact"] == "11385"
 
 
-async def test_max_stale_falls_back_to_the_leader(kv: Kv, fake: FakeReplica) -> None:
+async def test_max_stale_falls_back_to_the_leader(kv: Kv, replica: ObservedReplica) -> None:
     await kv.put("a", "1")
-    fake.stale_view = ReadView(True, 6000)
+    replica.stale_view = ReadView(True, 6000)
     assert (await kv.get("a", "max_stale=10s")).headers["x-consul-lastcontact"] == "6000"
     response = await kv.get("a", "max_stale=5s")
     assert response.headers["x-consul-effective-consistency"] == "leader"
-    assert fake.reads[-2:] == [Consistency.STALE, Consistency.DEFAULT]
+    assert replica.reads[-2:] == [Consistency.STALE, Consistency.DEFAULT]
 
 
 @pytest.mark.parametrize("method", ["GET", "PUT", "DELETE"])
-async def test_no_leader_is_500_with_retry_after(kv: Kv, fake: FakeReplica, method: str) -> None:
+async def test_no_leader_is_500_with_retry_after(
+    kv: Kv, replica: ObservedReplica, method: str
+) -> None:
     """The status is 500, because Patroni treats 503 as a hard failure."""
-    fake.read_error = fake.write_error = errors.NoLeader()
+    replica.read_error = replica.write_error = errors.NoLeader()
     response = await kv.wire(method, kv.path("a"), b"1" if method == "PUT" else b"")
     assert (response.status, response.text) == (500, "No cluster leader")
     assert int(response.headers["retry-after"]) >= 1
@@ -130,10 +134,10 @@ async def test_no_leader_is_500_with_retry_after(kv: Kv, fake: FakeReplica, meth
     ],
 )
 async def test_unknown_outcome_is_not_reported_as_a_failure(
-    kv: Kv, fake: FakeReplica, error: errors.NotNow, starts: str
+    kv: Kv, replica: ObservedReplica, error: errors.NotNow, starts: str
 ) -> None:
     """See RC-58."""
-    fake.write_error = error
+    replica.write_error = error
     response = await kv.put("a", "1")
     assert response.status == 500
     assert response.text.startswith(starts)
@@ -144,9 +148,9 @@ async def test_unknown_outcome_is_not_reported_as_a_failure(
     assert "outcome of this write is unknown" in own.text
 
 
-async def test_overload_is_500_under_v1_and_429_elsewhere(kv: Kv, fake: FakeReplica) -> None:
+async def test_overload_is_500_under_v1_and_429_elsewhere(kv: Kv, replica: ObservedReplica) -> None:
     """429 and 503 make Consul's clients drop their locks."""
-    fake.write_error = errors.Overloaded("the proposal queue is full")
+    replica.write_error = errors.Overloaded("the proposal queue is full")
     response = await kv.put("a", "1")
     assert response.status == 500
     assert "nothing was stored" in response.text
@@ -155,14 +159,14 @@ async def test_overload_is_500_under_v1_and_429_elsewhere(kv: Kv, fake: FakeRepl
     assert (own.status, own.headers["retry-after"]) == (429, "1")
 
 
-async def test_errors_have_no_rpc_prefix(kv: Kv, fake: FakeReplica) -> None:
-    fake.write_error = errors.LeadershipLost()
+async def test_errors_have_no_rpc_prefix(kv: Kv, replica: ObservedReplica) -> None:
+    replica.write_error = errors.LeadershipLost()
     assert not (await kv.put("a", "1")).text.startswith("rpc error")
 
 
-async def test_status_needs_no_leader(wire: Wire, fake: FakeReplica) -> None:
-    fake.read_error = errors.NoLeader()
-    fake.state = fake.state._replace(leader_id=None, leader_name="", leader_address="")
+@pytest.mark.parametrize("nodes", [2])
+async def test_status_needs_no_leader(wire: Wire, replica: ObservedReplica) -> None:
+    replica.stop_member(1)
     response = await wire("GET", "/v1/status/leader")
     assert (response.status, response.text) == (200, '""')
     assert len((await wire("GET", "/v1/status/peers")).json) == 2

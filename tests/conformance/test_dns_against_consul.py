@@ -23,7 +23,7 @@ from kvnode.dns import DnsServer, DnsSettings
 from tests.conformance.comparison import synchronised
 from tests.conformance.wire import Wire
 from tests.fuzz.harness import fresh_seed
-from tests.http.fake_replica import FakeReplica
+from tests.support.replicas import ObservedReplica
 
 pytestmark = pytest.mark.integration
 
@@ -216,7 +216,7 @@ async def test_random_queries_get_the_same_answers(
     consul: Wire, ours: Wire, consul_settings: dict[str, Any]
 ) -> None:
     await synchronised(consul)
-    replica: FakeReplica = ours.replica
+    replica: ObservedReplica = ours.replica
     for members in registrations():
         for side in (consul, ours):
             answer = await side("PUT", "/v1/catalog/register", json.dumps(members).encode())

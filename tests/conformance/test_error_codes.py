@@ -10,7 +10,7 @@ from kvnode.client.failures import error_from_response
 from kvnode.http.documentation import lines
 from kvnode.net.error_codes import ERROR_HEADER, ErrorCode
 from tests.conformance.wire import Kv
-from tests.http.fake_replica import FakeReplica
+from tests.support.replicas import ObservedReplica
 
 HEADER = ERROR_HEADER.lower()
 
@@ -34,9 +34,14 @@ HEADER = ERROR_HEADER.lower()
     ],
 )
 async def test_code_shows_whether_a_write_may_have_taken_effect(
-    kv: Kv, fake: FakeReplica, root: str, error: errors.KvnodeError, of_write: str, of_read: str
+    kv: Kv,
+    replica: ObservedReplica,
+    root: str,
+    error: errors.KvnodeError,
+    of_write: str,
+    of_read: str,
 ) -> None:
-    fake.write_error = fake.read_error = error
+    replica.write_error = replica.read_error = error
     assert (await kv.wire("PUT", root + "a", b"1")).headers[HEADER] == of_write
     assert (await kv.wire("GET", root + "a")).headers[HEADER] == of_read
 

@@ -7,7 +7,7 @@ import base64
 import pytest
 
 from tests.conformance.wire import Kv, Wire
-from tests.http.fake_replica import FakeReplica
+from tests.support.replicas import ObservedReplica
 
 SESSION = "6f1c2c1e-8a2b-4c37-9d55-0f9a6f0f8f11"
 
@@ -94,9 +94,9 @@ async def test_empty_prefix_result_is_404_with_the_table_index(kv: Kv) -> None:
         assert response.index >= int(written.headers["x-kvnode-index"])
 
 
-async def test_the_empty_prefix_of_an_empty_store(wire: Wire, fake: FakeReplica) -> None:
+async def test_the_empty_prefix_of_an_empty_store(wire: Wire, replica: ObservedReplica) -> None:
     """``keys`` returns 200 with ``[]`` and ``recurse`` returns 404. The index is never 0."""
-    assert fake.store.count() == 0
+    assert replica.store.count() == 0
     keys = await wire("GET", "/v1/kv/?keys")
     assert (keys.status, keys.text, keys.index) == (200, "[]", 1)
     recurse = await wire("GET", "/v1/kv/?recurse")
@@ -322,8 +322,8 @@ async def test_invalid_deletes_are_rejected(kv: Kv) -> None:
 
 
 async def test_delete_recurse_without_a_key_deletes_everything(
-    wire: Wire, fake: FakeReplica
+    wire: Wire, replica: ObservedReplica
 ) -> None:
     await wire("PUT", "/v1/kv/a", b"1")
     assert (await wire("DELETE", "/v1/kv/?recurse")).body == b"true"
-    assert fake.store.count() == 0
+    assert replica.store.count() == 0

@@ -154,25 +154,17 @@ async def gone(kv: Kv, key: str) -> bool:
     return (await kv.get(key)).status == 404
 
 
-@pytest.mark.integration
+@pytest.mark.usefixtures("virtual_only")
 async def test_key_expires_after_its_ttl(kv: Kv) -> None:
     loop = asyncio.get_running_loop()
-    for number in range(3):  # retry if the machine stalls
-        key = f"a{number}"
-        began = loop.time()
-        assert (await kv.put(key, "1", "ttl=1s")).text == "true"
-        first = await kv.get(key)
-        if first.status == 404:
-            assert loop.time() - began >= 1.0, "the key expired too early"
-            continue
-        response = await kv.get(key, f"index={first.index}&wait=10s")
-        took = loop.time() - began
-        assert response.status == 404, "the expiry wakes a blocking query"
-        assert took >= 1.0
-        assert response.index > first.index
-        if took < 3.0:
-            return
-    raise AssertionError("it lived too long each time")
+    began = loop.time()
+    assert (await kv.put("a", "1", "ttl=1s")).text == "true"
+    first = await kv.get("a")
+    assert first.status == 200
+    response = await kv.get("a", f"index={first.index}&wait=10s")
+    assert response.status == 404, "the expiry wakes a blocking query"
+    assert 1.0 <= loop.time() - began < 3.0
+    assert response.index > first.index
 
 
 async def test_ttl_is_reported_on_request(kv: Kv) -> None:
@@ -194,19 +186,13 @@ async def test_ttl_is_reported_on_request(kv: Kv) -> None:
     assert (plain.body, plain.headers["x-kvnode-ttl"]) == (b"1", "1h30m0s")
 
 
-@pytest.mark.integration
+@pytest.mark.usefixtures("virtual_only")
 async def test_rewriting_a_key_renews_or_removes_its_ttl(kv: Kv) -> None:
-    loop = asyncio.get_running_loop()
-    for _ in range(3):  # retry if a pause lets the keys expire before they are rewritten
-        began = loop.time()
-        await kv.put("renewed", "1", "ttl=2s")
-        await kv.put("ended", "1", "ttl=2s")
-        before = await kv.get("renewed")
-        await kv.put("renewed", "1", "ttl=30s")
-        await kv.put("ended", "1")
-        if loop.time() - began < 2:
-            break
-        await kv.wire("DELETE", f"/v1/kv/{kv.prefix}renewed")
+    await kv.put("renewed", "1", "ttl=2s")
+    await kv.put("ended", "1", "ttl=2s")
+    before = await kv.get("renewed")
+    await kv.put("renewed", "1", "ttl=30s")
+    await kv.put("ended", "1")
     assert [await kv.entry("renewed")] == before.json, "a renewal changes nothing else"
     await kv.put("last", "1", "ttl=2s")
     index = (await kv.get("last")).index
@@ -429,7 +415,7 @@ async def test_invalid_copy_is_rejected(kv: Kv) -> None:
     assert (await kv.wire("PUT", "/v1/kv/?copy=a")).status == 400
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 async def test_copy_of_too_many_keys_names_the_setting(kv: Kv) -> None:
     for at in range(0, 5100, 100):
         ops = [

@@ -9,7 +9,7 @@ import pytest
 from kvnode.config.settings import SETTINGS
 from kvnode.http import HttpContext, HttpServer, HttpSettings
 from tests.conformance.wire import Wire
-from tests.http.fake_replica import FakeReplica
+from tests.support.replicas import ObservedReplica
 
 
 def ops(count: int, value: str = "") -> str:
@@ -40,7 +40,7 @@ async def test_an_error_names_its_setting(case: str, fast_path: bool) -> None:
         txn_bytes_max=600, txn_ops_max=3, list_bytes_max=500, copy_keys_max=5,
         copy_bytes_max=1000, fast_path=fast_path,
     )  # fmt: skip
-    server = HttpServer(HttpContext(replica=FakeReplica(), settings=settings))
+    server = HttpServer(HttpContext(replica=ObservedReplica(), settings=settings))
     await server.start("127.0.0.1", 0)
     wire = Wire("127.0.0.1", server.port)
     try:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import time
+import asyncio
 
 import pytest
 
@@ -216,26 +216,18 @@ async def test_destroy_deletes_keys_with_behavior_delete(kv: Kv, sessions: Sessi
 
 
 @pytest.mark.parametrize("behavior", ["release", "delete"])
+@pytest.mark.usefixtures("virtual_only")
 async def test_destroy_starts_the_lock_delay(kv: Kv, sessions: Sessions, behavior: str) -> None:
     """The lock-delay also applies if the key was deleted."""
     other = await sessions.create()
-    for number in range(3):  # retry if the machine stalls
-        key = f"a{number}"
-        holder = await sessions.create(LockDelay="600ms", Behavior=behavior)
-        await acquire(kv, key, holder, "1")
-        began = time.monotonic()
-        await sessions.destroy(holder)
-        rejected = 0
-        while (response := await acquire(kv, key, other, "2")).body == b"false":
-            assert response.status == 200
-            assert time.monotonic() - began < 10
-            rejected += 1
-        assert (response.status, response.body) == (200, b"true")
-        assert time.monotonic() - began >= 0.6
-        assert (await kv.entry(key))["Session"] == other
-        if rejected:
-            return
-    raise AssertionError("the lock was never refused")
+    holder = await sessions.create(LockDelay="2s", Behavior=behavior)
+    await acquire(kv, "a", holder, "1")
+    await sessions.destroy(holder)
+    await asyncio.sleep(1.9)
+    assert (await acquire(kv, "a", other, "2")).body == b"false"
+    await asyncio.sleep(0.3)
+    assert (await acquire(kv, "a", other, "2")).body == b"true"
+    assert (await kv.entry("a"))["Session"] == other
 
 
 async def test_no_lock_delay_after_release_or_with_a_zero_delay(kv: Kv, sessions: Sessions) -> None:

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import os
 import re
-import time
 import urllib.request
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -23,6 +23,7 @@ from kvnode.http import documentation
 from kvnode.http.query_string import parse_query
 from tests.support.ports import free_ports
 from tests.support.processes import Node
+from tests.support.waiting import block_until
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(600)]
 
@@ -89,7 +90,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     new_node = Node("solo", directory, http, peer, ["--bootstrap-expect=1"])
     new_node.start()
     try:
-        _ready(new_node.url)
+        block_until(lambda: is_ready(new_node.url))
         yield new_node.url
         assert new_node.is_running, new_node.log.read_text()[-2000:]
         for event in new_node.events():
@@ -98,15 +99,10 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         new_node.kill()
 
 
-def _ready(url: str) -> None:
-    deadline = time.monotonic() + 30
-    while True:
-        try:
-            with urllib.request.urlopen(f"{url}/health/ready", timeout=5):
-                return
-        except OSError:
-            assert time.monotonic() < deadline
-            time.sleep(0.05)
+def is_ready(url: str) -> bool:
+    with suppress(OSError), urllib.request.urlopen(f"{url}/health/ready", timeout=5):
+        return True
+    return False
 
 
 OPERATIONS = [

@@ -11,7 +11,7 @@ import pytest
 from kvnode.errors import NoLeader
 from tests.conformance.conftest import Target
 from tests.conformance.wire import Wire
-from tests.http.fake_replica import FakeReplica
+from tests.support.replicas import ObservedReplica
 
 PROMETHEUS = (
     "application/openmetrics-text;version=1.0.0;q=0.5,application/openmetrics-text;version=0.0.1;q=0.4,"
@@ -77,8 +77,10 @@ async def test_agent_routes_ignore_the_datacenter(wire: Wire, path: str) -> None
 
 
 @pytest.mark.parametrize("path", ["catalog/services", "catalog/service/x", "health/service/x"])
-async def test_cached_reads_work_without_a_leader(wire: Wire, fake: FakeReplica, path: str) -> None:
-    fake.read_error = NoLeader("nobody leads")
+async def test_cached_reads_work_without_a_leader(
+    wire: Wire, replica: ObservedReplica, path: str
+) -> None:
+    replica.read_error = NoLeader("nobody leads")
     assert (await wire("GET", f"/v1/{path}")).status == 500
     response = await wire("GET", f"/v1/{path}?cached")
     assert response.status == 200

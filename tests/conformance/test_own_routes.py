@@ -12,7 +12,7 @@ from kvnode.replica.facade import PodStatus
 from kvnode.store.commands.kv import KvSet
 from tests.conformance.conftest import TTL_MIN_MS
 from tests.conformance.wire import Kv, Wire
-from tests.http.fake_replica import ME, OTHER, FakeReplica
+from tests.support.replicas import ME, OTHER, THIRD, ObservedReplica
 
 # --- the plain API --------------------------------------------------------------------------
 
@@ -88,8 +88,8 @@ async def test_invalid_plain_requests_are_4xx(
     assert response.status == status
 
 
-async def test_plain_without_a_leader_is_503(kv: Kv, fake: FakeReplica) -> None:
-    fake.read_error = fake.write_error = errors.NoLeader()
+async def test_plain_without_a_leader_is_503(kv: Kv, replica: ObservedReplica) -> None:
+    replica.read_error = replica.write_error = errors.NoLeader()
     for method in ("GET", "PUT", "DELETE"):
         response = await kv.wire(method, f"/kv/{kv.prefix}a", b"1" if method == "PUT" else b"")
         assert (response.status, response.headers["retry-after"]) == (503, "1")
@@ -114,15 +114,15 @@ async def test_a_healthy_node_passes(wire: Wire, probe: str) -> None:
         ({"leader_id": None, "leader_lost_ms": 14_000}, 200, ""),
         ({"leader_id": None, "leader_lost_ms": 16_000}, 503, "leader"),
         ({"leader_id": None, "leader_lost_ms": 10, "catch_up_index": 0}, 503, "leader, applied"),
-        ({"applied_index": 4}, 503, "applied"),
-        ({"applied_index": 5}, 200, ""),
+        ({"applied_index": 4, "catch_up_index": 5}, 503, "applied"),
+        ({"applied_index": 5, "catch_up_index": 5}, 200, ""),
         ({"catch_up_index": 0}, 503, "applied"),
     ],
 )
 async def test_ready_names_the_check_that_failed(
-    wire: Wire, fake: FakeReplica, change: dict[str, object], status: int, failed: str
+    wire: Wire, replica: ObservedReplica, change: dict[str, object], status: int, failed: str
 ) -> None:
-    fake.state = fake.state._replace(**change)  # type: ignore[arg-type]
+    replica.report(**change)  # type: ignore[arg-type]
     response = await wire("GET", "/health/ready")
     assert response.status == status
     first = response.text.splitlines()[0]
@@ -131,12 +131,12 @@ async def test_ready_names_the_check_that_failed(
     assert (as_from_etcd.status, as_from_etcd.text) == (response.status, response.text)
 
 
-async def test_liveness_does_not_depend_on_a_leader(wire: Wire, fake: FakeReplica) -> None:
+async def test_liveness_does_not_depend_on_a_leader(wire: Wire, replica: ObservedReplica) -> None:
     """A restart does not restore a quorum."""
-    fake.state = fake.state._replace(leader_id=None, leader_lost_ms=10**9, state="joining")
+    replica.report(leader_id=None, leader_lost_ms=10**9, state="joining")
     assert (await wire("GET", "/health/live")).status == 200
     assert (await wire("GET", "/health/startup")).status == 200
-    fake.state = fake.state._replace(state="starting", reason="replaying entry 7 of 9")
+    replica.report(state="starting", reason="replaying entry 7 of 9")
     response = await wire("GET", "/health/startup")
     assert (response.status, response.text.splitlines()[0]) == (503, "not started: started")
     assert "replaying entry 7 of 9" in response.text
@@ -164,12 +164,15 @@ def pod(name: str, **changes: object) -> PodStatus:
     return row._replace(**changes)  # type: ignore[arg-type]
 
 
-async def test_pods_is_a_table_for_curl_and_json_by_accept(wire: Wire, fake: FakeReplica) -> None:
-    fake.pod_rows = [
+async def test_pods_is_a_table_for_curl_and_json_by_accept(
+    wire: Wire, replica: ObservedReplica
+) -> None:
+    rows = [
         pod("kvnode-1", lag=2),
         pod("", reachable=False, error="refused", address="10.0.0.3:8300"),
         pod("kvnode-0", role="leader"),
     ]
+    replica.pods = lambda _addresses, done: done(rows, None)
     response = await wire("GET", "/pods", headers={"Accept": "*/*"})
     lines = response.text.splitlines()
     assert response.headers["content-type"] == "text/plain; charset=utf-8"
@@ -192,9 +195,10 @@ async def test_pods_is_a_table_for_curl_and_json_by_accept(wire: Wire, fake: Fak
     assert [row["name"] for row in response.json] == ["kvnode-0", "kvnode-1", ""]
 
 
-async def test_pods_reports_diverged_data(wire: Wire, fake: FakeReplica) -> None:
+async def test_pods_reports_diverged_data(wire: Wire, replica: ObservedReplica) -> None:
     """See RC-74."""
-    fake.pod_rows = [pod("a"), pod("b", digest="cd" * 16)]
+    rows = [pod("a"), pod("b", digest="cd" * 16)]
+    replica.pods = lambda _addresses, done: done(rows, None)
     assert "THE DATA DIFFERS" in (await wire("GET", "/pods")).text
 
 
@@ -241,8 +245,10 @@ async def test_agent_self_has_the_fields_that_clients_read(wire: Wire) -> None:
     assert own["Member"]["Addr"]
 
 
-async def test_members_have_consuls_fields(wire: Wire, fake: FakeReplica) -> None:
-    first, second = (await wire("GET", "/v1/agent/members?segment=_all")).json
+@pytest.mark.parametrize("nodes", [3])
+async def test_members_have_consuls_fields(wire: Wire, replica: ObservedReplica) -> None:
+    replica.stop_member(1)
+    first, second, _ = (await wire("GET", "/v1/agent/members?segment=_all")).json
     assert list(first) == [
         "Name",
         "Addr",
@@ -263,7 +269,7 @@ async def test_members_have_consuls_fields(wire: Wire, fake: FakeReplica) -> Non
     assert (await wire("GET", "/v1/agent/members?wan")).json[0]["Name"] == "kvnode-0.dc1"
 
 
-async def test_raft_configuration(wire: Wire, fake: FakeReplica) -> None:
+async def test_raft_configuration(wire: Wire, replica: ObservedReplica) -> None:
     document = (await wire("GET", "/v1/operator/raft/configuration")).json
     assert document["Index"] == 0
     assert document["Servers"][0] == {
@@ -273,11 +279,12 @@ async def test_raft_configuration(wire: Wire, fake: FakeReplica) -> None:
         "Leader": True,
         "ProtocolVersion": "3",
         "Voter": True,
-        "LastIndex": 42,
+        "LastIndex": replica.status().last_index,
     }
 
 
-async def test_remove_peer(wire: Wire, fake: FakeReplica) -> None:
+@pytest.mark.parametrize("nodes", [3])
+async def test_remove_peer(wire: Wire, replica: ObservedReplica) -> None:
     path = "/v1/operator/raft/peer"
     response = await wire("DELETE", path)
     assert response.status == 400
@@ -291,24 +298,32 @@ async def test_remove_peer(wire: Wire, fake: FakeReplica) -> None:
     )
     response = await wire("DELETE", f"{path}?address=x:1")
     assert response.text == 'address "x:1" was not found in the Raft configuration'
-    assert fake.removed == []
-    for query in (f"id={OTHER}", "address=10.0.0.2:8300"):
+    replica.stop_member(2)
+    response = await wire("DELETE", f"{path}?id={OTHER}")
+    assert (response.status, response.text) == (
+        500,
+        "a majority of the remaining voters is not responding",
+    )
+    assert replica.member_ids() == [ME, OTHER, THIRD]
+    for query in (f"id={THIRD}", "address=10.0.0.2:8300"):
         response = await wire("DELETE", f"{path}?{query}")
         assert (response.status, response.body) == (200, b"")
-    assert fake.removed == [OTHER, OTHER]
-    fake.admin_error = errors.MembershipRefused("two voters would not be a quorum")
-    response = await wire("DELETE", f"{path}?id={OTHER}")
-    assert (response.status, response.text) == (500, "two voters would not be a quorum")
+    assert replica.member_ids() == [ME]
 
 
-async def test_transfer_leader(wire: Wire, fake: FakeReplica) -> None:
+@pytest.mark.parametrize("nodes", [3])
+async def test_transfer_leader(wire: Wire, replica: ObservedReplica) -> None:
     path = "/v1/operator/raft/transfer-leader"
     assert (await wire("POST", path)).json == {"Success": True}
-    assert (await wire("POST", f"{path}?id={OTHER}")).json == {"Success": True}
-    assert fake.transferred == [None, OTHER]
+    assert not replica.is_leader
+    assert (await wire("POST", f"{path}?id={ME}")).json == {"Success": True}
+    assert replica.is_leader
     assert (await wire("POST", f"{path}?id=x")).status == 500
-    fake.admin_error = errors.BadRequest("there is no other voter")
-    assert (await wire("POST", path)).status == 500
+
+
+async def test_only_voter_cannot_transfer_leadership(wire: Wire, replica: ObservedReplica) -> None:
+    assert (await wire("POST", "/v1/operator/raft/transfer-leader")).status == 500
+    assert replica.is_leader
 
 
 # --- metrics and web UI ---------------------------------------------------------------------
@@ -359,7 +374,9 @@ async def test_web_ui_has_a_strict_content_security_policy(wire: Wire) -> None:
     assert (await wire("GET", "/ui/__init__.py")).status == 404
 
 
-async def test_put_proposes_the_decoded_key_and_the_exact_value(kv: Kv, fake: FakeReplica) -> None:
+async def test_put_proposes_the_decoded_key_and_the_exact_value(
+    kv: Kv, replica: ObservedReplica
+) -> None:
     await kv.put("a b", b"\x00\xff", "flags=3&cas=0")
-    assert fake.commands == [KvSet(f"{kv.prefix}a b".encode(), b"\x00\xff", 3, 0)]
-    assert fake.store.applied_index > Index(0)
+    assert replica.commands == [KvSet(f"{kv.prefix}a b".encode(), b"\x00\xff", 3, 0)]
+    assert replica.store.applied_index > Index(0)

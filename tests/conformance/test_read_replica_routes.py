@@ -9,16 +9,16 @@ import pytest
 from kvnode.client.results import parse_members
 from kvnode.http import HttpContext, HttpServer, HttpSettings
 from tests.conformance.wire import Wire
-from tests.http.fake_replica import ME, OTHER, FakeReplica
+from tests.support.replicas import ME, OTHER, ObservedReplica
 
 
 @pytest.fixture
 def context() -> HttpContext:
     """Return a context with two members, of which the second is a read replica."""
-    replica = FakeReplica()
-    first, second = replica.state.members
+    replica = ObservedReplica(2)
+    first, second = replica.status().members
     second = second._replace(voter=False, read_replica=True)
-    replica.state = replica.state._replace(members=(first, second))
+    replica.report(members=(first, second))
     return HttpContext(replica=replica, settings=HttpSettings(node_name="kvnode-0"))  # type: ignore[arg-type]
 
 

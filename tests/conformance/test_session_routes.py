@@ -12,7 +12,7 @@ import pytest
 
 from tests.conformance.conftest import TTL_MIN_MS, Target
 from tests.conformance.wire import Kv, Sessions, Wire, WireResponse
-from tests.http.fake_replica import FakeReplica
+from tests.support.replicas import ObservedReplica
 
 UNKNOWN_SESSION = "6f1c2c1e-8a2b-4c37-9d55-0f9a6f0f8f11"
 MEMBERS = [
@@ -210,7 +210,7 @@ async def test_invalid_sessions_are_rejected(
 
 
 async def test_session_of_an_unreachable_node_needs_empty_checks(
-    wire: Wire, sessions: Sessions, fake: FakeReplica
+    wire: Wire, sessions: Sessions, replica: ObservedReplica
 ) -> None:
     """An unreachable node has a critical ``serfHealth`` check."""
     node = {"Node": "kvnode-1", "Address": "10.0.0.2", "Check": {"CheckID": "serfHealth"}}
@@ -341,7 +341,7 @@ async def test_reads_carry_the_sessions_index(kv: Kv, sessions: Sessions) -> Non
     assert (await sessions.info(session)).index > created
 
 
-async def test_the_index_is_never_0(wire: Wire, fake: FakeReplica) -> None:
+async def test_the_index_is_never_0(wire: Wire, replica: ObservedReplica) -> None:
     """See RC-64."""
     assert (await wire("GET", "/v1/session/list")).index == 1
 
@@ -454,64 +454,29 @@ async def test_blocking_read_returns_on_timeout(sessions: Sessions) -> None:
 # --- TTL
 
 
-@pytest.mark.integration
+@pytest.mark.usefixtures("virtual_only")
 async def test_session_expires_between_ttl_and_twice_ttl(kv: Kv, sessions: Sessions) -> None:
     """The session expires within (TTL, 2 TTL + 1 s], and the lock-delay starts then."""
-    timely = rejected = False
-    for number in range(3):  # retry if the machine stalls
-        key = f"a{number}"
-        began = time.monotonic()
-        session = await sessions.create(TTL="500ms", LockDelay="2s")
-        other = await sessions.create()
-        locked = await kv.put(key, "v", f"acquire={session}")
-        if locked.body != b"true":
-            assert locked.text == f'invalid session "{session}"'
-            assert time.monotonic() - began > 0.5, "the session expired too early"
-            continue
-        index = int(locked.headers["x-kvnode-index"])
-        response = await kv.get(key, f"index={index}&wait=10s")
-        took = time.monotonic() - began
-        rejected |= await acquire_after(kv, key, other, began + 0.5 + 2.0)
-        assert "Session" not in response.json[0]
-        assert took > 0.5
-        assert not await sessions.lives(session)
-        assert (await sessions.renew(session)).status == 404
-        timely |= took <= 2.0
-        if timely and rejected:
-            return
-    raise AssertionError("it ended late each time, or without a lock-delay")
+    began = time.monotonic()
+    session = await sessions.create(TTL="500ms", LockDelay="2s")
+    other = await sessions.create()
+    locked = await kv.put("a", "v", f"acquire={session}")
+    assert locked.body == b"true"
+    response = await kv.get("a", f"index={locked.headers['x-kvnode-index']}&wait=10s")
+    assert "Session" not in response.json[0]
+    assert 0.5 < time.monotonic() - began <= 2.0
+    await asyncio.sleep(1.9)
+    assert (await kv.put("a", "w", f"acquire={other}")).body == b"false"
+    await asyncio.sleep(0.3)
+    assert (await kv.put("a", "w", f"acquire={other}")).body == b"true"
+    assert not await sessions.lives(session)
+    assert (await sessions.renew(session)).status == 404
 
 
-async def acquire_after(kv: Kv, key: str, session: str, due: float) -> bool:
-    """Retry until the lock is acquired, which must not be before ``due``. Return whether a try failed."""
-    rejected = False
-    while True:
-        response = await kv.put(key, "w", f"acquire={session}")
-        if (response.status, response.body) == (200, b"true"):
-            assert time.monotonic() >= due, "acquired during the lock-delay"
-            return rejected
-        assert (response.status, response.body) == (200, b"false")
-        rejected = True
-        assert time.monotonic() < due + 10
-        await asyncio.sleep(0.01)
-
-
-@pytest.mark.integration
+@pytest.mark.usefixtures("virtual_only")
 async def test_renewals_keep_a_session(sessions: Sessions) -> None:
-    """The session outlives twice its TTL. It may expire only if a pause delays a renewal."""
-    for _ in range(5):
-        renewed_at = time.monotonic()
-        session = await sessions.create(TTL="600ms")
-        for _ in range(4):
-            await asyncio.sleep(0.33)
-            sent_at = time.monotonic()
-            status = (await sessions.renew(session)).status
-            if status == 404:
-                break
-            assert status == 200
-            renewed_at = sent_at
-        if await sessions.lives(session):
-            assert status == 200
-            return
-        assert time.monotonic() - renewed_at >= 0.6, "the session expired despite a renewal"
-    raise AssertionError("a renewal was late in every attempt")
+    session = await sessions.create(TTL="600ms")
+    for _ in range(8):
+        await asyncio.sleep(0.33)
+        assert (await sessions.renew(session)).status == 200
+    assert await sessions.lives(session)

@@ -7,27 +7,17 @@ import json
 import os
 import random
 from collections.abc import AsyncIterator
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from kvnode.feature_levels import LEVEL
-from kvnode.replica.futures import wait_for
-from kvnode.store.commands.cluster import RaiseLevel
 from tests.conformance.wire import Wire
 from tests.consul_clients.programs import find_consul
 
 pytestmark = pytest.mark.integration
 
 PATH = "/v1/snapshot"
-
-
-@pytest.fixture(autouse=True)
-async def current_level(ours: Wire) -> None:
-    """A new cluster starts at the highest feature level."""
-    await wait_for(partial(ours.replica.write, RaiseLevel(LEVEL)))
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ import pytest
 
 from kvnode.errors import LeadershipLost, NoLeader
 from tests.conformance.wire import Kv, Sessions, Wire, WireResponse, read_wire_response
-from tests.http.fake_replica import FakeReplica
+from tests.support.replicas import ObservedReplica
 
 UNKNOWN_SESSION = "6f1c2c1e-8a2b-4c37-9d55-0f9a6f0f8f11"
 TAIL = '"Index":0,"LastContact":0,"KnownLeader":true,"ConsistencyLevel":""}'
@@ -256,11 +256,11 @@ async def test_empty_keys_are_reported_without_other_failures(txn: Txn) -> None:
     assert failures == [(at, "Must provide key") for at in (1, 2, 3, 4)]
 
 
-async def test_the_whole_tree_may_be_deleted(wire: Wire, fake: FakeReplica) -> None:
+async def test_the_whole_tree_may_be_deleted(wire: Wire, replica: ObservedReplica) -> None:
     """``delete-tree`` is the only verb that needs no key."""
     await wire("PUT", "/v1/kv/a", "1")
     response = await wire("PUT", "/v1/txn", '[{"KV":{"Verb":"delete-tree","Key":""}}]')
-    assert (response.status, fake.store.count()) == (200, 0)
+    assert (response.status, replica.store.count()) == (200, 0)
 
 
 async def test_catalog_operations_combine_with_key_operations(txn: Txn) -> None:
@@ -340,12 +340,12 @@ async def test_empty_transaction_is_a_read(wire: Wire, body: str) -> None:
     assert response.text == '{"Results":[],"Errors":null,' + TAIL
 
 
-async def test_read_only_transaction_is_not_proposed(txn: Txn, fake: FakeReplica) -> None:
+async def test_read_only_transaction_is_not_proposed(txn: Txn, replica: ObservedReplica) -> None:
     await txn.kv.put("a", "1")
-    before = len(fake.commands)
+    before = len(replica.commands)
     await txn.ok(txn.op("get", "a"), txn.op("check-not-exists", "b"))
     await txn(txn.op("set", "a", "2"), txn.op("nope", "a"))
-    assert len(fake.commands) == before
+    assert len(replica.commands) == before
 
 
 @pytest.mark.parametrize(
@@ -517,8 +517,8 @@ async def test_other_methods_are_405(wire: Wire) -> None:
 # --- no leader, unknown outcomes
 
 
-async def test_only_a_stale_read_works_without_a_leader(txn: Txn, fake: FakeReplica) -> None:
-    fake.write_error = fake.read_error = NoLeader()
+async def test_only_a_stale_read_works_without_a_leader(txn: Txn, replica: ObservedReplica) -> None:
+    replica.write_error = replica.read_error = NoLeader()
     for op in (txn.op("set", "a"), txn.op("get-or-empty", "a"), txn.op("nope", "a")):
         response = await txn(op)
         assert (response.status, response.text) == (500, "No cluster leader")
@@ -527,9 +527,9 @@ async def test_only_a_stale_read_works_without_a_leader(txn: Txn, fake: FakeRepl
     assert stale.status == 200
 
 
-async def test_unknown_outcome_is_reported(txn: Txn, fake: FakeReplica) -> None:
+async def test_unknown_outcome_is_reported(txn: Txn, replica: ObservedReplica) -> None:
     """See RC-58."""
-    fake.write_error = LeadershipLost()
+    replica.write_error = LeadershipLost()
     response = await txn(txn.op("set", "a"))
     assert response.status == 500
     assert response.text.startswith("leadership lost while committing log: the outcome")

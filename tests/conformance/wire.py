@@ -71,7 +71,7 @@ class Wire:
         self.dns_port = 0
         """The DNS port, if the target is a real Consul."""
         self.replica: Any = None
-        """The fake replica, if the target is an in-process server."""
+        """The in-process replica, if the target is an in-process server."""
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
 
         self._writers: list[asyncio.StreamWriter] = []

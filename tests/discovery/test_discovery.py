@@ -9,6 +9,8 @@ from kvnode.discovery.dns import DiscoverySettings, DnsResult
 from kvnode.errors import BadRequest, PeerUnreachable
 from kvnode.net.addresses import Address
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 DNS = DiscoverySettings(join_srv="kvnode")
 
 

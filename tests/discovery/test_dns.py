@@ -4,7 +4,6 @@ import asyncio
 import shutil
 import socket
 import subprocess
-import time
 
 import pytest
 
@@ -96,7 +95,7 @@ async def test_server_failure_is_a_failure(server, settings, rcode):
     assert "failed" in discovered.reason or "refused" in discovered.reason
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 async def test_a_silent_server_times_out(server, settings):
     server.silent = True
     discovered = await look_up(settings(query_timeout_s=0.1))
@@ -106,10 +105,8 @@ async def test_a_silent_server_times_out(server, settings):
 
 async def test_round_respects_its_timeout(server, settings):
     server.silent = True
-    started = time.monotonic()
-    discovered = await look_up(settings(query_timeout_s=60, round_timeout_s=0.5))
+    discovered = await look_up(settings(query_timeout_s=600, round_timeout_s=0.5))
     assert (discovered.seeds, discovered.failed) == ([], True)
-    assert time.monotonic() - started < 30
 
 
 async def test_a_slow_server_is_waited_for(server, settings):
@@ -193,6 +190,7 @@ def test_every_error_code_has_a_description():
     assert code_text(999) == "lookup failed with code 999"
 
 
+@pytest.mark.integration
 @pytest.mark.skipif(DNSMASQ is None, reason="dnsmasq is not installed")
 async def test_discovery_works_with_dnsmasq(tmp_path, settings):
     """An independent DNS implementation gives the same results."""

@@ -17,8 +17,10 @@ from kvnode.dns import DnsServer, DnsSettings
 from kvnode.store.encoding.catalog import Service
 from tests.dns.oracle import exchange, query, values
 from tests.dns.zones import register
-from tests.http.fake_replica import FakeReplica
 from tests.support.ports import free_ports
+from tests.support.replicas import ObservedReplica
+
+pytestmark = pytest.mark.usefixtures("virtual_time")
 
 Respond = Callable[[Any], list[bytes]]
 """Returns the messages that the upstream server sends for a query."""
@@ -41,8 +43,8 @@ async def forwarding_to(respond: Respond) -> AsyncIterator[DnsServer]:
     udp, _ = await asyncio.get_running_loop().create_datagram_endpoint(
         Upstream, ("127.0.0.1", port)
     )
-    replica = FakeReplica()
-    register(replica, 10, Service("n1", "out", "out", address="host.example", port=1))
+    replica = ObservedReplica()
+    register(replica, Service("n1", "out", "out", address="host.example", port=1))
     settings = DnsSettings(dns_recursors=(f"127.0.0.1:{port}",), dns_recursor_timeout_s=30)
     try:
         async with await asyncio.start_server(accept, "127.0.0.1", port):

@@ -19,16 +19,17 @@ from kvnode.dns import DnsServer, DnsSettings
 from kvnode.dns.catalog import CatalogCache, HealthyInstances, Unfinished
 from kvnode.errors import NoLeader, PermissionDenied
 from kvnode.http import HttpContext, HttpServer, HttpSettings
-from kvnode.replica.facade import Consistency
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import UNREACHABLE_CHECK, Check, Node, Service
 from kvnode.store.store import Store
 from tests.dns.zones import define, register, running
-from tests.http.fake_replica import FakeReplica
 from tests.store import memory
 from tests.support.dns_server import DnsServer as OtherServer
+from tests.support.replicas import ObservedReplica
 from tests.support.work import ROWS, ROWS_MAX, Counted, measure
+
+pytestmark = pytest.mark.usefixtures("virtual_time")
 
 
 class Client(asyncio.DatagramProtocol):
@@ -96,13 +97,11 @@ async def test_too_many_connections_are_closed() -> None:
 
 async def test_long_response_holds_as_many_instances_as_fit() -> None:
     """Compression pointers cannot reach names after the first 16 KiB, so those are written in full."""
-    replica = FakeReplica()
+    replica = ObservedReplica()
     service = Service("", "web", "web", port=80)
-    replica.store.apply_batch(
-        [
-            (10 + index, Register(name, Node("", name, "10.1.1.1"), service._replace(node=name)))
-            for index, name in enumerate([f"node-{number}" for number in range(1000)])
-        ]
+    names = [f"node-{number}" for number in range(1000)]
+    replica.apply(
+        *[Register(name, Node("", name, "10.1.1.1"), service._replace(node=name)) for name in names]
     )
     server = DnsServer(replica, DnsSettings(), lambda: replica.store)
     question = bytes(DNSRecord.question("web.service.consul", "SRV").pack())
@@ -117,9 +116,9 @@ async def test_long_response_holds_as_many_instances_as_fit() -> None:
 
 async def test_large_service_is_read_in_several_iterations(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvnode.scheduling.budget_table.DNS_CATALOG_S", 0.0)
-    replica = FakeReplica()
+    replica = ObservedReplica()
     for number in range(100):
-        register(replica, 10 + number, Service(f"n{number}", "web", "web", tags=("a",), port=80))
+        register(replica, Service(f"n{number}", "web", "web", tags=("a",), port=80))
     server = DnsServer(replica, DnsSettings(), lambda: replica.store)
     for name, kind in (("web.service.consul", "A"), ("a.web.service.consul", "SRV")):
         message = bytes(DNSRecord.question(name, kind).pack())
@@ -160,9 +159,9 @@ async def test_expensive_result_is_served_while_it_is_refreshed() -> None:
 
 
 async def test_acl_change_clears_the_cache() -> None:
-    seen, blind = FakeReplica(), FakeReplica()
-    register(seen, 10, Service("n1", "web", "web", port=80))
-    register(blind, 10, Service("n1", "other", "other", port=80))
+    seen, blind = ObservedReplica(), ObservedReplica()
+    register(seen, Service("n1", "web", "web", port=80))
+    register(blind, Service("n1", "other", "other", port=80))
     stores = [seen.store]
     async with running(seen, lambda: stores[0]) as server:
         assert (await look_up(server, "web.service.consul")).rr
@@ -173,10 +172,10 @@ async def test_acl_change_clears_the_cache() -> None:
 async def test_alias_shared_by_all_instances_is_resolved_once(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    replica, asked = FakeReplica(), []
+    replica, asked = ObservedReplica(), []
     for number in range(20):
         service = Service(f"n{number}", "web", "web", address="web.service.consul", port=80)
-        register(replica, 10 + number, service)
+        register(replica, service)
     healthy = CatalogCache.healthy
 
     def count(catalog: CatalogCache, service: str) -> HealthyInstances:
@@ -193,17 +192,17 @@ async def test_alias_shared_by_all_instances_is_resolved_once(
 
 
 async def test_instance_with_failing_check_disappears_immediately() -> None:
-    replica = FakeReplica()
+    replica = ObservedReplica()
     web = Service("n1", "web", "web", port=80)
     async with running(replica) as server:
-        for index, status, found in ((10, "passing", 1), (11, "critical", 0), (12, "passing", 1)):
-            register(replica, index, web, status)
+        for status, found in (("passing", 1), ("critical", 0), ("passing", 1)):
+            register(replica, web, status)
             assert len((await look_up(server, "web.service.consul")).rr) == found
 
 
 async def test_external_names_are_forwarded() -> None:
-    replica = FakeReplica()
-    register(replica, 10, Service("n1", "out", "out", address="host.example", port=1))
+    replica = ObservedReplica()
+    register(replica, Service("n1", "out", "out", address="host.example", port=1))
     with OtherServer() as other:
         other.zone["host.example", "A"] = [A("10.9.9.9")]
         async with running(replica, dns_recursors=(other.address,)) as server:
@@ -227,7 +226,7 @@ async def test_pending_queries_are_limited() -> None:
 
 
 async def test_acls_hide_names() -> None:
-    replica = FakeReplica()
+    replica = ObservedReplica()
     for policy, code in (("allow", RCODE.NOERROR), ("deny", RCODE.NXDOMAIN)):
         settings = HttpSettings(acl_enabled=True, acl_default_policy=policy)
         http = HttpServer(HttpContext(replica=replica, settings=settings))
@@ -245,21 +244,19 @@ async def test_unknown_default_token_gives_servfail() -> None:
 
 
 async def test_leader_is_required_if_stale_reads_are_disabled() -> None:
-    class Lonely(FakeReplica):
-        def read(self, consistency: Consistency, done: Any) -> None:
-            asyncio.get_running_loop().call_soon(done, None, NoLeader("none", took_effect="no"))
-
-    async with running(Lonely(), dns_allow_stale=False) as server:
+    replica = ObservedReplica()
+    replica.read_error = NoLeader()
+    async with running(replica, dns_allow_stale=False) as server:
         assert (await look_up(server, "kvnode-0.node.consul")).header.rcode == RCODE.SERVFAIL
-    async with running(Lonely()) as server:
+    async with running(replica) as server:
         assert (await look_up(server, "kvnode-0.node.consul")).header.rcode == RCODE.NOERROR
 
 
 async def test_metadata_is_omitted_if_it_does_not_fit() -> None:
-    replica = FakeReplica()
+    replica = ObservedReplica()
     meta = tuple([(f"key-{number}", "x" * 40) for number in range(10)])
     node = Node("", "n1", "10.1.1.1", meta=meta)
-    replica.store.apply_batch([(10, Register("n1", node))])
+    replica.apply(Register("n1", node))
     async with running(replica) as server:
         found = await look_up(server, "n1.node.consul")
         assert ([str(row.rdata) for row in found.rr], found.ar) == (["10.1.1.1"], [])
@@ -267,6 +264,8 @@ async def test_metadata_is_omitted_if_it_does_not_fit() -> None:
         assert (found.header.tc, found.rr) == (1, [])
 
 
+@pytest.mark.integration
+@pytest.mark.real_time
 async def test_dig_can_parse_the_response() -> None:
     dig = shutil.which("dig")
     if dig is None:
@@ -282,12 +281,12 @@ async def test_dig_can_parse_the_response() -> None:
 
 
 async def test_prepared_query_puts_the_near_node_first() -> None:
-    replica = FakeReplica()
+    replica = ObservedReplica()
     for number in range(30):
-        register(replica, 10 + number, Service(f"n{number}", "web", "web", port=number))
+        register(replica, Service(f"n{number}", "web", "web", port=number))
     async with running(replica) as server:
-        for index, near, port in ((40, "n7", 7), (41, "n8", 8)):
-            define(replica, index, Near=near)
+        for ttl_s, near, port in ((40, "n7", 7), (41, "n8", 8)):
+            define(replica, ttl_s, Near=near)
             found = [await look_up(server, "q.1.query.consul", "SRV") for _ in range(20)]
             assert {answer.rr[0].rdata.port for answer in found} == {port}
         define(replica, 42, Near="none")
@@ -296,8 +295,8 @@ async def test_prepared_query_puts_the_near_node_first() -> None:
 
 
 async def test_prepared_query_sets_the_ttl() -> None:
-    replica = FakeReplica()
-    register(replica, 10, Service("n1", "web", "web", tags=("new",), port=80), "warning")
+    replica = ObservedReplica()
+    register(replica, Service("n1", "web", "web", tags=("new",), port=80), "warning")
     write = partial(define, replica)
     async with running(replica) as server:
         write(11, Tags=["NEW"])
@@ -312,13 +311,13 @@ async def test_prepared_query_sets_the_ttl() -> None:
 
 
 async def test_prepared_query_that_ignores_serf_health_keeps_an_unreachable_node() -> None:
-    replica = FakeReplica()
-    register(replica, 10, Service("n1", "web", "web", port=80))
+    replica = ObservedReplica()
+    register(replica, Service("n1", "web", "web", port=80))
     unreachable = Check("n1", UNREACHABLE_CHECK, "", "critical", is_local=True)
-    replica.store.apply_batch([(11, Register("n1", checks=(unreachable,)))])
+    replica.apply(Register("n1", checks=(unreachable,)))
     async with running(replica) as server:
-        for index, ignored, count in ((12, ["c"], 0), (13, ["serfHealth"], 1)):
-            define(replica, index, IgnoreCheckIDs=ignored)
+        for ttl_s, ignored, count in ((12, ["c"], 0), (13, ["serfHealth"], 1)):
+            define(replica, ttl_s, IgnoreCheckIDs=ignored)
             assert len((await look_up(server, "q.1.query.consul")).rr) == count
 
 
@@ -332,10 +331,10 @@ async def answered(server: DnsServer, name: str, kind: str = "A") -> DNSRecord:
 async def test_only_aliases_of_chosen_instances_are_resolved(
     kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    replica, asked = FakeReplica(), []
+    replica, asked = ObservedReplica(), []
     for number in range(100):
         service = Service(f"n{number}", "web", "web", address=f"n{number}.node.consul", port=80)
-        register(replica, 10 + number, service)
+        register(replica, service)
     node = CatalogCache.node
 
     def count(catalog: CatalogCache, name: str) -> Node | None:
@@ -351,9 +350,9 @@ async def test_only_aliases_of_chosen_instances_are_resolved(
 
 async def test_no_iteration_reads_all_instances(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvnode.scheduling.budget_table.DNS_CATALOG_S", 0.0)
-    replica, counted = FakeReplica(), Counted()
+    replica, counted = ObservedReplica(), Counted()
     for number in range(ROWS):
-        register(replica, 10 + number, Service(f"n{number}", "web", "web", port=80))
+        register(replica, Service(f"n{number}", "web", "web", port=80))
     for kind in (memory.MemoryEngine, memory.MemorySnapshot):
         counted.watch(kind, monkeypatch)
     server = DnsServer(replica, DnsSettings(), lambda: replica.store)

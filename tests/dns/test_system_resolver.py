@@ -15,7 +15,7 @@ import pytest
 from kvnode.dns import DnsServer, DnsSettings
 from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import Node, Service
-from tests.http.fake_replica import FakeReplica
+from tests.support.replicas import ObservedReplica
 
 NAME = "web.service.consul"
 ADDRESSES = ["10.0.0.1", "10.0.0.2", "fd00::3"]
@@ -23,11 +23,11 @@ ADDRESSES = ["10.0.0.1", "10.0.0.2", "fd00::3"]
 
 async def answer() -> None:
     """Print the addresses that the C library resolves."""
-    replica = FakeReplica()
+    replica = ObservedReplica()
     for index, address in enumerate(ADDRESSES, 10):
         node = f"n{index}"
         command = Register(node, Node("", node, address), Service(node, "web", "web"))
-        replica.store.apply_batch([(index, command)])
+        replica.apply(command)
     server = DnsServer(replica, DnsSettings(), lambda: replica.store)
     await server.start("127.0.0.1", 53)
     rows = await asyncio.to_thread(socket.getaddrinfo, NAME, 80, type=socket.SOCK_STREAM)
@@ -35,6 +35,7 @@ async def answer() -> None:
     await server.close()
 
 
+@pytest.mark.integration
 def test_the_c_library_finds_a_service(tmp_path: Path) -> None:
     if os.geteuid() or not shutil.which("unshare") or not shutil.which("ip"):
         pytest.skip("needs root, unshare and ip")

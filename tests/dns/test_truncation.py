@@ -13,7 +13,7 @@ from kvnode.dns import DnsSettings, wire
 from kvnode.dns.truncation import AnswerItem, ResponseLimits, choose
 from kvnode.store.encoding.catalog import Service
 from tests.dns.zones import register, running
-from tests.http.fake_replica import FakeReplica
+from tests.support.replicas import ObservedReplica
 from tests.support.work import Counted, measure
 
 QUESTION = bytes(DNSRecord.question("web.service.consul").pack())
@@ -52,8 +52,8 @@ async def test_tcp_clients_share_one_time_budget(
         return write(*args)
 
     monkeypatch.setattr(wire, "write_reply", counting)
-    replica = FakeReplica()
-    register(replica, 10, Service("n", "web", "web"))
+    replica = ObservedReplica()
+    register(replica, Service("n", "web", "web"))
     async with running(replica, dns_allow_stale=allow_stale) as server:
         clients = [await asyncio.open_connection("127.0.0.1", server.port) for _ in range(10)]
         for _, writer in clients:

@@ -14,25 +14,25 @@ from kvnode.dns import DnsServer, DnsSettings
 from kvnode.store.encoding.catalog import Service
 from tests.dns.oracle import exchange, query, values
 from tests.dns.zones import register
-from tests.http.fake_replica import FakeReplica
+from tests.support.replicas import ObservedReplica
 
 
 @pytest.fixture(scope="module")
-def replica() -> FakeReplica:
-    replica = FakeReplica()
+def replica() -> ObservedReplica:
+    replica = ObservedReplica()
     for number in range(150):
-        register(replica, 10 + number, Service("n", f"{number}", "web", address=f"10.0.1.{number}"))
+        register(replica, Service("n", f"{number}", "web", address=f"10.0.1.{number}"))
     return replica
 
 
-def serve(replica: FakeReplica, **settings: Any) -> DnsServer:
+def serve(replica: ObservedReplica, **settings: Any) -> DnsServer:
     return DnsServer(replica, DnsSettings(**settings), lambda: replica.store)
 
 
 @pytest.mark.parametrize("kind", ["A", "SRV"])
 @pytest.mark.parametrize("options", [[], [dns.edns.ECSOption("2001:db8::", 128)]])
 async def test_response_fills_but_never_exceeds_the_clients_size(
-    replica: FakeReplica, kind: str, options: list[Any]
+    replica: ObservedReplica, kind: str, options: list[Any]
 ) -> None:
     server = serve(replica)
     for size in range(513, 513 + 64):  # every remainder of a record's length
@@ -47,7 +47,7 @@ async def test_response_fills_but_never_exceeds_the_clients_size(
     [(8192, {}, 135), (65535, {}, 135), (65535, {"dns_udp_bytes_max": 65_467}, 150)],
 )
 async def test_client_with_a_large_buffer_gets_more_instances(
-    replica: FakeReplica, size: int, settings: dict[str, int], count: int
+    replica: ObservedReplica, size: int, settings: dict[str, int], count: int
 ) -> None:
     response = await query(serve(replica, **settings), "web.service.consul", "SRV", payload=size)
     assert len(values(response.answer)) == len(values(response.additional)) == count
@@ -63,14 +63,14 @@ async def test_client_with_a_large_buffer_gets_more_instances(
     ],
 )
 async def test_response_to_an_edns_query_has_edns(
-    replica: FakeReplica, name: str, options: dict[str, Any], code: int
+    replica: ObservedReplica, name: str, options: dict[str, Any], code: int
 ) -> None:
     response = await query(serve(replica), name, want_dnssec=True, **options)
     assert (response.rcode(), response.edns) == (code, 0)
     assert response.ednsflags & dns.flags.DO
 
 
-async def test_invalid_edns_is_a_format_error(replica: FakeReplica) -> None:
+async def test_invalid_edns_is_a_format_error(replica: ObservedReplica) -> None:
     subnet = dns.edns.GenericOption(dns.edns.ECS, bytes(600))
     oversized = dns.message.make_query("consul", "A", options=[subnet]).to_wire()
     valid = dns.message.make_query("consul", "A", use_edns=0).to_wire()

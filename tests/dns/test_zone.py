@@ -11,7 +11,7 @@ from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import Node, Service
 from tests.dns.oracle import query, values
 from tests.dns.zones import define, register
-from tests.http.fake_replica import FakeReplica
+from tests.support.replicas import ObservedReplica
 
 DOMAINS = ["consul.", "sd.example."]
 TYPES = ["A", "AAAA", "SRV", "TXT", "MX", "NS", "SOA", "PTR", "HTTPS", "CNAME"]
@@ -32,8 +32,8 @@ NAMES = {
 
 
 @pytest.fixture(scope="module")
-def replica() -> FakeReplica:
-    replica = FakeReplica()
+def replica() -> ObservedReplica:
+    replica = ObservedReplica()
     services = [
         Service("n1", "web", "web", tags=("v1.2", "blue"), port=80),
         Service("n1", "six", "six", address="::1", port=80),
@@ -41,16 +41,16 @@ def replica() -> FakeReplica:
         Service("n1", "mixed", "mixed", port=80),
         Service("n2", "mixed", "mixed", address="n1.node.consul", port=80),
     ]
-    for index, service in enumerate(services, 10):
-        register(replica, index, service)
+    for service in services:
+        register(replica, service)
     node = Node("", "db.EU.west", "10.2.2.2")
-    replica.store.apply_batch([(15, Register(node.name, node._replace(meta=(("k", "v"),))))])
+    replica.apply(Register(node.name, node._replace(meta=(("k", "v"),))))
     define(replica, 16)
     return replica
 
 
 @pytest.fixture
-def server(replica: FakeReplica) -> DnsServer:
+def server(replica: ObservedReplica) -> DnsServer:
     return DnsServer(replica, DnsSettings(dns_alt_domain="sd.example"), lambda: replica.store)
 
 

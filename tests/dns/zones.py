@@ -14,14 +14,16 @@ from kvnode.store.commands.acl import AclWrite
 from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import Check, Node, Service
 from kvnode.store.store import Store
-from tests.http.fake_replica import FakeReplica
+from tests.support.replicas import ObservedReplica
 
 
 @asynccontextmanager
 async def running(
-    replica: FakeReplica | None = None, visible: Callable[[], Store] | None = None, **settings: Any
+    replica: ObservedReplica | None = None,
+    visible: Callable[[], Store] | None = None,
+    **settings: Any,
 ) -> AsyncIterator[DnsServer]:
-    replica = replica or FakeReplica()
+    replica = replica or ObservedReplica()
     server = DnsServer(replica, DnsSettings(**settings), visible or (lambda: replica.store))
     await server.start("127.0.0.1", 0)
     try:
@@ -30,17 +32,17 @@ async def running(
         await server.close()
 
 
-def register(replica: FakeReplica, index: int, service: Service, status: str = "passing") -> None:
+def register(replica: ObservedReplica, service: Service, status: str = "passing") -> None:
     node = Node("", service.node, "10.1.1.1")
     check = Check(
         service.node, "c", "c", status, service_id=service.service_id, service_name=service.name
     )
-    replica.store.apply_batch([(index, Register(service.node, node, service, (check,)))])
+    replica.apply(Register(service.node, node, service, (check,)))
 
 
-def define(replica: FakeReplica, index: int, **service: Any) -> None:
+def define(replica: ObservedReplica, ttl_s: int, **service: Any) -> None:
     """Store the prepared query q.1."""
     service = {"Service": "web", **service}
-    body = {"Name": "Q.1", "Service": service, "DNS": {"TTL": f"{index}s"}}
+    body = {"Name": "Q.1", "Service": service, "DNS": {"TTL": f"{ttl_s}s"}}
     query = read_query(json.dumps(body).encode())._replace(query_id="id")
-    replica.store.apply_batch([(index, AclWrite(index, tuple(rows_to_write(query))))])
+    replica.apply(AclWrite(replica.store.data_index, tuple(rows_to_write(query))))

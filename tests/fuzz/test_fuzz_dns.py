@@ -12,7 +12,7 @@ from dnslib import DNSError, DNSRecord
 
 from kvnode.dns import DnsServer, DnsSettings
 from tests.fuzz.harness import CASES, QUICK_CASES, fuzz, mutate, seeds
-from tests.http.fake_replica import FakeReplica
+from tests.support.replicas import ObservedReplica
 
 NAMES = [
     b"\x06consul\x07service\x06consul",
@@ -24,7 +24,7 @@ OPT = struct.pack("!BHHIHHHHBB3s", 0, 41, 1232, 0, 11, 8, 7, 1, 24, 0, b"\x0a\x0
 
 @cache
 def server() -> DnsServer:
-    replica = FakeReplica()
+    replica = ObservedReplica()
     return DnsServer(replica, DnsSettings(), lambda: replica.store)
 
 

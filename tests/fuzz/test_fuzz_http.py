@@ -31,8 +31,8 @@ from kvnode.store.commands.base import Command, check_command
 from kvnode.store.commands.idempotency import Idempotent
 from kvnode.store.commands.sessions import SessionCreate
 from tests.fuzz.harness import CASES, INTERESTING, QUICK_CASES, fuzz, mutate, seeds, text, value
-from tests.http.fake_replica import FakeReplica
 from tests.http.kv_requests import parse_kv
+from tests.support.replicas import ObservedReplica
 
 SETTINGS = HttpSettings(
     node_name="n", value_bytes_max=300, key_bytes_max=300, txn_bytes_max=300,
@@ -265,8 +265,7 @@ class Shell:
     """An HTTP server that is driven directly, without a listening socket."""
 
     def __init__(self, *, fast_path: bool) -> None:
-        self.replica = FakeReplica()
-        self.replica._ticking = True  # No time passes, so only the bytes determine what is stored.
+        self.replica = ObservedReplica()
         settings = replace(SETTINGS, fast_path=fast_path)
         self.server = HttpServer(HttpContext(replica=self.replica, settings=settings))
         self.fast_server = self.server._fast_server

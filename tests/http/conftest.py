@@ -7,15 +7,16 @@ from typing import Any
 
 import pytest
 
+from kvnode.feature_levels import LEVEL
 from kvnode.http import HttpContext, HttpServer, HttpSettings
 from tests.conformance.wire import Wire
-from tests.http.fake_replica import FakeReplica
+from tests.support.replicas import ObservedReplica
 
 
 class Node:
-    """A server, its fake replica, and raw connections to it."""
+    """A server, its replica, and raw connections to it."""
 
-    def __init__(self, server: HttpServer, replica: FakeReplica) -> None:
+    def __init__(self, server: HttpServer, replica: ObservedReplica) -> None:
         self.server = server
         self.replica = replica
         self.wire = Wire("127.0.0.1", server.port)
@@ -46,12 +47,17 @@ def io_batching_modes(request: pytest.FixtureRequest, monkeypatch: pytest.Monkey
 
 
 @pytest.fixture
-async def start() -> AsyncIterator[Start]:
+async def start(request: pytest.FixtureRequest, virtual_time: None) -> AsyncIterator[Start]:
     """Return a function that starts a node. It takes ``HttpContext`` fields and settings by name."""
     nodes: list[Node] = []
+    marker = request.node.get_closest_marker("feature_level")
 
-    async def make(context: dict[str, Any] | None = None, **settings: Any) -> Node:
-        replica = FakeReplica()
+    async def make(
+        context: dict[str, Any] | None = None,
+        replica: ObservedReplica | None = None,
+        **settings: Any,
+    ) -> Node:
+        replica = replica or ObservedReplica(level=marker.args[0] if marker else LEVEL)
         chosen = HttpSettings(**{"node_name": "kvnode-0", "shutdown_s": 2.0, **settings})
         server = HttpServer(HttpContext(replica=replica, settings=chosen, **(context or {})))
         await server.start("127.0.0.1", 0)

@@ -10,6 +10,7 @@ from kvnode.errors import DiskNearlyFull, KvnodeError, LevelTooLow
 from kvnode.store.commands.cluster import RecordBackup, read_backup_time
 from tests.backup.archive.archives import archive
 from tests.http.conftest import Node
+from tests.support.waiting import until
 
 METRIC = "kvnode_backup_last_success_timestamp_seconds"
 
@@ -25,7 +26,8 @@ async def test_completed_download_is_replicated_as_a_backup(node: Node) -> None:
     before = int(time.time())
     await node.wire("GET", "/v1/snapshot")
     assert before <= exported(node) <= time.time()
-    assert read_backup_time(node.replica.store.engine.get) / 1000 == exported(node)
+    recorded_ms = await until(lambda: read_backup_time(node.replica.store.engine.get))
+    assert recorded_ms / 1000 == exported(node)
 
 
 async def test_unconfirmed_download_counts_only_after_the_confirmation(node: Node) -> None:
@@ -54,7 +56,7 @@ async def test_time_that_cannot_be_replicated_is_reported_locally(
     node: Node, error: KvnodeError | None
 ) -> None:
     if error is None:
-        node.replica.state = node.replica.state._replace(leader_id=None)
+        node.replica.report(leader_id=None)
     node.replica.write_error = error
     assert (await node.wire("PUT", "/v1/snapshot/confirm")).status == 200
     assert read_backup_time(node.replica.store.engine.get) == 0

@@ -22,35 +22,39 @@ from kvnode.store.commands.kv import KvSet
 from kvnode.store.encoding.catalog import Node, Service
 from kvnode.store.store import Store
 from tests.conformance.wire import Wire, read_wire_response
-from tests.http.fake_replica import FakeReplica
+from tests.support.replicas import ObservedReplica
 from tests.support.waiting import until
+
+pytestmark = pytest.mark.usefixtures("virtual_time")
 
 
 @pytest.fixture
-def fake() -> FakeReplica:
-    return FakeReplica()
+def replica() -> ObservedReplica:
+    return ObservedReplica()
 
 
 @pytest.fixture(params=[True, False], ids=["fast", "aiohttp"])
-async def server(request: pytest.FixtureRequest, fake: FakeReplica) -> AsyncIterator[HttpServer]:
+async def server(
+    request: pytest.FixtureRequest, replica: ObservedReplica
+) -> AsyncIterator[HttpServer]:
     # An unlimited budget, so that the number of watchers per iteration does not depend on the machine.
     settings = HttpSettings(node_name="n", fast_path=request.param, list_budget_s=1e9)
-    server = HttpServer(HttpContext(replica=fake, settings=settings))
+    server = HttpServer(HttpContext(replica=replica, settings=settings))
     await server.start("127.0.0.1", 0)
     yield server
     await server.close()
 
 
-async def put(fake: FakeReplica, key: bytes, value: bytes) -> int:
+async def put(replica: ObservedReplica, key: bytes, value: bytes) -> int:
     future: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-    fake.write(KvSet(key, value), lambda result, _error: future.set_result(result.index))
+    replica.write(KvSet(key, value), lambda result, _error: future.set_result(result.index))
     return await future
 
 
-async def register(fake: FakeReplica, name: str) -> None:
+async def register(replica: ObservedReplica, name: str) -> None:
     future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     command = Register("n1", Node("", "n1", "10.0.0.1"), Service("n1", name, name))
-    fake.write(command, lambda *_: future.set_result(None))
+    replica.write(command, lambda *_: future.set_result(None))
     await future
 
 
@@ -71,24 +75,24 @@ async def close(streams) -> None:
         writer.close()
 
 
-async def test_a_hundred_watchers_share_one_read_when_they_wake(server, fake):
-    index = await put(fake, b"a", b"1")
+async def test_a_hundred_watchers_share_one_read_when_they_wake(server, replica):
+    index = await put(replica, b"a", b"1")
     streams = await park(server, index, 100)
     assert server.admission_control.requests == 0, "a parked query does not count as a request"
-    fake.reads.clear()
-    await put(fake, b"a", b"2")
+    replica.reads.clear()
+    await put(replica, b"a", b"2")
     for reader, _ in streams:
         assert (await read_wire_response(reader)).json[0]["Value"] == "Mg=="
-    assert fake.reads == [Consistency.DEFAULT]
-    assert server.admission_control.parked == fake.watches.count == 0
+    assert replica.reads == [Consistency.DEFAULT]
+    assert server.admission_control.parked == replica.watches.count == 0
     await until(lambda: server.admission_control.requests == 0)
     await close(streams)
 
 
 @pytest.mark.usefixtures("short_linger")
 @pytest.mark.parametrize("how", ["close", "half-close"])
-async def test_disconnected_client_leaves_nothing_behind(server, fake, how):
-    index = await put(fake, b"a", b"1")
+async def test_disconnected_client_leaves_nothing_behind(server, replica, how):
+    index = await put(replica, b"a", b"1")
     streams = await park(server, index, 3)
     for _, writer in streams:
         if how == "close":
@@ -96,13 +100,13 @@ async def test_disconnected_client_leaves_nothing_behind(server, fake, how):
         else:
             writer.write_eof()
     await until(lambda: server.admission_control.parked == 0)
-    assert fake.watches.count == 0
+    assert replica.watches.count == 0
     await until(lambda: server.admission_control.requests == 0)
     await close(streams)
 
 
-async def test_closing_the_server_responds_to_parked_queries(server, fake):
-    index = await put(fake, b"a", b"1")
+async def test_closing_the_server_responds_to_parked_queries(server, replica):
+    index = await put(replica, b"a", b"1")
     ((reader, writer),) = await park(server, index)
     closing = asyncio.create_task(server.close())
     assert (await read_wire_response(reader)).index == index
@@ -110,11 +114,11 @@ async def test_closing_the_server_responds_to_parked_queries(server, fake):
     writer.close()
 
 
-async def test_too_many_watchers_are_rejected(server, fake):
+async def test_too_many_watchers_are_rejected(server, replica):
     """RC-67. The response is 500 with Retry-After, so that Consul's clients retry."""
-    fake.watches = Watches(1, 0)
-    fake.store.listeners[KeyChange] = fake.watches.changed
-    index = await put(fake, b"a", b"1")
+    replica.watches = Watches(1, 0)
+    replica.store.listeners[KeyChange] = replica.watches.changed
+    index = await put(replica, b"a", b"1")
     streams = await park(server, index)
     wire = Wire("127.0.0.1", server.port)
     response = await wire("GET", f"/v1/kv/a?index={index}&wait=60s")
@@ -125,30 +129,30 @@ async def test_too_many_watchers_are_rejected(server, fake):
     await close(streams)
 
 
-async def test_a_failing_read_after_the_wake_is_an_error(server, fake):
+async def test_a_failing_read_after_the_wake_is_an_error(server, replica):
     from kvnode.errors import NoLeader
 
-    index = await put(fake, b"a", b"1")
+    index = await put(replica, b"a", b"1")
     ((reader, writer),) = await park(server, index)
-    fake.read_error = NoLeader("No cluster leader")
-    await put(fake, b"a", b"2")
+    replica.read_error = NoLeader("No cluster leader")
+    await put(replica, b"a", b"2")
     response = await read_wire_response(reader)
     assert (response.status, response.text) == (500, "No cluster leader")
     writer.close()
 
 
-async def test_watchers_of_one_list_share_one_response(server, fake, monkeypatch):
-    index = await put(fake, b"a/1", b"1")
+async def test_watchers_of_one_list_share_one_response(server, replica, monkeypatch):
+    index = await put(replica, b"a/1", b"1")
     views = []
     real = Store.view
     monkeypatch.setattr(Store, "view", lambda store: views.append(1) or real(store))
     streams = await park(server, index, 50, path="a/?recurse&")
-    await put(fake, b"a/2", b"2")
+    await put(replica, b"a/2", b"2")
     responses = [await read_wire_response(reader) for reader, _ in streams]
     assert [item["Key"] for item in responses[0].json] == ["a/1", "a/2"]
     assert {response.body for response in responses} == {responses[0].body}
     assert len(views) == 1
-    await put(fake, b"a/1", b"3")
+    await put(replica, b"a/1", b"3")
     wire = Wire("127.0.0.1", server.port)
     response = await wire("GET", "/v1/kv/a/?recurse")
     assert response.json[0]["Value"] == "Mw==", "a write invalidates the cache"
@@ -156,7 +160,7 @@ async def test_watchers_of_one_list_share_one_response(server, fake, monkeypatch
     await close(streams)
 
 
-async def test_watchers_of_one_service_share_one_response(server, fake, monkeypatch):
+async def test_watchers_of_one_service_share_one_response(server, replica, monkeypatch):
     created = []
     real = Store.view
     monkeypatch.setattr(Store, "view", lambda store: created.append(1) or real(store))
@@ -170,23 +174,23 @@ async def test_watchers_of_one_service_share_one_response(server, fake, monkeypa
     assert len(created) == 5, "different queries are built separately"
     assert bodies[1] == bodies[3] == b"[]"
     assert bodies[2] == first.body
-    await put(fake, b"a", b"1")
+    await put(replica, b"a", b"1")
     await wire("GET", path)
     assert len(created) == 5, "the services have not changed"
-    await register(fake, "web")
+    await register(replica, "web")
     await wire("GET", path)
     assert len(created) == 6, "a catalog change invalidates the cache"
     await wire.close()
 
 
-async def test_woken_queries_are_served_in_order_across_iterations(fake):
+async def test_woken_queries_are_served_in_order_across_iterations(replica):
     """RC-69. With a budget of 0, one watcher is served per iteration."""
     loop = asyncio.get_running_loop()
     admission_control = AdmissionControl(connections_max=1, requests_max=99, bytes_max=1)
     blocking = BlockingQueryManager(
-        fake, admission_control, ListBuilder(HttpSettings(node_name="n")), budget_s=0.0
+        replica, admission_control, ListBuilder(HttpSettings(node_name="n")), budget_s=0.0
     )
-    index = await put(fake, b"a", b"0")
+    index = await put(replica, b"a", b"0")
     iteration = 0
     responded: list[tuple[int, int, int]] = []
 
@@ -199,12 +203,12 @@ async def test_woken_queries_are_served_in_order_across_iterations(fake):
     def send(number: int, known: int) -> None:
         def done(view, error):
             assert error is None
-            responded.append((number, iteration, fake.store.kv_index()))
+            responded.append((number, iteration, replica.store.kv_index()))
             if number == 3:
-                fake.write(KvSet(b"a", b"again"), lambda _result, _error: None)
+                replica.write(KvSet(b"a", b"again"), lambda _result, _error: None)
 
         def has_changed(*_: object) -> bool:
-            return fake.store.kv_index() > known
+            return replica.store.kv_index() > known
 
         blocking._admission_control.enter()
         options = NO_OPTIONS._replace(index=known, wait_s=60.0)
@@ -212,9 +216,9 @@ async def test_woken_queries_are_served_in_order_across_iterations(fake):
 
     for number in range(10):
         send(number, index)
-    await until(lambda: fake.watches.count == 10)
+    await until(lambda: replica.watches.count == 10)
     count()
-    newer = await put(fake, b"a", b"1")
+    newer = await put(replica, b"a", b"1")
     for number in range(10, 20):
         send(number, index)  # these need not wait, but still queue behind the woken ones
     await until(lambda: len(responded) == 20)
@@ -224,30 +228,30 @@ async def test_woken_queries_are_served_in_order_across_iterations(fake):
     assert responded[-1][2] > newer, "each response reflects its own iteration"
 
 
-async def test_isolation_fails_linearizable_queries_and_returns_stale_ones(server, fake):
-    index = await put(fake, b"a", b"1")
+async def test_isolation_fails_linearizable_queries_and_returns_stale_ones(server, replica):
+    index = await put(replica, b"a", b"1")
     (default,) = await park(server, index)
-    fake.read_error = NoLeader("No cluster leader")
-    fake.isolation.update(True)
+    replica.read_error = NoLeader("No cluster leader")
+    replica.isolation.update(True)
     assert (await read_wire_response(default[0])).status == 500
 
-    fake.read_error = None
-    fake.isolation.update(False)
+    replica.read_error = None
+    replica.isolation.update(False)
     (stale,) = await park(server, index, path="a?stale&")
-    fake.stale_view = ReadView(False, 3000)
-    fake.isolation.update(True)
+    replica.stale_view = ReadView(False, 3000)
+    replica.isolation.update(True)
     assert b"X-Consul-KnownLeader: false" in await stale[0].readuntil(b"\r\n\r\n")
-    assert server.admission_control.parked == fake.watches.count == 0
+    assert server.admission_control.parked == replica.watches.count == 0
     await close([default, stale])
 
 
-async def test_query_keeps_waiting_if_a_leader_returns_in_time(server, fake):
-    index = await put(fake, b"a", b"1")
+async def test_query_keeps_waiting_if_a_leader_returns_in_time(server, replica):
+    index = await put(replica, b"a", b"1")
     streams = await park(server, index)
-    fake.isolation.update(True)
-    assert fake.watches.count == 0
-    await until(lambda: fake.watches.count == 1)
-    await put(fake, b"a", b"2")
+    replica.isolation.update(True)
+    assert replica.watches.count == 0
+    await until(lambda: replica.watches.count == 1)
+    await put(replica, b"a", b"2")
     assert (await read_wire_response(streams[0][0])).json[0]["Value"] == "Mg=="
-    assert server.admission_control.parked == fake.watches.count == 0
+    assert server.admission_control.parked == replica.watches.count == 0
     await close(streams)

@@ -108,8 +108,7 @@ async def test_external_node_may_have_the_reserved_checks(node: Node) -> None:
 async def test_stored_service_above_the_limits_can_be_read_and_deleted(node: Node) -> None:
     name = "s" * 2 * limits.NAME.maximum
     stored = Service("kvnode-0", name, name, ("t",) * 2 * limits.TAGS.maximum)
-    node.replica.store.apply_batch([(10, Register("kvnode-0", service=stored))])
-    node.replica.next_index = 11
+    node.replica.apply(Register("kvnode-0", service=stored))
     assert len((await node.wire("GET", f"/v1/catalog/service/{name}")).json) == 1
     deletion = txn("Service", {"ID": name, "Service": name}, "delete")
     assert (await send(node, "txn", deletion)).status == 200

@@ -16,13 +16,13 @@ from kvnode.net.api_error import ApiError
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.results import Result
-from tests.http.fake_replica import FakeReplica
+from tests.support.replicas import ObservedReplica
 
 
 async def write(end: Callable[[], Response]) -> tuple[list[Response], list[int]]:
     """Build a write's response in five steps. Return the responses and the iteration of each step."""
     settings = HttpSettings(node_name="n", list_budget_s=0.0)
-    runner = Runner(FakeReplica(), ListBuilder(settings), None, settings)  # type: ignore[arg-type]
+    runner = Runner(ObservedReplica(), ListBuilder(settings), None, settings)  # type: ignore[arg-type]
     sent: list[Response] = []
     iterations: list[int] = []
     iteration = 0
@@ -44,7 +44,7 @@ async def test_large_response_is_built_in_steps_and_sent_once() -> None:
     response = Response(200)
     sent, iterations = await write(lambda: response)
     assert sent == [response]
-    assert iterations == [0, 0, 1, 2, 3]
+    assert [number - iterations[0] for number in iterations] == [0, 0, 1, 2, 3]
 
 
 async def test_exception_in_a_step_becomes_an_error_response() -> None:

@@ -13,7 +13,6 @@ import pytest
 from kvnode.acl.models import Grants, Policy, Role, Token, hashed, put, token_rows
 from kvnode.http.listing.json_stream import Body
 from kvnode.http.messages import dump_json, prettify
-from kvnode.process.build_info import is_compiled
 from kvnode.replica.watches import Watches
 from kvnode.store.commands.acl import AclWrite
 from kvnode.store.commands.base import Command
@@ -92,10 +91,7 @@ async def test_rows_read_per_iteration_are_limited(
         acl_default_policy="deny",
         acl_initial_management=ROOT,
     )
-    store = node.replica.store
-    store.apply_batch(list(enumerate(commands(), store.applied_index + 1)))
-    while node.replica.timers._walked is not None:  # noqa: ASYNC110  # there is no event
-        await asyncio.sleep(0.01)  # the leader's clock reads all sessions first, 200 at a time
+    node.replica.apply(*commands())
     counted = Counted()
     for kind in (memory.MemoryEngine, memory.MemorySnapshot):
         counted.watch(kind, monkeypatch)
@@ -117,12 +113,8 @@ async def tree(start: Start, monkeypatch: pytest.MonkeyPatch) -> tuple[Any, Coun
     """A node with a tree whose recent changes are unknown, as after a restart, and one newer key."""
     monkeypatch.setattr(Watches, "changed_since", lambda *_: None)
     node = await start(list_budget_s=0.0)
-    store = node.replica.store
     names = [*(b"tree/%03d" % number for number in range(ROWS)), b"other"]
-    store.apply_batch(
-        list(enumerate((KvSet(name, b"") for name in names), store.applied_index + 1))
-    )
-    node.replica.next_index = store.applied_index + 1
+    node.replica.apply(*(KvSet(name, b"") for name in names))
     counted = Counted()
     for kind in (memory.MemoryEngine, memory.MemorySnapshot):
         counted.watch(kind, monkeypatch)
@@ -172,13 +164,13 @@ async def test_health_of_many_instances_is_computed_in_slices(
 ) -> None:
     """The result equals the individual results, and has the worst status, which is in the middle."""
     node, counted = tree
-    store, path = node.replica.store, "/v1/agent/health/service/"
+    path = "/v1/agent/health/service/"
     ids = [f"s{number:03d}" for number in range(ROWS)]
     registered = [Register("kvnode-0", checks=(Check("kvnode-0", "disk", "disk", "passing"),))]
     for id_ in ids:
         check = Check("kvnode-0", id_, "c", worst if id_ == "s200" else "passing", service_id=id_)
         registered.append(Register("kvnode-0", None, Service("kvnode-0", id_, "web"), (check,)))
-    store.apply_batch(list(enumerate(registered, store.applied_index + 1)))
+    node.replica.apply(*registered)
     whole = b"[%b]" % b",".join([(await node.wire("GET", f"{path}id/{id_}")).body for id_ in ids])
     bodies = {"": whole, "?pretty": prettify(whole), "?format=text": worst.encode()}
     for query, body in bodies.items():
@@ -189,7 +181,7 @@ async def test_health_of_many_instances_is_computed_in_slices(
             assert (counted.all < ROWS) == is_known
 
 
-@pytest.mark.skipif(is_compiled(), reason="compiled code ignores a patched method")
+@pytest.mark.interpreted
 @pytest.mark.parametrize("query", ["", "?pretty"])
 @pytest.mark.parametrize("verb", ["delete", "check-not-exists"])
 async def test_tree_results_are_encoded_in_slices(
@@ -245,11 +237,8 @@ async def test_transactions_with_many_short_operations_are_parsed_in_separate_it
 
 async def test_node_is_found_by_id_in_slices(tree) -> None:
     node, counted = tree
-    store = node.replica.store
     nodes = [Node(uuid(number), f"n{number}", "10.0.0.1") for number in range(ROWS)]
-    store.apply_batch(
-        list(enumerate([Register(one.name, one) for one in nodes], store.applied_index + 1))
-    )
+    node.replica.apply(*[Register(one.name, one) for one in nodes])
     body = json.dumps([{"Node": {"Verb": "get", "Node": {"Node": "x", "ID": uuid(77)}}}]).encode()
     response = await measure(counted, lambda: node.wire("PUT", "/v1/txn", body))
     assert response.json["Results"][0]["Node"]["Node"] == "n77"

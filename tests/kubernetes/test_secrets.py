@@ -106,6 +106,7 @@ async def test_two_jobs_that_add_the_same_token_agree(server: api_server.ApiServ
     ]
 
 
+@pytest.mark.integration
 async def test_generated_certificate_is_accepted_by_peers(
     server: api_server.ApiServer, tmp_path: Path
 ) -> None:

@@ -15,10 +15,10 @@ from kvnode.errors import BadRequest
 from kvnode.kubernetes.services import NODE, instances
 from kvnode.store.commands.catalog import Register
 from tests.deployment.api_server import ApiServer
-from tests.http.fake_replica import FakeReplica
 from tests.store import memory
 from tests.support.ports import free_ports
 from tests.support.processes import Node, running
+from tests.support.replicas import ObservedReplica
 from tests.support.work import ROWS, ROWS_MAX, Counted, measure
 
 SYNC = "consul.hashicorp.com/service-"
@@ -107,7 +107,7 @@ class Lists:
 
 async def test_rejected_service_does_not_block_others(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kubernetes_services, "INTERVAL_S", 0.005)
-    replica = FakeReplica()
+    replica = ObservedReplica()
     write = replica.write
 
     def check(command: Any, done: Any) -> None:
@@ -189,7 +189,7 @@ async def test_many_services_are_compared_over_several_iterations(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(kubernetes_services, "PAGE_SIZE", 50)
-    replica, counted = FakeReplica(), Counted()
+    replica, counted = ObservedReplica(), Counted()
     api: Any = Lists(*[service(f"s{number}", externalIPs=["192.0.2.1"]) for number in range(ROWS)])
     copies = KubernetesServices(api, replica)
     await copies._sync()

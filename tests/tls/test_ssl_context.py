@@ -23,7 +23,7 @@ from kvnode.tls.contexts import TlsFiles, build
 from kvnode.tls.ssl_context import trusting_context
 from tests.deployment.api_server import ApiServer as StandIn
 
-pytestmark = pytest.mark.usefixtures("python_313")
+pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("python_313")]  # they run openssl
 
 
 @pytest.fixture(params=["as it is", "as from 3.13 on"])

@@ -12,6 +12,7 @@ import pytest
 
 from kvnode.tls.contexts import TlsFiles, build
 from kvnode.tls.listener import HandshakeRejection, TlsListener
+from tests.support.waiting import until
 from tests.tls.conftest import Files
 from tests.tls.half_open import CLOSINGS, HalfOpen
 
@@ -108,8 +109,7 @@ def test_eof_is_deferred_while_reading_is_paused(run: Run, files: Files) -> None
             HalfOpen(port, trusting(files)) as client,
         ):
             client.send(b"question", close="close_notify and FIN")
-            while not application.received:  # noqa: ASYNC110 - a byte string has no event
-                await asyncio.sleep(0.001)
+            await until(lambda: application.received)
             await asyncio.sleep(0.02)
             assert not application.ended.is_set()
             application.transport.resume_reading()
@@ -149,8 +149,7 @@ def test_close_does_not_truncate_the_response_to_a_slow_client(run: Run, files: 
             HalfOpen(port, trusting(files), receive_bytes=100_000) as client,
         ):
             client.send(b"question")
-            while not application.received:  # noqa: ASYNC110 - a byte string has no event
-                await asyncio.sleep(0.001)
+            await until(lambda: application.received)
             application.transport.write(sent)
             application.transport.close()
             await asyncio.sleep(0.2)
@@ -166,8 +165,7 @@ def test_client_that_never_closes_is_disconnected(run: Run, files: Files) -> Non
             serve(files, application, shutdown_timeout_s=0.05) as (port, _),
             HalfOpen(port, trusting(files)),
         ):
-            while not hasattr(application, "transport"):  # noqa: ASYNC110 - an attribute has no event
-                await asyncio.sleep(0.001)
+            await until(lambda: hasattr(application, "transport"))
             application.transport.close()
             await application.lost.wait()
 

@@ -14,7 +14,7 @@ from kvnode.agent.checks.prober import Prober
 from kvnode.agent.checks.runner import CheckRunner
 from kvnode.store.commands.base import Command
 from kvnode.store.encoding.catalog import Check, CheckDefinition
-from tests.http.fake_replica import FakeReplica
+from tests.support.replicas import ObservedReplica
 
 NODE = "kvnode-0"
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
@@ -26,11 +26,11 @@ def check(kind: str, target: str, **fields: Any) -> Check:
     return Check(NODE, "c", "c", type=kind, definition=definition, is_local=True)
 
 
-def write(replica: FakeReplica, command: Command) -> None:
+def write(replica: ObservedReplica, command: Command) -> None:
     replica.write(command, lambda _result, _error: None)
 
 
-def status(replica: FakeReplica, check_id: str = "c") -> str:
+def status(replica: ObservedReplica, check_id: str = "c") -> str:
     stored = replica.store.catalog().check(NODE, check_id)
     return stored.status if stored is not None else ""
 
@@ -82,13 +82,13 @@ def prober() -> Prober:
 
 
 @pytest.fixture
-async def replica() -> FakeReplica:
-    return FakeReplica()
+async def replica() -> ObservedReplica:
+    return ObservedReplica()
 
 
 @pytest.fixture
 async def runner(
-    replica: FakeReplica, monkeypatch: pytest.MonkeyPatch
+    replica: ObservedReplica, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[CheckRunner]:
     for name in ("INTERVAL_MIN_S", "POLL_S", "TICK_S"):
         monkeypatch.setattr(runner_module, name, 0.01)

@@ -9,13 +9,13 @@ from kvnode.catalog.definitions import check_registration
 from kvnode.store.commands.catalog import Deregister, Register
 from kvnode.store.encoding.catalog import Check, Node, Service
 from tests.agent.checks.conftest import NODE, status, write
-from tests.http.fake_replica import FakeReplica
+from tests.support.replicas import ObservedReplica
 from tests.support.waiting import until
 
 
 @pytest.mark.parametrize("node", [NODE, "other"])
 async def test_alias_follows_a_service_and_its_node(
-    replica: FakeReplica, runner: CheckRunner, node: str
+    replica: ObservedReplica, runner: CheckRunner, node: str
 ) -> None:
     async def expect(wanted: str) -> None:
         await until(lambda: status(replica) == status(replica, "twin") == wanted)

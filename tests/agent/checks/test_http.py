@@ -126,14 +126,12 @@ async def test_invalid_bytes_in_the_status_line_are_replaced(
     assert (await prober.probe(check("http", target.url))).output.endswith(": 200 \ufffd Output: ")
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_timeout_is_critical_only_before_the_status_code(
     prober: Prober, target: Target
 ) -> None:
     target.hangs, target.response = True, b"HTTP/1.1 200 OK\r\n\r\npart"
-    for timeout_s in (0.2, 1, 10):  # a paused machine may miss a short timeout
-        result = await prober.probe(check("http", target.url, timeout_ns=int(timeout_s * 1e9)))
-        if result.status == "passing":
-            break
+    result = await prober.probe(check("http", target.url, timeout_ns=10**10))
     assert result == ("passing", f"HTTP GET {target.url}: 200 OK Output: part")
     target.response = b""
     result = await prober.probe(check("http", target.url, timeout_ns=50_000_000))

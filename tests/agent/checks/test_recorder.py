@@ -10,12 +10,14 @@ from kvnode.catalog.local_health import LocalHealth
 from kvnode.errors import NoLeader
 from kvnode.store.commands.catalog import Register
 from tests.agent.checks.conftest import NODE, check, status, write
-from tests.http.fake_replica import FakeReplica
+from tests.support.replicas import ObservedReplica
 from tests.support.waiting import until
+
+pytestmark = pytest.mark.usefixtures("virtual_time")
 
 
 async def test_latest_result_is_reported_locally_and_written_once_a_leader_returns(
-    replica: FakeReplica, monkeypatch: pytest.MonkeyPatch
+    replica: ObservedReplica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(recorder, "RETRY_S", 0.01)
     stored, local = check("tcp", "h:1")._replace(status="passing"), LocalHealth()

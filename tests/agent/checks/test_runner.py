@@ -12,11 +12,11 @@ from kvnode.agent.checks.runner import CheckRunner
 from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
 from kvnode.store.encoding.catalog import Service
 from tests.agent.checks.conftest import FAILED, NODE, OK, Target, check, status, write
-from tests.http.fake_replica import FakeReplica
+from tests.support.replicas import ObservedReplica
 from tests.support.waiting import until
 
 
-def updates(replica: FakeReplica) -> list[tuple[str, str]]:
+def updates(replica: ObservedReplica) -> list[tuple[str, str]]:
     return [(one.check_id, one.status) for one in replica.commands if isinstance(one, UpdateCheck)]
 
 
@@ -26,7 +26,7 @@ def metric(runner: CheckRunner, name: str) -> float:
 
 
 async def test_only_changes_of_local_checks_are_written(
-    replica: FakeReplica, runner: CheckRunner, target: Target
+    replica: ObservedReplica, runner: CheckRunner, target: Target
 ) -> None:
     own = check("http", target.url, failures_before_critical=3)
     write(replica, Register(NODE, checks=(own, own._replace(check_id="other", is_local=False))))
@@ -42,7 +42,7 @@ async def test_only_changes_of_local_checks_are_written(
 
 
 async def test_hanging_checks_do_not_block_others_and_are_cancelled_on_removal(
-    replica: FakeReplica, runner: CheckRunner, target: Target, monkeypatch: pytest.MonkeyPatch
+    replica: ObservedReplica, runner: CheckRunner, target: Target, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(slots, "QUICK_S", 0.05)
     target.hangs, target.response = True, b""
@@ -66,18 +66,18 @@ async def test_hanging_checks_do_not_block_others_and_are_cancelled_on_removal(
 
 
 async def test_many_checks_are_read_in_pages_and_not_reread_immediately(
-    replica: FakeReplica, runner: CheckRunner, monkeypatch: pytest.MonkeyPatch
+    replica: ObservedReplica, runner: CheckRunner, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(runner_module, "PAGE_SIZE", 10)
     one = check("tcp", "127.0.0.1:1")  # it is never run
     checks = tuple([one._replace(check_id=f"c{number}") for number in range(100)])
-    replica.store.apply_batch([(10, Register(NODE, checks=checks))])
+    replica.apply(Register(NODE, checks=checks))
     reading, iterations = asyncio.create_task(runner._refresh(0.0)), 0
     while not reading.done():
         await asyncio.sleep(0)
         iterations += 1
         if iterations == 5:  # it was read already
-            replica.store.apply_batch([(11, Deregister(NODE, check_id="c0"))])
+            replica.apply(Deregister(NODE, check_id="c0"))
     assert iterations >= 10
     for now, count in ((9 * runner_module.REST_S, 100), (11 * runner_module.REST_S, 99)):
         await runner._refresh(now)

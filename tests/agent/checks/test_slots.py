@@ -10,6 +10,8 @@ from kvnode.agent.checks import slots
 from kvnode.agent.checks.slots import ProbeSlots
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 
 async def test_hanging_probes_neither_exceed_the_limit_nor_block_others(
     monkeypatch: pytest.MonkeyPatch,

@@ -171,7 +171,7 @@ async def test_failed_list_releases_its_slot() -> None:
     assert (await build(lists, store, ALL)).count == KEYS
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 @pytest.mark.parametrize("pretty", [False, True])
 @pytest.mark.parametrize("entries", [False, True])
 async def test_the_layout_does_not_depend_on_the_length(pretty: bool, entries: bool) -> None:

@@ -23,6 +23,7 @@ from tests.acl.conftest import MANAGEMENT, AclClient
 from tests.conformance.wire import read_wire_response
 from tests.http import conftest
 from tests.http.conftest import Start
+from tests.support.waiting import until
 
 WATCHERS = 200
 
@@ -44,7 +45,8 @@ async def write(node: conftest.Node, command: Command) -> int:
 
 async def write_keys(node: conftest.Node) -> None:
     for number in count():
-        await write(node, KvSet(b"k", b"%d" % number))
+        node.replica.write(KvSet(b"k", b"%d" % number), lambda *_: None)
+        await asyncio.sleep(0)
 
 
 @pytest.mark.parametrize(
@@ -75,9 +77,7 @@ async def test_response_is_built_once_per_change_for_all_watchers(
         request = f"GET {path}?index={index}&wait=60s HTTP/1.1\r\nHost: x\r\n\r\n".encode()
         for _, writer in streams:
             writer.write(request)
-        async with asyncio.timeout(20):
-            while node.server.admission_control.parked < WATCHERS:  # noqa: ASYNC110  # a counter, no event
-                await asyncio.sleep(0.005)
+        await until(lambda: node.server.admission_control.parked >= WATCHERS)
         built.clear()
         before = node.replica.store.applied_index
         index = await write(node, change(number))

@@ -14,7 +14,6 @@ from kvnode.store.commands.acl import AclWrite
 from kvnode.tls.authority import make_ca
 from tests.acl.conftest import MANAGEMENT, AclClient, acl_client
 from tests.acl.logins import CONFIG, login, prepare, signed
-from tests.auth.stored_rows import apply
 
 __all__ = ["acl_client"]
 
@@ -128,7 +127,7 @@ async def test_responses_can_be_sent_back_unchanged(acl_client):
 async def test_expired_token_cannot_be_read_listed_updated_or_cloned(acl_client):
     accessor = str(uuid.uuid4())
     expired = Token(accessor, hashed("s"), expires="2020-01-01T00:00:00Z")
-    apply(acl_client, AclWrite(2**40, tuple(token_rows(expired))))
+    acl_client.node.replica.apply(AclWrite(2**40, tuple(token_rows(expired))))
     assert accessor not in (await acl_client.request("GET", "/v1/acl/tokens")).text
     assert (await acl_client.request("GET", f"/v1/acl/token/{accessor}")).status == 403
     assert (await send(acl_client, f"token/{accessor}", {})).status == 500
@@ -147,7 +146,7 @@ async def test_deleting_a_configured_management_token_is_an_error(acl_client):
     await check(MANAGEMENT_ID)
     row = find(acl_client.node.replica.store.engine, Token, MANAGEMENT_ID)
     restored = row._replace(row_id=str(uuid.uuid4()))
-    apply(acl_client, AclWrite(2**40, tuple(token_rows(restored))))
+    acl_client.node.replica.apply(AclWrite(2**40, tuple(token_rows(restored))))
     await check(restored.row_id)
 
 
@@ -225,5 +224,5 @@ async def test_rules_of_a_token_are_limited_however_they_grow(acl_client):
 async def test_binding_rules_of_a_method_are_limited(acl_client):
     await prepare(acl_client, CONFIG)
     rules = [BindingRule(str(n), "m", "role", "a") for n in range(limits.BINDING_RULES.maximum - 1)]
-    apply(acl_client, AclWrite(2**40, tuple(map(put, rules))))
+    acl_client.node.replica.apply(AclWrite(2**40, tuple(map(put, rules))))
     assert "number of binding rules" in (await send(acl_client, "binding-rule", rule())).text

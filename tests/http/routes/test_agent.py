@@ -9,10 +9,13 @@ import pytest
 
 from kvnode.http.routes import host
 from tests.http.conftest import Node, Start
+from tests.support.replicas import ObservedReplica
 
 
-async def test_self_has_the_fields_that_clients_read(node: Node) -> None:
+async def test_self_has_the_fields_that_clients_read(start: Start) -> None:
     """``consul info`` prints Stats, whose values are all strings."""
+    node = await start(replica=ObservedReplica(3))
+    node.replica.stop_member(1)
     document = (await node.wire("GET", "/v1/agent/self")).json
     assert list(document) == [
         "Config", "DebugConfig", "Coord", "Member", "Stats", "Meta", "xDS",
@@ -31,24 +34,27 @@ async def test_self_has_the_fields_that_clients_read(node: Node) -> None:
     ):  # fmt: skip
         assert name in stats["raft"], name
     assert stats["raft"]["state"] == "Leader"
-    assert (stats["serf_lan"]["members"], stats["serf_lan"]["failed"]) == ("2", "1")
+    assert (stats["serf_lan"]["members"], stats["serf_lan"]["failed"]) == ("3", "1")
 
 
 async def test_self_works_before_the_node_has_joined(node: Node) -> None:
-    node.replica.state = node.replica.state._replace(members=())
+    node.replica.report(members=())
     member = (await node.wire("GET", "/v1/agent/self")).json["Member"]
     assert (member["Name"], member["Status"], member["Addr"]) == ("kvnode-0", 0, "")
     assert member["Tags"]["role"] == "consul"
 
 
-async def test_members_are_listed_with_address_and_status(node: Node) -> None:
+async def test_members_are_listed_with_address_and_status(start: Start) -> None:
+    node = await start(replica=ObservedReplica(3))
+    node.replica.stop_member(1)
     found = (await node.wire("GET", "/v1/agent/members?segment=_all")).json
     assert [(m["Name"], m["Addr"], m["Port"], m["Status"]) for m in found] == [
         ("kvnode-0", "10.0.0.1", 8300, 1),
         ("kvnode-1", "10.0.0.2", 8300, 4),
+        ("kvnode-2", "10.0.0.3", 8300, 1),
     ]
     wan = (await node.wire("GET", "/v1/agent/members?wan=1")).json
-    assert [m["Name"] for m in wan] == ["kvnode-0.dc1", "kvnode-1.dc1"]
+    assert [m["Name"] for m in wan] == ["kvnode-0.dc1", "kvnode-1.dc1", "kvnode-2.dc1"]
     rejected = await node.wire("GET", "/v1/agent/members?segment=alpha")
     assert (rejected.status, rejected.text) == (
         500,

@@ -93,8 +93,7 @@ async def test_event_is_listed_only_on_nodes_that_match_its_filters(
             RegisteredNode("", "kvnode-0", "10.0.0.1"),
             Service("kvnode-0", service, service, tags),
         )
-        replica.store.apply_batch([(replica.next_index, command)])
-        replica.next_index += 1
+        replica.apply(command)
     await fire(node, "deploy", b"", query)
     assert (await names(node) == ["deploy"]) is listed
 
@@ -240,8 +239,7 @@ async def test_service_filters_are_evaluated_over_several_loop_iterations(
     replica = node.replica
     for number in range(ROWS):
         command = Register("kvnode-0", service=Service("kvnode-0", f"s{number}", f"web{number}"))
-        replica.store.apply_batch([(replica.next_index, command)])
-        replica.next_index += 1
+        replica.apply(command)
     await fire(node, "a", b"", "?service=^web99$")
     await fire(node, "b", b"", "?service=db")
     counted = Counted()

@@ -18,7 +18,6 @@ from kvnode.http import HttpSettings
 from kvnode.http.query_options import parse_options
 from kvnode.http.routes import feed as feed_module
 from kvnode.http.routes.feed import ResumePoint, parse_event_id
-from kvnode.store.commands.base import Command
 from kvnode.store.commands.history import HistoryChange, TrimHistory
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.commands.purge import PurgeHistory
@@ -110,17 +109,6 @@ def parse_block(block: str) -> Event:
     return Event(fields["event"], fields["id"], data, fields[""])
 
 
-def apply(node: Node, *commands: Command) -> int:
-    """Apply commands synchronously, as the replica would."""
-    replica = node.replica
-    store = replica.store
-    first = max(store.applied_index + 1, replica.next_index)
-    store.apply_batch(list(enumerate(commands, first)))
-    replica.next_index = store.applied_index + 1
-    replica.watches.wake(store.applied_index)
-    return store.applied_index
-
-
 def brief(events: list[Event]) -> list[tuple[str, str, str, str | None, str | None]]:
     return [
         (event.id, event.name, event.data["Key"], *map(value_of, (event.data["Old"], event.data["New"])))
@@ -144,25 +132,23 @@ async def feed(node: Node, target: str, last_event_id: str = "") -> Reader:
 
 
 async def test_feed_starts_at_the_current_index_and_reports_it(node: Node) -> None:
-    index = apply(node, KvSet(b"a", b"old"))
+    index = node.replica.apply(KvSet(b"a", b"old"))
     reader = await feed(node, "/v1/watch/")
     assert reader.headers["content-type"] == "text/event-stream"
     assert reader.headers["x-kvnode-index"] == str(index)
     begin, ready = await reader.take(2)
     assert (begin.name, begin.id, begin.data["Index"]) == ("start", str(index), index)
     assert (ready.name, ready.id) == ("ready", str(index))
-    apply(node, KvSet(b"a", b"new"))
+    node.replica.apply(KvSet(b"a", b"new"))
     [event] = await reader.take(1)
     assert brief([event]) == [(str(index + 1), "set", "a", "old", "new")]
 
 
 async def test_each_change_is_sent_once_with_old_and_new_entry(node: Node) -> None:
-    apply(node, KvSet(b"x", b""))
+    node.replica.apply(KvSet(b"x", b""))
     reader = await feed(node, "/v1/watch/a")
     await reader.until("ready")
-    base = apply(
-        node,
-        KvSet(b"a", b"1", 7),
+    base = node.replica.apply(KvSet(b"a", b"1", 7),
         KvSet(b"b", b"elsewhere"),
         SessionCreate(WHO, "", "n1", 10**9, RELEASE, "", 0, (), ()),
         KvLock(b"a", b"2", WHO),
@@ -187,11 +173,11 @@ async def test_feed_can_resume_within_a_log_entry(node: Node) -> None:
     """A transaction or a tree delete has one index, yet resuming neither skips nor repeats a change
     (RC-66).
     """
-    apply(node, KvSet(b"z", b""))
+    node.replica.apply(KvSet(b"z", b""))
     reader = await feed(node, "/v1/watch/a/")
     await reader.until("ready")
     ops = tuple(TxnOp(Verb.SET, key, b"1") for key in (b"a/3", b"a/1", b"other", b"a/2"))
-    apply(node, Txn(ops, 100), KvDeleteTree(b"a/"))
+    node.replica.apply(Txn(ops, 100), KvDeleteTree(b"a/"))
     events = await reader.take(6)
     index = int(events[2].id)
     assert [event.id for event in events] == [
@@ -206,7 +192,9 @@ async def test_feed_can_resume_within_a_log_entry(node: Node) -> None:
 @pytest.mark.parametrize("by_header", [True, False])
 async def test_feed_resumes_without_a_gap(node: Node, by_header: bool) -> None:
     for number in range(600):
-        apply(node, KvSet(b"a/%d" % (number % 7), b"%d" % number), KvSet(b"b", b"%d" % number))
+        node.replica.apply(
+            KvSet(b"a/%d" % (number % 7), b"%d" % number), KvSet(b"b", b"%d" % number)
+        )
     first = node.replica.store.applied_index - 1199
     since = first + 400
     target = "/v1/watch/a/" if by_header else f"/v1/watch/a/?index={since}"
@@ -219,21 +207,21 @@ async def test_feed_resumes_without_a_gap(node: Node, by_header: bool) -> None:
 
 async def test_last_event_id_overrides_the_index_parameter(node: Node) -> None:
     """A browser reconnects to the same URL and adds the header."""
-    last = apply(node, KvSet(b"a", b"1"), KvSet(b"a", b"2"), KvSet(b"a", b"3"))
+    last = node.replica.apply(KvSet(b"a", b"1"), KvSet(b"a", b"2"), KvSet(b"a", b"3"))
     reader = await feed(node, f"/v1/watch/?index={last - 2}&initial", str(last - 1))
     assert brief((await reader.until("ready"))[1:]) == [(str(last), "set", "a", "2", "3")]
 
 
 async def test_purged_value_is_not_sent_as_an_empty_value(node: Node) -> None:
-    last = apply(node, KvSet(b"a", b"secret"), KvSet(b"a", b"2"), PurgeHistory(b"a"))
+    last = node.replica.apply(KvSet(b"a", b"secret"), KvSet(b"a", b"2"), PurgeHistory(b"a"))
     reader = await feed(node, "/v1/watch/", str(last - 3))
     purged, rotated = (await reader.until("ready"))[1:]
     assert (purged.name, rotated.name, rotated.data["OldPurged"]) == ("purged", "set", True)
 
 
 async def test_compacted_position_is_rejected_with_410(node: Node) -> None:
-    last = apply(node, KvSet(b"a", b"1"), KvSet(b"a", b"2"), KvSet(b"a", b"3"))
-    apply(node, TrimHistory(last - 1))
+    last = node.replica.apply(KvSet(b"a", b"1"), KvSet(b"a", b"2"), KvSet(b"a", b"3"))
+    node.replica.apply(TrimHistory(last - 1))
     for since in ("0", str(last - 2), f"{last - 1}.1"):
         reader = await Reader(node).open("/v1/watch/a", since)
         assert reader.status == 410
@@ -244,7 +232,7 @@ async def test_compacted_position_is_rejected_with_410(node: Node) -> None:
 
 async def test_future_position_is_rejected_with_410(node: Node) -> None:
     """Such a position comes from another cluster, or from before a restore."""
-    apply(node, KvSet(b"a", b"1"))
+    node.replica.apply(KvSet(b"a", b"1"))
     for since in ("99", "99.4"):
         reader = await Reader(node).open("/v1/watch/a", since)
         assert reader.status == 410
@@ -252,19 +240,19 @@ async def test_future_position_is_rejected_with_410(node: Node) -> None:
 
 
 async def test_stale_feed_waits_until_the_node_catches_up(node: Node) -> None:
-    apply(node, KvSet(b"a", b"1"))
+    node.replica.apply(KvSet(b"a", b"1"))
     index = node.replica.store.applied_index
     reader = await feed(node, "/v1/watch/?stale", str(index + 1))
     assert (await reader.take(1))[0].name == "start"
-    apply(node, KvSet(b"a", b"known to the reader"), KvSet(b"a", b"new"))
+    node.replica.apply(KvSet(b"a", b"known to the reader"), KvSet(b"a", b"new"))
     events = await reader.until("ready")
     assert [event.id for event in events] == [str(index + 2)]
 
 
 async def test_initial_sends_the_existing_keys_first(node: Node) -> None:
     for number in range(300):
-        apply(node, KvSet(b"a/%03d" % number, b"%d" % number))
-    last = apply(node, KvSet(b"b", b""))
+        node.replica.apply(KvSet(b"a/%03d" % number, b"%d" % number))
+    last = node.replica.apply(KvSet(b"b", b""))
     reader = await feed(node, "/v1/watch/a/?initial")
     begin, *entries = await reader.until("ready")
     assert (begin.name, begin.id) == ("start", ""), (
@@ -272,16 +260,16 @@ async def test_initial_sends_the_existing_keys_first(node: Node) -> None:
     )
     assert [e.data["Key"] for e in entries] == [f"a/{number:03d}" for number in range(300)]
     assert {(e.name, e.id) for e in entries} == {("entry", "")}
-    apply(node, KvDelete(b"a/000"))
+    node.replica.apply(KvDelete(b"a/000"))
     assert [event.id for event in await reader.take(1)] == [str(last + 1)]
 
 
 async def test_changes_during_the_initial_state_follow_it(node: Node) -> None:
     for number in range(200):
-        apply(node, KvSet(b"a/%03d" % number, bytes(20_000)))
+        node.replica.apply(KvSet(b"a/%03d" % number, bytes(20_000)))
     reader = await feed(node, "/v1/watch/a/?initial")
     await reader.take(5)
-    apply(node, KvSet(b"a/199", b"new"), KvDelete(b"a/198"))
+    node.replica.apply(KvSet(b"a/199", b"new"), KvDelete(b"a/198"))
     events = await reader.until("ready")
     assert [(e.name, e.data["Key"]) for e in events[-4:]] == [
         ("entry", "a/198"), ("entry", "a/199"), ("set", "a/199"), ("delete", "a/198"),
@@ -291,21 +279,21 @@ async def test_changes_during_the_initial_state_follow_it(node: Node) -> None:
 async def test_heartbeats_advance_the_position_of_an_idle_client(start: Start) -> None:
     """Otherwise the history would be compacted past the client, although it has missed nothing."""
     node = await start(feed_heartbeat_s=0.05)
-    apply(node, KvSet(b"busy", b"0"))
+    node.replica.apply(KvSet(b"busy", b"0"))
     reader = await feed(node, "/v1/watch/quiet/")
     await reader.until("ready")
-    last = apply(node, *[KvSet(b"busy", b"%d" % number) for number in range(1, 50)])
+    last = node.replica.apply(*[KvSet(b"busy", b"%d" % number) for number in range(1, 50)])
     beats = await reader.take(2)
     assert [(beat.name, beat.comment) for beat in beats] == [("", "up to date")] * 2
     assert beats[1].id == str(last)
-    apply(node, TrimHistory(last))
+    node.replica.apply(TrimHistory(last))
     again = await feed(node, "/v1/watch/quiet/", beats[1].id)
     assert (await again.take(1))[0].name == "start"
 
 
 async def test_heartbeat_reports_a_missing_leader(start: Start) -> None:
     node = await start(feed_heartbeat_s=0.05)
-    apply(node, KvSet(b"a", b""))
+    node.replica.apply(KvSet(b"a", b""))
     reader = await feed(node, "/v1/watch/")
     await reader.until("ready")
     node.replica.read_error = NoLeader()
@@ -318,7 +306,7 @@ async def test_heartbeat_reports_a_missing_leader(start: Start) -> None:
 
 async def test_isolation_is_reported_without_waiting_for_the_heartbeat(start: Start) -> None:
     node = await start(feed_heartbeat_s=3600.0)
-    index = apply(node, KvSet(b"a", b""))
+    index = node.replica.apply(KvSet(b"a", b""))
     current = await feed(node, "/v1/watch/")
     await current.until("ready")
     ahead = await feed(node, "/v1/watch/?stale", f"{index + 5}.1")
@@ -330,13 +318,13 @@ async def test_isolation_is_reported_without_waiting_for_the_heartbeat(start: St
 
 
 async def test_client_that_falls_behind_the_history_gets_a_compacted_event(node: Node) -> None:
-    apply(node, KvSet(b"a", b"0"))
+    node.replica.apply(KvSet(b"a", b"0"))
     since = node.replica.store.applied_index
     for number in range(300):
-        apply(node, KvSet(b"a", bytes([number % 256]) * 40_000))
+        node.replica.apply(KvSet(b"a", bytes([number % 256]) * 40_000))
     reader = await feed(node, "/v1/watch/a", str(since))
     await reader.take(3)
-    last = apply(node, TrimHistory(node.replica.store.applied_index))
+    last = node.replica.apply(TrimHistory(node.replica.store.applied_index))
     *events, cut = [event async for event in reader.blocks()]
     assert (cut.name, cut.id) == ("compacted", "")
     assert cut.data["Oldest"] == last - 1
@@ -346,7 +334,7 @@ async def test_client_that_falls_behind_the_history_gets_a_compacted_event(node:
 
 
 async def test_snapshot_install_leaves_no_gap(node: Node) -> None:
-    apply(node, KvSet(b"a", b"1"))
+    node.replica.apply(KvSet(b"a", b"1"))
     reader = await feed(node, "/v1/watch/a")
     await reader.until("ready")
     replica, store = node.replica, node.replica.store
@@ -369,7 +357,7 @@ async def test_snapshot_install_leaves_no_gap(node: Node) -> None:
 
 
 async def test_snapshot_beyond_the_history_causes_a_compacted_event(node: Node) -> None:
-    apply(node, KvSet(b"a", b"1"))
+    node.replica.apply(KvSet(b"a", b"1"))
     reader = await feed(node, "/v1/watch/a")
     await reader.until("ready")
     store = node.replica.store
@@ -382,19 +370,19 @@ async def test_snapshot_beyond_the_history_causes_a_compacted_event(node: Node) 
 
 
 async def test_feed_cannot_resume_when_history_is_disabled(node: Node) -> None:
-    last = apply(node, KvSet(b"a", b"1"), TrimHistory(0, recording=False))
+    last = node.replica.apply(KvSet(b"a", b"1"), TrimHistory(0, recording=False))
     assert (await Reader(node).open("/v1/watch/a", str(last - 1))).status == 410
     reader = await feed(node, "/v1/watch/a")
     await reader.until("ready")
-    apply(node, KvSet(b"a", b"2"))
+    node.replica.apply(KvSet(b"a", b"2"))
     [event] = [event async for event in reader.blocks()]
     assert event.name == "compacted", "a missed change must not be skipped silently"
 
 
 async def test_large_value_arrives_intact(node: Node) -> None:
-    apply(node, KvSet(b"a", bytes(500_000)))
+    node.replica.apply(KvSet(b"a", bytes(500_000)))
     reader = await feed(node, "/v1/watch/a?index=0")
-    apply(node, KvSet(b"a", b"x" * 512_000))
+    node.replica.apply(KvSet(b"a", b"x" * 512_000))
     _, first, _, second = await reader.take(4)
     assert len(base64.b64decode(second.data["New"]["Value"])) == 512_000
     assert second.data["Old"] == first.data["New"]
@@ -404,7 +392,7 @@ async def test_feeds_on_one_prefix_share_encoded_changes(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Feeds on other prefixes are not woken."""
-    apply(node, KvSet(b"z", b""))
+    node.replica.apply(KvSet(b"z", b""))
     readers = [await feed(node, "/v1/watch/a") for _ in range(20)]
     quiet = await feed(node, "/v1/watch/b")
     for reader in [*readers, quiet]:
@@ -417,7 +405,7 @@ async def test_feeds_on_one_prefix_share_encoded_changes(
         return encode(change)
 
     monkeypatch.setattr(feed_module, "_change_event", counted)
-    index = apply(node, KvSet(b"a", b"1"))
+    index = node.replica.apply(KvSet(b"a", b"1"))
     for reader in readers:
         assert len(await reader.take(1)) == 1
     assert encoded == [index]
@@ -425,7 +413,7 @@ async def test_feeds_on_one_prefix_share_encoded_changes(
 
 @pytest.mark.usefixtures("short_linger")
 async def test_disconnect_releases_the_feed(node: Node) -> None:
-    apply(node, KvSet(b"a", b""))
+    node.replica.apply(KvSet(b"a", b""))
     reader = await feed(node, "/v1/watch/a")
     await reader.until("ready")
     watches = node.replica.watches
@@ -437,7 +425,7 @@ async def test_disconnect_releases_the_feed(node: Node) -> None:
 async def test_disconnect_during_the_initial_state_releases_the_view(start: Start) -> None:
     node = await start(feed_initials_max=1)
     for number in range(200):
-        apply(node, KvSet(b"a/%03d" % number, bytes(50_000)))
+        node.replica.apply(KvSet(b"a/%03d" % number, bytes(50_000)))
     reader = await feed(node, "/v1/watch/a/?initial")
     await reader.take(2)
     reader.writer.transport.abort()
@@ -448,7 +436,7 @@ async def test_disconnect_during_the_initial_state_releases_the_view(start: Star
 async def test_unread_initial_state_ends_with_a_cut_event(start: Start) -> None:
     node = await start(feed_initial_s=0.0)
     for number in range(10):
-        apply(node, KvSet(b"a/%d" % number, bytes(100_000)))
+        node.replica.apply(KvSet(b"a/%d" % number, bytes(100_000)))
     reader = await feed(node, "/v1/watch/?initial")
     events = [event async for event in reader.blocks()]
     assert events[-1].name == "cut"
@@ -456,7 +444,7 @@ async def test_unread_initial_state_ends_with_a_cut_event(start: Start) -> None:
 
 
 async def test_shutdown_ends_feeds_cleanly(node: Node) -> None:
-    apply(node, KvSet(b"a", b""))
+    node.replica.apply(KvSet(b"a", b""))
     reader = await feed(node, "/v1/watch/a")
     await reader.until("ready")
     closing = asyncio.create_task(node.server.close())
@@ -541,8 +529,8 @@ async def test_heartbeat_does_not_skip_the_change_that_woke_a_feed(
     reader = await feed(node, "/v1/watch/a/")
     await reader.until("ready")
     await until(lambda: node.replica.watches.count == 1)
-    apply(node, KvSet(b"a/1", b"x"))
-    apply(node, KvSet(b"b", b"y"))
+    node.replica.apply(KvSet(b"a/1", b"x"))
+    node.replica.apply(KvSet(b"b", b"y"))
     assert len(held) == 1
     await asyncio.sleep(0.1)  # time for several heartbeats
     is_released = True
@@ -589,7 +577,7 @@ async def test_lagging_feeds_are_served_round_robin(
     node: Node, feeds: feed_module.Feeds, counted: Counted
 ) -> None:
     """No feed stalls the loop (RC-69) or waits until another has caught up."""
-    last = apply(node, *[KvSet(b"a/%d" % number, b"x") for number in range(200)])
+    last = node.replica.apply(*[KvSet(b"a/%d" % number, b"x") for number in range(200)])
     behind = [200, *range(1, 50)]
     ended: list[int] = []
 
@@ -607,7 +595,7 @@ async def test_initial_state_yields_while_skipping_tombstones(
     node: Node, feeds: feed_module.Feeds, counted: Counted
 ) -> None:
     keys = [b"a/%d" % number for number in range(100)]
-    apply(node, *[KvSet(key, b"x") for key in keys], *map(KvDelete, keys))
+    node.replica.apply(*[KvSet(key, b"x") for key in keys], *map(KvDelete, keys))
     chunks = await begun(feeds, node.replica.store, None, b"initial")
     assert await measure(counted, lambda: until_ready(chunks)) == []
     assert counted.most <= 11 < counted.all
@@ -619,10 +607,10 @@ async def test_change_during_a_slow_read_is_not_missed(
     """While a feed waits for its client to read, it has no watcher registered."""
     chunks = await begun(feeds, node.replica.store, None)
     await until_ready(chunks)
-    apply(node, KvSet(b"a/1", b"x"))
+    node.replica.apply(KvSet(b"a/1", b"x"))
     following = asyncio.ensure_future(anext(chunks))
     await until(lambda: following.done() or node.replica.watches.count == 1)
-    apply(node, KvSet(b"a/2", b"x"))
+    node.replica.apply(KvSet(b"a/2", b"x"))
     assert b'"Key":"a/1"' in await following
 
 
@@ -632,8 +620,8 @@ async def test_event_ids_do_not_reveal_hidden_changes(
 ) -> None:
     """This holds wherever a read of the history ends among the changes."""
     secret = [b"a/%d/secret/%d" % (part, at) for part in (1, 2) for at in range(hidden)]
-    apply(node, *[KvSet(key, b"x") for key in (b"a/1", b"a/2", *secret)])
-    index = apply(node, KvDeleteTree(b"a/"))
+    node.replica.apply(*[KvSet(key, b"x") for key in (b"a/1", b"a/2", *secret)])
+    index = node.replica.apply(KvDeleteTree(b"a/"))
     rules = [Rule("key", name, False, Access.READ) for name in ("a/1", "a/2")]
     seen = AclFilteredStore(node.replica.store, Authorizer(rules, default_allow=False), "x")
     events = await until_ready(await begun(feeds, seen, ResumePoint(index - 1, -1)))

@@ -12,27 +12,27 @@ from kvnode.http.operations import Request
 from kvnode.http.routes import health
 from kvnode.raft.types import Role
 from kvnode.replica.facade import Consistency
-from tests.http.fake_replica import OTHER, FakeReplica
+from tests.support.replicas import OTHER, ObservedReplica
+
+pytestmark = pytest.mark.usefixtures("virtual_time")
 
 
-async def send_request(replica: FakeReplica) -> Response:
+async def send_request(replica: ObservedReplica) -> Response:
     context = HttpContext(replica=replica, settings=HttpSettings(node_name="kvnode-0"))  # type: ignore[arg-type]
     request = Request("GET", b"/health/leader", b"", CIMultiDict(), b"")
     return await health.HealthRoutes(context).leader(request)
 
 
 async def test_leader_passes_after_a_quorum_confirms_it() -> None:
-    replica = FakeReplica()
+    replica = ObservedReplica()
     response = await send_request(replica)
     assert (response.status, response.body.splitlines()[0]) == (200, b"leading")
     assert replica.reads == [Consistency.CONSISTENT]
 
 
 async def test_follower_fails_and_names_the_leader_without_a_read() -> None:
-    replica = FakeReplica()
-    replica.state = replica.state._replace(
-        role=Role.FOLLOWER, leader_id=OTHER, leader_name="kvnode-1"
-    )
+    replica = ObservedReplica()
+    replica.report(role=Role.FOLLOWER, leader_id=OTHER, leader_name="kvnode-1")
     response = await send_request(replica)
     assert response.status == 503
     assert b"kvnode-1 is the leader" in response.body
@@ -41,7 +41,7 @@ async def test_follower_fails_and_names_the_leader_without_a_read() -> None:
 
 
 async def test_partitioned_leader_fails() -> None:
-    replica = FakeReplica()
+    replica = ObservedReplica()
     replica.read_error = NoLeader("No cluster leader")
     assert (await send_request(replica)).status == 503
 
@@ -50,7 +50,7 @@ async def test_leader_fails_if_the_confirmation_times_out(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(health, "CONFIRM_S", 0.02)
-    replica = FakeReplica()
+    replica = ObservedReplica()
     replica.held = []
     response = await send_request(replica)
     assert response.status == 503
@@ -59,6 +59,6 @@ async def test_leader_fails_if_the_confirmation_times_out(
 
 
 async def test_stopping_leader_fails() -> None:
-    replica = FakeReplica()
-    replica.state = replica.state._replace(state="stopping", reason="this node is shutting down")
+    replica = ObservedReplica()
+    replica.report(state="stopping", reason="this node is shutting down")
     assert (await send_request(replica)).status == 503

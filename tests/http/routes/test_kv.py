@@ -18,8 +18,9 @@ from kvnode.http.query_options import NO_OPTIONS, parse_options
 from kvnode.http.runner import Runner
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.encoding.records import KVPair
-from tests.http.fake_replica import FakeReplica
 from tests.http.kv_requests import parse_kv
+from tests.support.replicas import ObservedReplica
+from tests.support.waiting import until
 
 SETTINGS = HttpSettings(node_name="kvnode-0")
 
@@ -100,7 +101,7 @@ def test_pretty_changes_only_the_layout(value: object) -> None:
 
 async def test_store_exception_becomes_an_error_response() -> None:
     """A callback must not raise into the replica."""
-    replica = FakeReplica()
+    replica = ObservedReplica()
     responses: list[Response] = []
     operation = parse("GET", b"/v1/kv/a")
     assert isinstance(operation, Read)
@@ -113,7 +114,6 @@ async def test_store_exception_becomes_an_error_response() -> None:
 
     replica.store = Broken()  # type: ignore[assignment]
     runner = Runner(replica, ListBuilder(SETTINGS), None, SETTINGS)  # type: ignore[arg-type]
-    replica.held = []
     runner.start(operation, responses.append)
-    replica.release()
+    await until(lambda: responses)
     assert (responses[0].status, responses[0].body) == (500, b"internal error")

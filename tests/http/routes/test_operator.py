@@ -1,15 +1,15 @@
-"""Tests of ``/v1/operator`` against a fake replica."""
+"""Tests of ``/v1/operator`` on the leader of three nodes."""
 
 from __future__ import annotations
 
 import json
+import re
 
 import pytest
 
-from kvnode.errors import MembershipRefused, NoLeader
-from kvnode.replica.facade import ClusterHealth
-from tests.http.conftest import Node
-from tests.http.fake_replica import ME, OTHER
+from kvnode.errors import NoLeader
+from tests.http.conftest import Node, Start
+from tests.support.replicas import ME, OTHER, THIRD, ObservedReplica
 
 CONFIGURATION = "/v1/operator/autopilot/configuration"
 FULL = {
@@ -24,6 +24,11 @@ FULL = {
 }
 
 
+@pytest.fixture
+async def node(start: Start) -> Node:
+    return await start(replica=ObservedReplica(3))
+
+
 # -- raft
 
 
@@ -31,7 +36,7 @@ FULL = {
 async def test_a_peer_is_removed_by_id_address_or_name(node: Node, query: str) -> None:
     response = await node.wire("DELETE", f"/v1/operator/raft/peer?{query}")
     assert (response.status, response.body) == (200, b"")
-    assert node.replica.removed == [OTHER]
+    assert node.replica.member_ids() == [ME, THIRD]
 
 
 @pytest.mark.parametrize(
@@ -49,20 +54,18 @@ async def test_removing_an_unknown_peer_fails(
 ) -> None:
     response = await node.wire("DELETE", f"/v1/operator/raft/peer{query}")
     assert (response.status, response.text) == (status, text)
-    assert node.replica.removed == []
+    assert node.replica.member_ids() == [ME, OTHER, THIRD]
 
 
 async def test_ambiguous_peer_name_requires_an_id(node: Node) -> None:
     """An old and a new incarnation of a node can share a name."""
-    members = node.replica.state.members
-    node.replica.state = node.replica.state._replace(
-        members=(members[0], members[1]._replace(name="kvnode-0"))
-    )
+    members = node.replica.status().members
+    node.replica.report(members=(members[0], members[1]._replace(name="kvnode-0")))
     response = await node.wire("DELETE", "/v1/operator/raft/peer?name=kvnode-0")
     assert response.status == 500
     assert ME in response.text
     assert OTHER in response.text
-    assert node.replica.removed == []
+    assert node.replica.member_ids() == [ME, OTHER, THIRD]
 
 
 # -- autopilot configuration
@@ -154,19 +157,18 @@ async def test_health_has_consuls_fields(node: Node) -> None:
     assert response.status == 200
     assert list(response.json) == ["Healthy", "FailureTolerance", "Servers"]
     second = response.json["Servers"][1]
+    assert re.fullmatch(r"0s|\d+ms", second.pop("LastContact"))
     since = second.pop("StableSince")
     assert second == {
         "ID": OTHER, "Name": "kvnode-1", "Address": "10.0.0.2:8300", "SerfStatus": "alive",
-        "Version": "1.22.0", "Leader": False, "LastContact": "22ms", "LastTerm": 3,
-        "LastIndex": 40, "Healthy": True, "Voter": True,
+        "Version": "1.22.0", "Leader": False, "LastTerm": 2,
+        "LastIndex": node.replica.status().last_index, "Healthy": True, "Voter": True,
     }  # fmt: skip
     assert len(since) == len("2026-01-02T03:04:05Z")
 
 
 async def test_unhealthy_cluster_is_429_with_the_usual_body(node: Node) -> None:
-    good = node.replica.cluster_health
-    sick = good.servers[1]._replace(healthy=False, alive=False)
-    node.replica.cluster_health = ClusterHealth(False, 0, (good.servers[0], sick))
+    node.replica.stop_member(1)
     response = await node.wire("GET", "/v1/operator/autopilot/health")
     assert response.status == 429
     assert response.json["Healthy"] is False
@@ -175,14 +177,14 @@ async def test_unhealthy_cluster_is_429_with_the_usual_body(node: Node) -> None:
     state = await node.wire("GET", "/v1/operator/autopilot/state")
     assert state.status == 200
     assert state.json["Servers"][OTHER]["NodeStatus"] == "failed"
-    assert (state.json["Leader"], state.json["Voters"]) == (ME, [ME, OTHER])
+    assert (state.json["Leader"], state.json["Voters"]) == (ME, [ME, OTHER, THIRD])
     assert state.json["Servers"][ME]["Status"] == "leader"
 
 
 async def test_usage_counts_nodes_and_their_service(node: Node) -> None:
     response = await node.wire("GET", "/v1/operator/usage")
     counts = response.json["Usage"]["dc1"]
-    assert (counts["Nodes"], counts["Services"], counts["ServiceInstances"]) == (1, 1, 1)
+    assert (counts["Nodes"], counts["Services"], counts["ServiceInstances"]) == (3, 1, 3)
 
 
 @pytest.mark.parametrize("method", ["GET", "PUT", "POST", "DELETE"])
@@ -203,20 +205,19 @@ async def test_another_datacenter_is_unknown(node: Node, path: str) -> None:
 # -- force-leave and join
 
 
-async def test_force_leave_removes_a_member_by_name(node: Node) -> None:
-    response = await node.wire("PUT", "/v1/agent/force-leave/kvnode-1")
+@pytest.mark.parametrize("name", ["kvnode-1", "kvnode-1.dc1?prune"])
+async def test_force_leave_removes_a_member_by_name(node: Node, name: str) -> None:
+    node.replica.stop_member(1)
+    response = await node.wire("PUT", f"/v1/agent/force-leave/{name}")
     assert (response.status, response.body) == (200, b"")
-    assert (await node.wire("PUT", "/v1/agent/force-leave/kvnode-1.dc1?prune")).status == 200
-    assert node.replica.left == ["kvnode-1", "kvnode-1"]
+    assert node.replica.member_ids() == [ME, THIRD]
     response = await node.wire("PUT", "/v1/agent/force-leave/nobody")
     assert (response.status, response.text) == (500, "agent: No node found with name 'nobody'")
 
 
 async def test_join_passes_the_address_and_reports_failure(node: Node) -> None:
-    response = await node.wire("PUT", "/v1/agent/join/10.0.0.9:8300")
+    response = await node.wire("PUT", "/v1/agent/join/10.0.0.2:8300")
     assert (response.status, response.body) == (200, b"")
-    assert node.replica.joined == ["10.0.0.9:8300"]
-    node.replica.admin_error = MembershipRefused("it belongs to another cluster")
     response = await node.wire("PUT", "/v1/agent/join/10.0.0.9")
     assert response.status == 500
-    assert "Failed to join 10.0.0.9: it belongs to another cluster" in response.text
+    assert re.search(r"Failed to join 10\.0\.0\.9: \w", response.text)

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from kvnode.store.commands.kv import KvSet
 from tests.http.conftest import Start
-from tests.http.history import apply
 
 
 async def test_purged_value_is_marked_in_the_history_and_gone_from_reads(start: Start) -> None:
     node = await start()
-    last = apply(node, KvSet(b"a/1", b"secret"), KvSet(b"a/1", b"rotated"))
+    last = node.replica.apply(KvSet(b"a/1", b"secret"), KvSet(b"a/1", b"rotated"))
     assert (await node.wire("DELETE", "/history/")).status == 400
     assert (await node.wire("DELETE", "/history/a/")).json == {"Purged": 0}
     assert (await node.wire("DELETE", "/history/a/?recurse")).json == {"Purged": 1}
@@ -24,7 +23,9 @@ async def test_purged_value_is_marked_in_the_history_and_gone_from_reads(start: 
 
 async def test_purge_never_erases_more_than_the_request_selects(start: Start) -> None:
     node = await start(http_block_endpoints=("/v1/kv/blocked",))
-    apply(node, *[KvSet(key, value) for key in (b"a/1", b"blocked") for value in (b"1", b"2")])
+    node.replica.apply(
+        *[KvSet(key, value) for key in (b"a/1", b"blocked") for value in (b"1", b"2")]
+    )
     for target, status in {
         "a/1?cas=1": 400,
         "a/?recurse&filter=x": 400,

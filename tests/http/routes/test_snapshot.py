@@ -14,6 +14,7 @@ import pytest
 
 from kvnode.backup.archive import open_container
 from kvnode.errors import DiskNearlyFull, LeadershipLost, NoLeader
+from kvnode.feature_levels import LEVEL
 from kvnode.http.routes import snapshot
 from kvnode.replica.facade import Consistency, ReadView
 from kvnode.store.commands.catalog import Register
@@ -25,6 +26,7 @@ from kvnode.store.encoding.catalog import Service
 from tests.backup.archive.archives import ID, archive, key, state
 from tests.conformance.wire import Wire
 from tests.http.conftest import Node, Start
+from tests.support.replicas import ObservedReplica
 from tests.support.waiting import until
 
 PATH = "/v1/snapshot"
@@ -36,7 +38,7 @@ def check(data: bytes) -> int:
 
 async def test_save_responds_with_consuls_headers(node: Node) -> None:
     await node.wire("PUT", "/v1/kv/a", b"1")
-    index = node.replica.store.applied_index
+    index = node.replica.store.data_index
     response = await node.wire("GET", PATH)
     assert response.status == 200
     assert response.headers["content-type"] == "application/x-gzip"
@@ -52,14 +54,18 @@ async def test_restore_replaces_the_state_and_returns_an_empty_body(node: Node) 
     response = await node.wire("PUT", PATH, archive())
     assert (response.status, response.body) == (200, b"")
     assert not any(name.startswith("x-consul-index") for name in response.headers)
-    assert int(response.headers["x-kvnode-index"]) == node.replica.store.applied_index
+    assert int(response.headers["x-kvnode-index"]) == node.replica.store.data_index
     assert (await node.wire("GET", "/v1/kv/old")).status == 404
     lock = await node.wire("GET", "/v1/kv/lock")
     assert (lock.json[0]["Session"], lock.json[0]["LockIndex"]) == (ID, 1)
 
 
-async def test_external_nodes_are_restored_with_their_services_and_checks(node: Node) -> None:
+@pytest.mark.parametrize("level", [1, LEVEL])
+async def test_external_nodes_are_restored_with_their_services_and_checks(
+    start: Start, level: int
+) -> None:
     """Below feature level 2, existing registrations stay unchanged."""
+    node = await start(replica=ObservedReplica(level=level))
 
     async def register(**more: Any) -> None:
         body = {"Node": "db-1", "Address": "10.0.0.7", "NodeMeta": {"a": "b"}} | more
@@ -76,9 +82,10 @@ async def test_external_nodes_are_restored_with_their_services_and_checks(node: 
     address = {"lan": {"Address": "h", "Port": 1}}
     service = {"ID": "pg-1", "Service": "pg", "Tags": ["x"], "Port": 5432}
     looks = {"HTTP": "http://h/", "Interval": "5s", "Header": {"X": ["1"]}, "TCP": "h:1"}
-    looks |= {"DisableRedirects": True, "TLSServerName": "n", "TCPUseTLS": True}
-    looks |= {"UDP": "h:2", "GRPC": "h:3", "GRPCUseTLS": True, "AliasNode": "a"}
-    looks |= {"H2PING": "h:4", "H2PingUseTLS": True, "AliasService": "s"}
+    if level >= 2:
+        looks |= {"DisableRedirects": True, "TLSServerName": "n", "TCPUseTLS": True}
+        looks |= {"UDP": "h:2", "GRPC": "h:3", "GRPCUseTLS": True, "AliasNode": "a"}
+        looks |= {"H2PING": "h:4", "H2PingUseTLS": True, "AliasService": "s"}
     check = {"CheckID": "c", "Name": "c", "ServiceID": "pg-1", "Definition": looks}
     await register(Service=service | {"TaggedAddresses": address}, Check=check)
     await register(Check={"CheckID": "n", "Name": "n", "Status": "passing"})
@@ -91,7 +98,7 @@ async def test_external_nodes_are_restored_with_their_services_and_checks(node: 
     await register(Service=service | {"Port": 1}, Check={"CheckID": "n", "Name": "new"})
     changed = await registered()
     assert (await node.wire("PUT", PATH, archive)).status == 200
-    assert await registered() == changed
+    assert await registered() == (changed if level < 2 else before)
 
 
 async def test_restore_with_once_writes_the_marker_key(node: Node) -> None:
@@ -109,6 +116,7 @@ async def test_restore_with_once_writes_the_marker_key(node: Node) -> None:
     assert node.replica.store.staging() is None
 
 
+@pytest.mark.feature_level(1)
 async def test_restore_with_once_fails_if_a_key_is_written_meanwhile(node: Node) -> None:
     write = node.replica.write
 
@@ -122,6 +130,7 @@ async def test_restore_with_once_fails_if_a_key_is_written_meanwhile(node: Node)
     assert (await node.wire("GET", "/v1/kv/new")).status == 200
 
 
+@pytest.mark.feature_level(1)
 async def test_registration_during_a_restore_is_kept(node: Node) -> None:
     body = {"Node": "db-1", "Address": "10.0.0.7", "Service": {"Service": "pg", "Port": 1}}
     await node.wire("PUT", "/v1/catalog/register", json.dumps(body))
@@ -140,6 +149,7 @@ async def test_registration_during_a_restore_is_kept(node: Node) -> None:
     assert [instance["ServicePort"] for instance in found] == [2]
 
 
+@pytest.mark.feature_level(1)
 async def test_missing_prepared_queries_are_restored(node: Node) -> None:
     """Below feature level 2, existing queries stay unchanged and keep their names."""
 
@@ -187,16 +197,17 @@ async def test_unsupported_consul_query_is_skipped(node: Node) -> None:
 
 async def test_every_read_index_is_at_least_the_restore_index(node: Node) -> None:
     await node.wire("PUT", PATH, archive())
-    index = node.replica.store.applied_index
+    index = node.replica.store.data_index
     for path in ("lock", "nothing", "?recurse", "?keys", "a/?recurse", "a/?keys", "lock?raw"):
         assert (await node.wire("GET", f"/v1/kv/{path}")).index == index, path
     assert (await node.wire("GET", "/v1/session/list")).index == index
 
 
+@pytest.mark.feature_level(1)
 async def test_keys_from_another_cluster_get_an_unused_index(node: Node) -> None:
     """So no ``?cas`` with an index from before the restore can match."""
     await node.wire("PUT", "/v1/kv/a", b"1")
-    before = node.replica.store.applied_index
+    before = node.replica.store.data_index
     foreign = key(b"a", CreateIndex=10**8, ModifyIndex=10**9)
     response = await node.wire("PUT", PATH, archive(state([foreign])))
     found = (await node.wire("GET", "/v1/kv/a")).json[0]
@@ -225,12 +236,12 @@ async def test_restore_wakes_all_blocking_queries(node: Node) -> None:
     for reader in parked:
         head = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), 5)
         found = int(head.lower().split(b"x-consul-index: ")[1].split(b"\r\n")[0])
-        assert found == node.replica.store.applied_index > index
+        assert found == node.replica.store.data_index > index
 
 
 async def test_request_without_a_leader_fails_immediately(node: Node) -> None:
     """Other routes wait seven seconds for a leader."""
-    node.replica.state = node.replica.state._replace(leader_id=None)
+    node.replica.report(leader_id=None)
     node.replica.stale_view = ReadView(False, 11_385)
     for method, query in (("GET", ""), ("GET", "?consistent"), ("PUT", ""), ("PUT", "?stale")):
         response = await node.wire(method, PATH + query, archive() if method == "PUT" else b"")
@@ -340,7 +351,7 @@ class Flaky:
         self._write(command, respond)
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 async def test_steps_are_retried_after_lost_responses(node: Node) -> None:
     """Every step is idempotent, so none takes effect twice."""
     flaky = Flaky(node, 2)
@@ -352,6 +363,7 @@ async def test_steps_are_retried_after_lost_responses(node: Node) -> None:
     assert node.replica.store.staging() is None
 
 
+@pytest.mark.feature_level(1)
 async def test_check_is_registered_after_its_service(node: Node) -> None:
     """This also holds if the first attempt to register the service fails."""
     write, rejected = node.replica.write, []
@@ -374,6 +386,7 @@ async def test_check_is_registered_after_its_service(node: Node) -> None:
     assert len((await node.wire("GET", "/v1/health/checks/pg")).json) == 1
 
 
+@pytest.mark.feature_level(1)
 async def test_restore_is_dropped_after_a_permanent_error(node: Node) -> None:
     node.replica.write_error = DiskNearlyFull("the volume is nearly full")
     response = await node.wire("PUT", PATH, archive())
@@ -388,8 +401,9 @@ async def test_older_restore_fails_when_a_newer_one_begins(node: Node) -> None:
 
     def intrude(command: Any, done: Any) -> None:
         if isinstance(command, RestoreFinish):
-            write(RestorePiece(ID, 0, b"x"), lambda _result, _error: None)
-        write(command, done)
+            write(RestorePiece(ID, *node.replica.commands[1][1:]), lambda *_: write(command, done))
+        else:
+            write(command, done)
 
     node.replica.write = intrude  # type: ignore[method-assign]
     await node.wire("PUT", "/v1/kv/kept", b"1")

@@ -87,8 +87,8 @@ async def test_pods_route_survives_failing_or_hanging_discovery(start: Start) ->
         return ["a:8300", "b:8300", "a:8300"]
 
     node = await start({"pod_addresses": finds})
-    await node.wire("GET", "/pods")
-    assert node.replica.queried_addresses == ("a:8300", "b:8300")
+    rows = (await node.wire("GET", "/pods", headers={"Accept": "application/json"})).json
+    assert [row["address"] for row in rows] == ["10.0.0.1:8300", "a:8300", "b:8300"]
 
 
 async def test_reload_and_leave_call_the_agents_hooks(start: Start) -> None:

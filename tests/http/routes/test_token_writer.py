@@ -10,12 +10,12 @@ from kvnode.acl.models import Role, Token, put
 from kvnode.errors import PermissionDenied
 from kvnode.http.routes import token_writer
 from kvnode.store.commands.acl import AclWrite
-from tests.http.fake_replica import FakeReplica
+from tests.support.replicas import ObservedReplica
 
 
 async def test_batch_is_rebuilt_after_a_conflict_without_failed_or_cancelled_logins(monkeypatch):
     monkeypatch.setattr(token_writer, "_BATCH_CPU_S", 60.0)
-    replica: Any = FakeReplica()
+    replica: Any = ObservedReplica()
     write = replica.write
 
     def write_after_another_node(command, done):

@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from typing import Any
 
 import pytest
 
-from kvnode.errors import LevelTooLow, NoLeader
-from kvnode.replica.facade import UpgradeStatus
-from tests.http.conftest import Node
+from kvnode.errors import LevelTooLow
+from kvnode.feature_levels import LEVEL
+from tests.http.conftest import Node, Start
+from tests.support.replicas import ObservedReplica
 
 TOO_OLD = "this needs kvnode 0.2.0 or newer on all members: kvnode-1 runs kvnode 0.1.0"
+
+
+@pytest.fixture
+async def node(start: Start) -> Node:
+    return await start(replica=ObservedReplica(3, level=0, finalize_after_s=90))
 
 
 async def send_request(node: Node, method: str, path: str) -> tuple[int, Any]:
@@ -20,11 +27,14 @@ async def send_request(node: Node, method: str, path: str) -> tuple[int, Any]:
 
 
 async def test_status_reports_what_blocks_the_upgrade(node: Node) -> None:
-    node.replica.state = node.replica.state._replace(
+    await asyncio.sleep(10)
+    assert (await send_request(node, "GET", "/upgrade"))[1]["remaining_s"] == 80
+    node.replica.stop_member(1)
+    node.replica.report(
         members=tuple(
             member._replace(version=version, level=level)
             for member, version, level in zip(
-                node.replica.state.members, ("0.2.0", "0.1.0"), (1, 0), strict=False
+                node.replica.status().members, ("0.2.0", "0.1.0"), (1, 0), strict=False
             )
         )
     )
@@ -33,25 +43,26 @@ async def test_status_reports_what_blocks_the_upgrade(node: Node) -> None:
     members = found.pop("members")
     assert found == {
         "level": 0,
-        "next_level": 1,
-        "waiting_for": "kvnode-1 runs kvnode 0.1.0",
+        "next_level": LEVEL,
+        "waiting_for": "kvnode-1 is unreachable",
         "remaining_s": None,
     }
     assert [(one["name"], one["version"], one["level"]) for one in members] == [
         ("kvnode-0", "0.2.0", 1),
         ("kvnode-1", "0.1.0", 0),
     ]
-    node.replica.upgrade = UpgradeStatus(0, 1, "the end of the rollback window", 90)
-    assert (await send_request(node, "GET", "/upgrade"))[1]["remaining_s"] == 90
 
 
-async def test_finalize_returns_the_level_or_the_error(node: Node) -> None:
-    assert await send_request(node, "POST", "/upgrade/finalize") == (200, {"level": 1})
-    node.replica.admin_error = LevelTooLow(TOO_OLD)
+async def test_finalize_returns_the_level(node: Node) -> None:
+    assert await send_request(node, "POST", "/upgrade/finalize") == (200, {"level": LEVEL})
+
+
+async def test_finalize_needs_all_members_and_a_leader(node: Node) -> None:
+    node.replica.stop_member(1)
     response = await node.wire("POST", "/upgrade/finalize")
     assert response.status == 409
-    assert TOO_OLD in response.body.decode()
-    node.replica.admin_error = NoLeader()
+    assert "kvnode-1 is unreachable" in response.text
+    node.replica.stop_member(2)
     assert (await node.wire("POST", "/upgrade/finalize")).status == 503
 
 
@@ -67,9 +78,9 @@ async def test_write_that_needs_a_higher_feature_level_is_4xx(
 
 
 async def test_members_and_metrics_report_versions(node: Node) -> None:
-    first, *others = node.replica.state.members
-    node.replica.state = node.replica.state._replace(
-        members=(first._replace(version="0.2.0", level=1), *others)
+    first, second, _ = node.replica.status().members
+    node.replica.report(
+        members=(first._replace(version="0.2.0", level=1), second._replace(version=""))
     )
     _, members = await send_request(node, "GET", "/v1/agent/members")
     assert members[0]["Tags"]["kvnode_version"] == "0.2.0"

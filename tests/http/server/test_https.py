@@ -14,9 +14,12 @@ from kvnode.client import ClientTls, KvnodeClient
 from kvnode.errors import BadRequest, PeerUnreachable
 from kvnode.http import HttpContext, HttpServer, HttpSettings
 from kvnode.tls.contexts import TlsFiles, build
-from tests.http.fake_replica import FakeReplica
+from tests.support.replicas import ObservedReplica
+from tests.support.waiting import until
 from tests.tls.conftest import Files
 from tests.tls.half_open import CLOSINGS, HalfOpen
+
+pytestmark = pytest.mark.usefixtures("virtual_time")
 
 
 @pytest.fixture
@@ -54,7 +57,7 @@ class Secure:
         self.contexts = build(plan(files, verify_clients=verified))
         self.server = HttpServer(
             HttpContext(
-                replica=FakeReplica(),
+                replica=ObservedReplica(),
                 settings=HttpSettings(node_name="kvnode-0", shutdown_s=2.0, **settings),
                 tls=lambda: self.contexts.http,
                 tls_refused=self.refused.append,
@@ -302,8 +305,7 @@ def test_half_closed_client_gets_its_responses(files, alice, fast_path, loop, cl
                 assert response.count(b"HTTP/1.1 200 OK") == text.count("HTTP/1.1"), text
             await asyncio.gather(*(send(secure, text) for text in UNANSWERED))
             admission_control = secure.server.admission_control
-            while admission_control.connections:  # noqa: ASYNC110 - a counter has no event
-                await asyncio.sleep(0.005)
+            await until(lambda: not (admission_control.connections))
             assert (
                 admission_control.requests,
                 admission_control.parked,
@@ -327,8 +329,7 @@ async def never_reads(files, fast_path):
         )
         writer.write(b"GET /v1/kv/a?raw HTTP/1.1\r\nHost: x\r\n\r\n" * 400)
         async with asyncio.timeout(8):
-            while not admission_control.connections:  # noqa: ASYNC110 - a counter has no event
-                await asyncio.sleep(0.005)
+            await until(lambda: admission_control.connections)
             while admission_control.connections:
                 most = max(most, admission_control.response_bytes)
                 await asyncio.sleep(0.005)
@@ -382,6 +383,7 @@ def consul_binary() -> str:
 
 
 @pytest.mark.integration
+@pytest.mark.real_time
 async def test_consul_cli_works_over_tls(files, alice):
     binary = consul_binary()
 

@@ -46,8 +46,8 @@ async def request_large_value(
     node: Node,
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter, bytes]:
     """Return a connection whose response exceeds the socket buffers, and the expected body."""
-    value = b"v" * 16_000_000
-    node.replica.store.apply_batch([(10, KvSet(b"a", value))])
+    value = b"v" * 8_000_000
+    node.replica.apply(KvSet(b"a", value))
     client = socket.socket()
     client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 100_000)
     client.setblocking(False)
@@ -68,7 +68,7 @@ async def test_large_response_is_completed_at_shutdown(start: Start, fast_path: 
     await closing
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 @pytest.mark.parametrize("fast_path", [True, False])
 async def test_shutdown_does_not_wait_for_a_client_that_does_not_read(
     start: Start, fast_path: bool

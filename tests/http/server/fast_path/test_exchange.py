@@ -15,8 +15,7 @@ async def test_read_that_need_not_wait_is_served_synchronously(
     node: Node,
 ) -> None:
     await talk(node, request("PUT", "/v1/kv/a", b"1"))
-    node.replica.view_now = node.replica.view
-    responses = await talk(node, request("GET", "/v1/kv/a?raw") * 3, 3)
+    responses = await talk(node, request("GET", "/v1/kv/a?raw&stale") * 3, 3)
     assert [response.body for response in responses] == [b"1"] * 3
     assert node.replica.reads == []
 
@@ -29,7 +28,7 @@ async def test_disconnect_does_not_cancel_a_write(node: Node) -> None:
     writer.transport.abort()
     await asyncio.sleep(0.02)
     node.replica.release()
-    assert node.replica.store.count() == 1
+    await until(lambda: node.replica.store.count() == 1)
     assert (node.server.admission_control.requests, node.server.admission_control.body_bytes) == (
         0,
         0,

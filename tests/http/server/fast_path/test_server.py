@@ -78,7 +78,7 @@ async def test_close_finishes_requests_in_progress(start: Start, fast_path: bool
         each.close()
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 async def test_close_aborts_requests_after_the_timeout(start: Start) -> None:
     node = await start()
     node.replica.held = []

@@ -1,0 +1,50 @@
+"""Explores new seeds: half of the time in the simulator, and half in the soak and property tests.
+
+The test files run in random order, each with a new seed. The last one finishes even if the time is up.
+"""
+
+from __future__ import annotations
+
+import argparse
+import random
+import shlex
+import subprocess
+import sys
+import time
+from itertools import cycle
+
+from tests.simulation import soak as simulator
+
+PYTEST = [
+    sys.executable,
+    "-m",
+    "pytest",
+    "-q",
+    "-m",
+    "soak or hypothesis",
+    "--hypothesis-profile=whole",
+]
+
+
+def run_files(minutes: float) -> int:
+    """Run test files until the time is up or one fails, and return the exit code."""
+    deadline = time.monotonic() + 60 * minutes
+    listing = subprocess.check_output([*PYTEST, "--collect-only"], text=True)
+    files = list({line.partition("::")[0] for line in listing.splitlines() if "::" in line})
+    random.shuffle(files)
+    for number, file in enumerate(cycle(files), 1):
+        command = ["env", f"KVNODE_TEST_SEED={random.randrange(10**9)}", *PYTEST, file]
+        print(f"{file} ({number} of {len(files)})", flush=True)
+        if subprocess.call(command):
+            print(f"To replay the failure, run: {shlex.join(command)}", file=sys.stderr)
+            return 1
+        if time.monotonic() >= deadline:
+            break
+    return 0
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--minutes", type=float, default=60.0, help="duration of the run")
+    half = parser.parse_args().minutes / 2
+    sys.exit(simulator.main([f"--minutes={half}"]) or run_files(half))
