@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Any
-
 from kvnode.acl.builtin import READ_ONLY_ID
+from tests.upgrades.differential.outcomes import missing
 from tests.upgrades.volumes import Exchange
 
 
@@ -27,18 +25,3 @@ def differences(older: Exchange, newer: Exchange) -> list[str]:
             *missing(older.body, body, "body"),
         )
     ]
-
-
-def missing(older: Any, newer: Any, where: str) -> Iterator[str]:
-    """Yield each place where ``newer`` lacks or changes a value of ``older``."""
-    if isinstance(older, dict) and isinstance(newer, dict):
-        for name, value in older.items():
-            if name in newer:
-                yield from missing(value, newer[name], f"{where}.{name}")
-            else:
-                yield f"{where}.{name} is missing"
-    elif isinstance(older, list) and isinstance(newer, list) and len(older) == len(newer):
-        for number, value in enumerate(older):
-            yield from missing(value, newer[number], f"{where}[{number}]")
-    elif older != newer or type(older) is not type(newer):
-        yield f"{where}: {older!r:.200} became {newer!r:.200}"

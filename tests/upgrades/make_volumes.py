@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import signal
+import subprocess
 import sys
 import tarfile
 import tempfile
@@ -18,10 +19,18 @@ from tests.support.processes import Node, running
 from tests.upgrades import released
 from tests.upgrades.compare import differences
 from tests.upgrades.level_one import LevelOneAuthor
+from tests.upgrades.level_two import LevelTwoAuthor
 from tests.upgrades.volumes import FOLDER, Author, Record, names, nodes_on, send_request, unpack
 
 COMPACT = "--log-entries-max=20"
-AUTHORS = {"0.1.0": Author, "0.2.0": LevelOneAuthor}
+AUTHORS = {"0.1.0": Author, "0.2.0": LevelOneAuthor, "0.3.0": LevelTwoAuthor}
+_INTERRUPTED_RECOVERY = """
+import os, sys
+from kvnode.agent import disaster_recovery
+from kvnode.cli.main import main
+disaster_recovery.Reset = lambda _: os._exit(9)  # the store is recovered, and the log is not
+main(["operator", "recover", "--yes", "--data-dir", sys.argv[1]])
+"""
 
 
 async def make(
@@ -114,14 +123,31 @@ async def make_snapshot(version: str) -> None:
             record.save(name)
 
 
+def make_recovering(version: str) -> None:
+    """Create a directory of format 3 by interrupting ``operator recover`` on one of three nodes."""
+    name = f"{version}-recovering"
+    if name in names():
+        return
+    record = Record.load(f"{version}-three")
+    (keys,) = (each for each in record.exchanges if each.target == "/v1/kv/?recurse")
+    record.nodes, record.exchanges = [keys.node], [keys]
+    with tempfile.TemporaryDirectory() as folder:
+        unpack(f"{version}-three", Path(folder))
+        (node,) = nodes_on(Path(folder), record, {})
+        command = [sys.executable, "-c", _INTERRUPTED_RECOVERY, node.data]
+        assert subprocess.call(command, env=released.ambient(version)) == 9
+        archive([node], name)
+    record.save(name)
+
+
 async def _logged(node: Node, event: str) -> bool:
     return bool(node.events(event))
 
 
 def discard_unsynced_data(node: Node) -> None:
     """Empty the storage engine's unsynced write-ahead log, so that the Raft log is replayed."""
-    (journal,) = node.data.glob("state/*/*.log")
-    journal.write_bytes(b"")
+    for journal in node.data.glob("state/*/*.log"):
+        journal.write_bytes(b"")
 
 
 def archive(nodes: Sequence[Node], name: str) -> None:
@@ -147,6 +173,8 @@ async def main(version: str) -> None:
     await make(version, "compacted", flags=(COMPACT,))
     await make(version, "three", 3, (COMPACT,))
     await make_snapshot(version)
+    if issubclass(AUTHORS[version], LevelTwoAuthor):
+        make_recovering(version)
 
 
 if __name__ == "__main__":

@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
+import json
+import os
 import signal
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 
 import pytest
 
+from kvnode.disk.identity import FORMAT_RECOVERING
+from tests.support.launcher import launch
 from tests.support.processes import Cluster, running
+from tests.support.waiting import HANG_S
 from tests.upgrades import released
 from tests.upgrades.compare import differences
 from tests.upgrades.volumes import FOLDER, Record, names, nodes_on, send_request, unpack
 
-VOLUMES = [name for name in names() if not name.endswith("-snapshot")]
+VOLUMES = [name for name in names() if not name.endswith(("-snapshot", "-recovering"))]
+RECOVERIES = [name for name in names() if name.endswith("-recovering")]
 ARCHIVES = [name for name in names() if name.endswith("-snapshot")]
 
 
@@ -55,13 +61,8 @@ async def check_locks(cluster: Cluster, record: Record) -> None:
     assert await cluster.get(node, "locks/ever") is None, "the key outlived its session"
 
 
-@pytest.mark.parametrize(
-    "name",
-    [
-        pytest.param(name, marks=() if name.endswith("killed") else pytest.mark.integration)
-        for name in VOLUMES
-    ],
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("name", VOLUMES)
 async def test_volume_of_a_released_version_is_read_completely(name: str, tmp_path: Path) -> None:
     record = Record.load(name)
     unpack(name, tmp_path)
@@ -70,8 +71,39 @@ async def test_volume_of_a_released_version_is_read_completely(name: str, tmp_pa
         await check_locks(cluster, record)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("name", RECOVERIES)
+async def test_recovery_that_a_release_began_is_finished(name: str, tmp_path: Path) -> None:
+    """A node rejects the directory until then. A recovery ends all sessions, so locked keys change."""
+    record = Record.load(name)
+    unpack(name, tmp_path)
+    async with opened(tmp_path, record) as cluster:
+        (node,) = cluster.nodes
+        assert node.process is not None
+        assert node.process.wait(HANG_S) == 1
+        assert "was interrupted" in node.events("node_cannot_start")[0]["error"]
+        assert json.loads((node.data / "identity.json").read_text())["format"] == FORMAT_RECOVERING
+        recover = ("operator", "recover", "--yes", f"--data-dir={node.data}")
+        assert launch(recover, 2, os.environ).wait(HANG_S) == 0
+        node.start()
+        await cluster.ready()
+        (before,) = record.exchanges
+        after = await send_request(cluster, before)
+    locked = {pair["Key"] for pair in before.body if pair.get("Session")}
+    for exchange in (before, after):
+        exchange.body = [pair for pair in exchange.body if pair["Key"] not in locked]
+        exchange.headers = {}
+    assert not differences(before, after)
+
+
 @pytest.mark.integration
-@pytest.mark.parametrize("name", VOLUMES)
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param(name, marks=() if name.endswith("-compacted") else pytest.mark.soak)
+        for name in VOLUMES
+    ],
+)
 async def test_rollback_reads_a_volume_used_by_the_current_version(
     name: str, tmp_path: Path
 ) -> None:
@@ -103,7 +135,7 @@ async def test_rollback_reads_a_volume_used_by_the_current_version(
         await check_locks(cluster, record)
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ARCHIVES)
 async def test_snapshot_of_a_released_version_is_restored_completely(
     name: str, tmp_path: Path

@@ -146,18 +146,20 @@ class Author:
     """The reads whose responses a restored snapshot archive must reproduce."""
 
     def __init__(self, cluster: Cluster, node: Node) -> None:
-        self._made = cluster
+        self._cluster = cluster
         self._node = node
         self.exchanges: list[Exchange] = []
         """The idempotent writes followed by all reads, each with its response."""
 
     async def _send(
-        self, method: str, target: str, sent: Any = "", *, key: str = "", status: int = 200
+        self, method: str, target: str, sent: Any = "", *, key: str = "", token: str = ""
     ) -> Any:
         text = sent if isinstance(sent, str) else json.dumps(sent)
-        question = Exchange(method, target, sent=text, idempotency_key=key, node=self._node.name)
-        responded = await send_request(self._made, question)
-        assert responded.status == status, responded
+        question = Exchange(
+            method, target, sent=text, idempotency_key=key, node=self._node.name, token=token
+        )
+        responded = await send_request(self._cluster, question)
+        assert responded.status == 200, responded
         if key:
             self.exchanges.append(responded)
         return responded.body
@@ -254,9 +256,9 @@ class Author:
         """Wait for the short TTL to expire, then record reads of all the data."""
 
         async def over() -> bool:
-            return await self._made.get(self._node, "ttl/moment") is None
+            return await self._cluster.get(self._node, "ttl/moment") is None
 
-        await self._made.until(over, "the key has expired")
+        await self._cluster.until(over, "the key has expired")
         index = (await self._send("GET", "/v1/kv/app/greeting"))[0]["CreateIndex"]
         targets = [
             "/v1/kv/?recurse",
@@ -291,6 +293,6 @@ class Author:
     ) -> None:
         """Send a GET request and keep its response."""
         request = Exchange("GET", target, node=self._node.name, token=token)
-        exchange = await send_request(self._made, request)
+        exchange = await send_request(self._cluster, request)
         assert exchange.status in statuses, exchange
         self.exchanges.append(exchange)
