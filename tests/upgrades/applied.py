@@ -14,6 +14,7 @@ from pathlib import Path
 
 import msgpack
 
+from kvnode.replica import codec
 from kvnode.replica.codec import decode, encode_result
 from kvnode.store.store import Store
 
@@ -30,8 +31,13 @@ def outcome(log: list[bytes | None], batches: Iterable[int]) -> str:
     results = hashlib.sha256()
     at = 0
     for size in batches:
-        batch = enumerate(log[at : at + size], at + 1)
-        for result in store.apply_batch([(i, decode(data) if data else None) for i, data in batch]):
+        batch = list(enumerate(log[at : at + size], at + 1))
+        arguments: list[object] = [[(i, decode(data) if data else None) for i, data in batch]]
+        if hasattr(codec, "stamp_of"):  # since 0.3.0
+            arguments.append(
+                {i: stamp for i, data in batch if data and (stamp := codec.stamp_of(data))}
+            )
+        for result in store.apply_batch(*arguments):
             results.update(msgpack.packb(encode_result(result)))
         at += size
         if at >= len(log):

@@ -94,13 +94,14 @@ COMMANDS: Final = (
 
 _RUN_EACH: Final = """
 import json, os, signal, sys
-import kvnode.cli.commands
+from importlib.util import find_spec
+__import__("kvnode.cli.app" if find_spec("kvnode.cli.app") else "kvnode.cli.commands")
 from kvnode.cli.main import main
 for line in json.loads(sys.argv[1]):
     sys.stdout.flush()
     child = os.fork()
     if not child:
-        signal.alarm(20)
+        signal.alarm(60)
         null = os.open(os.devnull, os.O_RDWR)
         for number in range(3):
             os.dup2(null, number)

@@ -11,6 +11,8 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
+from kvnode.feature_levels import RELEASES
+
 ROOT: Final = Path(__file__).parents[2]
 FIRST: Final = "0.1.0"
 _ARCHIVES: Final = Path(__file__).parent / "releases"
@@ -22,6 +24,12 @@ def versions() -> list[str]:
     found = [line.split()[1] for line in (_ARCHIVES / "SHA256SUMS").read_text().splitlines()]
     names = [name.removeprefix("kvnode-").removesuffix(".tar.xz") for name in found]
     return sorted(names, key=lambda version: [int(part) for part in version.split(".")])
+
+
+def level_of(version: str) -> int:
+    """Return the highest feature level that a release supports."""
+    up_to_it = versions()[: versions().index(version) + 1]
+    return max(level for level, release in RELEASES.items() if release in up_to_it)
 
 
 def extract(archive: Path, target: Path) -> None:

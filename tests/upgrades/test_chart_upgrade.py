@@ -11,16 +11,13 @@ from typing import Any
 
 import pytest
 
-from tests.deployment.charts import CHART, CRDS, HELMS, HERE, Object, parsed, run, the, voters
+from tests.deployment.charts import CHART, CRDS, HERE, Object, parsed, run, the, voters
 from tests.deployment.variants import agent_config
 from tests.upgrades import released
 
-QUICK = {"default", "extras", "ipv6"}
-SETS = [
-    name if name in QUICK else pytest.param(name, marks=pytest.mark.integration)
-    for name in sorted(path.stem for path in (HERE / "values").glob("*.yaml"))
-]
-"""Names of the values files. Each needs up to three runs of helm."""
+pytestmark = pytest.mark.integration
+
+HELMS = ("helm-4", pytest.param("helm-3.17", marks=pytest.mark.soak))
 IMMUTABLE_FIELDS = {
     "StatefulSet": ("serviceName", "podManagementPolicy", "selector", "volumeClaimTemplates"),
     "Deployment": ("selector",),
@@ -41,6 +38,16 @@ def rendered(helm: str, chart: Path, name: str) -> list[Object] | str:
         input_text=values,
     )  # fmt: skip
     return parsed(done.stdout) if done.returncode == 0 else done.stderr
+
+
+def installations(helm: str, version: str) -> dict[str, list[Object]]:
+    """Render a released chart with each values file that it supports."""
+    chart = released.tree(version) / "helm/kvnode"
+    names = sorted(path.stem for path in (HERE / "values").glob("*.yaml"))
+    results = {name: rendered(helm, chart, name) for name in names}
+    supported = {name: objects for name, objects in results.items() if isinstance(objects, list)}
+    assert len(supported) > len(names) / 2, results["default"]
+    return supported
 
 
 @pytest.fixture(scope="module")
@@ -78,33 +85,27 @@ def breaking_changes(before: list[Object], after: list[Object]) -> Iterator[str]
         )
 
 
-@pytest.mark.integration
 @pytest.mark.parametrize("helm", HELMS)
-@pytest.mark.parametrize("name", SETS)
 @pytest.mark.parametrize("version", released.versions())
 def test_a_release_of_an_older_chart_can_be_upgraded(
-    version: str, name: str, helm: str, reused: dict[str, Path]
+    version: str, helm: str, reused: dict[str, Path]
 ) -> None:
     """Covers both ``--reset-then-reuse-values`` and ``--reuse-values``."""
-    before = rendered(helm, released.tree(version) / "helm/kvnode", name)
-    if isinstance(before, str):
-        pytest.skip(f"{version} does not support these values")
-    for chart in (CHART, reused[version]):
-        after = rendered(helm, chart, name)
-        assert not isinstance(after, str), after
-        assert not list(breaking_changes(before, after))
+    for name, before in installations(helm, version).items():
+        for chart in (CHART, reused[version]):
+            after = rendered(helm, chart, name)
+            assert not isinstance(after, str), (name, after)
+            assert not list(breaking_changes(before, after)), name
 
 
-@pytest.mark.parametrize("name", SETS)
 @pytest.mark.parametrize("version", released.versions())
-def test_older_chart_runs_the_current_image(version: str, name: str, tmp_path: Path) -> None:
+def test_older_chart_runs_the_current_image(version: str, tmp_path: Path) -> None:
     """If only the image tag changes, the current agent accepts every argument and setting."""
-    before = rendered("helm-4", released.tree(version) / "helm/kvnode", name)
-    if isinstance(before, str):
-        pytest.skip(f"{version} does not support these values")
-    stateful = voters(before)
-    pod = f"{stateful['metadata']['name']}-0"
-    assert agent_config(before, stateful, pod, tmp_path).node_name == pod
+    for name, before in installations("helm-4", version).items():
+        stateful = voters(before)
+        pod = f"{stateful['metadata']['name']}-0"
+        (tmp_path / name).mkdir()
+        assert agent_config(before, stateful, pod, tmp_path / name).node_name == pod
 
 
 def test_breaking_changes_are_detected() -> None:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from kvnode.feature_levels import LEVEL, RELEASES
+from kvnode.feature_levels import LEVEL
 from tests.support.processes import Cluster, Node, running_cluster
 from tests.upgrades import released
 
@@ -41,12 +41,14 @@ async def replace(cluster: Cluster, node: Node) -> None:
     await cluster.ready()
 
 
-@pytest.mark.parametrize("version", released.versions())
+@pytest.mark.parametrize(
+    "version", [each for each in released.versions() if released.level_of(each) < LEVEL]
+)
 async def test_level_rises_after_the_last_upgrade_and_old_nodes_are_then_rejected(
     version: str, tmp_path: Path
 ) -> None:
     old = released.environment(version)
-    (old_level,) = (level for level, release in RELEASES.items() if release == version)
+    old_level = released.level_of(version)
     too_old = f"kvnode-0 runs kvnode {version}"
     async with running_cluster(tmp_path, environment=old) as cluster:
         await cluster.ready()

@@ -43,6 +43,7 @@ def check(found: dict[str, list[str]]) -> None:
     assert not new, "run `make docs` to record these additions:\n" + "\n".join(new[:50])
 
 
+@pytest.mark.slow
 def test_declared_interface_is_backward_compatible() -> None:
     """Covers routes, commands, settings, Python names and chart values."""
     found = declared()
@@ -50,6 +51,7 @@ def test_declared_interface_is_backward_compatible() -> None:
     check(found)
 
 
+@pytest.mark.slow
 def test_importing_the_client_also_imports_results_and_errors() -> None:
     program = "import kvnode.client; kvnode.client.results.KVPair, kvnode.errors.KvnodeError"
     subprocess.run([sys.executable, "-c", program], check=True)

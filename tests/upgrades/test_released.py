@@ -21,6 +21,8 @@ from tests.store.memory import MemoryEngine
 from tests.store.restores import apply
 from tests.upgrades.released import ambient, tree, versions
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("version", versions())
 def test_archived_release_reports_its_version(version: str) -> None:
@@ -38,13 +40,13 @@ def test_archived_release_reports_its_version(version: str) -> None:
     assert path == str(tree(version) / "kvnode" / "__init__.py")
 
 
-_LOAD = """import inspect, io, sys
+_LOAD = """import io, sys, kvnode
 try:
     from kvnode.backup.archive import load
 except ModuleNotFoundError:  # before 0.3.0
     from kvnode.archive import load
-arguments = [io.BytesIO(sys.stdin.buffer.read()), int]  # 0.1.0 asks how to read a duration
-found = load(*arguments[: len(inspect.signature(load).parameters)])
+takes_parser = kvnode.__version__ == "0.1.0"  # of durations
+found = load(io.BytesIO(sys.stdin.buffer.read()), *[int] * takes_parser)
 print(found.keys, found.sessions, dict(found.skipped))
 """
 

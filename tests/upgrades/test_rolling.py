@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
+import operator
 import random
 from collections import Counter
 from pathlib import Path
@@ -24,6 +24,8 @@ from tests.chaos.lock_clients import (
 )
 from tests.chaos.workload import Workload
 from tests.support.processes import Cluster, Node, running_cluster
+from tests.support.seeds import BASE_SEED
+from tests.support.waiting import until
 from tests.upgrades import released
 from tests.upgrades.level_one import ACL_FLAGS
 from tests.upgrades.upgrade_clients import AllWritesClient, RetryingClient
@@ -31,19 +33,23 @@ from tests.upgrades.upgrade_clients import AllWritesClient, RetryingClient
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
 
 CURRENT = ""
-MIXED_S = float(os.environ.get("KVNODE_CHAOS_SECONDS", "2"))
-"""Seconds for which each mix of versions runs under each leader."""
 
 
+@pytest.mark.parametrize("operations", [100, pytest.param(3000, marks=pytest.mark.soak)])
 @pytest.mark.parametrize("before", released.versions())
-async def test_upgrade_and_rollback_do_not_disturb_clients(before: str, tmp_path: Path) -> None:
-    """No acknowledged write or lock is lost, no read is stale, and some node serves each request."""
-    rng = random.Random(13)
+async def test_upgrade_and_rollback_do_not_disturb_clients(
+    before: str, operations: int, tmp_path: Path
+) -> None:
+    """No acknowledged write or lock is lost, no read is stale, and some node serves each request.
+
+    Each mix of versions serves ``operations`` requests under a leader of each version.
+    """
+    rng = random.Random(BASE_SEED)
     flags = ["--session-ttl-min-s=1", "--log-entries-max=2000"]
     if before != released.FIRST:
         flags += ACL_FLAGS
     stop = asyncio.Event()
-    notes, counts, led = LockHistory(), Counter[str](), Counter[str]()
+    notes, counts = LockHistory(), Counter[str]()
     async with running_cluster(
         tmp_path, flags=flags, environment=released.environment(before)
     ) as cluster:
@@ -73,7 +79,11 @@ async def test_upgrade_and_rollback_do_not_disturb_clients(before: str, tmp_path
             for version in (CURRENT, before, CURRENT):
                 for node in reversed(cluster.nodes):  # as a StatefulSet does
                     await replace(cluster, node, version)
-                    await lead_in_turns(cluster, rng, led, before)
+                    await lead_in_turns(cluster, rng, load, everything, operations)
+            await until(
+                lambda: min(writes_by_kind(everything).values()) >= 5,
+                "each kind of write has succeeded",
+            )
             stop.set()
             changers.stopped = True
             await changing
@@ -82,20 +92,14 @@ async def test_upgrade_and_rollback_do_not_disturb_clients(before: str, tmp_path
             await feeds_are_complete(cluster, readers)
             for task in following:
                 task.cancel()
-        figures = await check_guarantees(cluster, load)
+        await check_guarantees(cluster, load)
     check_holds(notes)
     assert not insistent.refused_by_all, insistent.refused_by_all[:5]
     assert not [watcher.fell for watcher in watchers if watcher.fell]
-    figures |= {
-        "operations": load.completed(), "acknowledged": len(load.acknowledged), "holds": len(notes.holds),
-        "changes": sum(len(reader.received) for reader in readers), "led": dict(led),
-        "insistent": insistent.answered, "slowest_s": round(insistent.slowest_s, 2),
-        "everything": dict(sum((client.answered for client in everything), Counter())),
-        "refusals": dict(load.refusals.most_common(5)),
-    }  # fmt: skip
-    print(json.dumps(figures))
-    assert min(led[CURRENT], led[before]) >= 4, f"inconclusive: {figures}"
-    assert min(figures["everything"].values()) >= 5, f"inconclusive: {figures}"
+
+
+def writes_by_kind(clients: list[AllWritesClient]) -> Counter[str]:
+    return sum((client.answered for client in clients), Counter())
 
 
 async def create_policy(cluster: Cluster) -> None:
@@ -117,16 +121,23 @@ async def replace(cluster: Cluster, node: Node, version: str) -> None:
 
 
 async def lead_in_turns(
-    cluster: Cluster, rng: random.Random, led: Counter[str], before: str
+    cluster: Cluster,
+    rng: random.Random,
+    load: Workload,
+    writers: list[AllWritesClient],
+    operations: int,
 ) -> None:
-    """Let one node of each version lead for a while."""
+    """Let one node of each version lead until the clients have completed a number of operations."""
+
+    def progress() -> tuple[int, int]:
+        return load.completed(), 4 * writes_by_kind(writers).total()  # these clients pause
+
     old = [node for node in cluster.nodes if node.environment]
     new = [node for node in cluster.nodes if not node.environment]
     for nodes in filter(None, (old, new)):
         await transfer(cluster, rng.choice(nodes))
-        await asyncio.sleep(MIXED_S)
-        leader = await cluster.leader()
-        led[before if leader.environment else CURRENT] += 1
+        goals = [count + operations for count in progress()]
+        await until(lambda goals=goals: all(map(operator.ge, progress(), goals)), cluster.tails)
 
 
 async def transfer(cluster: Cluster, target: Node) -> None:
@@ -142,7 +153,7 @@ async def transfer(cluster: Cluster, target: Node) -> None:
             await response.read()
         return False
 
-    await cluster.until(leads, f"{target.name} leads", 30.0)
+    await cluster.until(leads, f"{target.name} leads")
 
 
 async def feeds_are_complete(cluster: Cluster, readers: list[Reader]) -> None:
@@ -174,7 +185,7 @@ async def test_new_feature_is_enabled_automatically_after_the_last_upgrade(tmp_p
 
         first, *others = cluster.nodes
         for node in others:
-            node.flags.append("--finalize-after-s=3")
+            node.flags.append("--finalize-after-s=1")
             await replace(cluster, node, CURRENT)
         for leader in cluster.nodes:
             await transfer(cluster, leader)
@@ -184,7 +195,7 @@ async def test_new_feature_is_enabled_automatically_after_the_last_upgrade(tmp_p
                 assert "kvnode-0 runs kvnode 0.1.0" in text
                 async with cluster.session.get(f"{node.url}/v1/agent/checks") as response:
                     assert await response.json() == {}
-        first.flags.append("--finalize-after-s=3")
+        first.flags.append("--finalize-after-s=1")
         await replace(cluster, first, CURRENT)
 
         async def works() -> bool:

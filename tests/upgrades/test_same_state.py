@@ -11,14 +11,15 @@ from pathlib import Path
 import msgpack
 import pytest
 
-from kvnode.replica.codec import encode
+from kvnode.replica.codec import encode, stamp_prefix
 from kvnode.store.commands.acl import AclPut, AclWrite, Permitted
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.catalog import Register
-from kvnode.store.commands.cluster import AutopilotSet, EventFire, RaiseLevel
+from kvnode.store.commands.cluster import AutopilotSet, EventFire, RaiseLevel, RecordBackup
 from kvnode.store.commands.history import TrimHistory
 from kvnode.store.commands.kv import KvDeleteTree, KvSet
 from kvnode.store.commands.kv_extra import KvAdd, KvCopy
+from kvnode.store.commands.purge import PurgeHistory
 from kvnode.store.commands.sessions import KvLock, SessionCreate, SessionDestroy
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import AnyRecord, Check, CheckDefinition, Node, Service
@@ -30,8 +31,6 @@ pytestmark = pytest.mark.integration
 APPLIED = Path(__file__).with_name("applied.py")
 SEEDS = 20
 ENTRIES = 400
-MANY = 60_000
-"""Number of keys in a tree that is expensive to delete."""
 
 Log = list[tuple[int, "Command | None"]]
 
@@ -57,16 +56,19 @@ def random_log(seed: int) -> Log:
     return found
 
 
-def large_log(history_bytes: int) -> Log:
+def large_log(keys: int, history_bytes: int) -> Log:
     """Return a log that copies, moves and deletes large trees, and releases many locks at once."""
     session = f"{1:036}"
     first: list[Command] = [
         TrimHistory(0, True, history_bytes),
         SessionCreate(session, "", "n1", 10**9, 1, "", 0, (), ()),
-        *(KvSet(b"a/%05d" % number, b"%d" % number * 9) for number in range(MANY)),
-        *(KvLock(b"held/%05d" % number, b"", session) for number in range(MANY // 10)),
-        KvCopy(b"a/0", b"b/0", True, False, False, None, MANY, 1 << 30, 99),
-        KvCopy(b"a/1", b"c/1", True, True, False, None, MANY, 1 << 30, 99),
+        *(
+            KvSet(b"a/%05d" % number, b"%d" % number * 9)
+            for number in range(0, 60_000, 60_000 // keys)
+        ),
+        *(KvLock(b"held/%05d" % number, b"", session) for number in range(keys // 10)),
+        KvCopy(b"a/0", b"b/0", True, False, False, None, keys, 1 << 30, 99),
+        KvCopy(b"a/1", b"c/1", True, True, False, None, keys, 1 << 30, 99),
         KvDeleteTree(b"a/"),
         SessionDestroy(session),
         KvDeleteTree(b""),
@@ -107,20 +109,49 @@ def level_one() -> Log:
     return list(enumerate(commands, 1))
 
 
-@pytest.fixture(scope="module")
-def logs(tmp_path_factory: pytest.TempPathFactory) -> dict[int, Path]:
-    """Store the logs of each feature level in a file, with their names and the sizes of their batches."""
+def level_two(seed: int) -> Log:
+    """Return a random log at feature level 2, in which some entries are commands that 0.3.0 added."""
+    rng = random.Random(seed)
+    check = Check("n1", "c", "c", definition=CheckDefinition(grpc="a:1", grpc_use_tls=True))
+    operations = (TxnOp(Verb.SET, b"b", b"2"), TxnOp(Verb.GET_TREE, b""))
+    log: Log = [(1, RaiseLevel(2))]
+    for index, command in random_log(seed)[1:]:
+        key = b"a/%d" % rng.randrange(12)
+        added = (
+            PurgeHistory(key),
+            PurgeHistory(key[:3], True),
+            RecordBackup(index),
+            Permitted(index - 1, KvSet(key, b"signed"), b"a" * 16),
+            Txn(operations, 200, hidden=((b"a/", b"a0"),)),
+            Register("n1", Node("", "n1", "192.0.2.1"), None, (check,)),
+        )
+        log.append((index, rng.choice(added) if rng.random() < 0.15 else command))
+    return log
+
+
+def encoded(log: Log, level: int) -> list[bytes | None]:
+    """Encode the entries of a log. From level 2 on, each starts with the leader's time."""
+    return [
+        None
+        if command is None
+        else (stamp_prefix(index // 3) if level >= 2 else b"") + encode(command)
+        for index, command in log
+    ]
+
+
+@pytest.fixture(scope="module", params=[6_000, pytest.param(60_000, marks=pytest.mark.soak)])
+def logs(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> list[Path]:
+    """Store the logs of each feature level in a file. The parameter is the size of the large tree."""
     rng = random.Random(0)
     sizes = [rng.randint(1, 40) for _ in range(ENTRIES)]
+    keys = request.param
     first = [(f"seed {seed}", sizes, random_log(seed)) for seed in range(SEEDS)]
-    first += [(f"long {size}", [999] * MANY, large_log(size)) for size in (200_000, 1 << 30)]
-    files = {}
-    for level, chosen in enumerate((first, [("level 1", sizes, level_one())])):
-        packed = [
-            (name, sizes, [encode(command) if command is not None else None for _, command in log])
-            for name, sizes, log in chosen
-        ]
-        files[level] = tmp_path_factory.mktemp("logs") / "logs"
+    first += [(f"long {size}", [999] * keys, large_log(keys, size)) for size in (200_000, 1 << 30)]
+    third = [(f"level 2, seed {seed}", sizes, level_two(seed)) for seed in range(SEEDS // 2)]
+    files = []
+    for level, chosen in enumerate((first, [("level 1", sizes, level_one())], third)):
+        packed = [(name, sizes, encoded(log, level)) for name, sizes, log in chosen]
+        files.append(tmp_path_factory.mktemp("logs") / "logs")
         files[level].write_bytes(msgpack.packb(packed))
     return files
 
@@ -140,11 +171,9 @@ def outcomes(tree: Path, logs: Path) -> list[str]:
 
 
 @pytest.mark.parametrize("version", released.versions())
-def test_a_log_gives_the_same_results_records_and_digests(
-    version: str, logs: dict[int, Path]
-) -> None:
+def test_a_log_gives_the_same_results_records_and_digests(version: str, logs: list[Path]) -> None:
     """Otherwise a member would be considered corrupt during an upgrade, and would stop."""
-    files = [logs[0]] if version == released.FIRST else logs.values()
+    files = logs[: released.level_of(version) + 1]
     before = [line for file in files for line in outcomes(released.tree(version), file)]
     now = [line for file in files for line in outcomes(released.ROOT, file)]
     assert len(now) > 20

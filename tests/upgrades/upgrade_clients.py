@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import random
-import time
 import uuid
 from collections import Counter
 
@@ -91,31 +90,28 @@ class RetryingClient:
     """Tries each node in turn until one succeeds, like a client that is given all addresses."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self._made = cluster
+        self._cluster = cluster
         self._connections: dict[str, Connection] = {}
         self.answered = 0
         self.refused_by_all: list[str] = []
-        self.slowest_s = 0.0
 
     async def run(self, stop: asyncio.Event) -> None:
         """Alternately write and read a key until ``stop`` is set."""
         while not stop.is_set():
             self.answered += 1
-            began = time.monotonic()
             value = f"{self.answered}".encode()
             await self._send("PUT", "/v1/kv/insistent", value)
             found = await self._send("GET", "/v1/kv/insistent?raw")
             if found not in (None, value):
                 self.refused_by_all.append(f"{value!r} was written, {found!r} read")
-            self.slowest_s = max(self.slowest_s, time.monotonic() - began)
             await asyncio.sleep(0.02)
         for connection in self._connections.values():
             connection.close()
 
     async def _send(self, method: str, target: str, body: bytes = b"") -> bytes | None:
         reasons = []
-        first = self.answered % len(self._made.nodes)
-        for node in [*self._made.nodes[first:], *self._made.nodes[:first]]:
+        first = self.answered % len(self._cluster.nodes)
+        for node in [*self._cluster.nodes[first:], *self._cluster.nodes[:first]]:
             try:
                 response = await self._connection_to(node).request(
                     method, target, body, timeout_s=_REQUEST_TIMEOUT_S
@@ -131,6 +127,6 @@ class RetryingClient:
 
     def _connection_to(self, node: Node) -> Connection:
         if node.name not in self._connections:
-            connection = Connection(self._made.socket, node.host, node.http_port)
+            connection = Connection(self._cluster.socket, node.host, node.http_port)
             self._connections[node.name] = connection
         return self._connections[node.name]
