@@ -24,16 +24,16 @@ from kvnode.replica.requests import large_deletions
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.store import store
 from tests.simulation.bench import Bench, Client
-from tests.simulation.builds import CURRENT, released
 from tests.simulation.checkers import Invariants, Violation
-from tests.simulation.disk import SimCrash
 from tests.simulation.nemesis import Nemesis
-from tests.simulation.network import Network
 from tests.simulation.node import SimEnvironment, SimNode
 from tests.simulation.swarm import ABSENCE, Swarm, draw
 from tests.simulation.workloads.all_workloads import WORKLOADS
 from tests.simulation.workloads.base import Workload
+from tests.support.builds import CURRENT, released
 from tests.support.clock import World, derive
+from tests.support.disk import SimCrash
+from tests.support.network import Network
 
 
 @dataclass

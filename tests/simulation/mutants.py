@@ -50,7 +50,6 @@ from tests.simulation.apply_mutants import APPLY_MUTANTS
 from tests.simulation.bounds_mutants import BOUNDS_MUTANTS
 from tests.simulation.cluster import Simulation
 from tests.simulation.core_fuzz import CoreFuzz
-from tests.simulation.disk import _SimFile
 from tests.simulation.feature_mutants import FEATURE_MUTANTS
 from tests.simulation.history_mutants import HISTORY_MUTANTS
 from tests.simulation.kv_extension_mutants import KV_EXTENSION_MUTANTS
@@ -58,6 +57,7 @@ from tests.simulation.lease_mutants import LEASE_MUTANTS
 from tests.simulation.mutant import Mutant, replacing
 from tests.simulation.swarm import draw, for_leases, undisturbed
 from tests.store.memory import MemoryEngine
+from tests.support.disk import _SimFile
 
 # -- elections ------------------------------------------------------------------------------------
 

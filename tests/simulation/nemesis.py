@@ -12,11 +12,11 @@ from kvnode.disk.log_format import LogEnd, SegmentHeader, scan
 from kvnode.errors import KvnodeError
 from kvnode.raft.types import Membership, NodeId
 from kvnode.store.commands.kv import KvDelete
-from tests.simulation.builds import CURRENT, released
-from tests.simulation.network import NetworkConditions
 from tests.simulation.node import SimNode
 from tests.simulation.swarm import ABSENCE
+from tests.support.builds import CURRENT, released
 from tests.support.clock import derive
+from tests.support.network import NetworkConditions
 
 if TYPE_CHECKING:
     from tests.simulation.cluster import Simulation

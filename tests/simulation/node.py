@@ -34,13 +34,13 @@ from kvnode.replica.state.restoring import Volume
 from kvnode.scheduling.steps import Steps
 from kvnode.store.engine import Rows, StagedBatch, Write
 from kvnode.transport.handshake import PROTOCOL
-from tests.simulation.builds import CURRENT, Build
 from tests.simulation.checkers import Invariants, NoInvariants, Violation
-from tests.simulation.disk import Faults, SimCrash, SimDisk
-from tests.simulation.network import Network, SimTransport
-from tests.simulation.threads import SimJournal, SimWorker
 from tests.store.memory import MemoryEngine, MemoryEngineFactory, StagedRows, taken
+from tests.support.builds import CURRENT, Build
 from tests.support.clock import NodeClock, World, derive
+from tests.support.disk import Faults, SimCrash, SimDisk
+from tests.support.network import Network, SimTransport
+from tests.support.threads import SimJournal, SimWorker
 
 DATA = "/data"
 CAPACITY = 4 << 20

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from tests.simulation.network import NetworkConditions
 from tests.simulation.workloads.all_workloads import WORKLOADS
 from tests.simulation.workloads.blocking_queries import BlockingQueries
 from tests.simulation.workloads.change_feed import ChangeFeed
 from tests.simulation.workloads.long_commands import LongCommands
 from tests.simulation.workloads.upgrades import Upgrades
 from tests.support.clock import derive
+from tests.support.network import NetworkConditions
 
 
 @dataclass(frozen=True)

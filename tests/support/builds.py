@@ -28,7 +28,7 @@ from kvnode.replica.settings import ReplicaSettings
 from kvnode.scheduling.steps import finish
 from kvnode.store.commands.base import Command
 from kvnode.store.results import Result
-from tests.simulation.network import over_the_wire
+from tests.support.network import over_the_wire
 from tests.upgrades.released import tree
 
 RELEASED = "kvnode_released"

@@ -18,8 +18,8 @@ from kvnode.disk.journal import REST_S, JournalCore, Operation
 from kvnode.errors import InvariantBroken, KvnodeError
 from kvnode.ports import Done, LogBase
 from kvnode.raft.types import Entry, HardState
-from tests.simulation.disk import SimCrash, SimDisk
 from tests.support.clock import NodeClock
+from tests.support.disk import SimCrash, SimDisk
 
 T = TypeVar("T")
 
