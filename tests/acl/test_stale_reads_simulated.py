@@ -92,8 +92,6 @@ def play(seed: int) -> tuple[int, int]:
     """Return how many reads were allowed and denied after a deletion."""
     rng = random.Random(seed)
     cluster = Cluster(3)
-    for machine in cluster.machines:
-        machine.level = LEVEL
     leader = cluster.found().led_by(0)
     cluster.submit(leader, RaiseLevel(LEVEL))
     readers = {machine.name: StaleReader(machine) for machine in cluster.machines}
@@ -145,8 +143,6 @@ def test_deleted_token_is_not_accepted_longer_than_documented(
 
 def test_every_node_serves_its_first_stale_read_throughout_the_promised_outage() -> None:
     cluster = Cluster(3)
-    for machine in cluster.machines:
-        machine.level = LEVEL
     leader = cluster.found().led_by(0)
     cluster.submit(leader, RaiseLevel(LEVEL))
     cluster.submit(leader, AclWrite(0, tuple(token_rows(TOKEN))))

@@ -22,8 +22,8 @@ from kvnode.config import load
 from kvnode.dns import DnsServer, DnsSettings
 from tests.conformance.comparison import synchronised
 from tests.conformance.wire import Wire
-from tests.fuzz.harness import fresh_seed
 from tests.support.replicas import ObservedReplica
+from tests.support.seeds import BASE_SEED
 
 pytestmark = pytest.mark.integration
 
@@ -228,7 +228,7 @@ async def test_random_queries_get_the_same_answers(
     await consul.close()
     config = load(("--dev", "--hcl", json.dumps(consul_settings)), {}).config
     server = DnsServer(replica, DnsSettings.of(config), lambda: replica.store)
-    chance = random.Random(seed := fresh_seed())
+    chance = random.Random(seed := BASE_SEED)
     differing = []
     for _ in range(COUNT):
         message, is_tcp = question(chance)

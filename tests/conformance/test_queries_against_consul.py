@@ -12,7 +12,7 @@ import pytest
 
 from tests.conformance.comparison import synchronised
 from tests.conformance.wire import Wire, WireResponse
-from tests.fuzz.harness import fresh_seed
+from tests.support.seeds import BASE_SEED
 
 pytestmark = pytest.mark.integration
 
@@ -147,7 +147,7 @@ async def test_random_queries_get_the_same_responses(consul: Wire, ours: Wire) -
         for wire in (consul, ours):
             assert (await wire("PUT", "/v1/catalog/register", json.dumps(members))).status == 200
     sides = [Side(consul), Side(ours)]
-    rng = random.Random(seed := fresh_seed())
+    rng = random.Random(seed := BASE_SEED)
     differing = []
     for _ in range(STEPS):
         sent = request(rng, len(sides[0].ids))

@@ -21,9 +21,9 @@ from kvnode.replica.codec import decode, encode
 from kvnode.replica.state.recovery import Recovery, recover
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.store import Store
-from tests.disk.crash_disk import CrashDisk, MachineStopped
 from tests.store.memory import MemoryEngine, MemoryEngineFactory
 from tests.store.reads import list_pairs
+from tests.support.disk import SimCrash, SimDisk
 
 MEMBERSHIP = Membership(voters=frozenset({NodeId("a")}))
 TERM = Term(1)
@@ -34,12 +34,12 @@ class FlushingEngine(MemoryEngine):
     """A memory engine with crash points before and after each flush."""
 
     __slots__ = ("crash_disk",)
-    crash_disk: CrashDisk
+    crash_disk: SimDisk
 
     def flush(self) -> None:
-        self.crash_disk.step("flush the store")
+        self.crash_disk.operate("flush the store")
         super().flush()
-        self.crash_disk.step("after the flush")
+        self.crash_disk.operate("after the flush")
 
 
 class Engines(MemoryEngineFactory):
@@ -47,7 +47,7 @@ class Engines(MemoryEngineFactory):
 
     __slots__ = ("_crash_disk",)
 
-    def __init__(self, disk: CrashDisk) -> None:
+    def __init__(self, disk: SimDisk) -> None:
         super().__init__()
         self._crash_disk = disk
 
@@ -71,7 +71,7 @@ class Machine:
     """A node's disk and the last index that was reported durable."""
 
     def __init__(self, seed: int) -> None:
-        self.disk = CrashDisk(seed)
+        self.disk = SimDisk(seed)
         self.engines = Engines(self.disk)
         self.durable = 0
         core, _ = open_journal(self.disk, "/d/raft", fresh=True)
@@ -146,7 +146,7 @@ def test_power_loss_at_any_step_leaves_no_gap_between_store_and_log(kept: str) -
     for at in range(1, total + 1):
         machine = Machine(at)
         machine.disk.crash_at = at
-        with pytest.raises(MachineStopped):
+        with pytest.raises(SimCrash):
             machine.live()
         unsynced = machine.engines.unsynced_batches()
         machine.power_cut({"nothing": 0, "half": unsynced // 2, "all": unsynced}[kept])
@@ -160,7 +160,7 @@ def test_repeated_crashes_lose_no_durable_entry() -> None:
         for life in range(6):
             machine.disk.operations = 0
             machine.disk.crash_at = at + 7 * life
-            with contextlib.suppress(MachineStopped):
+            with contextlib.suppress(SimCrash):
                 machine.live()
             machine.power_cut(machine.engines.unsynced_batches() // (life + 1))
             check(machine)

@@ -10,13 +10,13 @@ from kvnode.disk.identity import OpenedIdentity, new_run, open_identity
 from kvnode.disk.identity_store import IdentityFile
 from kvnode.errors import KvnodeError
 from kvnode.ports import Done
-from tests.disk.crash_disk import CrashDisk
+from tests.support.disk import SimDisk
 
 T = TypeVar("T")
 
 
 def opened(
-    disk: CrashDisk,
+    disk: SimDisk,
     name: str = "n-0",
     ids: Callable[[], str] | None = None,
     runs: Callable[[], int] | None = None,
@@ -48,6 +48,6 @@ class InlineWorker:
             job()
 
 
-def store(disk: CrashDisk) -> tuple[IdentityFile, InlineWorker]:
+def store(disk: SimDisk) -> tuple[IdentityFile, InlineWorker]:
     worker = InlineWorker()
     return IdentityFile(disk, "/d", opened(disk).identity, worker), worker

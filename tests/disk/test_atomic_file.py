@@ -6,14 +6,14 @@ import pytest
 
 from kvnode.disk.atomic_file import read_bounded, write_atomically
 from kvnode.errors import CorruptLog, DiskFull
-from tests.disk.crash_disk import CrashDisk
+from tests.support.disk import SimDisk
 
 
 def test_a_whole_file_is_the_old_or_the_new_one_after_a_crash_anywhere() -> None:
     """RC-9."""
     for at in range(1, 8):
         for seed in range(20):
-            disk = CrashDisk(seed=seed)
+            disk = SimDisk(seed=seed)
             write_atomically(disk, "/d", "f", b"old" * 1000)
             disk.operations = 0
             disk.crash_at = at
@@ -22,16 +22,16 @@ def test_a_whole_file_is_the_old_or_the_new_one_after_a_crash_anywhere() -> None
                 write_atomically(disk, "/d", "f", b"new!" * 700)
                 acknowledged = True
             except BaseException as error:  # noqa: BLE001
-                assert type(error).__name__ == "MachineStopped"  # noqa: PT017
+                assert type(error).__name__ == "SimCrash"  # noqa: PT017
             disk.crash()
             found = read_bounded(disk, "/d/f", 10_000)
             assert found == b"new!" * 700 or (found == b"old" * 1000 and not acknowledged)
 
 
 def test_full_disk_leaves_the_old_file_and_no_temporary_file() -> None:
-    disk = CrashDisk()
+    disk = SimDisk()
     write_atomically(disk, "/d", "f", b"old")
-    disk.capacity = disk.used()
+    disk.capacity = disk.used_bytes()
     with pytest.raises(DiskFull):
         write_atomically(disk, "/d", "f", b"new and longer")
     assert disk.files() == ["/d/f"]
@@ -39,7 +39,7 @@ def test_full_disk_leaves_the_old_file_and_no_temporary_file() -> None:
 
 
 def test_file_above_its_size_limit_is_corrupt() -> None:
-    disk = CrashDisk()
+    disk = SimDisk()
     write_atomically(disk, "/d", "f", bytes(101))
     with pytest.raises(CorruptLog, match="/d/f: longer than the limit of 100 bytes"):
         read_bounded(disk, "/d/f", 100)

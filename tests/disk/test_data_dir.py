@@ -12,7 +12,8 @@ from kvnode.disk.journal import Save
 from kvnode.disk.worker import ThreadWorker
 from kvnode.errors import CorruptLog, DiskFailed, ForeignDirectory, KvnodeError
 from kvnode.raft.types import Entry, EntryKind, HardState, Index, Term
-from tests.disk.crash_disk import CrashDisk
+from tests.support.disk import SimDisk
+from tests.support.waiting import HANG_S
 
 
 def test_the_log_survives_the_process_and_its_loss_is_an_error(tmp_path: Path) -> None:
@@ -45,7 +46,7 @@ async def test_identity_store_preserves_the_boot_number(tmp_path: Path) -> None:
     store = data.identity_store(worker)
     saved: asyncio.Queue[KvnodeError | None] = asyncio.Queue()
     store.save("cluster", "", saved.put_nowait)
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(HANG_S):
         assert await saved.get() is None
     worker.close()
     core.close()
@@ -66,7 +67,7 @@ def test_a_failed_open_leaves_the_lock_free(tmp_path: Path) -> None:
 
 def test_a_full_disk_does_not_keep_a_node_from_starting(tmp_path: Path) -> None:
     """RC-70: startup writes a little data, so it releases the reserve and logs a warning."""
-    disk = CrashDisk(capacity=1 << 20)
+    disk = SimDisk()
     disk.mkdir("/tmp")
     path = str(tmp_path)
     for depth in range(1, len(tmp_path.parts)):
@@ -76,7 +77,7 @@ def test_a_full_disk_does_not_keep_a_node_from_starting(tmp_path: Path) -> None:
     core.run([Save(HardState(Term(1), None), [])])
     core.close()
     data.close()
-    disk.capacity = sum(len(disk.inode(file).now) for file in disk.files(path)) + 10
+    disk.capacity = sum(len(disk.inode(file).data) for file in disk.files()) + 10
     data = DataDir.open(path, "n-0", fs=disk)
     assert any("the reserve of 64 KiB was released" in warning for warning in data.warnings)
     core, found = data.open_journal()
@@ -120,7 +121,6 @@ def test_network_and_volatile_file_systems_cause_a_warning(
     assert any(text in warning for warning in _warnings(str(tmp_path), locked=True))
 
 
-@pytest.mark.skipif(not os.path.exists("/proc/self/mountinfo"), reason="needs Linux")
 def test_the_type_of_a_file_system_is_found(tmp_path: Path) -> None:
     assert _file_system_type("/proc/self") == "proc"
     assert _file_system_type(str(tmp_path)) != ""

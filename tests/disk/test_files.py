@@ -1,4 +1,4 @@
-"""The ``kvnode.disk.files`` interface, on the real file system and on ``CrashDisk``."""
+"""The ``kvnode.disk.files`` interface, on the real file system and on ``SimDisk``."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ import pytest
 
 from kvnode.disk.files import FileSystem, OsFile, OsFileSystem
 from kvnode.errors import DiskFailed, DiskFull
-from tests.disk.crash_disk import CrashDisk
+from tests.support.disk import SimDisk
 
 
 @pytest.fixture(params=["os", "crash"])
 def where(request: pytest.FixtureRequest, tmp_path: Path) -> tuple[FileSystem, str]:
     if request.param == "os":
         return OsFileSystem(), str(tmp_path)
-    return CrashDisk(), "/d"
+    return SimDisk(), "/d"
 
 
 def test_a_file_holds_what_was_written(where: tuple[FileSystem, str]) -> None:
@@ -97,7 +97,6 @@ def test_no_space_raises_disk_full(
         file.pwrite(b"x", 0)
 
 
-@pytest.mark.skipif(not os.path.exists("/dev/full"), reason="needs /dev/full")
 def test_a_really_full_device_is_disk_full() -> None:
     file = OsFile("/dev/full", os.open("/dev/full", os.O_RDWR))
     with pytest.raises(DiskFull):

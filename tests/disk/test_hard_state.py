@@ -14,7 +14,7 @@ from kvnode.disk.hard_state import VOTE_BYTES_MAX, HardStateFile
 from kvnode.disk.log_format import NOWHERE, LogEnd
 from kvnode.errors import CorruptLog, InvariantBroken
 from kvnode.raft.types import HardState, NodeId, Term
-from tests.disk.crash_disk import CrashDisk, MachineStopped
+from tests.support.disk import SimCrash, SimDisk
 
 PATH = "/d/hard_state"
 
@@ -23,14 +23,14 @@ def state(term: int, vote: str | None = None) -> HardState:
     return HardState(Term(term), None if vote is None else NodeId(vote))
 
 
-def fresh() -> CrashDisk:
-    disk = CrashDisk()
+def fresh() -> SimDisk:
+    disk = SimDisk()
     HardStateFile.create(disk, "/d")
     disk.sync_dir("/d")
     return disk
 
 
-def read(disk: CrashDisk) -> HardState:
+def read(disk: SimDisk) -> HardState:
     file = HardStateFile.open(disk, "/d")
     file.close()
     return file.state
@@ -104,14 +104,14 @@ def test_a_disk_that_garbles_the_sector_it_was_writing_leaves_the_other_copy(at:
     file.save(state(5, "a"), NOWHERE)
     disk.operations = 0
     disk.crash_at = at + 1
-    with contextlib.suppress(MachineStopped):
+    with contextlib.suppress(SimCrash):
         file.save(state(6, "b"), NOWHERE)
     inode = disk.inode(PATH)
     garbled = bytearray(inode.durable)
     for sector in inode.dirty:
         garbled[sector * 512 : sector * 512 + 512] = random.Random(at).randbytes(512)
     disk.kill()
-    disk.damage(PATH, bytes(garbled))
+    disk.overwrite(PATH, bytes(garbled))
     assert read(disk) in (state(5, "a"), state(6, "b"))
     assert at < 4 or read(disk) == state(6, "b")
 
@@ -125,7 +125,7 @@ def test_one_corrupt_copy_is_repaired_from_the_other(bits: set[int]) -> None:
     damaged = bytearray(good)
     for bit in bits:
         damaged[bit // 8] ^= 1 << bit % 8
-    disk.damage(PATH, bytes(damaged))
+    disk.overwrite(PATH, bytes(damaged))
     touched = {start for start in (0, 4096) for bit in bits if start <= bit // 8 < start + 512}
     if len(touched) < 2:
         assert read(disk) == state(7, "a")
@@ -140,7 +140,7 @@ def test_one_corrupt_copy_is_repaired_from_the_other(bits: set[int]) -> None:
 def test_empty_or_short_file_is_an_error_not_a_fresh_start(content: bytes) -> None:
     """RC-50, RC-72, RC-73."""
     disk = fresh()
-    disk.damage(PATH, content)
+    disk.overwrite(PATH, content)
     with pytest.raises(CorruptLog, match="has lost its votes"):
         read(disk)
 

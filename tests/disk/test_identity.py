@@ -21,17 +21,17 @@ from kvnode.errors import (
 )
 from kvnode.ports import IdentityRecord
 from kvnode.raft.types import NodeId
-from tests.disk.crash_disk import CrashDisk, MachineStopped
 from tests.disk.identities import opened, store
+from tests.support.disk import SimCrash, SimDisk
 
 PATH = "/d/identity.json"
 
 
 def test_an_empty_directory_gets_an_incarnation_once() -> None:
     """RC-49."""
-    disk = CrashDisk()
+    disk = SimDisk()
     first = opened(disk, runs=lambda: 7)
-    assert first == opened(CrashDisk(), runs=lambda: 7)
+    assert first == opened(SimDisk(), runs=lambda: 7)
     assert first.identity.record._replace(runs=()) == IdentityRecord(
         NodeId("id-1"), "n-0", "", "", 1
     )
@@ -44,14 +44,14 @@ def test_an_empty_directory_gets_an_incarnation_once() -> None:
 
 def test_boot_number_is_incremented_durably_at_each_start() -> None:
     """RC-52."""
-    disk = CrashDisk()
+    disk = SimDisk()
     for boot in range(1, 6):
         assert opened(disk).identity.record.boot == boot
         disk.crash()
 
 
 def test_different_node_name_is_rejected() -> None:
-    disk = CrashDisk()
+    disk = SimDisk()
     opened(disk, "n-0")
     with pytest.raises(ForeignDirectory, match=r"/d belongs to the node named 'n-0'.*'n-1'"):
         opened(disk, "n-1")
@@ -59,29 +59,29 @@ def test_different_node_name_is_rejected() -> None:
 
 def test_name_stored_with_a_line_ending_is_kept() -> None:
     """Version 0.1.0 stored the name from an env file unchanged, and the cluster knows the node by it."""
-    disk = CrashDisk()
+    disk = SimDisk()
     opened(disk, "n-0\r")
     assert opened(disk, "n-0").identity.record.name == "n-0\r"
 
 
 def test_corrupt_identity_is_an_error_and_is_not_modified() -> None:
     """RC-50: an unreadable directory is not an empty one."""
-    disk = CrashDisk()
+    disk = SimDisk()
     opened(disk)
     good = bytes(disk.inode(PATH).durable)
     bad = [b"", b"{}", b"[]", b"null", good[:-20], good.replace(b"id-1", b"id-2"), bytes(50)]
     bad += [good.replace(b'"boot": 1', b'"boot": 0'), b"\xff" + good, good.replace(b"crc", b"xxx")]
     for content in bad:
-        disk.damage(PATH, content)
+        disk.overwrite(PATH, content)
         with pytest.raises(CorruptLog, match=f"{PATH}: corrupt"):
             opened(disk)
-        assert bytes(disk.inode(PATH).now) == content
+        assert bytes(disk.inode(PATH).data) == content
 
 
 @pytest.mark.parametrize("name", ["raft", "state", "snapshots"])
 def test_data_without_an_identity_is_not_an_empty_directory(name: str) -> None:
     """RC-50."""
-    disk = CrashDisk()
+    disk = SimDisk()
     disk.mkdir(f"/d/{name}")
     with pytest.raises(
         CorruptLog, match=f"identity.json: missing, but the directory contains {name}"
@@ -90,21 +90,21 @@ def test_data_without_an_identity_is_not_an_empty_directory(name: str) -> None:
 
 
 def test_unrelated_files_are_ignored() -> None:
-    disk = CrashDisk()
+    disk = SimDisk()
     disk.mkdir("/d/lost+found")
     disk.create("/d/LOCK").close()
     assert opened(disk).fresh
 
 
 def test_an_unknown_format_is_not_read() -> None:
-    disk = CrashDisk()
+    disk = SimDisk()
     found = opened(disk).identity
-    value = json.loads(bytes(disk.inode(PATH).now))
+    value = json.loads(bytes(disk.inode(PATH).data))
     value["identity"]["format"] = 9
     from kvnode.disk import identity as module
 
     value["crc32"] = module._checksum(value["identity"])
-    disk.damage(PATH, json.dumps(value).encode())
+    disk.overwrite(PATH, json.dumps(value).encode())
     with pytest.raises(ForeignDirectory, match="data format 9; this version of kvnode reads 1"):
         opened(disk)
     write_identity(disk, "/d", found)
@@ -114,33 +114,33 @@ def test_an_unknown_format_is_not_read() -> None:
 def test_higher_feature_level_is_rejected_by_older_versions(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    disk = CrashDisk()
+    disk = SimDisk()
     identity, worker = store(disk)
-    assert json.loads(bytes(disk.inode(PATH).now))["identity"]["format"] == 1
+    assert json.loads(bytes(disk.inode(PATH).data))["identity"]["format"] == 1
     identity.raise_level(1, lambda _: None)
     worker.run()
     assert identity.record.level == 1
-    content = bytes(disk.inode(PATH).now)
+    content = bytes(disk.inode(PATH).data)
     assert json.loads(content)["identity"]["format"] == 2, "version 0.1.0 reads only format 1"
     monkeypatch.setattr("kvnode.disk.identity.LEVEL", 0)
     with pytest.raises(DirectoryTooNew, match=r"level 1, which only kvnode 0\.2\.0 or newer"):
         opened(disk)
-    assert bytes(disk.inode(PATH).now) == content
+    assert bytes(disk.inode(PATH).data) == content
     monkeypatch.undo()
     assert opened(disk).identity.record.level == 1
 
 
 def test_promise_field_is_omitted_when_zero() -> None:
-    disk = CrashDisk()
+    disk = SimDisk()
     identity, worker = store(disk)
-    assert "promise_ms" not in json.loads(bytes(disk.inode(PATH).now))["identity"]
+    assert "promise_ms" not in json.loads(bytes(disk.inode(PATH).data))["identity"]
     identity.promise(500, lambda _: None)
     worker.run()
     assert identity.record.promise_ms == opened(disk).identity.record.promise_ms == 500
 
 
 def test_missing_log_is_an_error_once_it_was_created() -> None:
-    disk = CrashDisk()
+    disk = SimDisk()
     found = opened(disk)
     open_journal(disk, "/d/raft", fresh=found.fresh)
     write_identity(disk, "/d", found.identity._replace(log_made=True))
@@ -154,9 +154,9 @@ def test_missing_log_is_an_error_once_it_was_created() -> None:
 # ---------------------------------------------------------------- quarantine
 
 
-def removed() -> CrashDisk:
+def removed() -> SimDisk:
     """Return the disk of a node that was removed from its cluster, with data in every directory."""
-    disk = CrashDisk()
+    disk = SimDisk()
     found = opened(disk)
     open_journal(disk, "/d/raft", fresh=True)
     write_identity(disk, "/d", found.identity._replace(log_made=True))
@@ -199,7 +199,7 @@ def test_quarantine_survives_a_crash_at_any_point() -> None:
         disk.crash_at = at
         try:
             opened(disk, ids=lambda: "new")
-        except MachineStopped:
+        except SimCrash:
             disk.crash()
             found = opened(disk, ids=lambda: "new")
             assert found.identity.record.node_id == "new"
@@ -212,7 +212,7 @@ def test_quarantine_survives_a_crash_at_any_point() -> None:
 
 
 def test_a_fenced_directory_is_not_opened_again() -> None:
-    disk = CrashDisk()
+    disk = SimDisk()
     identity, worker = store(disk)
     done: list[object] = []
     identity.fence("an old copy", done.append)
@@ -223,7 +223,7 @@ def test_a_fenced_directory_is_not_opened_again() -> None:
 
 
 def test_process_that_lost_the_directory_does_not_fence_it() -> None:
-    disk = CrashDisk()
+    disk = SimDisk()
     identity, worker = store(disk)
     opened(disk)  # another process
     done: list[object] = []
@@ -235,7 +235,7 @@ def test_process_that_lost_the_directory_does_not_fence_it() -> None:
 
 @pytest.mark.parametrize(("name", "value"), [("peers", 7), ("peers", [[1, 2, 3]]), ("runs", ["x"])])
 def test_malformed_peers_or_runs_are_corruption(name: str, value: object) -> None:
-    disk = CrashDisk()
+    disk = SimDisk()
     store(disk)
     content = json.loads(disk.open("/d/identity.json").pread(1 << 20, 0))["identity"]
     content[name] = value

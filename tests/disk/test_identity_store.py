@@ -11,12 +11,12 @@ from kvnode.errors import (
 )
 from kvnode.ports import IdentityRecord, IdentityStore, PeerBoot
 from kvnode.raft.types import NodeId
-from tests.disk.crash_disk import CrashDisk
 from tests.disk.identities import opened, store
+from tests.support.disk import SimDisk
 
 
 def test_saves_are_visible_once_durable_and_accumulate() -> None:
-    disk = CrashDisk()
+    disk = SimDisk()
     identity, worker = store(disk)
     _: IdentityStore = identity
     seen: list[Any] = []
@@ -34,7 +34,7 @@ def test_saves_are_visible_once_durable_and_accumulate() -> None:
 
 
 def test_cluster_id_never_changes() -> None:
-    identity, worker = store(CrashDisk())
+    identity, worker = store(SimDisk())
     identity.save("c", "", lambda _: None)
     with pytest.raises(AssertionError, match="never changes its cluster"):
         identity.save("d", "", lambda _: None)
@@ -42,7 +42,7 @@ def test_cluster_id_never_changes() -> None:
 
 
 def test_failed_save_is_reported_and_not_visible() -> None:
-    disk = CrashDisk()
+    disk = SimDisk()
     identity, worker = store(disk)
     seen: list[Any] = []
     identity.save("c", "", seen.append)
@@ -53,7 +53,7 @@ def test_failed_save_is_reported_and_not_visible() -> None:
 
 
 def test_peers_and_runs_are_kept() -> None:
-    disk = CrashDisk()
+    disk = SimDisk()
     identity, worker = store(disk)
     peers = (PeerBoot(NodeId("a"), 3, 77), PeerBoot(NodeId("b"), 1, 5))
     done: list[object] = []

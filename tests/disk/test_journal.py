@@ -35,7 +35,8 @@ from kvnode.raft.types import (
     NodeId,
     Term,
 )
-from tests.disk.crash_disk import CrashDisk
+from tests.support.disk import SimDisk
+from tests.support.waiting import HANG_S, until
 
 TERM_1 = HardState(Term(1), None)
 
@@ -48,15 +49,15 @@ def base(index: int, term: int = 1) -> LogBase:
     return LogBase(LogId(Index(index), Term(term)), Membership())
 
 
-def fresh(check: Callable[[], None] = lambda: None) -> tuple[CrashDisk, JournalCore]:
-    disk = CrashDisk(capacity=1 << 20)
+def fresh(check: Callable[[], None] = lambda: None) -> tuple[SimDisk, JournalCore]:
+    disk = SimDisk()
     core, found = open_journal(disk, "/d/raft", fresh=True, check=check)
     assert found == Recovered(HardState(Term(0), None), LogBase(ZERO, Membership()), [])
     core.run([Save(TERM_1, [])])
     return disk, core
 
 
-def read(disk: CrashDisk) -> Recovered:
+def read(disk: SimDisk) -> Recovered:
     disk.crash()
     core, found = open_journal(disk, "/d/raft", fresh=False)
     core.close()
@@ -177,7 +178,7 @@ def test_nothing_is_written_once_the_directory_was_taken_over() -> None:
 def test_a_missing_directory_is_an_error_unless_the_node_is_new() -> None:
     """RC-50."""
     with pytest.raises(CorruptLog, match="/d/raft: missing"):
-        open_journal(CrashDisk(), "/d/raft", fresh=False)
+        open_journal(SimDisk(), "/d/raft", fresh=False)
 
 
 @pytest.mark.parametrize("name", ["base", "hard_state"])
@@ -195,14 +196,14 @@ def test_an_old_copy_of_the_hard_state_is_noticed_by_the_log() -> None:
     old = bytes(disk.inode("/d/raft/hard_state").durable)
     core.run([Save(HardState(Term(2), None), [entry(1, 2)])])
     core.close()
-    disk.damage("/d/raft/hard_state", old)
+    disk.overwrite("/d/raft/hard_state", old)
     with pytest.raises(CorruptLog, match="may be an old copy"):
         open_journal(disk, "/d/raft", fresh=False)
 
 
 def test_maintain_reports_no_space_for_the_next_segment() -> None:
     disk, core = fresh()
-    disk.capacity = disk.used() + 1000
+    disk.capacity = disk.used_bytes() + 1000
     core.maintain()
     assert core.spare_missing
     assert core.failure is None
@@ -214,11 +215,11 @@ def test_maintain_reports_no_space_for_the_next_segment() -> None:
 # ---------------------------------------------------------------- on a thread
 
 
-class Blocked(CrashDisk):
+class Blocked(SimDisk):
     """A disk whose event lets a test block the journal thread before each group."""
 
     def __init__(self) -> None:
-        super().__init__(capacity=1 << 20)
+        super().__init__()
         self.may_go_on = threading.Event()
         self.may_go_on.set()
 
@@ -238,7 +239,7 @@ async def journal(disk: Blocked) -> Iterator[ThreadJournal]:
 
 
 def _wait(event: threading.Event) -> None:
-    assert event.wait(10)
+    assert event.wait(HANG_S)
 
 
 class Calls:
@@ -246,40 +247,35 @@ class Calls:
 
     def __init__(self) -> None:
         self.seen: list[tuple[int, KvnodeError | None]] = []
-        self._changed = asyncio.Event()
 
     def done(self, number: int) -> Callable[[KvnodeError | None], None]:
         def call(error: KvnodeError | None) -> None:
             assert threading.current_thread() is threading.main_thread()
             self.seen.append((number, error))
-            self._changed.set()
 
         return call
 
     async def wait(self, count: int) -> None:
-        async with asyncio.timeout(10):
-            while len(self.seen) < count:
-                self._changed.clear()
-                await self._changed.wait()
+        await until(lambda: len(self.seen) >= count)
 
 
-def segment_of(disk: CrashDisk) -> tuple[str, bytes]:
+def segment_of(disk: SimDisk) -> tuple[str, bytes]:
     path = max(name for name in disk.files() if name.endswith(".seg"))
     return path, bytes(disk.inode(path).durable)
 
 
-def lost_sectors(disk: CrashDisk) -> Iterator[int]:
+def lost_sectors(disk: SimDisk) -> Iterator[int]:
     """Zero each sector of the log's frames, one at a time, and yield its offset."""
     path, good = segment_of(disk)
     everything = {name: bytes(disk.inode(name).durable) for name in disk.files()}
     for at in range(SECTOR, len(good.rstrip(b"\0")), SECTOR):
-        disk.damage(path, good[:at] + bytes(SECTOR) + good[at + SECTOR :])
+        disk.overwrite(path, good[:at] + bytes(SECTOR) + good[at + SECTOR :])
         yield at
         for name, content in everything.items():
-            disk.damage(name, content)
+            disk.overwrite(name, content)
 
 
-def with_three_frames() -> tuple[CrashDisk, JournalCore]:
+def with_three_frames() -> tuple[SimDisk, JournalCore]:
     disk, core = fresh()
     for number, size in ((1, 900), (2, 30), (3, 1400)):
         core.run([Save(None, [entry(number, data=b"v" * size)])])
@@ -328,7 +324,7 @@ def test_log_that_ends_before_the_synced_end_is_rejected() -> None:
     path, old = segment_of(disk)
     core.run([Save(None, [entry(2)])])
     core.close()
-    disk.damage(path, old)
+    disk.overwrite(path, old)
     with pytest.raises(CorruptLog, match=r"was synced up to \d+ of 1: synced data is missing"):
         open_journal(disk, "/d/raft", fresh=False)
 
@@ -377,23 +373,21 @@ def test_a_directory_that_was_taken_over_is_not_written_to_at_rest() -> None:
 
 async def test_idle_thread_records_the_synced_end(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(journal_module, "REST_S", 0.01)
-    disk = CrashDisk(capacity=1 << 20)
+    disk = SimDisk()
     core, _ = open_journal(disk, "/d/raft", fresh=True)
     journal = ThreadJournal(core, asyncio.get_running_loop())
     calls = Calls()
     journal.save(TERM_1, [entry(1), entry(2, data=b"v" * 3000)], calls.done(0))
     await calls.wait(1)
     path, _ = segment_of(disk)
-    async with asyncio.timeout(10):
-        while not core.is_at_rest:  # noqa: ASYNC110  # there is no event
-            await asyncio.sleep(0.001)
+    await until(lambda: core.is_at_rest)
     operations = disk.operations
     await asyncio.sleep(0.05)
     assert disk.operations == operations, "once is enough"
     journal.close()
     disk.crash()
     good = segment_of(disk)[1]
-    disk.damage(path, good[: 2 * SECTOR].ljust(len(good), b"\0"))
+    disk.overwrite(path, good[: 2 * SECTOR].ljust(len(good), b"\0"))
     with pytest.raises(CorruptLog, match="synced data is missing"):
         open_journal(disk, "/d/raft", fresh=False)
 
@@ -403,7 +397,7 @@ async def test_empty_save_fails_after_a_failed_rest(
 ) -> None:
     """RC-8: a node that writes nothing must learn of the failure too."""
     monkeypatch.setattr(journal_module, "REST_S", 0.001)
-    disk = CrashDisk(capacity=1 << 20)
+    disk = SimDisk()
     core, _ = open_journal(disk, "/d/raft", fresh=True)
     while core.maintain():
         pass  # otherwise this would continue after the save, and call the check too
@@ -419,10 +413,7 @@ async def test_empty_save_fails_after_a_failed_rest(
     calls = Calls()
     journal.save(TERM_1, [entry(1)], calls.done(0))
     await calls.wait(1)
-    async with asyncio.timeout(10):
-        while calls.seen[-1][1] is None:
-            journal.save(None, [], calls.done(1))
-            await asyncio.sleep(0.001)
+    await until(lambda: calls.seen[-1][1] or journal.save(None, [], calls.done(1)))
     assert calls.seen[0] == (0, None)
     assert isinstance(calls.seen[-1][1], DirectoryInUse)
     journal.close()
@@ -432,7 +423,7 @@ async def test_calls_and_close_during_rest_are_not_lost(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(journal_module, "REST_S", 0.0)
-    disk = CrashDisk(capacity=1 << 20)
+    disk = SimDisk()
     calls = Calls()
     for number in range(1, 100):
         core, found = open_journal(disk, "/d/raft", fresh=number == 1)
@@ -480,8 +471,7 @@ async def test_queued_calls_share_a_sync(journal: ThreadJournal, disk: Blocked) 
     await calls.wait(1)
     disk.may_go_on.clear()
     journal.save(None, [entry(1)], calls.done(1))
-    await asyncio.sleep(0.05)  # the thread may take the first call or all of them
-    before = journal.syncs
+    before = journal.syncs  # the thread may take the first call alone
     for number in range(2, 30):
         journal.save(None, [entry(number)], calls.done(number))
     disk.may_go_on.set()
@@ -529,7 +519,7 @@ async def test_queue_overflow_stops_the_journal() -> None:
 
 
 async def test_close_finishes_queued_calls_and_rejects_new_ones() -> None:
-    disk = CrashDisk(capacity=1 << 20)
+    disk = SimDisk()
     core, _ = open_journal(disk, "/d/raft", fresh=True)
     journal = ThreadJournal(core, asyncio.get_running_loop())
     calls = Calls()
@@ -609,7 +599,7 @@ async def test_exception_in_a_callback_stops_the_node(
 
     journal.save(HardState(Term(1), None), (), broken)
     disk.may_go_on.set()
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(HANG_S):
         found = await seen.get()
     assert isinstance(found, InvariantBroken)
     assert isinstance(found.__cause__, ValueError)
@@ -623,7 +613,7 @@ async def test_slow_disk_gets_no_housekeeping_between_writes(
     monkeypatch.setattr(journal_module, "REST_S", 0.0)
     monkeypatch.setattr(journal_module, "REST_FACTOR", 10**12)
     monkeypatch.setattr(journal_module, "REST_MAX_S", 3600.0)
-    disk = CrashDisk(capacity=1 << 20)
+    disk = SimDisk()
     core, _ = open_journal(disk, "/d/raft", fresh=True)
     core.run([Save(TERM_1, [])])
     journal = ThreadJournal(core, asyncio.get_running_loop())

@@ -22,7 +22,7 @@ from kvnode.raft.types import (
     NodeId,
     Term,
 )
-from tests.disk.crash_disk import CrashDisk, MachineStopped
+from tests.support.disk import SimCrash, SimDisk
 
 EMPTY = Recovered(HardState(Term(0), None), LogBase(ZERO, Membership()), [])
 MEMBERSHIP = Membership(
@@ -107,7 +107,7 @@ class Outcome(NamedTuple):
     stopped: bool
 
 
-def play(disk: CrashDisk, groups: list[tuple[list[Operation], list[Recovered]]]) -> Outcome:
+def play(disk: SimDisk, groups: list[tuple[list[Operation], list[Recovered]]]) -> Outcome:
     """Run the groups until the end or until the disk stops. Return the states that a restart may find."""
     allowed = [EMPTY]
     opened = False
@@ -124,7 +124,7 @@ def play(disk: CrashDisk, groups: list[tuple[list[Operation], list[Recovered]]])
             if len(group) == 1:
                 core.rest()
         return Outcome(allowed, opened, stopped=core.failure is not None)
-    except MachineStopped:
+    except SimCrash:
         return Outcome(allowed, opened, stopped=True)
     except DiskFailed:
         if core is not None:
@@ -136,11 +136,11 @@ def play(disk: CrashDisk, groups: list[tuple[list[Operation], list[Recovered]]])
         return Outcome(allowed, opened, stopped=True)
 
 
-def reopen(disk: CrashDisk, *, opened: bool) -> tuple[JournalCore, Recovered]:
+def reopen(disk: SimDisk, *, opened: bool) -> tuple[JournalCore, Recovered]:
     return open_journal(disk, "/d/raft", fresh=not opened)
 
 
-def assert_recovers(disk: CrashDisk, allowed: list[Recovered], opened: bool) -> None:
+def assert_recovers(disk: SimDisk, allowed: list[Recovered], opened: bool) -> None:
     """Check that reopening finds an allowed state and a usable log, even after one more crash."""
     core, found = reopen(disk, opened=opened)
     assert found in allowed
@@ -159,7 +159,7 @@ def assert_recovers(disk: CrashDisk, allowed: list[Recovered], opened: bool) -> 
 
 
 def operations_of(groups: list[tuple[list[Operation], list[Recovered]]]) -> int:
-    disk = CrashDisk(capacity=1 << 20)
+    disk = SimDisk()
     assert not play(disk, groups).stopped
     return disk.operations
 
@@ -170,7 +170,7 @@ def test_after_a_crash_at_any_operation_the_old_or_the_new_state_is_found(seed: 
     """RC-1, RC-9, RC-37, RC-71: there is no gap, no lost acknowledged write and no partial operation."""
     groups = scenario(seed, 25)
     for at in range(1, operations_of(groups) + 1):
-        disk = CrashDisk(seed=at, capacity=1 << 20)
+        disk = SimDisk(seed=at)
         disk.crash_at = at
         outcome = play(disk, groups)
         assert outcome.stopped
@@ -187,7 +187,7 @@ def test_after_a_failed_operation_nothing_is_written_and_a_restart_decides(seed:
     """RC-8: a failed sync is never retried, and its data is not assumed to be durable."""
     groups = scenario(100 + seed, 25)
     for at in range(1, operations_of(groups) + 1):
-        disk = CrashDisk(seed=at, capacity=1 << 20)
+        disk = SimDisk(seed=at)
         disk.fail_at = at
         outcome = play(disk, groups)
         assert outcome.stopped
@@ -206,7 +206,7 @@ def test_a_crash_while_opening_loses_nothing(seed: int) -> None:
     groups = scenario(200 + seed, 12)
     total = operations_of(groups)
     for at in range(3, total, 4):
-        disk = CrashDisk(seed=at, capacity=1 << 20)
+        disk = SimDisk(seed=at)
         disk.crash_at = at
         outcome = play(disk, groups)
         disk.crash()
@@ -214,7 +214,7 @@ def test_a_crash_while_opening_loses_nothing(seed: int) -> None:
             disk.crash_at = step
             try:
                 core, found = reopen(disk, opened=outcome.opened)
-            except MachineStopped:
+            except SimCrash:
                 disk.crash()
                 continue
             assert found in outcome.allowed

@@ -17,12 +17,12 @@ from kvnode.disk.quarantine import (
     write_corruption_marker,
 )
 from kvnode.errors import CorruptLog, DirectoryInUse, DiskFailed
-from tests.disk.crash_disk import CrashDisk, MachineStopped
+from tests.support.disk import SimCrash, SimDisk
 
 
-def filled() -> CrashDisk:
+def filled() -> SimDisk:
     """Return a data directory with a file in every location."""
-    disk = CrashDisk(seed=7)
+    disk = SimDisk(seed=7)
     open_identity(disk, "/d", "n-0", lambda: "id-1")
     for name in DATA_NAMES:
         disk.mkdir(f"/d/{name}")
@@ -54,7 +54,7 @@ def test_interrupted_quarantine_loses_nothing() -> None:
         try:
             quarantine_corrupt_data(disk, "/d", "why")
             finished = True
-        except MachineStopped:
+        except SimCrash:
             finished = False
         disk.crash()
         if not disk.exists(f"/d/{TARGET_NAME}/{MARK_NAME}"):
@@ -63,7 +63,7 @@ def test_interrupted_quarantine_loses_nothing() -> None:
             assert with_mark or not moved, f"step {step}: partially moved without a marker"
             quarantine_corrupt_data(disk, "/d", "why")
         for name in DATA_NAMES:
-            assert disk.inode(f"/d/{TARGET_NAME}/{name}/data").now == name.encode()
+            assert disk.inode(f"/d/{TARGET_NAME}/{name}/data").data == name.encode()
         assert disk.exists(f"/d/{TARGET_NAME}/identity.json")
         assert disk.exists(f"/d/{TARGET_NAME}/{MARK_NAME}")
         fresh = open_identity(disk, "/d", "n-0", lambda: "id-2")
@@ -86,7 +86,7 @@ def test_second_corruption_is_not_quarantined() -> None:
 def test_cluster_id_is_unknown_without_a_readable_identity() -> None:
     disk = filled()
     assert known_cluster(disk, "/d") == ""
-    disk.damage("/d/identity.json", b"{")
+    disk.overwrite("/d/identity.json", b"{")
     assert known_cluster(disk, "/d") == ""
     disk.unlink("/d/identity.json")
     assert known_cluster(disk, "/d") == ""

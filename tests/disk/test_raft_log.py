@@ -16,7 +16,7 @@ from kvnode.disk.spare_segment import SEGMENT_BYTES_MIN, STEP_BYTES
 from kvnode.errors import CorruptLog, DiskFailed, DiskFull, InvariantBroken
 from kvnode.ports import LogBase
 from kvnode.raft.types import ZERO, Entry, EntryKind, Index, LogId, Membership, NodeId, Term
-from tests.disk.crash_disk import CrashDisk
+from tests.support.disk import SimDisk
 
 NOTHING = LogBase(ZERO, Membership())
 
@@ -31,23 +31,23 @@ def base(index: int, term: int = 1) -> LogBase:
     return LogBase(LogId(Index(index), Term(term)), Membership(voters=frozenset({NodeId("n")})))
 
 
-def fresh(capacity: int = 1 << 20, start: LogBase = NOTHING) -> tuple[CrashDisk, SegmentedLog]:
-    disk = CrashDisk(capacity=capacity)
+def fresh(capacity: int = 1 << 20, start: LogBase = NOTHING) -> tuple[SimDisk, SegmentedLog]:
+    disk = SimDisk(capacity=capacity)
     SegmentedLog.create(disk, "/d", start)
     return disk, SegmentedLog.open(disk, "/d")[0]
 
 
-def read(disk: CrashDisk) -> tuple[LogBase, list[Entry]]:
+def read(disk: SimDisk) -> tuple[LogBase, list[Entry]]:
     log, entries = SegmentedLog.open(disk, "/d")
     log.close()
     return log.base, entries
 
 
-def segments(disk: CrashDisk) -> list[str]:
+def segments(disk: SimDisk) -> list[str]:
     return [path for path in disk.files() if path.endswith(".seg")]
 
 
-def filled(count: int = 30, size: int = 9000) -> tuple[CrashDisk, SegmentedLog, list[Entry]]:
+def filled(count: int = 30, size: int = 9000) -> tuple[SimDisk, SegmentedLog, list[Entry]]:
     """A log over several segments."""
     disk, log = fresh()
     entries = [entry(i, 1, size) for i in range(1, count + 1)]
@@ -131,10 +131,10 @@ def test_spare_segment_makes_a_roll_cheap() -> None:
 def test_spare_segment_is_written_in_pieces_and_can_be_used_when_incomplete() -> None:
     """A save that arrives meanwhile waits for only one short piece."""
     disk, log = fresh(capacity=128 << 20)
-    assert len(disk.inode(segments(disk)[0]).now) == 8 << 20
+    assert len(disk.inode(segments(disk)[0]).data) == 8 << 20
     for piece in range(1, 4):
         assert log.prepare()
-        assert len(disk.inode("/d/spare.tmp").now) == piece * STEP_BYTES
+        assert len(disk.inode("/d/spare.tmp").data) == piece * STEP_BYTES
     log.append([entry(1, 1, 5 << 20)])
     log.append([entry(2, 1, 5 << 20)])
     assert len(segments(disk)) == 2
@@ -190,7 +190,7 @@ def test_reset_invalidates_older_segments_even_if_their_removal_is_lost() -> Non
     log.append([entry(41, 3)])
     for path, data in old.items():
         disk.create(path)
-        disk.damage(path, data)
+        disk.overwrite(path, data)
     assert read(disk) == (base(40, 3), [entry(41, 3)])
     assert not set(old) & set(disk.files())
 
@@ -245,7 +245,7 @@ def test_missing_or_corrupt_base_is_an_error() -> None:
     log.append([entry(1)])
     good = bytes(disk.inode("/d/base").durable)
     for bad in (b"", good[:20], good[:-1], good + b"x", bytes(len(good))):
-        disk.damage("/d/base", bad)
+        disk.overwrite("/d/base", bad)
         with pytest.raises(CorruptLog, match="/d/base: "):
             read(disk)
     disk.unlink("/d/base")
@@ -270,10 +270,10 @@ def test_a_segment_shorter_than_its_header_says_is_corrupt(size: int) -> None:
     disk, _, _ = filled()
     for path in segments(disk):
         good = bytes(disk.inode(path).durable)
-        disk.damage(path, good[:size])
+        disk.overwrite(path, good[:size])
         with pytest.raises(CorruptLog, match=path):
             read(disk)
-        disk.damage(path, good)
+        disk.overwrite(path, good)
 
 
 @given(st.randoms(use_true_random=False))
@@ -296,7 +296,7 @@ def test_random_corruption_never_changes_or_loses_an_entry(rng: random.Random) -
             data[at : at + 64] = rng.randbytes(len(data[at : at + 64]))
         else:
             del data[rng.randrange(used) :]
-        disk.damage(path, bytes(data))
+        disk.overwrite(path, bytes(data))
         try:
             found = read(disk)
         except CorruptLog:
@@ -308,7 +308,7 @@ def test_random_corruption_never_changes_or_loses_an_entry(rng: random.Random) -
         for name, content in good.items():
             if not disk.exists(name):
                 disk.create(name)
-            disk.damage(name, content)
+            disk.overwrite(name, content)
 
 
 def test_a_zeroed_middle_frame_is_missing_data_not_the_end() -> None:
@@ -318,7 +318,7 @@ def test_a_zeroed_middle_frame_is_missing_data_not_the_end() -> None:
     path = segments(disk)[0]
     data = bytearray(disk.inode(path).durable)
     data[2600:4200] = bytes(1600)
-    disk.damage(path, bytes(data))
+    disk.overwrite(path, bytes(data))
     with pytest.raises(CorruptLog, match=r"\.seg: "):
         read(disk)
 
@@ -330,7 +330,7 @@ def test_an_unsealed_segment_with_a_used_successor_is_corrupt() -> None:
     data = bytearray(disk.inode(path).durable)
     end = len(data.rstrip(b"\0"))
     data[end - 64 : end] = bytes(64)
-    disk.damage(path, bytes(data))
+    disk.overwrite(path, bytes(data))
     with pytest.raises(CorruptLog, match="not sealed"):
         read(disk)
 
@@ -341,18 +341,18 @@ def test_an_unsealed_segment_with_a_used_successor_is_corrupt() -> None:
 @pytest.mark.parametrize("kib", [400, 700, 1024, 16 * 1024])
 def test_a_log_starts_and_works_on_a_small_volume(kib: int) -> None:
     disk, log = fresh(capacity=kib << 10)
-    assert disk.used() <= max(SEGMENT_BYTES_MIN, (kib << 10) // 16) + 4096
+    assert disk.used_bytes() <= max(SEGMENT_BYTES_MIN, (kib << 10) // 16) + 4096
     for i in range(1, 400):
         log.append([entry(i, 1, 1000)])
         if i % 20 == 0:
             log.prepare()
             log.compact(base(i - 5))
     assert read(disk)[1][-1] == entry(399, 1, 1000)
-    assert disk.used() < max(400 << 10, (kib << 10) // 4)
+    assert disk.used_bytes() < max(400 << 10, (kib << 10) // 4)
 
 
 def test_too_small_volume_error_states_the_required_space() -> None:
-    disk = CrashDisk(capacity=200 << 10)
+    disk = SimDisk(capacity=200 << 10)
     with pytest.raises(DiskFull, match="200 KiB free; a new log needs at least 256 KiB"):
         SegmentedLog.create(disk, "/d", NOTHING)
 
@@ -376,14 +376,14 @@ def test_compaction_works_on_a_full_disk_at_the_cost_of_the_spare() -> None:
     """RC-70: compaction frees space, so it must not need any."""
     disk, log, entries = filled()
     log.prepare()
-    disk.capacity = disk.used()
+    disk.capacity = disk.used_bytes()
     log.compact(base(20))
     assert read(disk) == (base(20), entries[20:])
 
 
 def test_no_spare_is_made_on_a_nearly_full_disk() -> None:
     disk, log = fresh()
-    disk.capacity = disk.used() + SEGMENT_BYTES_MIN
+    disk.capacity = disk.used_bytes() + SEGMENT_BYTES_MIN
     with pytest.raises(DiskFull):
         log.prepare()
     log.append([entry(1)])

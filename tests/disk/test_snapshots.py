@@ -15,7 +15,7 @@ from kvnode.disk.snapshots import FileSnapshotStore
 from kvnode.errors import CorruptLog, DiskFull, InvariantBroken
 from kvnode.ports import SnapshotStore
 from kvnode.raft.types import Index, LogId, Member, Membership, NodeId, SnapshotMeta, Term
-from tests.disk.crash_disk import CrashDisk, MachineStopped
+from tests.support.disk import SimCrash, SimDisk
 
 PATH = "/d/snapshots/received.snapshot"
 
@@ -26,8 +26,8 @@ def meta(index: int = 9) -> SnapshotMeta:
     return SnapshotMeta(LogId(Index(index), Term(2)), membership)
 
 
-def fresh() -> tuple[CrashDisk, FileSnapshotStore]:
-    disk = CrashDisk()
+def fresh() -> tuple[SimDisk, FileSnapshotStore]:
+    disk = SimDisk()
     return disk, FileSnapshotStore(disk, "/d/snapshots")
 
 
@@ -93,7 +93,7 @@ def test_crash_at_any_step_leaves_a_complete_snapshot() -> None:
             disk.operations = 0
             disk.crash_at = at
             done = False
-            with contextlib.suppress(MachineStopped):
+            with contextlib.suppress(SimCrash):
                 receive(store, [b"new" * 400, b"end" * 300], 2)
                 done = True
             disk.crash()
@@ -111,8 +111,8 @@ def test_snapshot_returned_by_complete_is_durable() -> None:
         disk, store = fresh()
         disk.rng = random.Random(seed)
         disk.operations = 0
-        disk.crash_at = 8  # the sync of the directory
-        with contextlib.suppress(MachineStopped):
+        disk.crash_at = 9  # the sync of the directory
+        with contextlib.suppress(SimCrash):
             receive(store, [b"x"])
         disk.kill()
         found = FileSnapshotStore(disk, "/d/snapshots").complete()
@@ -141,7 +141,7 @@ def test_any_corruption_is_detected(rng: random.Random) -> None:
     else:
         order = {"swap": [1, 0, 2], "drop": [0, 2], "double": [0, 0, 1, 2]}[kind]
         bad = bytearray(good[:start] + b"".join(parts[i] for i in order) + good[start + 324 :])
-    disk.damage(PATH, bytes(bad))
+    disk.overwrite(PATH, bytes(bad))
     with pytest.raises(CorruptLog, match=PATH):
         store.complete()
     with pytest.raises(CorruptLog, match=PATH):
@@ -152,7 +152,7 @@ def test_full_disk_leaves_the_previous_snapshot_intact() -> None:
     disk, store = fresh()
     receive(store, [b"old"], 1)
     writer = store.begin(meta(2))
-    disk.capacity = disk.used() + 50
+    disk.capacity = disk.used_bytes() + 50
     with pytest.raises(DiskFull):
         writer.write(bytes(100))
     writer.abort()

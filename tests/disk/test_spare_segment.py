@@ -6,7 +6,7 @@ import pytest
 
 from kvnode.disk.spare_segment import SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, STEP_BYTES, SpareSegment
 from kvnode.errors import DiskFull
-from tests.disk.crash_disk import CrashDisk
+from tests.support.disk import SimDisk
 
 
 def test_size_follows_the_free_space_within_limits() -> None:
@@ -15,17 +15,17 @@ def test_size_follows_the_free_space_within_limits() -> None:
         (16 << 20, 1 << 20),
         (1 << 30, SEGMENT_BYTES_MAX),
     ):
-        disk = CrashDisk(capacity=capacity)
+        disk = SimDisk(capacity=capacity)
         spare = SpareSegment(disk, "/d")
         while spare.step():
             pass
         assert spare.ready
-        assert len(disk.inode(spare.path).now) == size
+        assert len(disk.inode(spare.path).data) == size
         assert not spare.step()
 
 
 def test_each_piece_is_short_and_synced() -> None:
-    disk = CrashDisk(capacity=1 << 30)
+    disk = SimDisk(capacity=1 << 30)
     spare = SpareSegment(disk, "/d")
     for piece in range(1, 4):
         assert spare.step()
@@ -34,19 +34,19 @@ def test_each_piece_is_short_and_synced() -> None:
 
 @pytest.mark.parametrize("pieces", [0, 3, 16])
 def test_take_completes_an_unfinished_spare(pieces: int) -> None:
-    disk = CrashDisk(capacity=1 << 30)
+    disk = SimDisk(capacity=1 << 30)
     spare = SpareSegment(disk, "/d")
     for _ in range(pieces):
         spare.step()
     assert spare.take(100) == SEGMENT_BYTES_MAX
     inode = disk.inode(spare.path)
-    assert inode.durable == inode.now == bytes(SEGMENT_BYTES_MAX)
+    assert inode.durable == inode.data == bytes(SEGMENT_BYTES_MAX)
     assert not spare.ready
     assert not spare.drop(), "it belongs to the caller now"
 
 
 def test_too_small_spare_is_replaced() -> None:
-    disk = CrashDisk(capacity=1 << 30)
+    disk = SimDisk(capacity=1 << 30)
     spare = SpareSegment(disk, "/d")
     spare.step()
     assert spare.take(SEGMENT_BYTES_MAX + 1) == SEGMENT_BYTES_MAX + 4096
@@ -54,12 +54,12 @@ def test_too_small_spare_is_replaced() -> None:
 
 def test_spare_has_the_minimum_size_on_a_nearly_full_disk() -> None:
     """RC-70: the log keeps working for as long as possible."""
-    disk = CrashDisk(capacity=20_000)
+    disk = SimDisk(capacity=20_000)
     assert SpareSegment(disk, "/d").take(9000) == 12_288
 
 
 def test_full_disk_fails_and_removes_the_partial_file() -> None:
-    disk = CrashDisk(capacity=20_000)
+    disk = SimDisk(capacity=20_000)
     with pytest.raises(DiskFull):
         SpareSegment(disk, "/d").take(30_000)
     with pytest.raises(DiskFull, match="too little for a spare"):
@@ -77,7 +77,7 @@ def test_full_disk_fails_and_removes_the_partial_file() -> None:
 
 
 def test_leftovers_are_removed() -> None:
-    disk = CrashDisk(capacity=1 << 30)
+    disk = SimDisk(capacity=1 << 30)
     SpareSegment(disk, "/d").step()
     assert disk.files()
     SpareSegment(disk, "/d")

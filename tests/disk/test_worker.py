@@ -10,6 +10,7 @@ import pytest
 from kvnode.disk.worker import ThreadWorker
 from kvnode.errors import DiskFailed, InvariantBroken, KvnodeError, MustStop, Overloaded
 from kvnode.ports import Worker
+from tests.support.waiting import HANG_S
 
 
 async def test_jobs_run_in_order_off_the_loop_and_complete_on_it() -> None:
@@ -31,7 +32,7 @@ async def test_jobs_run_in_order_off_the_loop_and_complete_on_it() -> None:
     for number in range(50):
         worker.submit(lambda number=number: job(number), done)  # type: ignore[misc]
     assert seen == []
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(HANG_S):
         await finished.wait()
     assert seen == [(number, None) for number in range(50)]
     assert len(threads) == 1
@@ -50,7 +51,7 @@ async def test_errors_are_passed_on_and_unexpected_ones_become_invariant_broken(
 
     worker.submit(fail, lambda _, error: errors.put_nowait(error))
     worker.submit(lambda: 1 // 0, lambda _, error: errors.put_nowait(error))
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(HANG_S):
         assert await errors.get() is failure
         broken = await errors.get()
     assert isinstance(broken, InvariantBroken)
@@ -70,7 +71,7 @@ async def test_exception_in_a_callback_stops_the_node(error: Exception) -> None:
         raise error
 
     worker.submit(lambda: None, broken)
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(HANG_S):
         found = await seen.get()
     worker.close()
     assert isinstance(found, MustStop | AssertionError)
@@ -85,13 +86,13 @@ async def test_close_finishes_queued_jobs_and_rejects_new_ones() -> None:
     def put(value: int | None, error: KvnodeError | None) -> None:
         results.put_nowait((value, error))
 
-    worker.submit(lambda: int(unblocked.wait(10)), put)
+    worker.submit(lambda: int(unblocked.wait(HANG_S)), put)
     for number in range(20):
         worker.submit(lambda number=number: number, put)  # type: ignore[misc]
     unblocked.set()
     worker.close()
     worker.submit(lambda: 99, put)
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(HANG_S):
         found = [await results.get() for _ in range(22)]
     values = [value for value, error in found if error is None]
     rejected = [error for _, error in found if error is not None]

@@ -1,9 +1,7 @@
 """Shared fuzzing support: mutations, time and memory limits, and reproducible seeds.
 
-A fuzz target takes a random generator, builds one input, and checks its invariants. Half of the cases
-use a fixed seed. The other half use a seed derived from the source, so each change runs new cases and
-each commit is reproducible. ``KVNODE_FUZZ_SEED`` overrides that seed, and ``KVNODE_FUZZ_CASES`` sets
-the number of cases.
+A fuzz target takes a random generator, builds one input, and checks its invariants. ``KVNODE_TEST_SEED``
+selects the inputs, and ``KVNODE_FUZZ_CASES`` sets the number of cases of a soak run.
 """
 
 from __future__ import annotations
@@ -13,20 +11,27 @@ import os
 import random
 import resource
 import signal
-import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from types import FrameType
 
+import pytest
+
 from tests.support.seeds import BASE_SEED
 
-CASES = int(os.environ.get("KVNODE_FUZZ_CASES", "10000"))
-"""Cases per target in ``make test``, split between the two seeds."""
-QUICK_CASES = 150
-"""Cases per target in a plain ``pytest`` run."""
-FIXED_SEED = 20_240_229
+in_every_tier = pytest.mark.parametrize(
+    "cases",
+    [
+        pytest.param(150, id="short", marks=pytest.mark.slow),
+        pytest.param(1000, id="long", marks=pytest.mark.integration),
+        pytest.param(
+            int(os.environ.get("KVNODE_FUZZ_CASES", "10000")), id="soak", marks=pytest.mark.soak
+        ),
+    ],
+)
+"""Gives a fuzz test its number of ``cases``."""
 CASE_S_MAX = 5.0
-"""Time limit per case, generous enough for a busy machine. A typical case takes about 1 ms."""
+"""CPU time limit per case. A typical case takes about 1 ms."""
 GROWTH_BYTES_MAX = 96 << 20
 """Limit on peak memory growth, which allows for one large input and allocator overhead."""
 HEADROOM_BYTES = 3 << 30
@@ -40,37 +45,24 @@ class Hang(BaseException):
     """A case exceeded its time limit. Code under test must not catch this."""
 
 
-def fresh_seed() -> int:
-    """Return ``KVNODE_FUZZ_SEED`` if set, or else a seed derived from the source."""
-    given = os.environ.get("KVNODE_FUZZ_SEED")
-    return int(given) if given else BASE_SEED
-
-
-def seeds() -> list[int]:
-    """Return the seeds of a full run."""
-    return [FIXED_SEED, fresh_seed()]
-
-
-def fuzz(case: Callable[[random.Random], None], seed: int, cases: int) -> None:
+def fuzz(case: Callable[[random.Random], None], cases: int) -> None:
     """Run cases within the time and memory limits, each with its own random generator."""
-    print(f"fuzz: KVNODE_FUZZ_SEED={seed}, {cases} cases")
     with bounded() as watch:
         for number in range(cases):
-            watch(f"seed {seed}, case {number}")
-            rng = random.Random(seed * 1_000_003 + number)
+            watch(f"seed {BASE_SEED}, case {number}")
+            rng = random.Random(BASE_SEED * 1_000_003 + number)
             try:
                 case(rng)
             except Hang:
                 raise
             except BaseException as error:
-                error.add_note(f"repeat with KVNODE_FUZZ_SEED={seed}, case {number}")
+                error.add_note(f"repeat with KVNODE_TEST_SEED={BASE_SEED}, case {number}")
                 raise
 
 
 @contextmanager
 def bounded() -> Iterator[Callable[[str], None]]:
     """Limit the time per case and the total memory. Yields a function that starts a case."""
-    began = time.monotonic()
     name = "the first case"
 
     def hang(_number: int, _frame: FrameType | None) -> None:
@@ -79,21 +71,20 @@ def bounded() -> Iterator[Callable[[str], None]]:
     def begin(label: str) -> None:
         nonlocal name
         name = label
-        signal.setitimer(signal.ITIMER_REAL, CASE_S_MAX)
+        signal.setitimer(signal.ITIMER_PROF, CASE_S_MAX)
 
     gc.collect()
     soft, hard = resource.getrlimit(resource.RLIMIT_AS)
     resource.setrlimit(resource.RLIMIT_AS, (_address_space() + HEADROOM_BYTES, hard))
-    former = signal.signal(signal.SIGALRM, hang)
+    former = signal.signal(signal.SIGPROF, hang)
     before = peak_bytes()
     try:
         yield begin
     finally:
-        signal.setitimer(signal.ITIMER_REAL, 0)
-        signal.signal(signal.SIGALRM, former)
+        signal.setitimer(signal.ITIMER_PROF, 0)
+        signal.signal(signal.SIGPROF, former)
         resource.setrlimit(resource.RLIMIT_AS, (soft, hard))
     grown = peak_bytes() - before
-    print(f"fuzz: {time.monotonic() - began:.1f} s, the peak rose by {grown >> 20} MiB")
     assert grown < GROWTH_BYTES_MAX, f"the process grew by {grown >> 20} MiB"
 
 

@@ -21,7 +21,7 @@ from kvnode.store.commands.restore import RestoreFinish, RestorePiece
 from kvnode.store.encoding.validation import INT64_MAX
 from kvnode.store.store import Store
 from tests.backup.archive.archives import CONSUL, SESSION, archive, key, meta, state, sums, tar
-from tests.fuzz.harness import CASES, QUICK_CASES, fuzz, mutate, seeds
+from tests.fuzz.harness import fuzz, in_every_tier, mutate
 from tests.store.checks import check
 from tests.store.memory import MemoryEngine
 from tests.store.restores import RESTORE, apply
@@ -87,15 +87,8 @@ TARGETS = [corrupt_case, tar_case, state_case, meta_case]
 
 
 @pytest.mark.parametrize("case", TARGETS)
-def test_fuzzed_archive_is_rejected_or_consistent(case: Callable[[random.Random], None]) -> None:
-    fuzz(case, seeds()[1], QUICK_CASES // len(TARGETS))
-
-
-@pytest.mark.integration
-@pytest.mark.timeout(600)
-@pytest.mark.parametrize("seed", seeds(), ids=["fixed", "fresh"])
-@pytest.mark.parametrize("case", TARGETS)
-def test_fuzzed_archive_is_rejected_or_consistent_long_run(
-    case: Callable[[random.Random], None], seed: int
+@in_every_tier
+def test_fuzzed_archive_is_rejected_or_consistent(
+    case: Callable[[random.Random], None], cases: int
 ) -> None:
-    fuzz(case, seed, CASES // 2 // len(TARGETS))
+    fuzz(case, cases // len(TARGETS))

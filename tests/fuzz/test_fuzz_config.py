@@ -13,7 +13,7 @@ import pytest
 
 from kvnode.config import SETTINGS, Config, load
 from kvnode.errors import SettingError
-from tests.fuzz.harness import CASES, QUICK_CASES, fuzz, mutate, seeds, text, value
+from tests.fuzz.harness import fuzz, in_every_tier, mutate, text, value
 
 WORDS = ("8500", "-1", "0", "1e999", "nan", "inf", "64MiB", "1.5s", "1m30s", "9" * 400, "9" * 5000,
          "1." * 30, "true", "off", "debug", "", "=", "a,b,,c", "provider=k8s x=y", "0x10", "١٢",
@@ -139,12 +139,6 @@ def case(tmp_path: Path):
     return run
 
 
-def test_fuzzed_config_is_rejected_or_valid(case) -> None:
-    fuzz(case, seeds()[0], QUICK_CASES)
-
-
-@pytest.mark.integration
-@pytest.mark.timeout(300)
-def test_fuzzed_config_is_rejected_or_valid_long_run(case) -> None:
-    for seed in seeds():
-        fuzz(case, seed, CASES // 2)
+@in_every_tier
+def test_fuzzed_config_is_rejected_or_valid(case, cases: int) -> None:
+    fuzz(case, cases)

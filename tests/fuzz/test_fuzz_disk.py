@@ -37,8 +37,8 @@ from kvnode.raft.types import (
     SnapshotMeta,
     Term,
 )
-from tests.fuzz.harness import CASES, INTERESTING, QUICK_CASES, fuzz, mutate, seeds, value
-from tests.fuzz.memory_files import MemoryFiles
+from tests.fuzz.harness import INTERESTING, fuzz, in_every_tier, mutate, value
+from tests.support.disk import SimDisk
 
 MEMBERSHIP = Membership(
     voters=frozenset({NodeId("a"), NodeId("b")}),
@@ -46,6 +46,13 @@ MEMBERSHIP = Membership(
     members=tuple(Member(NodeId(n), f"n-{n}", f"{n}:8300") for n in "abc"),
     removed=(NodeId("old"),),
 )
+
+
+def disk_with(contents: dict[str, bytes]) -> SimDisk:
+    disk = SimDisk()
+    for path, data in contents.items():
+        disk.overwrite(path, data)
+    return disk
 
 
 def names(error: Exception, path: str) -> None:
@@ -64,7 +71,7 @@ def entry(index: int, term: int, size: int) -> Entry:
 @cache
 def log_image() -> tuple[dict[str, bytes], tuple[tuple[Entry, ...], ...]]:
     """Return a multi-segment log with a compacted head and a replaced tail, and its entries per frame."""
-    files = MemoryFiles()
+    files = SimDisk()
     SegmentedLog.create(files, "/d", LogBase(ZERO, Membership()))
     log, _ = SegmentedLog.open(files, "/d")
     written = [entry(i, 1 + i // 20, 200 + 900 * (i % 3)) for i in range(1, 61)]
@@ -77,17 +84,17 @@ def log_image() -> tuple[dict[str, bytes], tuple[tuple[Entry, ...], ...]]:
     log.compact(LogBase(written[29].id, MEMBERSHIP))
     log.close()
     history.append((*written[30:54], *replaced))
-    return files.image(), tuple(history)
+    return files.contents(), tuple(history)
 
 
 def log_case(rng: random.Random) -> None:
     image, history = log_image()
-    files = MemoryFiles(image)
+    files = disk_with(image)
     path = rng.choice(sorted(image))
     others = [data[:4096] for data in image.values()]
-    files.files[path] = bytearray(mutate(rng, image[path], others))
+    files.overwrite(path, mutate(rng, image[path], others))
     if rng.random() < 0.1:
-        del files.files[rng.choice(sorted(image))]
+        files.unlink(rng.choice(sorted(image)))
     try:
         log, entries = SegmentedLog.open(files, "/d")
     except CorruptLog as error:
@@ -104,9 +111,9 @@ def log_case(rng: random.Random) -> None:
 def forged_log_case(rng: random.Random) -> None:
     """Forge frames with valid checksums and invalid content, as a bug or newer version might write."""
     image, _ = log_image()
-    files = MemoryFiles(image)
+    files = disk_with(image)
     path = rng.choice([p for p in sorted(image) if p.endswith(".seg")])
-    data = files.files[path]
+    data = files.inode(path).data
     seed = int.from_bytes(data[SECTOR - 4 : SECTOR], "little")
     first = rng.choice((31, 55, 63, rng.choice(INTERESTING)))
     if rng.random() < 0.3:
@@ -153,7 +160,7 @@ def base_case(rng: random.Random) -> None:
 
 
 def hard_state_case(rng: random.Random) -> None:
-    files = MemoryFiles()
+    files = SimDisk()
     HardStateFile.create(files, "/d")
     hard_state = HardStateFile.open(files, "/d")
     states = [HardState(Term(0), None)]
@@ -161,7 +168,7 @@ def hard_state_case(rng: random.Random) -> None:
         states.append(HardState(Term(term), NodeId("a" * rng.choice((1, 36, 255)))))
         hard_state.save(states[-1], LogEnd(term, rng.choice((0, 512, 2**64 - 1))))
     path = f"/d/{HARD_STATE_NAME}"
-    files.files[path] = bytearray(mutate(rng, bytes(files.files[path])))
+    files.overwrite(path, mutate(rng, bytes(files.inode(path).data)))
     try:
         found = HardStateFile.open(files, "/d")
     except CorruptLog as error:
@@ -172,10 +179,10 @@ def hard_state_case(rng: random.Random) -> None:
 
 
 def identity_case(rng: random.Random) -> None:
-    files = MemoryFiles()
+    files = SimDisk()
     first = open_identity(files, "/d", "n-0", lambda: "id-1").identity
     path = f"/d/{IDENTITY_NAME}"
-    data = bytes(files.files[path])
+    data = bytes(files.inode(path).data)
     dice = rng.random()
     forged = dice < 0.4
     if forged:
@@ -196,7 +203,7 @@ def identity_case(rng: random.Random) -> None:
         data = rng.choice((b"[", b'{"a":', b'[{"identity":')) * rng.choice((50, 5_000, 100_000))
     else:
         data = mutate(rng, data)
-    files.files[path] = bytearray(data)
+    files.overwrite(path, data)
     try:
         found = open_identity(files, "/d", "n-0", lambda: "id-2").identity
     except (CorruptLog, ForeignDirectory) as error:
@@ -218,12 +225,12 @@ CHUNKS = [b"first" * 40, b"\0" * 300, b"last"]
 
 @cache
 def snapshot_image() -> bytes:
-    files = MemoryFiles()
-    writer = FileSnapshotStore(files, "/s").begin(META)
+    files = SimDisk()
+    writer = FileSnapshotStore(files, "/d").begin(META)
     for chunk in CHUNKS:
         writer.write(chunk)
     writer.commit()
-    return bytes(files.files["/s/received.snapshot"])
+    return bytes(files.inode("/d/received.snapshot").data)
 
 
 def snapshot_case(rng: random.Random) -> None:
@@ -244,13 +251,13 @@ def snapshot_case(rng: random.Random) -> None:
         rest = snapshot_image()[16 + int.from_bytes(snapshot_image()[8:12], "little") :]
         head = len(meta).to_bytes(4, "little") + crc32(meta).to_bytes(4, "little")
         data = bytearray(b"kvnodsnp" + head + meta + rest)
-    files = MemoryFiles({"/s/received.snapshot": bytes(data)})
-    store = FileSnapshotStore(files, "/s")
+    files = disk_with({"/d/received.snapshot": bytes(data)})
+    store = FileSnapshotStore(files, "/d")
     try:
         found = store.complete()
-        chunks = list(store.read("/s/received.snapshot"))
+        chunks = list(store.read("/d/received.snapshot"))
     except CorruptLog as error:
-        names(error, "/s/received.snapshot")
+        names(error, "/d/received.snapshot")
         return
     assert found is not None
     meta_found = found[0]
@@ -263,15 +270,7 @@ def snapshot_case(rng: random.Random) -> None:
 TARGETS = [log_case, forged_log_case, base_case, hard_state_case, identity_case, snapshot_case]
 
 
-@pytest.mark.integration
 @pytest.mark.parametrize("case", TARGETS)
-def test_fuzzed_file_is_rejected_or_intact(case) -> None:
-    fuzz(case, seeds()[0], QUICK_CASES)
-
-
-@pytest.mark.integration
-@pytest.mark.timeout(300)
-@pytest.mark.parametrize("case", TARGETS)
-def test_fuzzed_file_is_rejected_or_intact_long_run(case) -> None:
-    for seed in seeds():
-        fuzz(case, seed, CASES // 2)
+@in_every_tier
+def test_fuzzed_file_is_rejected_or_intact(case, cases: int) -> None:
+    fuzz(case, cases)

@@ -7,11 +7,10 @@ import random
 import struct
 from functools import cache
 
-import pytest
 from dnslib import DNSError, DNSRecord
 
 from kvnode.dns import DnsServer, DnsSettings
-from tests.fuzz.harness import CASES, QUICK_CASES, fuzz, mutate, seeds
+from tests.fuzz.harness import fuzz, in_every_tier, mutate
 from tests.support.replicas import ObservedReplica
 
 NAMES = [
@@ -56,12 +55,6 @@ def message_case(rng: random.Random) -> None:
     assert read.questions in ([], asked.questions)
 
 
-def test_fuzzed_message_gets_a_valid_response_or_none() -> None:
-    fuzz(message_case, seeds()[0], QUICK_CASES)
-
-
-@pytest.mark.integration
-@pytest.mark.timeout(300)
-def test_fuzzed_message_gets_a_valid_response_or_none_long_run() -> None:
-    for seed in seeds():
-        fuzz(message_case, seed, CASES // 2)
+@in_every_tier
+def test_fuzzed_message_gets_a_valid_response_or_none(cases: int) -> None:
+    fuzz(message_case, cases)

@@ -30,7 +30,14 @@ from kvnode.http.server.headers import HeadParser, RequestHead
 from kvnode.store.commands.base import Command, check_command
 from kvnode.store.commands.idempotency import Idempotent
 from kvnode.store.commands.sessions import SessionCreate
-from tests.fuzz.harness import CASES, INTERESTING, QUICK_CASES, fuzz, mutate, seeds, text, value
+from tests.fuzz.harness import (
+    INTERESTING,
+    fuzz,
+    in_every_tier,
+    mutate,
+    text,
+    value,
+)
 from tests.http.kv_requests import parse_kv
 from tests.support.replicas import ObservedReplica
 
@@ -338,7 +345,7 @@ class Failures:
         self.found.append(context.get("exception") or context)
 
 
-def run_connections(seed: int, cases: int) -> None:
+def run_connections(cases: int) -> None:
     with asyncio.Runner() as runner:
         loop = runner.get_loop()
         failures = Failures()
@@ -381,7 +388,7 @@ def run_connections(seed: int, cases: int) -> None:
                 assert left == (0, 0, 0, 0), f"{left} left behind by {shown}"
             assert failures.found == [], f"{failures.found} from {shown}"
 
-        fuzz(lambda rng: runner.run(one(rng)), seed, cases)
+        fuzz(lambda rng: runner.run(one(rng)), cases)
         runner.run(close(lean, full))
         print(f"fuzz: {stored} writes stored, {lean_only} connections all on the fast path")
         assert stored > cases // 4, "too few cases stored anything"
@@ -425,15 +432,9 @@ def last_status(response: bytes) -> int:
     return int(found[-1]) if found else 0
 
 
-def test_fuzzed_connection_is_handled_consistently() -> None:
-    run_connections(seeds()[0], QUICK_CASES // 2)
-
-
-@pytest.mark.integration
-@pytest.mark.timeout(300)
-def test_fuzzed_connection_is_handled_consistently_long_run() -> None:
-    for seed in seeds():
-        run_connections(seed, CASES // 2)
+@in_every_tier
+def test_fuzzed_connection_is_handled_consistently(cases: int) -> None:
+    run_connections(cases // 2)
 
 
 # -- parsers --------------------------------------------------------------------------------------
@@ -493,13 +494,6 @@ def golang_case(rng: random.Random) -> None:
 
 
 @pytest.mark.parametrize("case", [parse_case, golang_case])
-def test_parsers_handle_fuzzed_input(case: Any) -> None:
-    fuzz(case, seeds()[0], QUICK_CASES)
-
-
-@pytest.mark.integration
-@pytest.mark.timeout(300)
-@pytest.mark.parametrize("case", [parse_case, golang_case])
-def test_parsers_handle_fuzzed_input_long_run(case: Any) -> None:
-    for seed in seeds():
-        fuzz(case, seed, CASES // 2)
+@in_every_tier
+def test_parsers_handle_fuzzed_input(case: Any, cases: int) -> None:
+    fuzz(case, cases)

@@ -38,7 +38,7 @@ from kvnode.transport import framing
 from kvnode.transport.codec import decode_error, decode_message, encode_error, encode_message
 from kvnode.transport.framing import FrameDecoder, check_plain, pack_frame, unpack_frame
 from kvnode.transport.handshake import Lane, RejectReason, hello_frame, parse_hello, parse_refused
-from tests.fuzz.harness import CASES, INTERESTING, QUICK_CASES, fuzz, mutate, seeds, value
+from tests.fuzz.harness import INTERESTING, fuzz, in_every_tier, mutate, value
 
 A, B = NodeId("a" * 36), NodeId("b" * 36)
 AT = LogId(Index(7), Term(3))
@@ -307,13 +307,6 @@ def test_corpus_has_every_message_type() -> None:
 
 
 @pytest.mark.parametrize("case", TARGETS)
-def test_fuzzed_peer_input_is_rejected_or_valid(case) -> None:
-    fuzz(case, seeds()[0], QUICK_CASES)
-
-
-@pytest.mark.integration
-@pytest.mark.timeout(300)
-@pytest.mark.parametrize("case", TARGETS)
-def test_fuzzed_peer_input_is_rejected_or_valid_long_run(case) -> None:
-    for seed in seeds():
-        fuzz(case, seed, CASES // 2)
+@in_every_tier
+def test_fuzzed_peer_input_is_rejected_or_valid(case, cases: int) -> None:
+    fuzz(case, cases)

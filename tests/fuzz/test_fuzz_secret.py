@@ -25,7 +25,7 @@ from kvnode.transport.handshake import Lane, RejectReason, hello_frame, refused_
 from kvnode.transport.reports import Reports
 from kvnode.transport.secret import PeerSecrets, Proof, challenge_frame, parse_secrets
 from kvnode.transport.settings import TransportSettings
-from tests.fuzz.harness import CASES, QUICK_CASES, fuzz, mutate, seeds, value
+from tests.fuzz.harness import fuzz, in_every_tier, mutate, value
 
 OURS = Hello(1, "cluster", NodeId("a" * 36), "n-0", 3, "host:8300", "host:8500", 3)
 THEIRS = OURS._replace(node_id=NodeId("b" * 36), name="n-1", address="host:8301")
@@ -191,16 +191,9 @@ TARGETS = [listener_case, dialler_case]
 
 
 @pytest.mark.parametrize("case", TARGETS)
-def test_unauthenticated_input_is_never_processed(case) -> None:
-    fuzz(case, seeds()[0], QUICK_CASES)
-
-
-@pytest.mark.integration
-@pytest.mark.timeout(300)
-@pytest.mark.parametrize("case", TARGETS)
-def test_unauthenticated_input_is_never_processed_long_run(case) -> None:
-    for seed in seeds():
-        fuzz(case, seed, CASES // 2)
+@in_every_tier
+def test_unauthenticated_input_is_never_processed(case, cases: int) -> None:
+    fuzz(case, cases)
 
 
 def test_harness_accepts_a_peer_with_the_secret() -> None:

@@ -23,7 +23,7 @@ from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.encoding import history, records
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
-from tests.fuzz.harness import CASES, INTERESTING, QUICK_CASES, fuzz, mutate, seeds
+from tests.fuzz.harness import INTERESTING, fuzz, in_every_tier, mutate
 from tests.store.memory import MemoryEngine
 
 DECODERS: list[Callable[..., Any]] = [
@@ -151,13 +151,6 @@ TARGETS = [record_case, chunk_case]
 
 
 @pytest.mark.parametrize("case", TARGETS)
-def test_fuzzed_record_or_chunk_is_rejected_or_valid(case) -> None:
-    fuzz(case, seeds()[0], QUICK_CASES)
-
-
-@pytest.mark.integration
-@pytest.mark.timeout(300)
-@pytest.mark.parametrize("case", TARGETS)
-def test_fuzzed_record_or_chunk_is_rejected_or_valid_long_run(case) -> None:
-    for seed in seeds():
-        fuzz(case, seed, CASES // 2)
+@in_every_tier
+def test_fuzzed_record_or_chunk_is_rejected_or_valid(case, cases: int) -> None:
+    fuzz(case, cases)

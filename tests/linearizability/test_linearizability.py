@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 import random
-import time
 
 import pytest
 
@@ -200,13 +199,12 @@ def test_histories_of_a_correct_store_pass(seed: int) -> None:
 
 
 @pytest.mark.integration
-def test_twenty_thousand_operations_take_seconds() -> None:
+def test_twenty_thousand_operations_need_few_search_steps() -> None:
     """The chaos tests record histories of this size, so the checker must handle them quickly."""
     history = generate(1, 20_000, keys=20, clients=20)
-    began = time.process_time()
     report = check(history)
     assert report.verdict is Verdict.LINEARIZABLE, report.explanation
-    assert time.process_time() - began < 10
+    assert report.steps < 10 * len(history)
 
 
 def _break(history: list[Operation], rng: random.Random) -> list[Operation] | None:

@@ -137,6 +137,7 @@ class Node:
         self.on_send: Callable[[Node, Message], None] = lambda _node, _message: None
         """Called for each message at the moment when it may be sent."""
         self.on_ready: Callable[[Node, Ready], None] = lambda _node, _ready: None
+        self.on_write: Callable[[Node, Ready], None] = lambda _node, _ready: None
         self.start(disk.base.index)
 
     def start(self, applied_index: int) -> None:
@@ -184,17 +185,27 @@ class Node:
 
     def sync_one(self) -> list[Message]:
         """Complete the oldest queued write and return the messages that it releases."""
-        ready = self.queue.popleft()
-        self.disk.write(ready)
-        messages = self.raw.advance(ready)
+        messages = self.raw.advance(self._write_one())
         for message in messages:
             self.on_send(self, message)
         return messages
 
+    def _write_one(self) -> Ready:
+        ready = self.queue.popleft()
+        self.disk.write(ready)
+        self.on_write(self, ready)
+        return ready
+
+    def compact(self, index: int) -> None:
+        disk = self.disk
+        disk.base, disk.membership = self.raw.compact(Index(index))
+        disk.entries = [entry for entry in disk.entries if entry.index > disk.base.index]
+        self.store_durable = max(self.store_durable, disk.base.index)
+
     def crash(self, keep: int = 0) -> None:
         """Crash the node. Only the disk and the first ``keep`` queued writes survive."""
         for _ in range(keep):
-            self.disk.write(self.queue.popleft())
+            self._write_one()
         self.queue.clear()
         self.up = False
 
@@ -392,11 +403,7 @@ class Cluster:
         return node
 
     def compact(self, number: int | str, index: int) -> None:
-        node = self[number]
-        base, members = node.raw.compact(Index(index))
-        node.disk.entries = [e for e in node.disk.entries if e.index > base.index]
-        node.disk.base, node.disk.membership = base, members
-        node.store_durable = max(node.store_durable, base.index)
+        self[number].compact(index)
 
 
 def without_n3(entries: int, **config: Any) -> Cluster:

@@ -7,6 +7,8 @@ import sys
 import pytest
 
 from kvnode.errors import MembershipRefused
+from kvnode.raft import replication
+from kvnode.raft.core import Core
 from kvnode.raft.log import RaftLog
 from kvnode.raft.messages import (
     AppendEntries,
@@ -18,6 +20,7 @@ from kvnode.raft.messages import (
 from kvnode.raft.progress import Progress, ProgressState
 from kvnode.raft.types import Index, Role, SnapshotMeta, Term
 from tests.raft.cluster import Cluster, command, lid, log_of, member, membership, nid, without_n3
+from tests.support.planted import fails_with
 
 
 def test_removing_the_last_other_voter_releases_the_open_read_round() -> None:
@@ -56,6 +59,7 @@ def test_learner_that_never_responded_cannot_be_promoted() -> None:
         leader.raw.propose_membership(leader.raw.membership.with_voter(nid(2)))
 
 
+@fails_with(RaftLog.reset, "stable_index = Index(0)", "stable_index = base.index")
 def test_snapshot_is_acknowledged_only_after_the_log_reset_is_durable() -> None:
     """RC-3, RC-37: a late duplicate from before the snapshot must not release the response either."""
     cluster = Cluster(3)
@@ -187,6 +191,7 @@ def test_slice_copies_only_the_entries_that_it_returns() -> None:
     assert Counting.copied < 2 * len(part) + 10
 
 
+@fails_with(replication._probe_stalled, "core.send(", "term is not None and core.send(")
 def test_full_window_recovers_after_its_entries_are_lost_and_compacted() -> None:
     """All entries in flight were lost, the window is full, and the leader has compacted past them."""
     cluster = Cluster(3, inflight_messages_max=2)
@@ -312,3 +317,17 @@ def test_hung_disk_does_not_accumulate_pre_votes() -> None:
     cluster.tick([1], 1000)
     assert len(node.queue) == 1
     assert not cluster.network
+
+
+@fails_with(Core.may_campaign, "log.membership_index > log.commit_index", "False")
+def test_leader_of_two_is_reelected_while_its_own_removal_is_uncommitted() -> None:
+    """The other node cannot win against the longer log (thesis §4.2.2)."""
+    cluster = Cluster(2)
+    leader = cluster.elect(1)
+    cluster.isolate(1)
+    leader.raw.propose_membership(cluster.first.without(leader.id))
+    cluster.run(30)
+    assert cluster.leader is None
+    cluster.heal()
+    cluster.run(100)
+    assert cluster.leader is cluster[2]

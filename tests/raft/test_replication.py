@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.errors import InvariantBroken, Overloaded
+from kvnode.raft import replication
 from kvnode.raft.log import ENTRY_OVERHEAD
 from kvnode.raft.messages import (
     AppendEntries,
@@ -15,6 +16,7 @@ from kvnode.raft.messages import (
 )
 from kvnode.raft.types import Index, Role, SnapshotMeta, Term
 from tests.raft.cluster import Cluster, Node, command, lid, nid, without_n3
+from tests.support.planted import fails_with
 
 
 def sent_by(node: Node, kind, to: int | None = None):  # type: ignore[no-untyped-def]
@@ -280,6 +282,11 @@ def behind_the_base(**config: int) -> Cluster:
     return cluster
 
 
+@fails_with(
+    replication._send_append,
+    "_probe_at_base(core, node, progress)",
+    "_send_snapshot(core, node, progress, core.log.base.index)",
+)
 def test_follower_whose_acknowledgements_were_lost_is_probed_at_the_base() -> None:
     """RC-27: it does not need a snapshot and would silently decline every one."""
     cluster = without_n3(3)

@@ -117,12 +117,12 @@ def test_crash_between_snapshot_and_log_reset_leaves_no_gap(steps: int) -> None:
         written(cluster, cluster.machines[0], b"k%d" % number)
     cluster.run(5.0)
     assert cluster.machines[0].replica.raft.log.base.index > late.replica.raft.log.last_index
-    late.journal.queue.hold = late.worker.queue.hold = True
+    late.journal.hold = late.worker.hold = True
     cluster.network.heal()
     done = 0
     while done < steps:
-        queue = late.journal.queue if (done + steps) % 2 and len(late.journal.queue) else None
-        queue = queue or next((q for q in (late.worker.queue, late.journal.queue) if len(q)), None)
+        queue = late.journal if (done + steps) % 2 and len(late.journal.held) else None
+        queue = queue or next((q for q in (late.worker, late.journal) if q.held), None)
         if queue is None:
             cluster.run(0.02)
             if converged(cluster, b"k39"):
@@ -163,10 +163,10 @@ def test_node_votes_once_per_term_even_if_killed_after_voting() -> None:
         victim = rng.choice(cluster.machines)
         cluster.run(rng.uniform(0.0, 2.5))
         for machine in cluster.machines:
-            if machine.hard_state.vote is not None:
-                key = (machine.name, machine.hard_state.term)
-                votes.setdefault(key, set()).add(machine.hard_state.vote)
-        before = victim.hard_state
+            if machine.stored_log().hard_state.vote is not None:
+                key = (machine.name, machine.stored_log().hard_state.term)
+                votes.setdefault(key, set()).add(machine.stored_log().hard_state.vote)
+        before = victim.stored_log().hard_state
         victim.kill()
         victim.start()
         core = victim.replica.raft._core

@@ -59,7 +59,7 @@ def test_follower_with_a_hung_disk_is_isolated_and_then_unready() -> None:
     leader, follower = cluster.led_by(0), cluster.machines[2]
     cluster.run(1.0)
     calls = notifications(follower)
-    follower.journal.queue.hold = True
+    follower.journal.hold = True
     cluster.submit(leader, KvSet(b"k", b"v"))
 
     cluster.run(follower.settings.disk_stall_s + 0.5)
@@ -72,8 +72,8 @@ def test_follower_with_a_hung_disk_is_isolated_and_then_unready() -> None:
     cluster.run(DISK_HUNG_S - follower.settings.disk_stall_s)
     assert "the disk has not completed a write" in follower.replica.status().behind
 
-    follower.journal.queue.hold = False
-    follower.journal.queue.release()
+    follower.journal.hold = False
+    follower.journal.release()
     cluster.run(1.0)
     assert not follower.replica.status().behind
     assert not follower.replica.isolation.is_isolated

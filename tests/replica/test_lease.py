@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from kvnode.feature_levels import LEVEL
 from kvnode.raft.messages import Lease
 from kvnode.replica.facade import Consistency
 from tests.support.cluster import Cluster, Completion, Machine
@@ -10,11 +11,9 @@ PROMISED_S = 0.5
 """Half of the default election timeout."""
 
 
-def cluster(level: int = 1, **settings: str) -> Cluster:
+def cluster(level: int = LEVEL, **settings: str) -> Cluster:
     """Start three nodes, and let the first be the leader for a while."""
-    found = Cluster(3, finalize_after_s=0.5, **settings)
-    for machine in found.machines:
-        machine.level = level
+    found = Cluster(3, level=level, finalize_after_s=0.5, **settings)
     found.found().led_by(0)
     found.run(3.0)
     return found

@@ -44,7 +44,7 @@ def test_every_pod_is_listed_once_with_the_same_digest(cluster: Cluster, number:
 
 def test_digests_are_compared_at_the_index_of_the_slowest_pod(cluster: Cluster) -> None:
     slow = cluster.machines[2]
-    slow.journal.queue.hold = True
+    slow.journal.hold = True
     cluster.machines[0].write(b"more")
     cluster.run(0.2)
     rows = {row.name: row for row in submit(cluster, 0)}
@@ -110,8 +110,7 @@ def test_node_without_a_cluster_lists_itself() -> None:
 def test_each_pod_reports_its_value_of_a_key() -> None:
     """Each pod reads its local copy. A pod that cannot respond is listed with the reason."""
     cluster = Cluster(4)
-    for machine in cluster.machines[:3]:
-        machine.level = 1
+    cluster.machines[3].level = 0
     cluster.found()
     leader = cluster.led_by(0)
     key = b"note"

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from kvnode.disk.journal import Save
 from kvnode.errors import (
     DiskFailed,
     InvariantBroken,
@@ -51,7 +52,7 @@ def test_follower_acknowledges_only_durable_entries(cluster: Cluster) -> None:
     """RC-1, RC-3."""
     leader, follower, other = cluster.machines
     cluster.isolate(other)
-    follower.journal.queue.hold = True
+    follower.journal.hold = True
     messages = sent(follower)
     completion = leader.write(b"k")
     cluster.run(0.3)
@@ -60,8 +61,8 @@ def test_follower_acknowledges_only_durable_entries(cluster: Cluster) -> None:
     replies = [m for m in messages if isinstance(m, AppendEntriesReply)]
     assert all(reply.match_index < last for reply in replies)
     assert completion.calls == 0
-    follower.journal.queue.release()
-    follower.journal.queue.hold = False
+    follower.journal.release()
+    follower.journal.hold = False
     cluster.until(lambda: completion.calls)
 
 
@@ -69,7 +70,7 @@ def test_vote_is_sent_only_after_it_is_durable(cluster: Cluster) -> None:
     """RC-2."""
     voter = cluster.machines[1]
     raft = voter.replica.raft
-    voter.journal.queue.hold = True
+    voter.journal.hold = True
     messages = sent(voter)
     term = Term(raft.term + 1)
     last = LogId(Index(99), term)
@@ -77,27 +78,27 @@ def test_vote_is_sent_only_after_it_is_durable(cluster: Cluster) -> None:
     voter.replica.wake()
     cluster.run(0.05)
     assert not [m for m in messages if isinstance(m, VoteReply)]
-    voter.journal.queue.release()
+    voter.journal.release()
     cluster.run(0.05)
     replies = [m for m in messages if isinstance(m, VoteReply)]
     assert [(reply.granted, reply.term) for reply in replies] == [(True, term)]
-    assert voter.hard_state == (term, NodeId("n2"))
+    assert voter.stored_log().hard_state == (term, NodeId("n2"))
 
 
 def test_store_is_never_ahead_of_the_local_log(cluster: Cluster) -> None:
     """An entry that is committed but not yet durable locally must not be applied (RC-10)."""
     leader = cluster.machines[0]
     cluster.run(0.1)
-    leader.journal.queue.hold = True
+    leader.journal.hold = True
     before = leader.replica.store.applied_index
     completion = leader.write(b"k")
     cluster.run(0.3)
     assert leader.replica.raft.log.commit_index > before
     assert leader.replica.store.applied_index == before
     assert completion.calls == 0
-    leader.journal.queue.release()
+    leader.journal.release()
     assert completion.calls == 0 or leader.replica.store.applied_index > before
-    leader.journal.queue.hold = False
+    leader.journal.hold = False
     cluster.until(lambda: completion.calls)
     assert completion.value.value is True
 
@@ -107,12 +108,12 @@ def test_single_node_cluster_responds_after_its_own_sync() -> None:
     cluster = Cluster(1).found()
     cluster.until(lambda: cluster.leader() and cluster.machines[0].replica.raft.has_term_commit)
     node = cluster.machines[0]
-    node.journal.queue.hold = True
+    node.journal.hold = True
     completion = node.write(b"k")
     cluster.run(0.3)
     assert completion.calls == 0
-    node.journal.queue.release()
-    node.journal.queue.hold = False
+    node.journal.release()
+    node.journal.hold = False
     cluster.until(lambda: completion.calls)
 
 
@@ -121,10 +122,11 @@ def test_writes_of_one_cycle_share_a_log_write_and_one_frame_per_follower(
 ) -> None:
     leader = cluster.machines[0]
     messages = sent(leader)
-    leader.journal.calls.clear()
+    writes: list[Save] = []
+    leader.on_durable = writes.append
     completions = [leader.write(b"%d" % number) for number in range(50)]
     cluster.until(lambda: all(found.calls for found in completions))
-    assert leader.journal.calls.count("save+log") == 1
+    assert len([write for write in writes if write.entries]) == 1
     assert len([m for m in messages if getattr(m, "entries", ())]) == 2
 
 
@@ -134,7 +136,7 @@ def test_writes_of_one_cycle_share_a_log_write_and_one_frame_per_follower(
 def test_nothing_is_sent_after_a_failed_sync(cluster: Cluster) -> None:
     """RC-8: no replies, votes, heartbeats or successful responses."""
     leader, follower, _ = cluster.machines
-    follower.journal.failure = DiskFailed("input/output error")
+    follower.disk.fails_syncs = True
     completion = leader.write(b"k")
     cluster.until(lambda: follower.fatal)
     assert isinstance(follower.fatal, DiskFailed)
@@ -149,7 +151,7 @@ def test_nothing_is_sent_after_a_failed_sync(cluster: Cluster) -> None:
 
 def test_failed_sync_on_the_leader_acknowledges_nothing(cluster: Cluster) -> None:
     leader = cluster.machines[0]
-    leader.journal.failure = DiskFailed("input/output error")
+    leader.disk.fails_syncs = True
     completion = leader.write(b"k")
     cluster.until(lambda: leader.fatal)
     cluster.run(3.0)
@@ -295,13 +297,13 @@ def test_appended_write_gets_a_new_deadline(cluster: Cluster) -> None:
     """The timeout for finding a leader no longer applies once the write is in the log."""
     leader, *others = cluster.machines
     for machine in others:
-        machine.journal.queue.hold = True
+        machine.journal.hold = True
     completion = leader.write(b"k")
     cluster.run(leader.settings.leader_wait_s + 1.0)
     assert completion.calls == 0
     for machine in others:
-        machine.journal.queue.hold = False
-        machine.journal.queue.release()
+        machine.journal.hold = False
+        machine.journal.release()
     cluster.until(lambda: completion.calls)
     assert completion.error is None
 
@@ -311,7 +313,7 @@ def test_appended_write_times_out_regardless_of_the_leader_wait() -> None:
     leader = cluster.led_by(0)
     cluster.run(1.0)
     for machine in cluster.machines[1:]:
-        machine.journal.queue.hold = True
+        machine.journal.hold = True
     completion = leader.write(b"k")
     cluster.run(2.5)
     assert isinstance(completion.error, Timeout)
@@ -470,7 +472,7 @@ def test_removed_node_persists_its_removal_fails_its_requests_and_stops(cluster:
     assert gone.calls == 1
     assert isinstance(n2.fatal, Removed)
     assert n2.fatal.served
-    assert n2.identity.aside, "durable before the process exits"
+    assert n2.stored_identity.set_aside, "durable before the process exits"
     assert waiting.calls == 1
     assert n2.replica.status().state == "removed"
     assert n2.replica.pending.count == 0
@@ -523,11 +525,11 @@ def test_leader_outage_is_logged_once_with_the_missing_members(cluster: Cluster)
 def test_leader_with_a_hung_disk_transfers_leadership(cluster: Cluster) -> None:
     """RC-69: otherwise it would keep sending heartbeats and committing, but never respond to clients."""
     leader = cluster.machines[0]
-    leader.journal.queue.hold = True
+    leader.journal.hold = True
     completion = leader.write(b"k")
     cluster.until(lambda: cluster.machines[0].replica.raft.role is not Role.LEADER, 60.0)
     cluster.until(lambda: cluster.leader() not in (None, leader))
     assert leader.events("disk_stalled")
-    leader.journal.queue.hold = False
-    leader.journal.queue.release()
+    leader.journal.hold = False
+    leader.journal.release()
     cluster.until(lambda: completion.calls)

@@ -21,10 +21,11 @@ from kvnode.store.engine import StagedBatch, Write
 from kvnode.store.precompute import PrecomputedCommand, PrecomputedEntry, PrecomputedTree
 from kvnode.store.results import Result
 from kvnode.store.snapshot import read_chunk
-from tests.simulation.mutant import Mutant, replacing
+from tests.simulation.mutant import replaces
 from tests.store.memory import MemoryEngine, StagedRows
 
 
+@replaces(MemoryEngine, "writing", "a large batch takes effect in two parts", "RC-6")
 def _shows_half(
     engine: MemoryEngine, batch: Collection[Write], prepared: StagedBatch | None = None
 ) -> Steps[None]:
@@ -37,6 +38,7 @@ def _shows_half(
 _real_resume = Applier.resume
 
 
+@replaces(Applier, "resume", "an unlimited slice", "RC-69", undisturbed=True)
 def _all_at_once(applier: Applier) -> None:
     """Apply everything in one event-loop iteration, ignoring the time budget."""
     object.__setattr__(applier._node.settings, "apply_steps_max", 1 << 60)
@@ -46,6 +48,7 @@ def _all_at_once(applier: Applier) -> None:
 _real_finish = Restorer.finish
 
 
+@replaces(Restorer, "finish", "a restore in the loop", "RC-69", undisturbed=True)
 def _restores_in_the_loop(
     restorer: Restorer, index: int, command: RestoreFinish, done: Done[Rebuilt]
 ) -> None:
@@ -59,6 +62,13 @@ def _restores_in_the_loop(
         _real_finish(restorer, index, command, done)
 
 
+@replaces(
+    HANDLERS,
+    RestorePiece,
+    "restored ACLs take effect before the final entry",
+    "RC-6",
+    workloads=("restores",),
+)
 def _acls_take_effect_when_staged(batch: Batch, index: int, command: RestorePiece) -> Result:
     result = stage(batch, index, command)
     for raw, record in read_chunk(command.data)[1] if result.value else ():
@@ -67,80 +77,36 @@ def _acls_take_effect_when_staged(batch: Batch, index: int, command: RestorePiec
     return result
 
 
+@replaces(
+    restore_catalog,
+    "is_member",
+    "a restore does not roll the catalog back",
+    "RC-6",
+    workloads=("restores",),
+)
 def _keeps_every_node(_get: object, _node: str) -> bool:
     return True
 
 
+@replaces(
+    CatalogMerge,
+    "finish",
+    "catalog indexes stay below those of the archive",
+    "RC-64",
+    workloads=("restores",),
+)
 def _leaves_old_indexes(_merge: CatalogMerge, _index: int) -> None:
     """Leave the catalog's indexes unchanged by a restore."""
 
 
+@replaces(PrecomputedTree, "track_writes", "a precomputed delete misses later changes", "RC-28")
+@replaces(
+    PrecomputedCommand,
+    "track_writes",
+    "a precomputed session invalidation misses later changes",
+    "RC-28",
+    workloads=("sessions",),
+)
 def _notices_nothing(_prepared: PrecomputedEntry, _overlay: Collection[bytes]) -> bool:
     """Use a precomputed result without checking whether it is stale."""
     return True
-
-
-APPLY_MUTANTS: tuple[Mutant, ...] = (
-    Mutant(
-        "a large batch takes effect in two parts",
-        "RC-6",
-        "cluster",
-        70,
-        replacing(MemoryEngine, "writing", _shows_half),
-    ),
-    Mutant(
-        "a precomputed delete misses later changes",
-        "RC-28",
-        "cluster",
-        20,
-        replacing(PrecomputedTree, "track_writes", _notices_nothing),
-    ),
-    Mutant(
-        "a precomputed session invalidation misses later changes",
-        "RC-28",
-        "cluster",
-        20,
-        replacing(PrecomputedCommand, "track_writes", _notices_nothing),
-        workloads=("sessions",),
-    ),
-    Mutant(
-        "an unlimited slice",
-        "RC-69",
-        "cluster",
-        12,
-        replacing(Applier, "resume", _all_at_once),
-        undisturbed=True,
-    ),
-    Mutant(
-        "a restore in the loop",
-        "RC-69",
-        "cluster",
-        5,
-        replacing(Restorer, "finish", _restores_in_the_loop),
-        undisturbed=True,
-    ),
-    Mutant(
-        "restored ACLs take effect before the final entry",
-        "RC-6",
-        "cluster",
-        10,
-        lambda: mock.patch.dict(HANDLERS, {RestorePiece: _acls_take_effect_when_staged}),
-        workloads=("restores",),
-    ),
-    Mutant(
-        "a restore does not roll the catalog back",
-        "RC-6",
-        "cluster",
-        10,
-        replacing(restore_catalog, "is_member", _keeps_every_node),
-        workloads=("restores",),
-    ),
-    Mutant(
-        "catalog indexes stay below those of the archive",
-        "RC-64",
-        "cluster",
-        10,
-        replacing(CatalogMerge, "finish", _leaves_old_indexes),
-        workloads=("restores",),
-    ),
-)

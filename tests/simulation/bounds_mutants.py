@@ -11,7 +11,7 @@ from kvnode.raft import replication
 from kvnode.raft.core import Core
 from kvnode.raft.progress import Progress
 from kvnode.transport import framing
-from tests.simulation.mutant import Mutant
+from tests.simulation.mutant import plant
 from tests.simulation.swarm import ABSENCE
 
 
@@ -35,14 +35,6 @@ def _by_bytes_only() -> Iterator[None]:
         yield
 
 
-BOUNDS_MUTANTS: tuple[Mutant, ...] = (
-    Mutant(
-        "limit messages by bytes only",
-        "RC-68",
-        "cluster",
-        5,
-        _by_bytes_only,
-        faults=(ABSENCE,),
-        workloads=("keys",),
-    ),
+plant(
+    "limit messages by bytes only", "RC-68", _by_bytes_only, faults=(ABSENCE,), workloads=("keys",)
 )

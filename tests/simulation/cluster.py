@@ -9,31 +9,30 @@ each workload checks that state.
 from __future__ import annotations
 
 import hashlib
-import random
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
+from itertools import count
 from typing import Any
 from unittest import mock
 
 from kvnode.errors import ApiServerFailed, CorruptLog, KvnodeError, PeerUnreachable, Removed
 from kvnode.ports import Done, Scale
 from kvnode.raft.rawnode import RawNode
-from kvnode.raft.types import NodeId, Role
+from kvnode.raft.types import NodeId
 from kvnode.replica.requests import large_deletions
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.store import store
 from tests.simulation.bench import Bench, Client
 from tests.simulation.checkers import Invariants, Violation
 from tests.simulation.nemesis import Nemesis
-from tests.simulation.node import SimEnvironment, SimNode
+from tests.simulation.node import SimNode
 from tests.simulation.swarm import ABSENCE, Swarm, draw
 from tests.simulation.workloads.all_workloads import WORKLOADS
-from tests.simulation.workloads.base import Workload
 from tests.support.builds import CURRENT, released
-from tests.support.clock import World, derive
+from tests.support.clock import derive
+from tests.support.cluster import Cluster
 from tests.support.disk import SimCrash
-from tests.support.network import Network
 
 
 @dataclass
@@ -52,17 +51,16 @@ class Outcome:
     notes: dict[str, int] = field(default_factory=dict)
 
 
-class Simulation:
+class Simulation(Cluster):
     """The simulation of one seed."""
 
     def __init__(
         self, seed: int, *, swarm: Swarm | None = None, trace: Callable[[str], None] | None = None
     ) -> None:
-        self.seed = seed
         self.swarm = swarm or draw(seed)
-        self.world = World()
+        super().__init__(0, seed=seed)
+        self.settings = _settings(self.swarm)
         self.invariants = Invariants()
-        self.network = Network(self.world, derive(seed, "network"))
         self.network.weather = replace(self.swarm.weather)
         self.notes: dict[str, int] = {}
         self.faults_on = True
@@ -71,7 +69,8 @@ class Simulation:
         self._hash = hashlib.blake2b(digest_size=12)
         self._trace_sink = trace
         """Receives trace lines. None disables tracing."""
-        self._ids = 0
+        self.is_traced = trace is not None
+        self.node_numbers = count(1)
         self.bench = Bench(seed, self.swarm, self.world, self.invariants, self.trace, self.note)
         self.workloads = [
             kind(self.bench) for kind in WORKLOADS if self.swarm.workloads.get(kind.name)
@@ -80,49 +79,23 @@ class Simulation:
         for workload in self.workloads:
             self.bench.on_committed.append(workload.committed)
             self.bench.on_membership.append(workload.members_changed)
-        self.around = SimEnvironment(
-            seed=seed,
-            world=self.world,
-            network=self.network,
-            invariants=self.invariants,
-            settings=_settings(self.swarm),
-            trace=self.trace,
-            is_traced=trace is not None,
-            discover=self._discover,
-            scale=self._scale if "scale" in self.swarm.faults else None,
-            disk_latency=self._disk_latency,
-            record_s=self.swarm.record_s,
-            new_node_id=self._new_node_id,
-            level=self.bench.oracle.level,
-            exited=self._exited,
-            note=self.note,
-            ended=self.bench.process_ended,
-            started=self._each("started"),
-            applied=self._each("applied"),
-            event=self._each("event"),
-        )
-        self.nodes = [SimNode(self.around, ordinal) for ordinal in range(self.swarm.machines)]
-        if self.swarm.mixed:
-            for node in self.nodes:
-                node.build = released()
-        self.bench.nodes = self.nodes
+        self._hooks = {
+            hook: [getattr(w, hook) for w in self.workloads if hook in vars(type(w))]
+            for hook in ("started", "applied", "event")
+        } | {"ended": [self.bench.process_ended], "exited": [self._exited]}
+        self.machines = [SimNode(self, ordinal) for ordinal in range(self.swarm.machines)]
+        if self.swarm.release:
+            for node in self.machines:
+                node.change_version(released(self.swarm.release))
+        self.bench.nodes = self.machines
         self.invariants.core_of = self._core_of
 
     # -- environment --------------------------------------------------------------------------
 
-    def _each(self, hook: str) -> Callable[..., None]:
-        """Return a function that calls ``hook`` on every workload that overrides it."""
-        hooks = [
-            getattr(workload, hook)
-            for workload in self.workloads
-            if getattr(type(workload), hook) is not getattr(Workload, hook)
-        ]
-
-        def call(*args: Any) -> None:
-            for one in hooks:
-                one(*args)
-
-        return call
+    def notify(self, hook: str, node: SimNode, *args: Any) -> None:
+        """Report an event of a node. ``ended`` is a death without power loss; ``exited`` is voluntary."""
+        for listener in self._hooks[hook]:
+            listener(node, *args)
 
     def trace(self, line: str) -> None:
         """Emit a trace line. A seed always produces the same trace, byte for byte."""
@@ -136,27 +109,16 @@ class Simulation:
         """Increment a coverage counter."""
         self.notes[what] = self.notes.get(what, 0) + 1
 
-    def _new_node_id(self, name: str) -> str:
-        self._ids += 1
-        return f"{name}.{self._ids}"
-
     def _core_of(self, node_id: NodeId) -> RawNode | None:
-        for node in self.nodes:
+        for node in self.machines:
             if node.replica is not None and node.replica.raft.id == node_id:
                 return node.replica.raft
         return None
 
-    def _disk_latency(self, rng: random.Random) -> float:
-        swarm = self.swarm
-        took = swarm.disk_latency_s * rng.uniform(0.5, 2.0)
-        if self.faults_on and swarm.disk_stall and rng.random() < swarm.disk_stall:
-            took *= 100
-        return min(took, 2.0)
-
-    def _discover(self, node: SimNode, done: Done[list[str]]) -> None:
+    def discover(self, node: SimNode, done: Done[list[str]]) -> None:
         rng = node.rng
         assert node.clock is not None
-        known = [other.address for other in self.nodes if other.life and not other.retired]
+        known = [other.address for other in self.machines if other.life and not other.retired]
         error: KvnodeError | None = None
         match self.nemesis.dns:
             case "empty":
@@ -164,10 +126,7 @@ class Simulation:
             case "partial":
                 known = known[: len(known) // 2]
             case "stale":
-                known = [
-                    f"{other.name}.g{max(0, other.address_generation - 1)}:8300"
-                    for other in self.nodes
-                ]
+                known = [other.previous_address for other in self.machines]
             case "failing":
                 error = PeerUnreachable("SERVFAIL")
             case _:
@@ -178,7 +137,7 @@ class Simulation:
                 error = PeerUnreachable("SERVFAIL")
         node.clock.call_later(rng.uniform(0.001, 0.05), done, None if error else known, error)
 
-    def _scale(self, node: SimNode, done: Done[Scale]) -> None:
+    def desired_scale(self, node: SimNode, done: Done[Scale]) -> None:
         """Simulate a Kubernetes API server that is slow and sometimes fails, but is never stale."""
         assert node.clock is not None
         clock, rng = node.clock, node.rng
@@ -193,7 +152,7 @@ class Simulation:
 
     # -- the run ------------------------------------------------------------------------------
 
-    def run(self) -> Outcome:
+    def simulate(self) -> Outcome:
         """Run the safety phase and the liveness phase.
 
         Raises:
@@ -209,7 +168,7 @@ class Simulation:
     def _run(self) -> Outcome:
         swarm = self.swarm
         self.trace(f"seed {self.seed} {swarm}")
-        for node in self.nodes[: swarm.size]:
+        for node in self.machines[: swarm.size]:
             node.rate = 1.0 + swarm.clock_spread * self.rng.uniform(-1, 1)
             self.world.after(self.rng.uniform(0, 0.5), self.start, node)
         for workload in self.workloads:
@@ -238,11 +197,11 @@ class Simulation:
         """Start a node, and retry if it crashes during startup."""
         if node.is_up or node.retired:
             return
-        if not node.start():
+        if node.start() is None:
             if isinstance(node.fatal, CorruptLog):
                 # Act as an operator who wipes the volume, so that a new incarnation joins (RC-49).
                 self.note("corrupt")
-                node.blank()
+                node.wipe()
             self.world.after(self.rng.uniform(0.05, 0.5), self.start, node)
 
     def _exited(self, node: SimNode) -> None:
@@ -254,10 +213,6 @@ class Simulation:
                 return
         if not node.expects_fatal:
             self.world.after(self.rng.uniform(0.1, 1.0), self.start, node)
-
-    def up(self) -> list[SimNode]:
-        """Return the nodes that have a running or paused process."""
-        return [node for node in self.nodes if node.is_up]
 
     # -- clients ------------------------------------------------------------------------------
 
@@ -277,13 +232,6 @@ class Simulation:
 
     # -- liveness phase -----------------------------------------------------------------------
 
-    def leader(self) -> SimNode | None:
-        """Return the leader with the highest term, if any."""
-        leaders = [
-            n for n in self.up() if n.replica is not None and n.replica.raft.role is Role.LEADER
-        ]
-        return max(leaders, key=lambda n: n.replica.raft.term if n.replica else 0, default=None)
-
     def _heal(self) -> None:
         """Stop all faults. A minority of the voters may stay down permanently."""
         self.faults_on = False
@@ -293,15 +241,15 @@ class Simulation:
         self.nemesis.dns = ""
         self.nemesis.calm()
         self.nemesis.scale_back()
-        self.nemesis.free_volumes(self.nodes)
-        self.network.healed()
+        self.nemesis.free_volumes(self.machines)
+        self.network.resume()
         self.network.hurry()
         self.swarm = replace(self.swarm, disk_latency_s=0.0005, disk_stall=0.0)
         for twin in self.nemesis.twins:
             twin.kill(False)
         dead = self._choose_permanently_dead()
-        all_upgraded = self.swarm.mixed and self.rng.random() < 0.7
-        for node in self.nodes:
+        all_upgraded = self.swarm.release and self.rng.random() < 0.7
+        for node in self.machines:
             if node.clock is not None and node.clock.paused:
                 node.clock.resume()
             is_upgraded = all_upgraded and not node.build.is_current
@@ -321,7 +269,7 @@ class Simulation:
         membership = self.invariants.membership
         if self.swarm.heal_all or membership is None:
             return []
-        voters = [n for n in self.nodes if n.node_id in membership.voters]
+        voters = [n for n in self.machines if n.node_id in membership.voters]
         spare = (len(membership.voters) - 1) // 2 - (len(membership.voters) - len(voters))
         leader = self.leader()
         if spare <= 0 or self.invariants.membership != (
@@ -352,7 +300,7 @@ class Simulation:
             if node.build.is_current or node.replica is None:
                 continue
             if node.replica.cluster_id:
-                is_refused = self.bench.oracle.level() and not any(
+                is_refused = self.bench.oracle.level() > node.level and not any(
                     node.replica.transport.connected().values()
                 )
             else:
@@ -364,7 +312,7 @@ class Simulation:
                 self.world.after(0.1, self.start, node)
 
     def _advance(self, limit: float, goal: str) -> None:
-        if self.swarm.mixed:
+        if self.swarm.release:
             self._start_newer_versions()
         if self.world.now > limit:
             states = "\n".join(
@@ -375,10 +323,10 @@ class Simulation:
                     if n.replica is not None
                     else ""
                 )
-                for n in self.nodes
+                for n in self.machines
             )
             raise Violation(f"no progress after the faults ended; waiting for {goal}\n{states}")
-        self.world.run_until(self.world.now + 0.1)
+        self.run(0.1)
 
     def _missing(self) -> str | None:
         """Describe what the healed cluster is still waiting for, or return None."""
@@ -386,8 +334,8 @@ class Simulation:
         if leader is None or leader.replica is None:
             return "a leader"
         raft = leader.replica.raft
-        running = [n for n in self.nodes if n.is_up]
-        for node in self.nodes:
+        running = [n for n in self.machines if n.is_up]
+        for node in self.machines:
             if node.life and not node.retired and not node.is_up:
                 return f"{node.name} to run"
         by_id: dict[NodeId, SimNode] = {n.node_id: n for n in running if n.node_id is not None}
@@ -475,22 +423,16 @@ def _settings(swarm: Swarm) -> ReplicaSettings:
 
 
 def run_seed(
-    seed: int,
-    trace: Callable[[str], None] | None = None,
-    swarm: Swarm | None = None,
-    *,
-    mixed: bool | None = None,
+    seed: int, trace: Callable[[str], None] | None = None, swarm: Swarm | None = None
 ) -> Outcome:
-    """Run one seed. A failure is annotated with the seed and the command that reproduces it."""
-    simulation = Simulation(seed, swarm=swarm or draw(seed, mixed=mixed), trace=trace)
-    versions = "" if mixed is None else " --mixed" if mixed else " --no-mixed"
+    """Run one seed. A failure is annotated with the settings, and with the command that reproduces it."""
+    simulation = Simulation(seed, swarm=swarm, trace=trace)
     try:
-        return simulation.run()
+        return simulation.simulate()
     except SimCrash as crash:
         raise Violation(f"seed {seed}: a crash escaped its job") from crash
     except BaseException as error:
-        error.add_note(
-            f"seed {seed} at {simulation.world.now:.6f}s, {simulation.swarm}\n"
-            f"reproduce with: python -m tests.simulation.run --seed {seed}{versions} --trace"
-        )
+        error.add_note(f"seed {seed} at {simulation.world.now:.6f}s, {simulation.swarm}")
+        if swarm is None:
+            error.add_note(f"reproduce with: python -m tests.simulation.run --seed {seed} --trace")
         raise

@@ -28,7 +28,7 @@ from kvnode.store.encoding.records import KV, decode_key, key_range
 from kvnode.store.readable import DataVersion
 from kvnode.store.results import Result
 from kvnode.store.view import View
-from tests.simulation.mutant import Mutant, replacing
+from tests.simulation.mutant import plant, replaces, replacing
 
 # -- sessions and locks ---------------------------------------------------------------------------
 
@@ -44,12 +44,21 @@ def _goes_on(timers: SessionTimers) -> None:
         _real_begin(timers)
 
 
+@replaces(
+    Renewals,
+    "_renew_confirmed",
+    "renew without confirming leadership",
+    "RC-61",
+    faults=("cut_isolate", "cut_one_way", "pause", "clog"),
+    workloads=("sessions",),
+)
 def _renews_alone(self: Renewals, ids: list[str], done: Any) -> None:
     """Renew a session without confirming leadership (RC-61)."""
     self._clock.follow()
     done(self._renew(ids), None)
 
 
+@replaces(LockDelays, "is_running", "no lock-delay", "RC-62", workloads=("sessions",))
 def _never_runs(_delays: LockDelays, _key: bytes) -> bool:
     """Ignore all lock-delays on the leader (RC-62)."""
     return False
@@ -58,6 +67,14 @@ def _never_runs(_delays: LockDelays, _key: bytes) -> bool:
 _real_is_running = LockDelays.is_running
 
 
+@replaces(
+    LockDelays,
+    "is_running",
+    "a lock-delay forgotten at a restart",
+    "RC-62",
+    faults=("crash_all", "transfer"),
+    workloads=("sessions",),
+)
 def _forgets_older(delays: LockDelays, key: bytes) -> bool:
     """Ignore lock-delays that began at or before the oldest index that this process tracks (RC-62)."""
     found = delays._store.lock_delay(key)
@@ -67,11 +84,15 @@ def _forgets_older(delays: LockDelays, key: bytes) -> bool:
 _real_lock_key = kv_put.lock_key
 
 
+@replaces(
+    HANDLERS, KvLock, "a lock is granted during a new lock-delay", "RC-62", workloads=("sessions",)
+)
 def _ignores_as_of(batch: Any, index: int, command: KvLock) -> Result:
     """Grant a lock that was validated before a lock-delay began (RC-62)."""
     return _real_lock_key(batch, index, command._replace(as_of=1 << 60))
 
 
+@replaces(HANDLERS, KvLock, "a held lock can be acquired", "RC-63", workloads=("sessions",))
 def _takes_over(batch: Any, index: int, command: KvLock) -> Result:
     """Grant a lock even if another session holds it."""
     raw = KV + command.key
@@ -88,11 +109,19 @@ def _takes_over(batch: Any, index: int, command: KvLock) -> Result:
 _real_set = CheckTimers._set
 
 
+@replaces(CheckTimers, "_set", "a report that does not count", "RC-61", workloads=("registry",))
 def _unheard(timers: CheckTimers, check: Check, *, written: bool) -> None:
     """Do not reset a check's TTL when the check is updated (RC-61)."""
     _real_set(timers, check, written=False)
 
 
+@replaces(
+    catalog_apply,
+    "_end_sessions",
+    "a session that outlives its check",
+    "sessions",
+    workloads=("registry",),
+)
 def _outlives(_batch: Any, _index: int, _node: str, _check_id: str) -> Steps[None]:
     """Keep sessions alive when their check turns critical."""
     yield
@@ -101,6 +130,7 @@ def _outlives(_batch: Any, _index: int, _node: str, _check_id: str) -> Steps[Non
 # -- transactions ---------------------------------------------------------------------------------
 
 
+@replaces(HANDLERS, Txn, "a transaction half applied", "RC-66", workloads=("transactions",))
 def _half_applied(batch: Any, index: int, command: Txn) -> Result:
     """Keep the operations that succeeded before a transaction's first failure (RC-66)."""
     part = batch.fork()
@@ -115,6 +145,13 @@ def _half_applied(batch: Any, index: int, command: Txn) -> Result:
 _real_delete_key = kv.delete_key
 
 
+@replaces(
+    HANDLERS,
+    KvDelete,
+    "a deletion wakes no watcher",
+    "RC-65",
+    workloads=("keys", "blocking queries"),
+)
 def _deletes_quietly(batch: Any, index: int, command: KvDelete) -> Result:
     """Do not notify watchers when a key is deleted (RC-65)."""
     change_count = len(batch.changes)
@@ -123,6 +160,9 @@ def _deletes_quietly(batch: Any, index: int, command: KvDelete) -> Result:
     return result
 
 
+@replaces(
+    View, "walk", "the index of a list goes back", "RC-64", workloads=("keys", "blocking queries")
+)
 def _walk_without_tombstones(self: View, prefix: bytes, visit: Any) -> Any:
     """Ignore tombstones, so that a list's index can decrease (RC-64)."""
     highest = 0
@@ -134,6 +174,13 @@ def _walk_without_tombstones(self: View, prefix: bytes, visit: Any) -> Any:
     return highest or self.meta.kv_index
 
 
+@replaces(
+    blocking.BlockingQueryManager,
+    "_park",
+    "a query parked after a pause",
+    "RC-65",
+    workloads=("keys", "blocking queries"),
+)
 def _parks_later(self: blocking.BlockingQueryManager, parked: blocking.BlockingQuery) -> None:
     """Register a blocking query some time after its read (RC-65)."""
 
@@ -147,17 +194,38 @@ def _parks_later(self: blocking.BlockingQueryManager, parked: blocking.BlockingQ
 _real_park = blocking.BlockingQueryManager._park
 
 
+@replaces(
+    HANDLERS,
+    Permitted,
+    "an authorization outlives its token",
+    "access rules",
+    workloads=("keys", "access rules"),
+)
 def _permits_for_ever(batch: Batch, index: int, command: Permitted) -> Result | Steps[Result]:
     """Apply an authorized write even if the ACLs have changed since."""
     return HANDLERS[type(command.command)](batch, index, command.command)
 
 
+@replaces(
+    ResponseCache,
+    "find",
+    "a cached response outlives its state",
+    "RC-35",
+    workloads=("keys", "blocking queries"),
+)
 def _finds_any_state(self: ResponseCache, data_version: DataVersion, question: Any) -> Any:
     """Serve a cached response that was built from an older state (RC-35)."""
     found = self._responses.get((data_version.viewer, question))
     return None if found is None else found[0]
 
 
+@replaces(
+    blocking.BlockingQueryManager,
+    "_woken",
+    "woken queries beyond the time budget are dropped",
+    "RC-65",
+    workloads=("keys", "blocking queries"),
+)
 def _forgets_the_rest(
     self: blocking.BlockingQueryManager, consistency: Any, view: Any, error: Any
 ) -> None:
@@ -167,184 +235,55 @@ def _forgets_the_rest(
         self._look(due.popleft(), view, error)
 
 
+@replaces(
+    watches.Watches,
+    "changed",
+    "a key wakes no watcher of its prefix",
+    "RC-65",
+    workloads=("keys", "blocking queries"),
+)
 def _changed_keys_only(self: watches.Watches, index: int, key: bytes, tree: bool) -> None:
     """Do not notify prefix watchers when a key under the prefix changes (RC-65)."""
     if key in self._keys and not tree:
         self._hit[key, False] = (index, self._next_sequence)
 
 
-FEATURE_MUTANTS: tuple[Mutant, ...] = (
-    Mutant(
-        "a report that does not count",
-        "RC-61",
-        "cluster",
-        10,
-        replacing(CheckTimers, "_set", _unheard),
-        workloads=("registry",),
-    ),
-    Mutant(
-        "a session that outlives its check",
-        "sessions",
-        "cluster",
-        10,
-        replacing(catalog_apply, "_end_sessions", _outlives),
-        workloads=("registry",),
-    ),
-    Mutant(
-        "a rolled-back volume is not detected",
-        "RC-54",
-        "cluster",
-        60,
-        replacing(RollbackDetector, "is_rolled_back", lambda *_: False),
-        ("roll_back", "crash", "transfer"),
-    ),
-    Mutant(
-        "a session ends after its TTL alone",
-        "RC-61",
-        "cluster",
-        20,
-        replacing(session_timers, "FACTOR", 1),
-        workloads=("sessions",),
-    ),
-    Mutant(
-        "a new leader keeps old session timers",
-        "RC-61",
-        "cluster",
-        60,
-        lambda: mock.patch.multiple(SessionTimers, begin=_goes_on, stop=lambda _self: None),
-        ("transfer", "cut_isolate"),
-        ("sessions",),
-    ),
-    Mutant(
-        "renew without confirming leadership",
-        "RC-61",
-        "cluster",
-        80,
-        replacing(Renewals, "_renew_confirmed", _renews_alone),
-        ("cut_isolate", "cut_one_way", "pause", "clog"),
-        ("sessions",),
-    ),
-    Mutant(
-        "no lock-delay",
-        "RC-62",
-        "cluster",
-        20,
-        replacing(LockDelays, "is_running", _never_runs),
-        workloads=("sessions",),
-    ),
-    Mutant(
-        "a lock-delay forgotten at a restart",
-        "RC-62",
-        "cluster",
-        40,
-        replacing(LockDelays, "is_running", _forgets_older),
-        ("crash_all", "transfer"),
-        ("sessions",),
-    ),
-    Mutant(
-        "a lock is granted during a new lock-delay",
-        "RC-62",
-        "cluster",
-        60,
-        lambda: mock.patch.dict(HANDLERS, {KvLock: _ignores_as_of}),
-        workloads=("sessions",),
-    ),
-    Mutant(
-        "a held lock can be acquired",
-        "RC-63",
-        "cluster",
-        10,
-        lambda: mock.patch.dict(HANDLERS, {KvLock: _takes_over}),
-        workloads=("sessions",),
-    ),
-    Mutant(
-        "a session's end keeps its locks",
-        "RC-61",
-        "cluster",
-        20,
-        replacing(sessions, "_release_or_delete", lambda *_: None),
-        workloads=("sessions",),
-    ),
-    Mutant(
-        "a transaction half applied",
-        "RC-66",
-        "cluster",
-        10,
-        lambda: mock.patch.dict(HANDLERS, {Txn: _half_applied}),
-        workloads=("transactions",),
-    ),
-    Mutant(
-        "a deletion wakes no watcher",
-        "RC-65",
-        "cluster",
-        20,
-        lambda: mock.patch.dict(HANDLERS, {KvDelete: _deletes_quietly}),
-        workloads=("keys", "blocking queries"),
-    ),
-    Mutant(
-        "a key wakes no watcher of its prefix",
-        "RC-65",
-        "cluster",
-        10,
-        replacing(watches.Watches, "changed", _changed_keys_only),
-        workloads=("keys", "blocking queries"),
-    ),
-    Mutant(
-        "the index of a list goes back",
-        "RC-64",
-        "cluster",
-        40,
-        replacing(View, "walk", _walk_without_tombstones),
-        workloads=("keys", "blocking queries"),
-    ),
-    Mutant(
-        "a query parked after a pause",
-        "RC-65",
-        "cluster",
-        60,
-        replacing(blocking.BlockingQueryManager, "_park", _parks_later),
-        workloads=("keys", "blocking queries"),
-    ),
-    Mutant(
-        "a cached response outlives its state",
-        "RC-35",
-        "cluster",
-        10,
-        replacing(ResponseCache, "find", _finds_any_state),
-        workloads=("keys", "blocking queries"),
-    ),
-    Mutant(
-        "woken queries beyond the time budget are dropped",
-        "RC-65",
-        "cluster",
-        20,
-        replacing(blocking.BlockingQueryManager, "_woken", _forgets_the_rest),
-        workloads=("keys", "blocking queries"),
-    ),
-    Mutant(
-        "an authorization outlives its token",
-        "access rules",
-        "cluster",
-        20,
-        lambda: mock.patch.dict(HANDLERS, {Permitted: _permits_for_ever}),
-        workloads=("keys", "access rules"),
-    ),
-    Mutant(
-        "a new entry before its level",
-        "levels",
-        "cluster",
-        10,
-        replacing(Upgrade, "level_error", lambda *_: None),
-        ("version",),
-        ("keys", "upgrades"),
-    ),
-    Mutant(
-        "an outdated member is not detected",
-        "levels",
-        "cluster",
-        10,
-        replacing(Upgrade, "_too_old", lambda *_: ""),
-        ("version",),
-        ("keys", "upgrades"),
-    ),
+plant(
+    "a rolled-back volume is not detected",
+    "RC-54",
+    replacing(RollbackDetector, "is_rolled_back", lambda *_: False),
+    faults=("roll_back", "crash", "transfer"),
+)
+plant(
+    "a session ends after its TTL alone",
+    "RC-61",
+    replacing(session_timers, "FACTOR", 1),
+    workloads=("sessions",),
+)
+plant(
+    "a new leader keeps old session timers",
+    "RC-61",
+    lambda: mock.patch.multiple(SessionTimers, begin=_goes_on, stop=lambda _self: None),
+    faults=("transfer", "cut_isolate"),
+    workloads=("sessions",),
+)
+plant(
+    "a session's end keeps its locks",
+    "RC-61",
+    replacing(sessions, "_release_or_delete", lambda *_: None),
+    workloads=("sessions",),
+)
+plant(
+    "a new entry before its level",
+    "levels",
+    replacing(Upgrade, "level_error", lambda *_: None),
+    faults=("version",),
+    workloads=("keys", "upgrades"),
+)
+plant(
+    "an outdated member is not detected",
+    "levels",
+    replacing(Upgrade, "_too_old", lambda *_: ""),
+    faults=("version",),
+    workloads=("keys", "upgrades"),
 )

@@ -2,27 +2,36 @@
 
 from __future__ import annotations
 
-from unittest import mock
-
 from kvnode.replica.watches import Watches
 from kvnode.scheduling.steps import finish
 from kvnode.store.batch import Batch
-from kvnode.store.commands import history
+from kvnode.store.commands import history, purge
 from kvnode.store.commands.history import TrimHistory
 from kvnode.store.commands.table import HANDLERS
 from kvnode.store.encoding.history import change_key, encode_inline, encode_revision, revision_key
 from kvnode.store.encoding.records import Cause
 from kvnode.store.results import Result
-from tests.simulation.mutant import Mutant, replacing
+from tests.simulation.mutant import plant, replaces
+from tests.support.planted import rewriting
 
 _real_record = Batch.record
 
 
+@replaces(
+    Batch, "record", "a deleted tree leaves no changes", "decision 0013", workloads=("change feed",)
+)
 def _forgets_trees(batch: Batch, index: int, key: bytes, old: bytes | None, cause: int) -> bool:
     """Record no changes for the keys of a recursive delete."""
     return cause == Cause.DELETE_TREE or _real_record(batch, index, key, old, cause)
 
 
+@replaces(
+    Batch,
+    "record",
+    "a change for each step of an entry",
+    "decision 0013",
+    workloads=("change feed",),
+)
 def _records_every_step(
     batch: Batch, index: int, key: bytes, old: bytes | None, cause: int
 ) -> bool:
@@ -36,6 +45,13 @@ def _records_every_step(
     return is_recorded
 
 
+@replaces(
+    HANDLERS,
+    TrimHistory,
+    "a trim that keeps the floor",
+    "decision 0013",
+    workloads=("change feed",),
+)
 def _keeps_the_floor(batch: Batch, index: int, command: TrimHistory) -> Result:
     """Do not advance the start of the history when trimming it."""
     floor = batch.history_floor
@@ -47,6 +63,7 @@ def _keeps_the_floor(batch: Batch, index: int, command: TrimHistory) -> Result:
 _real_wake = Watches.wake
 
 
+@replaces(Watches, "wake", "a feed that has seen what woke it", "RC-65", workloads=("change feed",))
 def _settles_first(watches: Watches, applied: int = 0) -> None:
     """Advance the settled index first, so that a woken feed skips the change that woke it."""
     watches.settled = max(watches.settled, applied)
@@ -56,33 +73,21 @@ def _settles_first(watches: Watches, applied: int = 0) -> None:
 _real_changes = history.changes
 
 
+@replaces(
+    history,
+    "changes",
+    "a place within an entry is behind it",
+    "decision 0013",
+    workloads=("change feed",),
+)
 def _goes_on_behind_the_entry(*args: object) -> history.Changes:
     """Resume after an entry when the position is inside that entry."""
     part = _real_changes(*args)  # type: ignore[arg-type]
     return part._replace(position=history.Position(part.position.index, None))
 
 
-_WORK = ("change feed",)
-
-HISTORY_MUTANTS: tuple[Mutant, ...] = (
-    Mutant(
-        "a deleted tree leaves no changes", "decision 0013", "cluster", 10,
-        replacing(Batch, "record", _forgets_trees), workloads=_WORK,
-    ),
-    Mutant(
-        "a change for each step of an entry", "decision 0013", "cluster", 10,
-        replacing(Batch, "record", _records_every_step), workloads=_WORK,
-    ),
-    Mutant(
-        "a trim that keeps the floor", "decision 0013", "cluster", 20,
-        lambda: mock.patch.dict(HANDLERS, {TrimHistory: _keeps_the_floor}), workloads=_WORK,
-    ),
-    Mutant(
-        "a feed that has seen what woke it", "RC-65", "cluster", 10,
-        replacing(Watches, "wake", _settles_first), workloads=_WORK,
-    ),
-    Mutant(
-        "a place within an entry is behind it", "decision 0013", "cluster", 10,
-        replacing(history, "changes", _goes_on_behind_the_entry), workloads=_WORK,
-    ),
-)  # fmt: skip
+for name, function, correct, wrong in (
+    ("a purge leaves the values", purge._erase, "old[MARK_BYTES:-size]", "old[MARK_BYTES:]"),
+    ("a purge of a key erases its prefix", purge.purge_history, "if command.tree", "if True"),
+):
+    plant(name, "decision 0013", rewriting(function, correct, wrong), workloads=("change feed",))

@@ -13,7 +13,7 @@ from kvnode.store.commands.kv_extra import KvCopy, KvExpire
 from kvnode.store.commands.table import HANDLERS
 from kvnode.store.encoding.records import KV, Cause
 from kvnode.store.results import Result
-from tests.simulation.mutant import Mutant, replacing
+from tests.simulation.mutant import plant, replaces
 
 
 def _goes_on(self: KeyTimers) -> None:
@@ -24,6 +24,13 @@ def _goes_on(self: KeyTimers) -> None:
 _real_changed = KeyTimers.changed
 
 
+@replaces(
+    KeyTimers,
+    "changed",
+    "a key's TTL starts at the last tick",
+    "RC-61",
+    workloads=("beyond consul",),
+)
 def _begins_at_the_last_tick(self: KeyTimers, key: bytes, since: int, ttl_ns: int) -> None:
     if since and self._clock.term is not None:
         self._set(key, since, ttl_ns)
@@ -34,6 +41,7 @@ def _begins_at_the_last_tick(self: KeyTimers, key: bytes, since: int, ttl_ns: in
 _real_set = KeyTimers._set
 
 
+@replaces(KeyTimers, "_set", "a renewed key still expires", "RC-61", workloads=("beyond consul",))
 def _forgets_the_renewal(self: KeyTimers, key: bytes, since: int, ttl_ns: int) -> None:
     """Keep a key's first deadline even after the key is renewed."""
     self._since[key] = since
@@ -41,6 +49,9 @@ def _forgets_the_renewal(self: KeyTimers, key: bytes, since: int, ttl_ns: int) -
         _real_set(self, key, since, ttl_ns)
 
 
+@replaces(
+    HANDLERS, KvExpire, "a key expires despite a later write", "RC-61", workloads=("beyond consul",)
+)
 def _deletes_whatever(batch: Batch, index: int, command: KvExpire) -> Result:
     """Expire a key even if it has been rewritten since."""
     gone = 0
@@ -52,62 +63,22 @@ def _deletes_whatever(batch: Batch, index: int, command: KvExpire) -> Result:
     return Result(gone, index)
 
 
+@replaces(
+    HANDLERS, Idempotent, "a retried write is applied twice", "RC-58", workloads=("beyond consul",)
+)
 def _does_it_again(batch: Batch, index: int, command: Idempotent) -> Result | Steps[Result]:
     return HANDLERS[type(command.command)](batch, index, command.command)
 
 
+@replaces(HANDLERS, KvCopy, "a move that leaves its source", "RC-66", workloads=("beyond consul",))
 def _leaves_the_source(batch: Batch, index: int, command: KvCopy) -> Steps[Result]:
     return kv_extra.copy_keys(batch, index, command._replace(move=False))
 
 
-KV_EXTENSION_MUTANTS: tuple[Mutant, ...] = (
-    Mutant(
-        "a new leader keeps old key timers",
-        "RC-61",
-        "cluster",
-        60,
-        lambda: mock.patch.multiple(KeyTimers, begin=_goes_on, stop=lambda _self: None),
-        ("transfer", "cut_isolate"),
-        ("beyond consul",),
-    ),
-    Mutant(
-        "a key's TTL starts at the last tick",
-        "RC-61",
-        "cluster",
-        20,
-        replacing(KeyTimers, "changed", _begins_at_the_last_tick),
-        workloads=("beyond consul",),
-    ),
-    Mutant(
-        "a renewed key still expires",
-        "RC-61",
-        "cluster",
-        20,
-        replacing(KeyTimers, "_set", _forgets_the_renewal),
-        workloads=("beyond consul",),
-    ),
-    Mutant(
-        "a key expires despite a later write",
-        "RC-61",
-        "cluster",
-        60,
-        lambda: mock.patch.dict(HANDLERS, {KvExpire: _deletes_whatever}),
-        workloads=("beyond consul",),
-    ),
-    Mutant(
-        "a retried write is applied twice",
-        "RC-58",
-        "cluster",
-        10,
-        lambda: mock.patch.dict(HANDLERS, {Idempotent: _does_it_again}),
-        workloads=("beyond consul",),
-    ),
-    Mutant(
-        "a move that leaves its source",
-        "RC-66",
-        "cluster",
-        10,
-        lambda: mock.patch.dict(HANDLERS, {KvCopy: _leaves_the_source}),
-        workloads=("beyond consul",),
-    ),
+plant(
+    "a new leader keeps old key timers",
+    "RC-61",
+    lambda: mock.patch.multiple(KeyTimers, begin=_goes_on, stop=lambda _self: None),
+    faults=("transfer", "cut_isolate"),
+    workloads=("beyond consul",),
 )

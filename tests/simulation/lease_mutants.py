@@ -12,7 +12,7 @@ from kvnode.raft.core import Core
 from kvnode.raft.messages import LeaseReply
 from kvnode.raft.types import NodeId
 from kvnode.replica.lease import LeaderLease
-from tests.simulation.mutant import Mutant, replacing
+from tests.simulation.mutant import plant, replacing
 from tests.support.clock import NodeClock
 
 _real_tick, _real_holds = LeaderLease.tick, LeaderLease.holds
@@ -88,17 +88,14 @@ def _suspended() -> Any:
     return mock.patch.multiple(NodeClock, pause=_stands_still, resume=_stood_still)
 
 
-def _mutant(name: str, patch: Callable[[], Any], fault: str) -> Mutant:
-    return Mutant(name, "RC-34", "cluster", 10, patch, (fault,), ("keys",), by_lease=True)
-
-
-LEASE_MUTANTS = (
-    _mutant("check the lease before the read arrives", _checks_at_each_tick, "usurp_pause"),
-    _mutant("start a lease at the response", _counts_from_the_response, "usurp_delay"),
-    _mutant(
+for name, patch, fault in (
+    ("check the lease before the read arrives", _checks_at_each_tick, "usurp_pause"),
+    ("start a lease at the response", _counts_from_the_response, "usurp_delay"),
+    (
         "forget the lease promise at a restart",
         replacing(rawnode.RawNode, "__init__", _forgets),
         "usurp_restart",
     ),
-    _mutant("a leader's clock that stands still", _suspended, "usurp_pause"),
-)
+    ("a leader's clock that stands still", _suspended, "usurp_pause"),
+):
+    plant(name, "RC-34", patch, faults=(fault,), workloads=("keys",), by_lease=True)

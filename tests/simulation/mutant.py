@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Literal
+from typing import Any
 from unittest import mock
-
-Net = Literal["core", "cluster"]
 
 
 @dataclass(frozen=True)
@@ -16,11 +14,10 @@ class Mutant:
 
     name: str
     rule: str
-    net: Net
-    seeds: int
-    """The bug must be detected within this many seeds, starting at 1."""
     patch: Callable[[], Any]
     """Returns the context manager that plants the bug."""
+    core: bool = False
+    """Whether the Raft core's fuzzer must detect the bug, instead of the cluster simulation."""
     faults: tuple[str, ...] = ()
     """Cluster simulation only: the faults to inject, each with weight 1. Default: the seed's."""
     workloads: tuple[str, ...] = ()
@@ -33,6 +30,28 @@ class Mutant:
     """If set, explains why the mutant is harmless. The test then requires that no seed fails."""
 
 
-def replacing(owner: Any, name: str, value: Any) -> Callable[[], Any]:
-    """Return a patch that replaces an attribute with ``value``."""
+def replacing(owner: Any, name: Any, value: Any) -> Callable[[], Any]:
+    """Return a patch that replaces an attribute or a dictionary item with ``value``."""
+    if isinstance(owner, dict):
+        return lambda: mock.patch.dict(owner, {name: value})
     return lambda: mock.patch.object(owner, name, value)
+
+
+MUTANTS: list[Mutant] = []
+
+
+def plant(name: str, rule: str, patch: Callable[[], Any], **settings: Any) -> None:
+    """Declare a planted bug. The arguments are the fields of ``Mutant``."""
+    MUTANTS.append(Mutant(name, rule, patch, **settings))
+
+
+def replaces(
+    owner: Any, attribute: Any, name: str, rule: str, **settings: Any
+) -> Callable[[Any], Any]:
+    """Declare the decorated function as a planted bug that replaces an attribute of ``owner``."""
+
+    def declare(function: Any) -> Any:
+        plant(name, rule, replacing(owner, attribute, function), **settings)
+        return function
+
+    return declare

@@ -27,7 +27,7 @@ class Copy(NamedTuple):
 
     node_id: NodeId
     boot: int
-    files: dict[str, bytes]
+    files: Any
     engine: Any
 
 
@@ -71,7 +71,7 @@ class Nemesis:
         swarm, rng = self.sim.swarm, self.rng
         node.rate = 1.0 + swarm.clock_spread * rng.uniform(-1, 1)
         if rng.random() < 0.3:
-            node.address_generation += 1
+            node.move()
         self.sim.world.after(rng.choice((0.0, 0.1, 1.0, 4.0)) * rng.random(), self.sim.start, node)
 
     def _fault_crash(self) -> None:
@@ -96,7 +96,7 @@ class Nemesis:
             self.sim.world.after(self.rng.choice((0.05, 0.5, 2.0)), clock.resume)
 
     def _hosts(self) -> list[str]:
-        return [node.name for node in self.sim.nodes]
+        return [node.name for node in self.sim.machines]
 
     def _cut(self, pairs: set[tuple[str, str]]) -> None:
         self.sim.network.cuts |= pairs
@@ -104,7 +104,7 @@ class Nemesis:
 
     def _heal_partition(self, pairs: set[tuple[str, str]]) -> None:
         self.sim.network.cuts -= pairs
-        self.sim.network.healed()
+        self.sim.network.resume()
 
     def _fault_cut_isolate(self) -> None:
         alone = self.rng.choice(self._hosts())
@@ -155,6 +155,7 @@ class Nemesis:
         others = [n for n in self.sim.up() if n is not leader and n.node_id in membership.voters]
         if others:
             self.had_absence = True
+            self.sim.note("long absence")
             away = self.rng.choice(others).name
             cut = {pair for host in self._hosts() for pair in ((host, away), (away, host))}
             self.sim.network.cuts |= cut
@@ -206,11 +207,10 @@ class Nemesis:
             return
         node = self.rng.choice(up)
         node.expects_fatal = True
-        faults = node.disk.faults
         if self.rng.random() < 0.5:
-            faults.sync_error = 1.0
+            node.disk.fails_syncs = True
         else:
-            faults.write_error = 1.0
+            node.disk.fails_writes = True
         self.sim.world.after(self.rng.uniform(0.1, 1.0), self._repair_disk, node)
 
     def _fault_full_disk(self) -> None:
@@ -219,7 +219,7 @@ class Nemesis:
         if up:
             node = self.rng.choice(up)
             node.expects_fatal = True
-            node.disk.faults.capacity = node.disk.used_bytes() + self.rng.choice((0, 1000, 70_000))
+            node.disk.capacity = node.disk.used_bytes() + self.rng.choice((0, 1000, 70_000))
             self.sim.world.after(self.rng.uniform(0.1, 2.0), self._repair_disk, node)
 
     def _fault_full_volume(self) -> None:
@@ -241,17 +241,14 @@ class Nemesis:
 
     def _fault_bit_flip(self) -> None:
         """Flip one bit while a node is down. It must be repaired, unused or detected (RC-71)."""
-        membership = self._membership()
-        if membership is None or len(membership.voters) < 3:
+        if (node := self._spare_voter()) is None:
             return
-        node = self.rng.choice([n for n in self.sim.up() if n.node_id in membership.voters])
         node.kill(True)
-        files = {path: data for path, data in node.disk.files().items() if data}
+        files = {path: data for path, data in node.disk.contents().items() if data}
         path = self.rng.choice(sorted(files))
         place = self.rng.randrange(8 * len(files[path].rstrip(b"\0")) or 8)
         self.sim.trace(f"bit {place} of {path} of {node.name} flips")
-        node.disk.flip(path, place)
-        node.decayed = True
+        node.corrupt(path, place // 8, bytes([files[path][place // 8] ^ 1 << place % 8]))
         self._restart_later(node)
 
     def _repair_disk(self, node: SimNode) -> None:
@@ -276,6 +273,7 @@ class Nemesis:
     def _fault_transfer(self) -> None:
         leader = self.sim.leader()
         if leader is not None and leader.replica is not None:
+            self.sim.note("transfer requested")
             leader.replica.transfer_leadership(None, lambda _value, _error: None)
 
     def _fault_stop(self) -> None:
@@ -303,12 +301,15 @@ class Nemesis:
         After the feature level was raised, a downgrade is unsupported and the node must be rejected.
         """
         up = self.sim.up()
-        is_too_late = self.sim.bench.oracle.level() and self.rng.random() < 0.8
+        release = released(self.sim.swarm.release)
+        is_too_late = self.sim.bench.oracle.level() > release.level and self.rng.random() < 0.8
         if up and not is_too_late:
             node = self.rng.choice(up)
-            self.sim.note(f"taken from {node.build.package}")
+            self.sim.note(
+                f"{'downgraded to' if node.build.is_current else 'upgraded from'} {release.version}"
+            )
             self._down_for(node, power_lost=self.rng.random() < 0.2)
-            node.change_version(released() if node.build.is_current else CURRENT)
+            node.change_version(release if node.build.is_current else CURRENT)
 
     def _membership(self) -> Membership | None:
         """Return the committed membership if it is stable and all voters are up, or else None.
@@ -326,15 +327,20 @@ class Nemesis:
             return None
         return membership if membership.voters <= present else None
 
-    def _fault_wipe(self) -> None:
-        """Wipe a volume. The node returns as a new incarnation with the same name (RC-49)."""
+    def _spare_voter(self) -> SimNode | None:
+        """Return a random voter if the cluster can survive the loss of its data."""
         membership = self._membership()
         if membership is None or len(membership.voters) < 3:
+            return None
+        return self.rng.choice([n for n in self.sim.up() if n.node_id in membership.voters])
+
+    def _fault_wipe(self) -> None:
+        """Wipe a volume. The node returns as a new incarnation with the same name (RC-49)."""
+        if (node := self._spare_voter()) is None:
             return
-        node = self.rng.choice([n for n in self.sim.up() if n.node_id in membership.voters])
         self.sim.trace(f"{node.name} loses its volume")
         node.kill(True)
-        node.blank()
+        node.wipe()
         self.sim.note("wiped")
         self._restart_later(node)
 
@@ -344,10 +350,8 @@ class Nemesis:
         A rollback is only detectable, and so only injected, if every other voter has durably recorded a
         later boot than the copy's.
         """
-        membership = self._membership()
-        if membership is None or len(membership.voters) < 3:
+        if (node := self._spare_voter()) is None:
             return
-        node = self.rng.choice([n for n in self.sim.up() if n.node_id in membership.voters])
         assert node.replica is not None
         copy, record = self.copies.get(node.name), node.replica.identity.record
         if copy is None or copy.node_id != record.node_id:
@@ -355,16 +359,16 @@ class Nemesis:
                 record.node_id, record.boot, node.disk.image(), node.engines.copy_disk()
             )
             self.sim.note("volume copied")
-        elif copy.boot < record.boot and self._is_known(node.node_id, record.boot, membership):
+        elif copy.boot < record.boot and self._is_known(node.node_id, record.boot):
             self.sim.trace(f"{node.name} gets an old copy of its volume, boot {copy.boot}")
             self.sim.note("volume rolled back")
             node.kill(True)
             node.roll_back(copy.files, copy.engine)
             self._restart_later(node)
 
-    def _is_known(self, node_id: NodeId | None, boot: int, membership: Membership) -> bool:
+    def _is_known(self, node_id: NodeId | None, boot: int) -> bool:
         """Return whether all other voters have recorded this boot of the node."""
-        others = [n for n in self.sim.up() if n.node_id in membership.voters - {node_id}]
+        others = [n for n in self.sim.up() if n.node_id in self._membership().voters - {node_id}]
         return all(
             n.replica is not None
             and any(
@@ -376,32 +380,27 @@ class Nemesis:
 
     def _fault_clone(self) -> None:
         """Start a second process on a copy of a running node's volume (RC-52)."""
-        membership = self._membership()
-        if membership is None or len(membership.voters) < 3:
+        if (node := self._spare_voter()) is None:
             return
-        node = self.rng.choice([n for n in self.sim.up() if n.node_id in membership.voters])
         assert node.replica is not None
         copy, record = self.copies.get(node.name), node.replica.identity.record
         if copy is None or copy.node_id != record.node_id:
             self._fault_roll_back()
-        elif copy.boot < record.boot and self._is_known(node.node_id, record.boot, membership):
+        elif copy.boot < record.boot and self._is_known(node.node_id, record.boot):
             self.sim.trace(f"a second process starts on a copy of the volume of {node.name}")
             self.sim.note("volume cloned")
             twin = node.twin(copy.files, copy.engine)
-            twin.start()
-            if twin.transport is not None:
+            if twin.start() is not None:
                 twin.transport.impostor = True
             self.twins.append(twin)
             self.sim.world.after(self.rng.uniform(1.0, 5.0), twin.kill, False)
 
     def _fault_misdirect(self) -> None:
         """Overwrite one sector with another while a node is down (RC-71)."""
-        membership = self._membership()
-        if membership is None or len(membership.voters) < 3:
+        if (node := self._spare_voter()) is None:
             return
-        node = self.rng.choice([n for n in self.sim.up() if n.node_id in membership.voters])
         node.kill(True)
-        files = {path: data for path, data in node.disk.files().items() if data}
+        files = {path: data for path, data in node.disk.contents().items() if data}
         source, target = self.rng.choice(sorted(files)), self.rng.choice(sorted(files))
         written = [max(1, len(files[path].rstrip(b"\0")) // SECTOR) for path in (source, target)]
         at, to = (SECTOR * self.rng.randrange(count) for count in written)
@@ -410,25 +409,21 @@ class Nemesis:
             self._restart_later(node)
             return
         self.sim.trace(f"{node.name}: {source} at {at} was written to {target} at {to}")
-        node.disk.misdirect(source, at, target, to)
-        node.decayed = True
+        node.corrupt(target, to, files[source][at : at + SECTOR])
         self._restart_later(node)
 
     def _fault_lost_writes(self) -> None:
         """Drop the last log writes, including synced ones, while a node is down (RC-71)."""
-        membership = self._membership()
-        if membership is None or len(membership.voters) < 3:
+        if (node := self._spare_voter()) is None:
             return
-        node = self.rng.choice([n for n in self.sim.up() if n.node_id in membership.voters])
         node.kill(True)
-        files = node.disk.files()
+        files = node.disk.contents()
         end = _synced_end(files)
         for path, data in sorted(files.items()):
             if path.endswith(".seg") and SegmentHeader.decode(data, path).sequence == end.sequence:
                 at = (end.offset - 1) // SECTOR * SECTOR
                 self.sim.trace(f"{node.name}: {path} is empty from {at} on")
-                node.disk.lose(path, at)
-                node.decayed = True
+                node.corrupt(path, at, bytes(len(data)))
         self._restart_later(node)
 
     def _fault_wipe_crash(self) -> None:
@@ -463,18 +458,19 @@ class Nemesis:
 
     def _fault_grow(self) -> None:
         """Scale up: start a stopped machine, possibly on a stale volume (RC-51)."""
-        down = [node for node in self.sim.nodes if not node.is_up]
+        down = [node for node in self.sim.machines if not node.is_up]
         if down and self.sim.invariants.frontier:
             node = self.rng.choice(down)
             node.retired = False
+            self.sim.note("node added")
             self.sim.start(node)
 
     def _fault_scale(self) -> None:
         """Resize the StatefulSet. Pods start, or are terminated or killed in parallel."""
         sim, rng = self.sim, self.rng
-        self.replicas = rng.randint(0 if rng.random() < 0.1 else 1, len(sim.nodes))
+        self.replicas = rng.randint(0 if rng.random() < 0.1 else 1, len(sim.machines))
         sim.trace(f"scaled to {self.replicas}")
-        for node in sim.nodes:
+        for node in sim.machines:
             if node.ordinal < self.replicas:
                 node.retired = False
                 if not node.is_up and (node.life or sim.invariants.frontier):
@@ -503,14 +499,14 @@ class Nemesis:
     def scale_back(self) -> None:
         """Scale back up to all machines, so that a lost majority also returns."""
         if "scale" in self.sim.swarm.faults:
-            self.replicas = len(self.sim.nodes)
-            for node in self.sim.nodes:
+            self.replicas = len(self.sim.machines)
+            for node in self.sim.machines:
                 node.retired = False
 
     def _fault_move(self) -> None:
         """Restart every node with a new address (RC-53)."""
         for node in self.sim.up():
-            node.address_generation += 1
+            node.move()
             self._down_for(node, power_lost=False)
 
     def _fault_clock_rate(self) -> None:
@@ -556,6 +552,7 @@ class Nemesis:
             if core is not None and core.timeout - core.elapsed > core.config.election_ticks / 4:
                 self.sim.world.after(self.sim.swarm.tick_s, strike)
             else:
+                self.sim.note("lease attacked")
                 way(leader, last, timeout_s)
                 self.sim.world.after(4 * timeout_s, self._heal_partition, cut)
 

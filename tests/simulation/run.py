@@ -103,7 +103,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument(
         "--mixed",
         action=argparse.BooleanOptionalAction,
-        help="include nodes on the released version (default: chosen by the seed)",
+        help="include nodes on a released version (default: chosen by the seed)",
     )
     parser.add_argument(
         "--lease",

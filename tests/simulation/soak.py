@@ -2,9 +2,6 @@
 
 Each failure is printed with the command that reproduces it, and the run stops after a few failures. The
 final report sums the injected faults and events, which reveals faults that were never triggered.
-
-``make soak`` starts at a random seed. The test suite derives its first seed from the source
-(``tests.source``), so each change runs new seeds and each commit is reproducible.
 """
 
 from __future__ import annotations

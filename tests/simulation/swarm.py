@@ -11,6 +11,7 @@ from tests.simulation.workloads.long_commands import LongCommands
 from tests.simulation.workloads.upgrades import Upgrades
 from tests.support.clock import derive
 from tests.support.network import NetworkConditions
+from tests.upgrades.released import versions
 
 
 @dataclass(frozen=True)
@@ -47,8 +48,8 @@ class Swarm:
     heal_all: bool
     workloads: dict[str, float]
     """Relative weight of each workload."""
-    mixed: bool
-    """Whether nodes start on the released build and are upgraded and downgraded individually."""
+    release: str
+    """If set, nodes start on this version and are upgraded and downgraded individually."""
     apply_steps_max: int = 200
     """Apply steps per event-loop iteration. A low value spreads most batches over several."""
     write_at_once: int = 2000
@@ -167,7 +168,7 @@ def draw(seed: int, *, mixed: bool | None = None, by_lease: bool | None = None) 
         heal_all=rng.random() < 0.7,
         operations=more.choice((200, 600, 2000)),
         workloads=workloads,
-        mixed=mixed,
+        release=derive(seed, "release").choice(versions()) if mixed else "",
         apply_steps_max=in_turns.choice((1, 3, 20)) if slow else 200,
         write_at_once=in_turns.choice((0, 6, 20)) if slow else 2000,
         precompute_keys_min=derive(seed, "swarm/prepared").choice((1, 2, 1000)),

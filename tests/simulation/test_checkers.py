@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from kvnode.raft.messages import AppendEntriesReply
 from kvnode.raft.types import ZERO, Entry, EntryKind, HardState, Index, NodeId, Term
 from tests.simulation.checkers import Invariants, Violation
+from tests.support.planted import fails_with
 
 N = NodeId("n")
 
@@ -27,6 +29,7 @@ def invariants() -> Invariants:
     return made
 
 
+@fails_with(Invariants._check_nothing_lost, "held is None or", "held is None or held < had or")
 def test_a_later_leader_may_replace_a_tail_by_older_entries(invariants: Invariants) -> None:
     invariants.disk_hard_state(N, state(9))
     invariants.disk_writing(N, [entry(2, 6), entry(3, 9)])
@@ -55,3 +58,22 @@ def test_losing_a_completed_write_is_a_violation(invariants: Invariants) -> None
     invariants.disk_entries(N, [entry(4, 7)])
     with pytest.raises(Violation, match="lost durable entry 4@7"):
         invariants.recovered(N, state(7), ZERO, [entry(1, 6), entry(2, 7), entry(3, 7)])
+
+
+@fails_with(Invariants.began, "disk.base.index < base.index", "False")
+def test_received_snapshot_counts_as_durable_before_the_log_is_reset(
+    invariants: Invariants,
+) -> None:
+    invariants.committed += [entry(index, 7) for index in range(1, 10)]
+    invariants.began(N, entry(9, 7).id, 9)
+    invariants.sending(
+        AppendEntriesReply(
+            N,
+            NodeId("leader"),
+            Term(7),
+            Index(9),
+            rejected=False,
+            match_index=Index(9),
+            hint_term=Term(0),
+        )
+    )

@@ -2,23 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import pytest
 
 from tests.simulation.mutants import MUTANTS, Mutant, find
 
+pytestmark = [pytest.mark.interpreted, pytest.mark.timeout(1800)]
+
 
 @pytest.mark.integration
-@pytest.mark.timeout(1800)
-@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
-def test_planted_bug_is_detected(
-    mutant: Mutant, record_property: Callable[[str, object], None]
-) -> None:
+@pytest.mark.parametrize("mutant", [m for m in MUTANTS if not m.equivalent], ids=lambda m: m.name)
+def test_planted_bug_is_detected(mutant: Mutant) -> None:
     """Planted bugs show that the checkers can fail (Paxos Made Live, section 5)."""
-    found = find(mutant)
-    if mutant.equivalent:
-        assert found is None, f"no longer harmless: {found}"
-        return
-    assert found is not None
-    record_property("mutant", (mutant.name, found.seed))
+    assert find(mutant) is not None
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("mutant", [m for m in MUTANTS if m.equivalent], ids=lambda m: m.name)
+def test_equivalent_mutant_is_harmless(mutant: Mutant) -> None:
+    assert find(mutant) is None

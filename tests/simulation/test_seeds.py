@@ -1,8 +1,6 @@
-"""Cluster simulations under fault injection, with regression seeds and new seeds.
+"""Cluster simulations that cover every fault, workload and release.
 
-The first seed is derived from the source (``tests.source``), so each change runs new seeds and each
-commit is reproducible. ``KVNODE_SIM_SEEDS`` sets the number of seeds (default 240), and
-``KVNODE_SIM_BASE`` overrides the first one. A failure prints the command that reproduces it.
+Each seed checks safety under faults, then liveness, then linearizability. ``soak.py`` explores new seeds.
 """
 
 from __future__ import annotations
@@ -10,89 +8,177 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+from typing import Any
 
 import pytest
 
 from tests.simulation.cluster import run_seed
-from tests.simulation.regressions import (
-    CASES,
-    MIXED_VERSION_REGRESSIONS,
-    REGRESSIONS,
-    Case,
-    run_case,
-)
-from tests.simulation.soak import Coverage, run_many
-from tests.simulation.swarm import draw
+from tests.simulation.nemesis import Nemesis
+from tests.simulation.swarm import USURPERS, Swarm, draw, undisturbed
+from tests.simulation.workloads.all_workloads import WORKLOADS
 from tests.support.launcher import ROOT
+from tests.support.network import NetworkConditions
 from tests.support.seeds import BASE_SEED
+from tests.support.tiers import sized, soak
+from tests.upgrades.released import versions
 
-COUNT = int(os.environ.get("KVNODE_SIM_SEEDS", "240"))
-HOURS_MIN = 1.8
-"""Minimum simulated cluster-hours. More seeds are run if the first batch falls short."""
+FAULTS = [name.removeprefix("_fault_") for name in vars(Nemesis) if name.startswith("_fault_")]
+
+FAULT_EFFECTS = {
+    **dict.fromkeys(("bit_flip", "misdirect", "lost_writes"), "file corrupted"),
+    **dict.fromkeys(("wipe", "wipe_crash"), "wiped"),
+    **dict.fromkeys(USURPERS, "lease attacked"),
+    "absence": "long absence",
+    "clone": "volume cloned",
+    "disk_error": "stopped by DiskFailed",
+    "full_volume": "volume full",
+    "grow": "node added",
+    "remove": "removed",
+    "roll_back": "volume rolled back",
+    "scale": "event left_cluster",
+    "transfer": "transfer requested",
+}
+"""For faults with a precondition, the coverage counter that shows that they took effect."""
+
+WORKLOAD_EFFECTS = {
+    "blocking queries": ["watchers poked"],
+    "change feed": ["feed read", "past read", "purged value read", "history trimmed"],
+    "restores": ["restored"],
+    "sessions": ["lock taken", "session renewed", "session expired"],
+}
 
 
-LATER = pytest.mark.integration
-"""Excludes seeds that take several seconds from the quick tests."""
+def cover(settings: Callable[[int], Swarm], counters: Iterable[str], seeds_min: int = 1) -> None:
+    """Run consecutive seeds, all of which must pass, until each coverage counter was incremented."""
+    missing = set(counters)
+    for count, seed in enumerate(range(BASE_SEED, BASE_SEED + 60), 1):
+        outcome = run_seed(seed, swarm=settings(seed))
+        if outcome.operations > 20:
+            missing -= outcome.notes.keys()
+            if not missing and count >= seeds_min:
+                return
+    pytest.fail(f"no seed reached {sorted(missing)}")
 
 
-@pytest.mark.parametrize("seed", [1, pytest.param(2, marks=LATER)])
-def test_cluster_invariants_hold(seed: int) -> None:
-    """A sample for the quick run."""
-    run_seed(seed, mixed=False)
+def short(seed: int, faults: Iterable[str], workloads: Iterable[str], **changes: Any) -> Swarm:
+    """Return the settings of a few seconds on three nodes."""
+    swarm = replace(
+        draw(seed, mixed=False, by_lease=False), size=3, machines=4, seconds=6.0, pace_s=0.8,
+        tick_s=0.05, election_ticks=10, heartbeat_ticks=2, clock_spread=0.1, log_entries_max=40,
+        weather=NetworkConditions(), disk_latency_s=0.001, dns=0.0, heal_all=True,
+        clients=3, operations=120, think_s=0.02,
+        faults=dict.fromkeys(faults, 1.0), workloads=dict.fromkeys(workloads, 1.0),
+    )  # fmt: skip
+    return replace(swarm, **changes)
 
 
-@pytest.mark.parametrize(
-    "seed", [16, *(pytest.param(seed, marks=LATER) for seed in (3, 9, *MIXED_VERSION_REGRESSIONS))]
-)
-def test_mixed_version_cluster_invariants_hold(seed: int) -> None:
-    """Nodes start on the released build, and are upgraded and downgraded under faults."""
-    run_seed(seed, mixed=True)
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", [fault for fault in FAULTS if fault != "version"])
+def test_invariants_hold_under_each_fault(fault: str) -> None:
+    faults, changes = [fault], {"by_lease": fault in USURPERS}
+    if fault in {"clone", "roll_back"}:  # A copy becomes outdated only through a restart.
+        faults, changes = [fault, "crash"], {"seconds": 15.0}
+    elif fault.startswith("dns"):  # Members use discovery only to find nodes that have moved.
+        faults.append("move")
+    cover(
+        lambda seed: short(seed, faults, ["keys"], **changes),
+        [FAULT_EFFECTS.get(fault, f"fault {fault}")],
+    )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", [kind.name for kind in WORKLOADS])
+def test_invariants_hold_for_each_workload(name: str) -> None:
+    changes = {"operations": 300, "history_entries_max": 30, "pace_s": 1.5}
+    cover(
+        lambda seed: short(seed, ["power", "cut_isolate"], [name], **changes),
+        WORKLOAD_EFFECTS.get(name, ()),
+    )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", versions())
+def test_invariants_hold_during_an_upgrade_from_each_release(release: str) -> None:
+    names = [k.name for k in WORKLOADS if any(k.weights) and k.name != "blocking queries"]
+    changes = {"release": release, "seconds": 10.0, "operations": 400, "pace_s": 1.5}
+    cover(
+        lambda seed: short(seed, ["version"], [*names, "upgrades"], **changes),
+        [
+            f"{step} {release}"
+            for step in ("upgraded from", "downgraded to", "completed the upgrade from")
+        ],
+    )
+
+
+def test_each_weighted_workload_is_selected_by_some_seed_under_a_unique_name() -> None:
+    selected = {name for seed in range(40) for name in draw(seed, mixed=False).workloads}
+    assert selected == {kind.name for kind in WORKLOADS if any(kind.weights)}
+    assert len({kind.name for kind in WORKLOADS}) == len(WORKLOADS)
 
 
 @pytest.mark.integration
-@pytest.mark.timeout(1800)
-@pytest.mark.parametrize("seed", sorted(REGRESSIONS))
-def test_regression_seed_passes(seed: int) -> None:
-    run_seed(seed, swarm=draw(seed, mixed=False, by_lease=False))
+@pytest.mark.parametrize("number", range(12))
+def test_invariants_hold_with_random_settings(number: int) -> None:
+    run_seed(BASE_SEED + number)
 
 
 @pytest.mark.integration
-@pytest.mark.timeout(1800)
-@pytest.mark.parametrize("case", CASES, ids=lambda case: str(case.seed))
-def test_regression_case_with_custom_faults_passes(case: Case) -> None:
-    run_case(case)
+@sized("seeds", 1, 10)
+def test_full_volume_loses_nothing(seeds: int) -> None:
+    """Such a node acknowledges no entries, still votes, and catches up when space is freed."""
+    faults = {"full_volume": 4.0, "power": 1.0, "cut_isolate": 1.0}
+    cover(
+        lambda seed: replace(
+            draw(seed, mixed=False, by_lease=False), faults=faults, pace_s=2.0, seconds=20.0
+        ),
+        ["volume full", "volume nearly full", "event volume_handed_over"],
+        seeds,
+    )
 
 
 @pytest.mark.integration
-@pytest.mark.timeout(3600)
-def test_cluster_invariants_hold_for_many_seeds(
-    record_property: Callable[[str, object], None], capsys: pytest.CaptureFixture[str]
-) -> None:
-    """Each seed checks safety under faults, then liveness, then linearizability."""
-    first = int(os.environ.get("KVNODE_SIM_BASE", "0")) or BASE_SEED
-    coverage = Coverage()
-    hours_min = HOURS_MIN if COUNT >= 240 else 0.0
-    batches = [range(first, first + COUNT)]
-    batches += [range(at, at + 100) for at in range(first + COUNT, first + 2 * COUNT, 100)]
-    for seeds in batches:  # Run whole batches, so that a commit always runs the same seeds.
-        reports = run_many(seeds)
-        for report in reports:
-            coverage.add(report)
-            if coverage.has_enough():
-                break
-        reports.close()
-        if coverage.has_enough() or coverage.simulated_s >= hours_min * 3600:
-            break
-    record_property("coverage", coverage.as_json())
-    with capsys.disabled():
-        # pytest-xdist workers do not show stdout.
-        print(f"\nsimulation: seeds from {first} on: {coverage.summary()}", file=sys.stderr)
-    failures = [f"seed {report.seed}: {report.failure}" for report in coverage.failures]
-    assert not failures, "\n\n".join(failures)
-    if COUNT >= 240:
-        assert coverage.simulated_s >= hours_min * 3600
-        assert len([kind for kind in coverage.counts if kind.startswith("fault ")]) >= 24
+@sized("seeds", 2, 8)
+def test_long_command_causes_no_election(seeds: int) -> None:
+    commands = ("RestoreFinish", "SessionDestroy", "KvDeleteTree", "KvCopy", "Txn")
+    cover(undisturbed, [f"long {name}" for name in commands], seeds)
+
+
+@pytest.mark.integration
+@sized("seeds", 1, 8)
+def test_long_command_is_applied_on_all_nodes_under_faults(seeds: int) -> None:
+    """In mixed-version clusters, a released build may lose leadership but must not lose data."""
+    changes = {"workloads": {"long commands": 5.0}, "record_s": 0.0001, "seconds": 15.0}
+    cover(lambda seed: replace(draw(seed, by_lease=False), **changes), [], seeds)
+
+
+@pytest.mark.integration
+@sized("seeds", 3, 40)
+def test_restore_is_atomic(seeds: int) -> None:
+    cover(
+        lambda seed: replace(draw(seed, by_lease=False), workloads={"restores": 5.0}),
+        ["restored", "restored completely", "restore overtaken", "restore unsound"],
+        seeds,
+    )
+
+
+def statefulset(seed: int) -> Swarm:
+    """Return the seed's settings with a StatefulSet of up to five pods, resized every few seconds."""
+    drawn = draw(seed, by_lease=False)
+    faults = {kind: weight for kind, weight in drawn.faults.items() if kind not in ("grow", "wipe")}
+    total = sum(faults.values())
+    return replace(
+        drawn, machines=5, size=(1, 3, 5)[seed % 3], faults=faults | {"scale": max(3.0, total)},
+        seconds=min(drawn.seconds, 30.0), pace_s=max(drawn.pace_s, 1.0), heal_all=True,
+    )  # fmt: skip
+
+
+@pytest.mark.integration
+@sized("seeds", 3, 20)
+def test_scaling_loses_nothing_on_any_removal_path(seeds: int) -> None:
+    events = ("left_cluster", "scaled_away_member_removed", "removal_not_reached", "scale_unknown")
+    cover(statefulset, [f"event {name}" for name in events], seeds)
 
 
 def _trace_hash(seed: int, hash_seed: str) -> str:
@@ -103,14 +189,13 @@ def _trace_hash(seed: int, hash_seed: str) -> str:
         check=True,
         capture_output=True,
         text=True,
-        timeout=120,
     )
     return found.stdout.split("trace_hash='")[1].split("'")[0]
 
 
 @pytest.mark.integration
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("seed", [1, 5, 68])
-def test_seed_produces_an_identical_trace(seed: int) -> None:
+@pytest.mark.parametrize("number", [0, *soak(1, 2, 3)])
+def test_seed_produces_an_identical_trace(number: int) -> None:
     """The trace must not depend on the iteration order of string sets, which varies by process."""
-    assert _trace_hash(seed, "1") == _trace_hash(seed, "2")
+    assert _trace_hash(BASE_SEED + number, "1") == _trace_hash(BASE_SEED + number, "2")

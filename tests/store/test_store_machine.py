@@ -507,7 +507,7 @@ def test_store_matches_the_reference_model(machine: Any, examples: int) -> None:
     )
 
 
-@pytest.mark.integration
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("machine", "examples"), [(MemoryMachine, 600), (RocksMachine, 60)], ids=["memory", "rocks"]
 )

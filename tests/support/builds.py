@@ -1,6 +1,6 @@
-"""The builds that a simulated node can run: the working tree and the last release.
+"""The builds that a simulated node can run: the working tree and every release.
 
-The released source is imported under a different package name, so that both builds can run in one
+Each release is imported under its own package name, so that all builds can run in one
 process. They share only the modules in ``SEAMS``: the ports, the errors and the Raft value types. A
 node on the released build uses that build's Raft core, log, store, formation and codecs. Commands and
 results pass through both builds' codecs as bytes, as they do between real nodes.
@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import fields
 from functools import cache
 from importlib import import_module
@@ -20,18 +20,18 @@ from importlib.util import spec_from_file_location
 from types import ModuleType
 from typing import Any
 
+from kvnode import __version__
+from kvnode.feature_levels import LEVEL, RELEASES
 from kvnode.ports import Done
 from kvnode.replica import codec
-from kvnode.replica.facade import Consistency, ReadView
 from kvnode.replica.replica import Replica
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.scheduling.steps import finish
 from kvnode.store.commands.base import Command
 from kvnode.store.results import Result
 from tests.support.network import over_the_wire
-from tests.upgrades.released import tree
+from tests.upgrades.released import tree, versions
 
-RELEASED = "kvnode_released"
 SEAMS = ("errors", "ports", "raft.types", "raft.messages")
 """Modules that both builds share. Changes to them must be backward compatible."""
 
@@ -43,14 +43,25 @@ _RENAMED = {
     "grave_age_s": "tombstone_age_s",
     "grave_interval_s": "tombstone_interval_s",
     "once_age_s": "idempotency_window_s",
+    "prepared_keys_min": "precompute_keys_min",
+    "reads_turn_s": "reads_budget_s",
+    "unprepared_bytes_max": "direct_delete_bytes_max",
 }
-"""Maps replica settings of the released build to their current names."""
+"""Maps replica settings of the releases to their current names."""
+_RENAMED_CALLS = {
+    b".keeping_out(": b".with_ban(",
+    b"engine.preparing(": b"engine.stage_in_steps(",
+    b"def check_mark(": b"def check_corruption_marker(",
+}
+"""Renamed functions that a release calls on shared objects, or that a machine calls."""
 
 
 class Build:
     """Gives access to the modules of one build."""
 
-    def __init__(self, package: str) -> None:
+    def __init__(self, package: str, version: str, level: int) -> None:
+        self.version = version
+        self.level = level
         self.package = package
         self.is_current = package == "kvnode"
 
@@ -59,9 +70,9 @@ class Build:
         return import_module(f"{self.package}.{name}")
 
     @property
-    def replica(self) -> type[Replica]:
-        """The build's replica class, adapted to the current interface."""
-        return Replica if self.is_current else _released_replica()
+    def replica(self) -> Callable[..., Replica]:
+        """The constructor of the build's replicas, adapted to the current interface."""
+        return Replica if self.is_current else _released_replica(self)
 
     def settings(self, settings: ReplicaSettings) -> Any:
         """Convert replica settings to this build's class and field names."""
@@ -77,19 +88,23 @@ class _Loader(SourceFileLoader):
 
     def get_code(self, fullname: str) -> Any:
         path = self.get_filename(fullname)
-        source = _IMPORT.sub(rb"\1" + RELEASED.encode(), self.get_data(path))
-        # ``Membership`` is shared between the versions, and this method has a new name.
-        return self.source_to_code(source.replace(b".keeping_out(", b".with_ban("), path)
+        source = _IMPORT.sub(rb"\1" + fullname.partition(".")[0].encode(), self.get_data(path))
+        for old, new in _RENAMED_CALLS.items():
+            source = source.replace(old, new)
+        return self.source_to_code(source, path)
 
 
 class _Finder(MetaPathFinder):
+    def __init__(self, build: Build) -> None:
+        self._build = build
+
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        if fullname.partition(".")[0] != RELEASED:
+        if fullname.partition(".")[0] != self._build.package:
             return None
         if path is None:
-            folder = tree() / "kvnode"
+            folder = tree(self._build.version) / "kvnode"
             return spec_from_file_location(
                 fullname,
                 folder / "__init__.py",
@@ -102,47 +117,41 @@ class _Finder(MetaPathFinder):
         return spec
 
 
-CURRENT = Build("kvnode")
+CURRENT = Build("kvnode", __version__, LEVEL)
 
 
 @cache
-def released() -> Build:
-    """Return the released build, installing its import hook on first use."""
-    sys.meta_path.insert(0, _Finder())
+def released(version: str) -> Build:
+    """Return the build of a release, installing its import hook on first use."""
+    earlier = versions()[: versions().index(version) + 1]
+    level = max(level for level, first in RELEASES.items() if first in earlier)
+    build = Build("kvnode_" + version.replace(".", "_"), version, level)
+    sys.meta_path.insert(0, _Finder(build))
     for name in SEAMS:
-        sys.modules[f"{RELEASED}.{name}"] = import_module(f"kvnode.{name}")
-    return Build(RELEASED)
+        sys.modules[f"{build.package}.{name}"] = import_module(f"kvnode.{name}")
+    return build
 
 
 @cache
-def _released_replica() -> type[Any]:
-    """Return the released replica class, adapted to current commands and results."""
-    build = released()
+def _released_replica(build: Build) -> Callable[..., Replica]:
+    """Return a constructor of released replicas, adapted to current commands and results."""
     old_codec, old_facade = build.module("replica.codec"), build.module("replica.facade")
     old: type[Any] = build.module("replica.replica").Replica
     old_store: type[Any] = build.module("store.store").Store
     # Workloads use these under their current names.
-    old_store.idempotency_key_count = old_store.once_count
-    old_store.catalog = old_store.registry
+    if build.level < 2:
+        old_store.catalog = old_store.registry
+    if build.level < 1:
+        old_store.idempotency_key_count = old_store.once_count
+        old.pending = property(lambda replica: replica.desk)
+        old.key_timers = property(lambda replica: replica.upkeep.expiry.timers)
 
-    class ReleasedReplica(old):  # type: ignore[misc]  # the base is only known at run time
-        """Accepts commands of both builds, because the released code also calls these methods."""
+    def create(**ports: Any) -> Replica:
+        replica = old(**ports)
+        old_write, old_read = replica.write, replica.read
+        old_read_now = getattr(replica, "read_now", lambda _mode: None)
 
-        @property
-        def pending(self) -> Any:
-            """The pending requests, under their current attribute name."""
-            return self.desk
-
-        @property
-        def key_timers(self) -> Any:
-            """The key expiry timers, under their current attribute name."""
-            return self.upkeep.expiry.timers
-
-        def write(self, command: Command, done: Done[Result]) -> None:
-            if not type(command).__module__.startswith("kvnode."):
-                super().write(command, done)
-                return
-
+        def write(command: Command, done: Done[Result]) -> None:
             def on_response(result: Any, error: Any) -> None:
                 if result is not None:
                     result = finish(
@@ -150,12 +159,14 @@ def _released_replica() -> type[Any]:
                     )
                 done(result, error)
 
-            super().write(old_codec.decode(codec.encode(command)), on_response)
+            if type(command).__module__.startswith("kvnode."):
+                old_write(old_codec.decode(codec.encode(command)), on_response)
+            else:  # The released code also calls this method.
+                old_write(command, done)
 
-        def read(self, consistency: Consistency, done: Done[ReadView]) -> None:
-            super().read(old_facade.Consistency(consistency.value), done)
+        replica.write = write
+        replica.read = lambda mode, done: old_read(old_facade.Consistency(mode.value), done)
+        replica.read_now = lambda mode: old_read_now(old_facade.Consistency(mode.value))
+        return replica
 
-        def read_now(self, _consistency: Consistency) -> None:
-            return None
-
-    return ReleasedReplica
+    return create

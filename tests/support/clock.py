@@ -137,9 +137,7 @@ class World:
             RuntimeError: More than ``events_max`` events ran, which indicates a busy loop.
         """
         stop = self.events + events_max
-        heap, step = self._heap, self.step
-        while heap and heap[0][0] <= when:
-            step()
+        while self.step(when):
             if self.events > stop:
                 raise RuntimeError(f"more than {events_max} events before {when}: a busy loop")
         self.now = max(self.now, when)

@@ -6,96 +6,86 @@ sees and the durable state. For a file, it keeps the synced bytes and every unsy
 each unsynced sector, directory change and file size independently takes a random one of its possible
 states.
 
-The caller can inject write errors, sync errors (which leave unsynced data permanently undefined, RC-8),
-a full disk, corruption at rest, and a crash after ``crash_after`` operations.
+A test can inject write errors, sync errors (which leave unsynced data permanently undefined, RC-8), a
+full disk, corruption at rest, and a crash at any operation.
 """
 
 from __future__ import annotations
 
 import random
-from dataclasses import dataclass, field
-from typing import cast
+from collections import Counter
+from collections.abc import Callable, Iterator
 
 from kvnode.disk.files import SECTOR, File
 from kvnode.disk.quarantine import QUARANTINE_PREFIX
 from kvnode.errors import DiskFailed, DiskFull
+
+DATA = "/d"
+"""The data directory, which exists on every new disk."""
 
 
 class SimCrash(BaseException):  # Simulates power loss, so it is not an Exception.
     """Raised when the process dies during a disk operation. Code under test must not catch it."""
 
 
-@dataclass
-class Faults:
-    """Fault settings of one disk. Error rates are probabilities per operation."""
-
-    write_error: float = 0.0
-    sync_error: float = 0.0
-    capacity: int = 1 << 40
-    """Capacity of the volume in bytes."""
+def _survival(rng: random.Random) -> Callable[[], bool]:
+    """Return a function that decides whether an unsynced change survives. Often all do, or none."""
+    mode = rng.random()
+    share = 0.1 if mode < 0.35 else 0.5 if mode < 0.65 else 0.9
+    return lambda: mode >= 0.75 or (mode >= 0.25 and rng.random() >= 1 - share)
 
 
 class _Inode:
     """The visible and the durable contents of a file."""
 
-    __slots__ = ("data", "dirty", "durable", "size_dirty")
+    def __init__(self, data: bytes = b"") -> None:
+        self.data = bytearray(data)
+        self.durable = bytearray(data)
+        self._writes: list[tuple[int, bytearray]] = []
+        """The offset and content of each unsynced write, extended to whole sectors."""
+        self._smallest = len(data)
+        """The smallest size since the last sync."""
 
-    def __init__(self) -> None:
-        self.data = bytearray()
-        self.durable = bytearray()
-        self.dirty: dict[int, list[bytes]] = {}
+    @property
+    def dirty(self) -> dict[int, list[bytearray]]:
         """Maps each sector number to the versions written since the last sync."""
-        self.size_dirty = False
+        versions: dict[int, list[bytearray]] = {}
+        for start, data in self._writes:
+            for at in range(0, len(data), SECTOR):
+                versions.setdefault((start + at) // SECTOR, []).append(data[at : at + SECTOR])
+        return versions
 
     def write(self, data: bytes, offset: int) -> None:
-        end = offset + len(data)
-        if end > len(self.data):
-            self.data.extend(bytes(end - len(self.data)))
-            self.size_dirty = True
+        start, end = offset - offset % SECTOR, offset + len(data)
         self.data[offset:end] = data
-        for sector in range(offset // SECTOR, (end + SECTOR - 1) // SECTOR):
-            version = bytes(self.data[sector * SECTOR : (sector + 1) * SECTOR])
-            self.dirty.setdefault(sector, []).append(version)
+        self._writes.append((start, self.data[start : end + -end % SECTOR]))
 
-    def resize(self, size: int) -> None:
-        if size < len(self.data):
-            del self.data[size:]
-            for sector in [s for s in self.dirty if s * SECTOR >= size]:
-                del self.dirty[sector]
-        else:
-            self.data.extend(bytes(size - len(self.data)))
-        self.size_dirty = True
+    def truncate(self, size: int) -> None:
+        del self.data[size:]
+        self._writes = [
+            (start, data[: size - start]) for start, data in self._writes if start < size
+        ]
+        self._smallest = min(self._smallest, size)
 
     def sync(self) -> None:
-        if self.size_dirty:
-            self.durable = bytearray(self.data)
-        else:
-            for sector in self.dirty:
-                start = sector * SECTOR
-                self.durable[start : start + SECTOR] = self.data[start : start + SECTOR]
-        self.dirty.clear()
-        self.size_dirty = False
+        del self.durable[self._smallest :]
+        self.durable.extend(bytes(len(self.data) - len(self.durable)))
+        for start, data in self._writes:
+            self.durable[start : start + len(data)] = data
+        self._writes, self._smallest = [], len(self.data)
 
-    def crash(self, rng: random.Random) -> None:
-        """Reduce the file to a random state that a power loss could leave."""
-        if self.dirty or self.size_dirty:
+    def sync_partly(self, rng: random.Random) -> None:
+        """Make a random part of the unsynced data durable, and never write the rest."""
+        if self._writes or len(self.data) != len(self.durable):
             size = rng.choice((len(self.data), len(self.durable)))
-            result = bytearray(self.durable[:size])
-            result.extend(bytes(size - len(result)))
-            mode = rng.random()
+            self.durable = self.durable[:size].ljust(size, b"\0")
+            survives = _survival(rng)
             for sector, versions in sorted(self.dirty.items()):
-                # Keep nothing, everything or a random half, so that the extremes are tested often.
-                if mode < 0.25 or (mode < 0.75 and rng.random() < 0.5):
-                    continue
-                version = versions[-1] if rng.random() < 0.8 else rng.choice(versions)
-                start = sector * SECTOR
-                if start < size:
-                    part = version[: size - start]
-                    result[start : start + len(part)] = part
-            self.durable = result
-        self.data = bytearray(self.durable)
-        self.dirty.clear()
-        self.size_dirty = False
+                if survives():
+                    version = versions[-1] if rng.random() < 0.8 else rng.choice(versions)
+                    part = version[: max(0, size - sector * SECTOR)]
+                    self.durable[sector * SECTOR : sector * SECTOR + len(part)] = part
+        self._writes, self._smallest = [], len(self.data)
 
 
 class _Dir:
@@ -107,80 +97,78 @@ class _Dir:
         self.names: dict[str, _Inode | _Dir] = {}
         self.durable: dict[str, _Inode | _Dir] = {}
 
-
-@dataclass
-class _NameChange:
-    """An atomic create, unlink, mkdir or rename."""
-
-    effects: list[tuple[_Dir, str, _Inode | _Dir | None]]
-
-    def apply(self) -> None:
-        for directory, name, node in self.effects:
-            if node is None:
-                directory.durable.pop(name, None)
-            else:
-                directory.durable[name] = node
+    def synced_copy(self) -> _Dir:
+        twin = _Dir()
+        for name, node in self.names.items():
+            twin.names[name] = node.synced_copy() if isinstance(node, _Dir) else _Inode(node.data)
+        twin.durable = dict(twin.names)
+        return twin
 
 
-@dataclass
+_Effect = tuple[_Dir, str, _Inode | _Dir | None]
+"""Sets or removes one directory entry. A rename has two effects, which are atomic together."""
+
+
+def _apply(change: tuple[_Effect, ...], *, durably: bool) -> None:
+    for directory, name, node in change:
+        names = directory.durable if durably else directory.names
+        if node is None:
+            names.pop(name, None)
+        else:
+            names[name] = node
+
+
 class SimDisk:
     """An in-memory ``FileSystem`` with crash simulation and fault injection."""
 
-    rng: random.Random
-    """Random generator for this disk's faults and crashes."""
-    faults: Faults = field(default_factory=Faults)
-    crash_after: int | None = None
-    """Number of operations left before ``SimCrash`` is raised. None disables the crash."""
-    operations: int = 0
-    syncs: int = 0
-
-    def __post_init__(self) -> None:
-        self._root = _Dir()
-        self._changes: list[_NameChange] = []
+    def __init__(self, seed: int | str = 0, capacity: int | None = 1 << 20) -> None:
+        self.rng = random.Random(seed)
+        self.capacity = capacity
+        """Size in bytes. With None the disk never fills, but reports 1 MiB free for small log segments."""
+        self.fails_writes = self.fails_syncs = False
+        self.operations = 0
+        """Number of mutating operations since the last crash."""
+        self.crash_at: int | None = None
+        """The number of the operation that raises ``SimCrash``."""
+        self.fail_at: int | None = None
+        """The number of the operation that raises ``DiskFailed``."""
+        self.after_failure = 0
+        """Number of operations attempted after ``fail_at``."""
+        self.syncs: Counter[str] = Counter()
+        """Successful syncs by file name."""
         self._life = 0
+        self.wipe()
 
     # -- FileSystem -------------------------------------------------------------------------
 
     def create(self, path: str) -> File:
-        """See ``FileSystem``."""
         self.operate(path, write=True)
         directory, name = self._parent(path)
         if name in directory.names:
             raise DiskFailed(f"cannot create {path}: File exists")
         inode = _Inode()
-        directory.names[name] = inode
-        self._changes.append(_NameChange([(directory, name, inode)]))
+        self._change((directory, name, inode))
         return _SimFile(self, inode, path)
 
     def open(self, path: str) -> File:
-        """See ``FileSystem``."""
-        node = self._find(path)
-        if not isinstance(node, _Inode):
-            raise DiskFailed(f"cannot open {path}: No such file")
-        return _SimFile(self, node, path)
+        return _SimFile(self, self.inode(path), path)
 
     def exists(self, path: str) -> bool:
-        """See ``FileSystem``."""
         return self._find(path) is not None
 
     def listdir(self, path: str) -> list[str]:
-        """See ``FileSystem``."""
         return sorted(self._directory(path).names)
 
     def mkdir(self, path: str) -> None:
-        """See ``FileSystem``."""
         self.operate(path, write=True)
         directory, name = self._parent(path)
         node = directory.names.get(name)
         if node is None:
-            made = _Dir()
-            directory.names[name] = made
-            self._changes.append(_NameChange([(directory, name, made)]))
+            self._change((directory, name, _Dir()))
         elif not isinstance(node, _Dir):
             raise DiskFailed(f"cannot make the directory {path}: File exists")
 
     def rename(self, old: str, new: str) -> None:
-        """See ``FileSystem``."""
         self.operate(new, write=True)
         from_dir, from_name = self._parent(old)
         to_dir, to_name = self._parent(new)
@@ -189,157 +177,124 @@ class SimDisk:
             raise DiskFailed(f"cannot rename {old}: No such file")
         if isinstance(node, _Dir) and to_name in to_dir.names:
             raise DiskFailed(f"cannot rename {old} to {new}: File exists")
-        del from_dir.names[from_name]
-        to_dir.names[to_name] = node
-        self._changes.append(_NameChange([(from_dir, from_name, None), (to_dir, to_name, node)]))
+        self._change((from_dir, from_name, None), (to_dir, to_name, node))
 
     def unlink(self, path: str) -> None:
-        """See ``FileSystem``."""
-        self.operate(path, write=False)
+        self.operate(path)
         directory, name = self._parent(path)
         if isinstance(directory.names.get(name), _Dir):
             raise DiskFailed(f"cannot remove {path}: Is a directory")
-        if directory.names.pop(name, None) is not None:
-            self._changes.append(_NameChange([(directory, name, None)]))
+        if name in directory.names:
+            self._change((directory, name, None))
 
     def sync_dir(self, path: str) -> None:
-        """See ``FileSystem``."""
         directory = self._directory(path)
-        self.operate(path, write=False, sync=True)
+        self.operate(path, sync=True)
         kept = []
         for change in self._changes:
-            if any(d is directory for d, _, _ in change.effects):
-                change.apply()
+            if any(d is directory for d, _, _ in change):
+                _apply(change, durably=True)
             else:
                 kept.append(change)
         self._changes = kept
 
     def free_bytes(self, path: str) -> int:
-        """See ``FileSystem``."""
-        return max(0, self.faults.capacity - self.used_bytes())
+        return 1 << 20 if self.capacity is None else max(0, self.capacity - self.used_bytes())
 
-    # -- for the simulator ------------------------------------------------------------------
+    # -- for tests --------------------------------------------------------------------------
+
+    def inode(self, path: str) -> _Inode:
+        node = self._find(path)
+        if not isinstance(node, _Inode):
+            raise DiskFailed(f"cannot open {path}: No such file or directory")
+        return node
+
+    def files(self) -> list[str]:
+        """Return the paths of all files, sorted."""
+        return [path for path, _ in self._walk(self._root, "")]
+
+    def contents(self) -> dict[str, bytes]:
+        """Return the visible contents of all files by path."""
+        return {path: bytes(inode.data) for path, inode in self._walk(self._root, "")}
 
     def used_bytes(self) -> int:
         """Return the total size of all files, except quarantined data: no simulated node deletes that."""
-        files = self._files(self._root, "")
+        files = self._walk(self._root, "")
         return sum(len(inode.data) for path, inode in files if QUARANTINE_PREFIX not in path)
 
-    def crash(self, *, lost: bool = True) -> None:
-        """Simulate a power loss, or a process crash that keeps the page cache if ``lost`` is false.
+    def overwrite(self, path: str, data: bytes) -> None:
+        """Create or replace a file at rest, durably."""
+        directory, name = self._parent(path)
+        directory.names[name] = directory.durable[name] = _Inode(data)
 
-        All open files become invalid.
-        """
+    def kill(self) -> None:
+        """Simulate the death of the process. Open files become invalid, but the page cache survives."""
         self._life += 1
-        self.crash_after = None
-        if not lost:
-            return
-        mode = self.rng.random()
+        self.crash_at = self.fail_at = None
+        self.operations = 0
+
+    def crash(self) -> None:
+        """Simulate a power loss."""
+        self.kill()
+        survives = _survival(self.rng)
         for change in self._changes:
-            if mode < 0.25 or (mode < 0.75 and self.rng.random() < 0.5):
-                continue
-            change.apply()
+            if survives():
+                _apply(change, durably=True)
         self._changes = []
-        self._forget(self._root)
+        self._drop_cache(self._root)
+
+    def crash_within(self, operations: int, rng: random.Random) -> None:
+        """Raise ``SimCrash`` at a random one of the next operations."""
+        self.crash_at = self.operations + 1 + rng.randrange(operations)
 
     def wipe(self) -> None:
         """Replace the volume with an empty one."""
-        self._root = _Dir()
-        self._changes = []
+        root = _Dir()
+        root.names[DATA[1:]] = _Dir()
+        self.restore(root)
+
+    def image(self) -> _Dir:
+        """Return a copy of the volume's visible state, fully synced."""
+        return self._root.synced_copy()
+
+    def restore(self, image: _Dir) -> None:
+        """Replace the volume with a copy from ``image``."""
+        self._root = image.synced_copy()
+        self._changes: list[tuple[_Effect, ...]] = []
         self._life += 1
 
-    def files(self) -> dict[str, bytes]:
-        """Return the visible contents of all files by path."""
-        return {path: bytes(inode.data) for path, inode in self._files(self._root, "")}
-
-    def image(self) -> dict[str, bytes]:
-        """Return a copy of the volume for clones and rollbacks. Directory paths end with a slash."""
-        found = self.files()
-        for path in self._directories(self._root, ""):
-            found[path + "/"] = b""
-        return found
-
-    def restore(self, image: dict[str, bytes]) -> None:
-        """Replace the volume with ``image``, fully synced."""
-        self.wipe()
-        for path in sorted(image):
-            parts = path.strip("/").split("/")
-            directory = self._root
-            for part in parts if path.endswith("/") else parts[:-1]:
-                node = directory.names.get(part)
-                if node is None:
-                    node = _Dir()
-                    directory.names[part] = directory.durable[part] = node
-                directory = cast(_Dir, node)
-            if not path.endswith("/"):
-                inode = _Inode()
-                inode.data, inode.durable = bytearray(image[path]), bytearray(image[path])
-                directory.names[parts[-1]] = directory.durable[parts[-1]] = inode
-
-    def flip(self, path: str, position: int) -> None:
-        """Flip one bit of a file at rest. ``position`` is a bit offset."""
-        node = self._find(path)
-        assert isinstance(node, _Inode)
-        node.data[position // 8] ^= 1 << position % 8
-        node.durable = bytearray(node.data)
-
-    def misdirect(self, source: str, at: int, target: str, to: int) -> None:
-        """Simulate a misdirected write by copying one sector over another. No file grows."""
-        given, taken = self._find(source), self._find(target)
-        assert isinstance(given, _Inode)
-        assert isinstance(taken, _Inode)
-        part = bytes(given.data[at : at + SECTOR])[: max(0, len(taken.data) - to)]
-        taken.data[to : to + len(part)] = part
-        taken.durable = bytearray(taken.data)
-
-    def lose(self, path: str, at: int) -> None:
-        """Zero a file at rest from offset ``at`` onward."""
-        node = self._find(path)
-        assert isinstance(node, _Inode)
-        node.data[at:] = bytes(len(node.data) - at)
-        node.durable = bytearray(node.data)
-
-    def _forget(self, directory: _Dir) -> None:
-        directory.names = dict(directory.durable)
-        for name in sorted(directory.names):
-            node = directory.names[name]
-            if isinstance(node, _Dir):
-                self._forget(node)
-            else:
-                node.crash(self.rng)
-
-    def _files(self, directory: _Dir, prefix: str) -> list[tuple[str, _Inode]]:
-        found: list[tuple[str, _Inode]] = []
-        for name in sorted(directory.names):
-            node = directory.names[name]
-            if isinstance(node, _Dir):
-                found += self._files(node, f"{prefix}/{name}")
-            else:
-                found.append((f"{prefix}/{name}", node))
-        return found
-
-    def _directories(self, directory: _Dir, prefix: str) -> list[str]:
-        found: list[str] = []
-        for name in sorted(directory.names):
-            node = directory.names[name]
-            if isinstance(node, _Dir):
-                found.append(f"{prefix}/{name}")
-                found += self._directories(node, f"{prefix}/{name}")
-        return found
-
-    def operate(self, path: str, *, write: bool, sync: bool = False) -> None:
+    def operate(self, path: str, *, write: bool = False, sync: bool = False) -> None:
         """Count an operation, and inject a crash or an I/O error if one is due."""
         self.operations += 1
-        if self.crash_after is not None:
-            if self.crash_after <= 0:
-                raise SimCrash
-            self.crash_after -= 1
-        if write and self.faults.write_error and self.rng.random() < self.faults.write_error:
-            raise DiskFailed(f"cannot write {path}: Input/output error")
+        if self.fail_at is not None and self.operations > self.fail_at:
+            self.after_failure += 1
+        if self.crash_at is not None and self.operations >= self.crash_at:
+            raise SimCrash
+        is_broken = (write and self.fails_writes) or (sync and self.fails_syncs)
+        if is_broken or self.operations == self.fail_at:
+            raise DiskFailed(f"cannot {'sync' if sync else 'write'} {path}: Input/output error")
         if sync:
-            self.syncs += 1
-            if self.faults.sync_error and self.rng.random() < self.faults.sync_error:
-                raise DiskFailed(f"cannot sync {path}: Input/output error")
+            self.syncs[path.rpartition("/")[2]] += 1
+
+    def _change(self, *effects: _Effect) -> None:
+        _apply(effects, durably=False)
+        self._changes.append(effects)
+
+    def _drop_cache(self, directory: _Dir) -> None:
+        for name, node in sorted(directory.durable.items()):
+            if isinstance(node, _Dir):
+                self._drop_cache(node)
+            else:
+                node.sync_partly(self.rng)
+                directory.durable[name] = _Inode(node.durable)
+        directory.names = dict(directory.durable)
+
+    def _walk(self, directory: _Dir, prefix: str) -> Iterator[tuple[str, _Inode]]:
+        for name, node in sorted(directory.names.items()):
+            if isinstance(node, _Dir):
+                yield from self._walk(node, f"{prefix}/{name}")
+            else:
+                yield f"{prefix}/{name}", node
 
     def _find(self, path: str) -> _Inode | _Dir | None:
         node: _Inode | _Dir | None = self._root
@@ -367,23 +322,17 @@ class _SimFile:
     def __init__(self, disk: SimDisk, inode: _Inode, path: str) -> None:
         self._disk = disk
         self._inode = inode
-        self._path = path
+        self.path = path
         self._life = disk._life
         self._closed = False
 
-    @property
-    def path(self) -> str:
-        return self._path
-
     def _check(self) -> None:
         assert self._life == self._disk._life, "file used after its process died"
-        assert not self._closed, f"{self._path} is used after close"
+        assert not self._closed, f"{self.path} is used after close"
 
     def pwrite(self, data: bytes, offset: int) -> None:
-        self._check()
-        self._disk.operate(self._path, write=True)
-        self._grow(offset + len(data))
-        self._inode.write(bytes(data), offset)
+        self.preallocate(offset + len(data))
+        self._inode.write(data, offset)
 
     def pread(self, size: int, offset: int) -> bytes:
         self._check()
@@ -392,27 +341,24 @@ class _SimFile:
     def sync(self) -> None:
         self._check()
         try:
-            self._disk.operate(self._path, write=False, sync=True)
+            self._disk.operate(self.path, sync=True)
         except DiskFailed:
             # The kernel marks the pages clean, so a later sync does not make them durable.
-            view = bytes(self._inode.data)
-            self._inode.crash(self._disk.rng)
-            self._inode.data = bytearray(view)
+            self._inode.sync_partly(self._disk.rng)
             raise
         self._inode.sync()
 
     def truncate(self, size: int) -> None:
-        self._check()
-        self._disk.operate(self._path, write=True)
-        self._grow(size)
-        self._inode.resize(size)
+        self.preallocate(size)
+        self._inode.truncate(size)
 
     def preallocate(self, size: int) -> None:
         self._check()
-        self._disk.operate(self._path, write=True)
-        self._grow(size)
-        if size > len(self._inode.data):
-            self._inode.resize(size)
+        self._disk.operate(self.path, write=True)
+        if (more := size - len(self._inode.data)) > 0:
+            if self._disk.capacity is not None and more > self._disk.free_bytes(self.path):
+                raise DiskFull(f"cannot write {self.path}: No space left on device")
+            self._inode.data.extend(bytes(more))
 
     def size(self) -> int:
         self._check()
@@ -420,8 +366,3 @@ class _SimFile:
 
     def close(self) -> None:
         self._closed = True
-
-    def _grow(self, size: int) -> None:
-        more = size - len(self._inode.data)
-        if more > 0 and more > self._disk.free_bytes(self._path):
-            raise DiskFull(f"cannot write {self._path}: No space left on device")

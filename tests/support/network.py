@@ -42,7 +42,6 @@ from kvnode.transport.framing import HEADER_BYTES, RAFT, pack_messages, pack_pay
 from kvnode.transport.handshake import Greeting, Lane, RejectReason
 from kvnode.transport.snapshot_stream import CHUNK_SLACK_BYTES
 from kvnode.wire_limits import FRAME_BYTES_MAX
-from tests.simulation.checkers import Violation
 from tests.support.clock import Event, NodeClock, World
 
 Unpack = Callable[[bytes], tuple[Any, ...]]
@@ -73,6 +72,8 @@ class NetworkConditions:
     """Whether Raft frames may be reordered."""
     breaks: float = 0.0
     """Probability that the connection breaks at a frame."""
+    notice_max: float = 0.01
+    """The longest time until an end notices that its connection was closed."""
     silence: float = 3.0
     """Duration of a partition after which connections across it time out."""
 
@@ -124,7 +125,22 @@ class Network:
             took += max(0.0, self.clogs.get((start, to), 0.0) - self.world.now)
         return took
 
-    def healed(self) -> None:
+    def cut(self, one: str, other: str) -> None:
+        """Partition two hosts and reset their connections, so that frames are lost instead of stalled."""
+        self.cuts |= {(one, other), (other, one)}
+        for connection in list(self.connections):
+            if {connection.dialler.host, connection.listener.host} == {one, other}:
+                connection.abort("partitioned")
+
+    def heal(self) -> None:
+        """Undo all cuts, and let all nodes reconnect without a backoff."""
+        self.cuts.clear()
+        self.resume()
+        for transport in self.endpoints.values():
+            for peer in transport._peers.values():
+                transport.clock.call_soon(peer.dial)
+
+    def resume(self) -> None:
         """Resume stalled frames on links that are no longer partitioned."""
         for connection in list(self.connections):
             connection.resume()
@@ -134,12 +150,6 @@ class Network:
         for connection in list(self.connections):
             if connection.last_arrival() > self.world.now + 0.5:
                 connection.abort("too slow")
-
-    def host_down(self, transport: SimTransport) -> None:
-        """Abort the connections of an exited process. Its peers notice after a delay."""
-        for connection in list(self.connections):
-            if transport in (connection.dialler, connection.listener):
-                connection.abort("the other process ended")
 
 
 class Connection:
@@ -254,9 +264,9 @@ class Connection:
         for event in self._deaths.values():
             event.cancel()
         world = self.network.world
-        rng = self.network.rng
-        world.after(rng.uniform(0, 0.01), self._lost_dialler, reason, clock=self.dialler.clock)
-        world.after(rng.uniform(0, 0.01), self._lost_listener, clock=self.listener.clock)
+        rng, late = self.network.rng, self.network.weather.notice_max
+        world.after(rng.uniform(0, late), self._lost_dialler, reason, clock=self.dialler.clock)
+        world.after(rng.uniform(0, late), self._lost_listener, clock=self.listener.clock)
 
     def _lost_dialler(self, reason: str) -> None:
         self.dialler.boots.leave(self.listener_hello)
@@ -306,9 +316,7 @@ class Connection:
             raw = over_the_wire(encode_error(error)) if error is not None else ()
             self.transmit(self.listener, lambda: self._on_response(number, packed, raw))
 
-        handler = self.listener.handler
-        assert handler is not None
-        handler.on_request(
+        self.listener.handler.on_request(
             self.dialler_hello,
             method,
             payload,
@@ -352,8 +360,8 @@ class _Peer:
     def _dialled(self, connection: Connection | None, _error: KvnodeError | None) -> None:
         if connection is None:
             self._later()
-        elif self.closed:
-            connection.abort("no longer a peer")
+        elif self.closed or self.connection is not None:
+            connection.abort("no longer needed")
         else:
             self._backoff = 0.05
             self.connection = connection
@@ -363,7 +371,6 @@ class _Peer:
         self.connection = None
         if not self.closed:
             self._later()
-            assert self.owner.handler is not None
             self.owner.handler.on_unreachable(self.node_id)
 
     def _later(self) -> None:
@@ -401,7 +408,7 @@ class SimTransport:
         """The frame decoder of the build that this process runs."""
         self.host = host
         self.clock = clock
-        self.handler: TransportHandler | None = None
+        self.handler: TransportHandler
         self.is_removed: Callable[[NodeId], bool] = lambda _node: False
         self.is_rolled_back: Callable[[Hello], bool] = lambda _hello: False
         self.boots = BootTracker()
@@ -422,13 +429,34 @@ class SimTransport:
         self.stopped = True
         if self.network.endpoints.get(self.address) is self:
             del self.network.endpoints[self.address]
-        self.network.host_down(self)
+        for connection in self._connections():
+            connection.abort("the other process ended")
+
+    def _connections(self) -> list[Connection]:
+        return [c for c in self.network.connections if self in (c.dialler, c.listener)]
+
+    def check(self, peer: Hello, lane: Lane, expected: str = "") -> tuple[RejectReason, str] | None:
+        """Return the reason for rejecting a peer, or None."""
+        removed, rolled_back = self.is_removed(peer.node_id), self.is_rolled_back(peer)
+        return check_peer(
+            self._hello,
+            peer,
+            lane=lane,
+            expected=expected,
+            removed=removed,
+            rolled_back=rolled_back,
+        )
+
+    def listens_to(self, sender: Hello) -> bool:
+        """Return whether the sender's Raft messages and snapshots are delivered."""
+        if self._hello.cluster_id:
+            return sender.cluster_id == self._hello.cluster_id
+        return bool(sender.cluster_id) and self.handler.accepts_cluster(sender)
 
     # -- Transport ----------------------------------------------------------------------------
 
     @property
     def hello(self) -> Hello:
-        """See ``Transport``."""
         return self._hello
 
     @hello.setter
@@ -436,21 +464,13 @@ class SimTransport:
         if hello == self._hello:
             return
         self._hello = hello
-        for connection in list(self.network.connections):
-            if self in (connection.dialler, connection.listener):
-                connection.transmit(self, lambda c=connection: self._reintroduced(c, hello))  # type: ignore[misc]
+        for connection in self._connections():
+            connection.transmit(self, lambda c=connection: self._reintroduced(c, hello))  # type: ignore[misc]
 
     def _reintroduced(self, connection: Connection, hello: Hello) -> None:
         """Validate an updated ``Hello``. Runs in the receiver's process."""
         there = connection.other(self)
-        rejection = check_peer(
-            there.hello,
-            hello,
-            lane=connection.lane,
-            expected="",
-            removed=there.is_removed(hello.node_id),
-            rolled_back=there.is_rolled_back(hello),
-        )
+        rejection = there.check(hello, connection.lane)
         if rejection is not None:
             there.refuse(connection, rejection[0])
             return
@@ -462,7 +482,6 @@ class SimTransport:
         there.greeted(hello, inbound=connection.dialler is self)
 
     def set_peers(self, peers: Mapping[NodeId, tuple[str, ...]]) -> None:
-        """See ``Transport``."""
         for node_id in [n for n in self._peers if n not in peers]:
             self._peers.pop(node_id).close()
         for node_id, addresses in peers.items():
@@ -475,7 +494,6 @@ class SimTransport:
                 peer.addresses = tuple(addresses)
 
     def send(self, to: NodeId, messages: Sequence[Message]) -> None:
-        """See ``Transport``."""
         ordered: list[tuple[Any, ...]] = []
         urgent: list[tuple[Any, ...]] = []
         for message in messages:
@@ -489,7 +507,6 @@ class SimTransport:
         for lane in filter(None, (urgent, ordered)):
             for frame, _ in pack_messages(lane):
                 if not frame:
-                    assert self.handler is not None
                     self.clock.call_soon(self.handler.on_unreachable, to)
                     continue
                 connection.transmit(
@@ -503,18 +520,9 @@ class SimTransport:
         """Deliver a Raft frame. Runs in the receiver's process."""
         there = connection.listener
         sender = connection.dialler_hello
-        ours = there.hello.cluster_id
-        assert there.handler is not None
-        if ours:
-            listens = sender.cluster_id == ours
-        else:
-            listens = bool(sender.cluster_id) and there.handler.accepts_cluster(sender)
-        if listens and self.impostor:
-            raise Violation(
-                f"{there.host} accepted a clone of {sender.node_id}, boot {sender.boot}"
-            )
-        if not listens:
+        if not there.listens_to(sender):
             return
+        assert not self.impostor, f"{there.host} accepted a clone of {sender.node_id}"
         try:
             messages = self.network.decode(there.unpack, frame)
         except RemoteProtocolError as error:
@@ -525,7 +533,6 @@ class SimTransport:
     def request(
         self, to: NodeId, method: str, payload: Any, timeout_s: float, done: Done[Any]
     ) -> None:
-        """See ``Transport``."""
         peer = self._peers.get(to)
         connection = peer.connection if peer is not None else None
         if connection is None:
@@ -542,7 +549,6 @@ class SimTransport:
         timeout_s: float,
         done: Done[tuple[Hello, Any]],
     ) -> None:
-        """See ``Transport``."""
         finished = False
 
         def finish(value: tuple[Hello, Any] | None, error: KvnodeError | None) -> None:
@@ -579,7 +585,6 @@ class SimTransport:
         next_chunk: Callable[[Done[bytes]], None],
         done: Callable[[KvnodeError | None], None],
     ) -> None:
-        """See ``Transport``."""
         peer = self._peers.get(to)
         if peer is None or not peer.addresses:
             self.clock.call_soon(done, PeerUnreachable(f"not connected to {to}", took_effect="no"))
@@ -602,7 +607,6 @@ class SimTransport:
         self.dial_any(peer.addresses, Lane.SNAPSHOT, to, dialled)
 
     def connected(self) -> Mapping[NodeId, bool]:
-        """See ``Transport``."""
         return {node_id: peer.connection is not None for node_id, peer in self._peers.items()}
 
     # -- connections --------------------------------------------------------------------------
@@ -669,14 +673,7 @@ class SimTransport:
             if there.stopped or not both_ways():
                 return
             greeting = Greeting(self._hello, lane, expected)
-            rejection = check_expected_node(there.hello, greeting) or check_peer(
-                there.hello,
-                self._hello,
-                lane=lane,
-                expected="",
-                removed=there.is_removed(self._hello.node_id),
-                rolled_back=there.is_rolled_back(self._hello),
-            )
+            rejection = check_expected_node(there.hello, greeting) or there.check(self._hello, lane)
             rejection = rejection or there.boots.enter(self._hello)
             if rejection is not None:
                 cluster = there.hello.cluster_id
@@ -700,15 +697,7 @@ class SimTransport:
                 connection.abort("the greeting was lost")
                 return
             theirs = connection.listener_hello
-            rejection = check_peer(
-                self._hello,
-                theirs,
-                lane=lane,
-                expected=expected,
-                removed=self.is_removed(theirs.node_id),
-                rolled_back=self.is_rolled_back(theirs),
-            )
-            rejection = rejection or self.boots.enter(theirs)
+            rejection = self.check(theirs, lane, expected) or self.boots.enter(theirs)
             if rejection is not None:
                 self.refuse(connection, rejection[0])
                 finish(None, PeerUnreachable(f"refused: {rejection[0].value}", took_effect="no"))
@@ -720,17 +709,15 @@ class SimTransport:
 
     def greeted(self, theirs: Hello, *, inbound: bool) -> None:
         """Handle a completed handshake or an updated ``Hello``."""
-        for connection in list(self.network.connections):
-            if self in (connection.dialler, connection.listener):
-                peer = connection.hello_of(connection.other(self))
-                if self.boots.is_outdated(peer):
-                    connection.abort("a newer process of the same node appeared")
+        for connection in self._connections():
+            peer = connection.hello_of(connection.other(self))
+            if self.boots.is_outdated(peer):
+                connection.abort("a newer process of the same node appeared")
         if theirs.node_id == self._hello.node_id:
             return
         known = self._peers.get(theirs.node_id)
         if known is not None and inbound:
             known.nudge()
-        assert self.handler is not None
         self.handler.on_peer_hello(theirs)
 
     def refuse(self, connection: Connection, reason: RejectReason) -> None:
@@ -752,7 +739,6 @@ class SimTransport:
         ours = self._hello.cluster_id
         if not cluster_id or ours not in ("", cluster_id):
             return
-        assert self.handler is not None
         if reason is RejectReason.REMOVED:
             self.handler.on_removed(cluster_id)
         elif reason is RejectReason.ROLLED_BACK:
@@ -791,18 +777,12 @@ class _Stream:
 
     @property
     def _handler(self) -> TransportHandler:
-        handler = self._connection.listener.handler
-        assert handler is not None
-        return handler
+        return self._connection.listener.handler
 
     def _begin(self, term: int, meta: SnapshotMeta) -> None:
         there = self._connection.listener
         sender = self._connection.dialler_hello
-        ours = there.hello.cluster_id
-        if ours:
-            wanted = sender.cluster_id == ours
-        else:
-            wanted = bool(sender.cluster_id) and self._handler.accepts_cluster(sender)
+        wanted = there.listens_to(sender)
         if wanted and there._incoming is not None:
             wanted = False
             if there._incoming._connection.dialler_hello.node_id == sender.node_id:

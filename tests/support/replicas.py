@@ -13,7 +13,6 @@ from kvnode.feature_levels import LEVEL
 from kvnode.ports import Done
 from kvnode.raft.types import NodeId
 from kvnode.replica.facade import Consistency, ReadView, Status
-from kvnode.replica.membership.bootstrap import first_entries
 from kvnode.store.commands.base import Command
 from tests.support.cluster import Cluster
 
@@ -143,8 +142,7 @@ def _start_cluster(ids: list[str], leader: int, level: int, settings: dict[str, 
         machine.record = machine.record._replace(node_id=node_id)
     members = tuple(machine.member() for machine in cluster.machines)
     for machine in cluster.machines:
-        machine.belongs(members)
-        machine.entries = first_entries(members, level)
+        machine.belongs(members, level)
         machine.start()
     cluster.led_by(leader)
     cluster.run(0.3)  # the leader registers the members and starts the history

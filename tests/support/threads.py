@@ -2,198 +2,201 @@
 
 The real ``JournalCore`` and the real jobs run. Each group or job is one event, after a random latency.
 Operations queued during a write join the next group. If the process dies, the current group or job runs
-up to a random disk operation (``SimCrash``).
+up to a random disk operation (``SimCrash``). A scripted test can ``hold`` a thread and ``release`` its work.
 """
 
 from __future__ import annotations
 
 import contextlib
 import random
-from collections import deque
 from collections.abc import Callable, Sequence
-from types import ModuleType
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from kvnode.disk.journal import REST_S, JournalCore, Operation
 from kvnode.errors import InvariantBroken, KvnodeError
 from kvnode.ports import Done, LogBase
 from kvnode.raft.types import Entry, HardState
-from tests.support.clock import NodeClock
-from tests.support.disk import SimCrash, SimDisk
+from tests.support.disk import SimCrash
 
-T = TypeVar("T")
+if TYPE_CHECKING:
+    from tests.support.machine import Machine
+
+Written = Callable[[KvnodeError | None], None]
 
 OPERATIONS_OF_A_JOB = 12
 """A crash interrupts a job within this many disk operations, unless the job finishes first."""
 
 
-class SimJournal:
+class _Thread:
+    """A queue of work with completion callbacks."""
+
+    def __init__(self, machine: Machine) -> None:
+        self._machine = machine
+        self._clock = machine.clock
+        self._queue: list[tuple[Any, Any]] = []
+        self.hold = False
+        """Whether new work waits in ``held``."""
+        self.held: list[tuple[Any, Any]] = []
+
+    def release(self, count: int | None = None) -> None:
+        """Run the oldest held work, by default all of it, and call its callbacks immediately."""
+        assert not self._queue, "earlier work is still running"
+        for _ in self.held[:count]:
+            self._run_now(*self.held.pop(0))
+
+    def _put(self, work: Any, done: Any) -> None:
+        if not self.hold and not self.held:
+            self._queue.append((work, done))
+            self._wake()
+            return
+        self.held.append((work, done))
+        if not self.hold:  # It must not overtake the held work.
+            self._clock.call_soon(self.release)
+
+    def _wake(self) -> None:
+        raise NotImplementedError
+
+    def _run_now(self, work: Any, done: Any) -> None:
+        raise NotImplementedError
+
+    def _run_partly(self, job: Callable[[], object], rng: random.Random) -> None:
+        if rng.random() < 0.7:
+            self._machine.disk.crash_within(OPERATIONS_OF_A_JOB, rng)
+            with contextlib.suppress(SimCrash, KvnodeError):
+                job()
+
+
+class SimJournal(_Thread):
     """Implements ``kvnode.ports.Journal``."""
 
-    def __init__(
-        self,
-        journals: ModuleType,
-        core: JournalCore,
-        clock: NodeClock,
-        disk: SimDisk,
-        rng: random.Random,
-        latency: Callable[[], float],
-        on_writing: Callable[[Operation], None],
-        on_durable: Callable[[Operation], None],
-    ) -> None:
-        self._journals = journals
-        """The journal module of the build that this process runs."""
+    def __init__(self, machine: Machine, core: JournalCore) -> None:
+        super().__init__(machine)
+        self._module = machine.build.module("disk.journal")
         self._core = core
-        self._clock = clock
-        self._disk = disk
-        self._rng = rng
-        self._latency = latency
-        self._on_writing = on_writing
-        self._on_durable = on_durable
-        self._queue: list[tuple[Operation, Callable[[KvnodeError | None], None]]] = []
-        self._running: list[tuple[Operation, Callable[[KvnodeError | None], None]]] = []
+        self._running: list[Operation] = []
+        """The group that is being written. It stays at the head of the queue until it is durable."""
         self._undelivered = 0
-        self._failure: KvnodeError | None = None
-        self.groups = 0
+        self._groups = 0
         self._rests = False
 
-    def save(
-        self,
-        hard_state: HardState | None,
-        entries: Sequence[Entry],
-        done: Callable[[KvnodeError | None], None],
-    ) -> None:
-        """See ``Journal``."""
+    def save(self, hard_state: HardState | None, entries: Sequence[Entry], done: Written) -> None:
         if hard_state is None and not entries and not self.pending():
             self._undelivered += 1
-            self._clock.call_soon(self._deliver, [done], self._failure)
-            return
-        self._put(self._journals.Save(hard_state, tuple(entries)), done)
+            self._clock.call_soon(self._deliver, [done], self._core.failure)
+        else:
+            self._put(self._module.Save(hard_state, tuple(entries)), done)
 
-    def compact(self, base: LogBase, done: Callable[[KvnodeError | None], None]) -> None:
-        """See ``Journal``."""
-        self._put(self._journals.Compact(base), done)
+    def compact(self, base: LogBase, done: Written) -> None:
+        self._put(self._module.Compact(base), done)
 
-    def reset(self, base: LogBase, done: Callable[[KvnodeError | None], None]) -> None:
-        """See ``Journal``."""
-        self._put(self._journals.Reset(base), done)
+    def reset(self, base: LogBase, done: Written) -> None:
+        self._put(self._module.Reset(base), done)
 
     def pending(self) -> int:
-        """See ``Journal``."""
-        return len(self._queue) + len(self._running) + self._undelivered
+        return len(self.held) + len(self._queue) + self._undelivered
 
-    def _put(self, operation: Operation, done: Callable[[KvnodeError | None], None]) -> None:
-        self._queue.append((operation, done))
+    def _wake(self) -> None:
         if not self._running:
-            self._clock.call_later(0.00002, self._begin)
+            self._clock.call_later(self._machine.wake_up_s, self._begin)
+
+    def _run_now(self, work: Operation, done: Written) -> None:
+        self._write([work])
+        done(self._core.failure)
 
     def _begin(self) -> None:
-        if self._running or not self._queue:
-            return
-        self._running, self._queue = self._queue, []
-        for operation, _ in self._running:
-            self._on_writing(operation)
-        self._clock.call_later(self._latency(), self._finish)
+        if self._queue and not self._running:
+            self._running = [operation for operation, _ in self._queue]
+            for operation in self._running:
+                self._machine.on_writing(operation)
+            self._clock.call_later(self._machine.disk_latency(), self._finish)
+
+    def _write(self, group: list[Operation]) -> None:
+        self._groups += 1
+        try:
+            self._core.run(group)
+        except KvnodeError:
+            return  # The core retains the failure.
+        for operation in group:
+            self._machine.on_durable(operation)
 
     def _finish(self) -> None:
-        taken, self._running = self._running, []
-        self.groups += 1
-        if self._failure is None:
-            try:
-                self._core.run([operation for operation, _ in taken])
-            except KvnodeError as error:
-                self._failure = error
-            else:
-                for operation, _ in taken:
-                    self._on_durable(operation)
-        self._undelivered += len(taken)
-        self._clock.call_soon(self._deliver, [done for _, done in taken], self._failure)
+        group, self._running = self._running, []
+        callbacks = [done for _, done in self._queue[: len(group)]]
+        del self._queue[: len(group)]
+        self._write(group)
+        self._undelivered += len(group)
+        self._clock.call_soon(self._deliver, callbacks, self._core.failure)
         if self._queue:
             self._begin()
-        elif self._failure is None:
+        elif self._core.failure is None:
             self._core.maintain()
             self._rest_later()
 
     def _rest_later(self) -> None:
         if not self._rests:
             self._rests = True
-            self._clock.call_later(REST_S, self._rest, self.groups)
+            self._clock.call_later(REST_S, self._rest, self._groups)
 
     def _rest(self, groups: int) -> None:
         """Run the idle step after one to two times ``REST_S`` without writes."""
         self._rests = False
-        if groups != self.groups or self._running or self._queue:
+        if groups != self._groups or self._queue:
             self._rest_later()
         else:
             self._core.rest()
-            self._failure = self._failure or self._core.failure
 
-    def _deliver(
-        self, dones: list[Callable[[KvnodeError | None], None]], failure: KvnodeError | None
-    ) -> None:
-        for done in dones:
+    def _deliver(self, callbacks: list[Written], failure: KvnodeError | None) -> None:
+        for done in callbacks:
             self._undelivered -= 1
             done(failure)
 
-    def die(self) -> None:
+    def interrupt(self, rng: random.Random) -> None:
         """Simulate a kill, which may leave the current group partially written."""
-        if (self._running or self._rests) and self._failure is None and self._rng.random() < 0.7:
-            self._disk.crash_after = self._rng.randrange(OPERATIONS_OF_A_JOB)
-            with contextlib.suppress(SimCrash, KvnodeError):
-                self._core.run([operation for operation, _ in self._running])
-                self._core.rest()
-        self._queue.clear()
-        self._running.clear()
+        if (self._running or self._rests) and self._core.failure is None:
+            self._run_partly(lambda: (self._core.run(self._running), self._core.rest()), rng)
 
 
-class SimWorker:
+class SimWorker(_Thread):
     """Implements ``kvnode.ports.Worker``."""
 
-    def __init__(
-        self, clock: NodeClock, disk: SimDisk, rng: random.Random, latency: Callable[[], float]
-    ) -> None:
-        self._clock = clock
-        self._disk = disk
-        self._rng = rng
-        self._latency = latency
-        self._jobs: deque[tuple[Callable[[], Any], Done[Any]]] = deque()
-        self._busy = False
-        self._free_at = 0.0
-        """Local time at which the last job finishes."""
+    submit_error: KvnodeError | None = None
+    """If set, jobs fail with this error instead of running."""
+    _free_at = 0.0
+    """Local time at which the last job finishes."""
 
-    def submit(self, job: Callable[[], T], done: Done[T]) -> None:
-        """See ``Worker``."""
-        self._jobs.append((job, done))
-        if not self._busy:
-            self._busy = True
-            self._run_next()
+    def submit(self, job: Callable[[], Any], done: Done[Any]) -> None:
+        self._put(job, done)
 
-    def _run_next(self) -> None:
+    def _wake(self) -> None:
+        if len(self._queue) == 1:
+            self._schedule()
+
+    def _schedule(self) -> None:
         waits = max(0.0, self._free_at - self._clock.time())
-        self._clock.call_later(waits + self._latency(), self._run)
+        self._clock.call_later(waits + self._machine.disk_latency(), self._run)
+
+    def _run_now(self, work: Callable[[], Any], done: Done[Any]) -> None:
+        done(*self._outcome(work))
+
+    def _outcome(self, job: Callable[[], Any]) -> tuple[Any, KvnodeError | None]:
+        try:
+            return (None, self.submit_error) if self.submit_error else (job(), None)
+        except KvnodeError as failure:
+            return None, failure
+        except Exception as failure:  # noqa: BLE001  # as ThreadWorker does
+            return None, InvariantBroken(f"a job broke: {failure!r}")
 
     def _run(self) -> None:
-        job, done = self._jobs.popleft()
-        value: Any = None
-        error: KvnodeError | None = None
-        try:
-            value = job()
-        except KvnodeError as failure:
-            error = failure
-        except Exception as failure:  # noqa: BLE001  # as ThreadWorker does
-            error = InvariantBroken(f"a job broke: {failure!r}")
+        job, done = self._queue.pop(0)
+        outcome = self._outcome(job)
         # A job's CPU time delays its completion and the next job, but does not block the event loop.
         took, self._clock.worked = self._clock.worked, 0.0
         self._free_at = self._clock.time() + took
-        self._clock.call_later(took, done, value, error)
-        self._busy = bool(self._jobs)
-        if self._busy:
-            self._run_next()
+        self._clock.call_later(took, done, *outcome)
+        if self._queue:
+            self._schedule()
 
-    def die(self) -> None:
+    def interrupt(self, rng: random.Random) -> None:
         """Simulate a kill, which may leave the current job partially done."""
-        if self._jobs and self._rng.random() < 0.7:
-            self._disk.crash_after = self._rng.randrange(OPERATIONS_OF_A_JOB)
-            with contextlib.suppress(SimCrash, KvnodeError):
-                self._jobs[0][0]()
-        self._jobs.clear()
+        if self._queue:
+            self._run_partly(self._queue[0][0], rng)

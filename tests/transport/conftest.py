@@ -3,6 +3,7 @@
 import asyncio
 import random
 from collections.abc import AsyncIterator, Callable, Sequence
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -14,11 +15,13 @@ from kvnode.raft.messages import Message
 from kvnode.raft.types import NodeId, SnapshotMeta
 from kvnode.transport.settings import TransportSettings
 from kvnode.transport.tcp import TcpTransport
-from tests.support.waiting import until
+from tests.support.waiting import HANG_S, until
 
 QUICK = TransportSettings(
     ping_s=0.1, sweep_s=0.02, backoff_min_s=0.01, backoff_max_s=0.1, greet_timeout_s=0.5
 )
+PATIENT = TransportSettings(ping_s=HANG_S, greet_timeout_s=HANG_S, backoff_min_s=0.01)
+"""For tests on real time, in which a busy machine must not expire a timeout."""
 
 
 class Recorder:
@@ -197,7 +200,7 @@ class Net:
 
 
 @pytest.fixture
-async def net() -> AsyncIterator[Net]:
+async def net(virtual_time: None) -> AsyncIterator[Net]:
     """Provide a ``Net`` and close all its nodes after the test."""
     network = Net()
     yield network
@@ -209,5 +212,9 @@ async def net() -> AsyncIterator[Net]:
 def net_tools() -> Any:
     """Provide the helpers without an event loop, for tests that run their own."""
     return SimpleNamespace(
-        hello=make_hello, until=until, request=send_request, quick=QUICK, Recorder=Recorder
+        hello=make_hello,
+        until=until,
+        request=partial(send_request, timeout_s=HANG_S),
+        settings=PATIENT,
+        Recorder=Recorder,
     )

@@ -13,6 +13,7 @@ from kvnode.transport import framing
 from kvnode.transport.framing import HEADER_BYTES, pack_frame, unpack_frame
 from kvnode.transport.handshake import Lane, hello_frame, parse_hello
 from kvnode.transport.settings import MIB, TransportSettings
+from tests.support.waiting import HANG_S
 
 
 class StalledBulkPeer:
@@ -146,12 +147,15 @@ async def test_listener_closes_the_connection_of_a_silent_dialer(net):
     writer.close()
 
 
-async def test_pause_of_this_process_closes_no_connection(net):
+async def test_pause_of_this_process_closes_no_connection(net, monkeypatch):
     """After SIGSTOP or a stalled virtual machine, the node must not consider all its peers dead."""
     settings = TransportSettings(ping_s=0.05, sweep_s=0.01, silent_pings_max=2)
     a, b = await net.pair(settings=settings)
     fast = a._peers["b"].fast.connection
-    time.sleep(0.6)  # noqa: ASYNC251 - block the loop, as if the process were stopped
+    clock = time.monotonic
+    monkeypatch.setattr(
+        time, "monotonic", lambda: clock() + 0.6
+    )  # as if the process had been stopped
     await asyncio.sleep(0.3)
     assert a._peers["b"].fast.connection is fast
     assert b.connected() == {"a": True}
@@ -198,7 +202,7 @@ async def test_requests_resume_once_the_peer_reads_its_responses(net):
     assert connection.write_buffer_size() <= 3 * MIB
     writer.transport.resume_reading()
     responses = 0
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(HANG_S):
         while responses < 200:
             size = int.from_bytes(await reader.readexactly(HEADER_BYTES), "big")
             responses += unpack_frame(await reader.readexactly(size))[0] == framing.ANSWER
@@ -220,6 +224,6 @@ async def test_silent_peer_is_detected_within_seconds_with_the_default_settings(
         check_alive = fast.check_alive
         fast.check_alive = lambda: (iterations.append(1), check_alive())
         peer.silent = True
-        await net.until(lambda: a.connected() == {"b": False}, 60.0)
+        await net.until(lambda: a.connected() == {"b": False})
         assert len(iterations) <= settings.silent_pings_max + 2
         a.set_peers({})

@@ -8,6 +8,7 @@ from dataclasses import replace
 from functools import partial
 
 import pytest
+import uvloop
 from structlog.testing import capture_logs
 
 from kvnode.raft.messages import AppendEntries, Heartbeat
@@ -298,7 +299,6 @@ async def test_tcp_probe_without_data_is_ignored(net, node_files):
 
 
 def test_tls_and_secret_on_uvloop(net_tools, node_files):
-    uvloop = pytest.importorskip("uvloop")
     made, secrets = tls(node_files()), parse_secrets("uvloop-0123456789", "test")
 
     async def scenario():
@@ -308,7 +308,7 @@ def test_tls_and_secret_on_uvloop(net_tools, node_files):
                 net_tools.hello(name),
                 handler=net_tools.Recorder(),
                 rng=random.Random(1),
-                settings=net_tools.quick,
+                settings=net_tools.settings,
                 tls=made,
                 secrets=secrets,
             )

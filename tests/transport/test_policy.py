@@ -15,6 +15,7 @@ from kvnode.transport import framing
 from kvnode.transport.framing import pack_frame, unpack_frame
 from kvnode.transport.handshake import Lane, RejectReason, hello_frame
 from kvnode.transport.settings import TransportSettings
+from tests.support.waiting import HANG_S
 
 
 def beat(sender="a", to="b"):
@@ -37,7 +38,7 @@ class RawPeer:
     async def read(self):
         """Return the next frame, or None at EOF."""
         try:
-            async with asyncio.timeout(5):
+            async with asyncio.timeout(HANG_S):
                 size = int.from_bytes(await self.reader.readexactly(4), "big")
                 return unpack_frame(await self.reader.readexactly(size))
         except (asyncio.IncompleteReadError, ConnectionError):

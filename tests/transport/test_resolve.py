@@ -8,6 +8,7 @@ from kvnode.errors import PeerUnreachable
 from kvnode.net.addresses import Address, is_ip
 from kvnode.transport import resolve as module
 from kvnode.transport.resolve import LOOKUPS_MAX, ThreadResolver, parse_candidates
+from tests.support.waiting import HANG_S
 
 
 @pytest.fixture
@@ -21,7 +22,7 @@ def lookups(monkeypatch):
 
         def getaddrinfo(self, host, *args, **kwargs):
             self.names.append(host)
-            self.unblocked.wait(5)
+            self.unblocked.wait(HANG_S)
             if isinstance(self.result, Exception):
                 raise self.result
             return self.result

@@ -3,13 +3,11 @@
 import asyncio
 import random
 
-import pytest
+import uvloop
 
 from kvnode.raft.messages import AppendEntries, Heartbeat
 from kvnode.raft.types import ZERO, Entry, EntryKind
 from kvnode.transport.tcp import TcpTransport
-
-uvloop = pytest.importorskip("uvloop")
 
 
 async def connected(net_tools, *hellos):
@@ -20,7 +18,7 @@ async def connected(net_tools, *hellos):
             hello,
             handler=net_tools.Recorder(),
             rng=random.Random(1),
-            settings=net_tools.quick,
+            settings=net_tools.settings,
         )
         await node.start()
         nodes.append(node)

@@ -13,7 +13,6 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -39,7 +38,7 @@ from kvnode.store.store import Store
 from tests.disk.rocks.copies import copy_open
 from tests.store.checks import check
 from tests.store.reads import list_pairs, prefix_index
-from tests.support.cluster import patches_classes
+from tests.support.waiting import block_until
 
 SMALL = Config(write_buffer_bytes=64 * 1024, block_cache_bytes=256 * 1024)
 
@@ -408,7 +407,7 @@ def test_a_killed_process_loses_no_batch_and_tears_none(tmp_path: Path) -> None:
         engine.close()
 
 
-@patches_classes
+@pytest.mark.interpreted
 def test_crash_while_writing_an_sst_file_leaves_the_previous_state(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -463,7 +462,7 @@ def test_sst_file_accepts_rows_in_any_order(tmp_path: Path) -> None:
     engine.close()
 
 
-@patches_classes
+@pytest.mark.interpreted
 def test_no_read_walks_over_a_deleted_tree(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """RC-69: not within the tree, and not past the end of another range. RocksDB counts the skipped
     rows.
@@ -603,9 +602,8 @@ def test_flush_syncs_the_log_file_of_the_engine(tmp_path: Path) -> None:
         check=False,
         capture_output=True,
     )
-    text = trace.read_text() if trace.exists() else ""
-    if done.returncode or "/before-flush" not in text:
-        pytest.skip("strace may not trace here")
+    assert done.returncode == 0, done.stderr
+    text = trace.read_text()
     flush = text[text.index("/before-flush") : text.index("/after-flush")]
     synced = [line for line in flush.splitlines() if "sync(" in line and "= 0" in line]
     assert any(".log>" in line for line in synced), flush
@@ -614,27 +612,25 @@ def test_flush_syncs_the_log_file_of_the_engine(tmp_path: Path) -> None:
 def test_flush_releases_the_gil(tmp_path: Path) -> None:
     """RC-11: the flush runs in a worker thread, alongside the event loop.
 
-    A busy machine can also pause this thread, so one good attempt in ten is enough. A held GIL would
-    fail all ten.
+    Preemption is disabled, so this thread runs during a flush only if the flush releases the GIL.
     """
     engine = RocksEngineFactory(tmp_path / "state").open_current()
-    shares = []
-    for attempt in range(10):
-        engine.write([(b"k%06d" % i, os.urandom(1000)) for i in range(attempt, 5000)])
-        worker = threading.Thread(target=engine.flush)
-        worst = 0.0
-        last = started = time.perf_counter()
+    has_run, flushes = threading.Event(), []
+
+    def flush() -> None:
+        while not has_run.is_set() and len(flushes) < 100_000:
+            flushes.append(engine.flush())
+
+    engine.write([(b"k%06d" % i, os.urandom(1000)) for i in range(1000)])
+    worker, interval = threading.Thread(target=flush), sys.getswitchinterval()
+    sys.setswitchinterval(1000.0)
+    try:
         worker.start()
-        while worker.is_alive():
-            now = time.perf_counter()
-            worst, last = max(worst, now - last), now
+        has_run.set()
         worker.join()
-        if last == started:
-            continue  # this thread did not get a core meanwhile
-        shares.append(worst / (last - started))
-        if shares[-1] < 0.5:
-            break
-    assert min(shares) < 0.5, shares
+    finally:
+        sys.setswitchinterval(interval)
+    assert len(flushes) < 100_000
     engine.close()
 
 
@@ -718,19 +714,13 @@ def test_reclaim_frees_the_space_of_deleted_rows(tmp_path: Path) -> None:
     engine.reclaim(1 << 20)
     assert table_bytes(tmp_path) >= full, "there is no space to rewrite the live rows"
     engine.reclaim(5 << 20)
-    until = time.monotonic() + 10
-    while table_bytes(tmp_path) >= 2_000_000:  # RocksDB deletes replaced files with a delay
-        assert time.monotonic() < until
-        time.sleep(0.01)
+    block_until(lambda: table_bytes(tmp_path) < 2_000_000, "RocksDB to delete the replaced files")
     assert engine.get(keys[0]) is not None
     assert engine.get(keys[-1]) is None
     engine.close()
     engine.reclaim(5 << 20)  # as after a restore has replaced the engine
 
 
-@pytest.mark.skipif(
-    sys.platform != "linux", reason="threads have priorities of their own only there"
-)
 def test_only_compaction_threads_get_a_lower_priority(tmp_path: Path) -> None:
     factory(tmp_path).open_current().close()
     nice = {

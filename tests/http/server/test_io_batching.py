@@ -15,7 +15,6 @@ from kvnode.http.server.fast_path.connection import FastPathConnection
 from kvnode.http.server.io_batching import SMALL_BYTES, STEPS_MAX, IoBatcher
 from tests.conformance.wire import Wire, read_wire_response
 from tests.http.conftest import Node, Start
-from tests.support.cluster import patches_classes
 from tests.support.loops import Loop
 from tests.support.waiting import until
 
@@ -166,7 +165,7 @@ async def test_responses_do_not_accumulate_in_the_batch_buffer(start: Start) -> 
     assert len(connection._responses._outgoing) <= SMALL_BYTES
 
 
-@patches_classes
+@pytest.mark.interpreted
 @pytest.mark.parametrize("in_batches", [False, True])
 async def test_later_response_never_replaces_one_that_failed_to_send(
     start: Start, monkeypatch: pytest.MonkeyPatch, in_batches: bool

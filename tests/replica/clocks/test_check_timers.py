@@ -13,6 +13,7 @@ from kvnode.store.results import Result
 from kvnode.store.store import NOTIFICATIONS_PER_STEP, Store
 from tests.replica.fake_leader_clock import FakeLeaderClock
 from tests.store.memory import MemoryEngine
+from tests.support.planted import fails_with
 
 CHECK = Check(
     "n", "c", "c", "passing", type="ttl", definition=CheckDefinition(ttl_ns=10**9), is_local=True
@@ -59,6 +60,7 @@ def test_applied_update_prevents_expiry_before_the_store_reports_it() -> None:
     assert [type(command) for command in proposed] == [UpdateCheck]
 
 
+@fails_with(CheckTimers.run, "self._clock.inherited_index", "0")
 def test_new_leader_applies_inherited_updates_before_it_expires_a_check() -> None:
     now = 100.0
     proposed: list[Command] = []

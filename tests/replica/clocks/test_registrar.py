@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from kvnode.feature_levels import LEVEL
-from kvnode.replica.clocks.check_timers import DEREGISTER_MIN_S
+from kvnode.replica.clocks.check_timers import DEREGISTER_MIN_S, CheckTimers
 from kvnode.replica.clocks.deadlines import Deadlines
-from kvnode.replica.clocks.registrar import ROUND_S, SETTLED_S, STABLE_PER_ROUND
+from kvnode.replica.clocks.registrar import ROUND_S, SETTLED_S, STABLE_PER_ROUND, Registrar
 from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
 from kvnode.store.commands.sessions import KvLock, SessionCreate
@@ -18,6 +18,7 @@ from kvnode.store.encoding.records import RELEASE
 from kvnode.store.results import Refused
 from tests.store.checks import check as audit
 from tests.support.cluster import Cluster, Machine
+from tests.support.planted import fails_with
 
 ONE = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"
 TWO = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a78"
@@ -158,17 +159,15 @@ def is_unreachable(machine: Machine, node: str) -> bool:
     return status(machine, node, UNREACHABLE_CHECK) == "critical"
 
 
-def upgraded_cluster(count: int = 3, **settings: Any) -> tuple[Cluster, Machine]:
-    cluster = Cluster(count, finalize_after_s=0.5, **settings)
-    for machine in cluster.machines:
-        machine.level = LEVEL
+def settled_cluster(count: int = 3, **settings: Any) -> tuple[Cluster, Machine]:
+    cluster = Cluster(count, **settings)
     leader = cluster.found().led_by(0)
-    cluster.until(lambda: leader.replica.store.level() == LEVEL)
+    cluster.run(1.0)
     return cluster, leader
 
 
 def test_dead_member_is_unhealthy_within_seconds_and_keeps_its_sessions() -> None:
-    cluster, leader = upgraded_cluster()
+    cluster, leader = settled_cluster()
     submit(cluster, leader, session(ONE, "n2", "serfHealth"))
     cluster.machines[2].kill()
     cluster.run(4.0)
@@ -182,7 +181,7 @@ def test_dead_member_is_unhealthy_within_seconds_and_keeps_its_sessions() -> Non
 
 
 def test_leader_change_does_not_double_the_time_to_detect_a_dead_member() -> None:
-    cluster, leader = upgraded_cluster(5)
+    cluster, leader = settled_cluster(5)
     cluster.machines[4].kill()
     cluster.run(4.0)
     leader.kill()
@@ -192,7 +191,7 @@ def test_leader_change_does_not_double_the_time_to_detect_a_dead_member() -> Non
 
 def test_new_leader_does_not_revive_a_dead_member() -> None:
     """A new leader presumes for one election timeout that all members are reachable."""
-    cluster, leader = upgraded_cluster(node_failure_s=6.0, election_timeout_ms=2000)
+    cluster, leader = settled_cluster(node_failure_s=6.0, election_timeout_ms=2000)
     cluster.machines[2].kill()
     cluster.until(lambda: status(leader, "n2") == "critical")
     index = leader.replica.store.catalog().newest_index()
@@ -202,7 +201,7 @@ def test_new_leader_does_not_revive_a_dead_member() -> None:
 
 
 def test_graceful_restart_of_the_leader_changes_no_health() -> None:
-    cluster, leader = upgraded_cluster()
+    cluster, leader = settled_cluster()
     observer = cluster.machines[1]
     cluster.run(1.0)
     index = observer.replica.store.catalog().newest_index()
@@ -217,7 +216,7 @@ def test_graceful_restart_of_the_leader_changes_no_health() -> None:
 
 @pytest.mark.parametrize("statefulset", ["", "kvnode"])
 def test_stopped_member_becomes_unhealthy_unless_it_is_a_pod(statefulset: str) -> None:
-    cluster, leader = upgraded_cluster(kubernetes_statefulset=statefulset)
+    cluster, leader = settled_cluster(kubernetes_statefulset=statefulset)
     member = cluster.machines[2]
     member.replica.stop(member.kill)
     cluster.run(13.0)
@@ -227,7 +226,8 @@ def test_stopped_member_becomes_unhealthy_unless_it_is_a_pod(statefulset: str) -
 
 
 def test_unreachable_check_is_not_used_before_the_upgrade_is_finalized() -> None:
-    cluster, leader = start_cluster()
+    cluster = Cluster(3, finalize_after_s=0).found(level=1)
+    leader = cluster.led_by(0)
     assert leader.replica.store.level() < LEVEL
     cluster.machines[2].kill()
     cluster.run(7.0)
@@ -246,11 +246,12 @@ def test_removed_member_is_deregistered_and_sessions_without_checks_survive() ->
     assert store.session(TWO) is not None
 
 
+@fails_with(Registrar._sweep, "bool(former_members) or", "")
 def test_removed_member_is_deregistered_despite_an_update_in_flight() -> None:
     """The member stops being a voter once its removal is in the log, which updates its registration."""
     cluster, leader = start_cluster()
     cluster.run(1.0)
-    log, writes = leader.replica.raft.log, leader.journal.queue
+    log, writes = leader.replica.raft.log, leader.journal
     before = log.last_index
     writes.hold = True
     leader.replica.remove_member(cluster.machines[2].record.node_id, lambda _value, _error: None)
@@ -302,6 +303,7 @@ def test_new_leader_restarts_the_ttl_of_a_check() -> None:
     cluster.until(lambda: status(new, "n0", "c") == "critical", 5.0)
 
 
+@fails_with(CheckTimers.changed, "self._clock.advance()", "pass")
 def test_wait_for_the_first_commit_does_not_shorten_the_ttl_of_an_update() -> None:
     cluster, leader = start_cluster()
     submit(cluster, leader, service(ttl_ns=5 * 10**8))
@@ -310,11 +312,11 @@ def test_wait_for_the_first_commit_does_not_shorten_the_ttl_of_an_update() -> No
     new.replica.raft.campaign()
     new.replica.wake()
     cluster.until(lambda: new.replica.is_leader)
-    other.journal.queue.hold = True
+    other.journal.hold = True
     report = new.submit(UpdateCheck("n0", "c", "ttl", "passing", "o"))
     cluster.run(0.9)
-    other.journal.queue.hold = False
-    other.journal.queue.release()
+    other.journal.hold = False
+    other.journal.release()
     cluster.until(lambda: report.calls)
     cluster.run(0.4)
     assert status(new, "n0", "c") == "passing"
@@ -328,12 +330,12 @@ def test_check_does_not_expire_while_its_update_is_unapplied() -> None:
     submit(cluster, leader, service(ttl_ns=10**9))
     others = cluster.machines[1:]
     for machine in others:
-        machine.journal.queue.hold = True
+        machine.journal.hold = True
     longer = leader.submit(service(ttl_ns=60 * 10**9))
     cluster.run(0.9)
     for machine in others:
-        machine.journal.queue.hold = False
-        machine.journal.queue.release()
+        machine.journal.hold = False
+        machine.journal.release()
     cluster.until(lambda: longer.calls)
     cluster.run(5.0)
     assert status(leader, "n0", "c") == "passing"
@@ -345,14 +347,14 @@ def test_check_does_not_expire_while_its_update_is_queued() -> None:
     submit(cluster, leader, service(ttl_ns=10**9))
     cluster.run(0.9)
     for machine in cluster.machines:
-        machine.journal.queue.hold = True
+        machine.journal.hold = True
     others = [leader.write(b"other") for _ in range(8)]
     cluster.run(0.01)
     report = leader.submit(UpdateCheck("n0", "c", "ttl", "passing", "in time"))
     cluster.run(0.5)
     for machine in cluster.machines:
-        machine.journal.queue.hold = False
-        machine.journal.queue.release()
+        machine.journal.hold = False
+        machine.journal.release()
     cluster.until(lambda: report.calls and all(completion.calls for completion in others))
     assert report.value.index == others[-1].value.index + 1
     assert_consistent(cluster)

@@ -109,12 +109,12 @@ def test_session_created_during_bootstrap_survives() -> None:
     machine.replica.wake()
     cluster.until(lambda: machine.replica.is_leader)
     for follower in cluster.machines[1:]:
-        follower.journal.queue.hold = True
+        follower.journal.hold = True
     cluster.run(0.2)  # the node is the leader, but nothing is committed yet
     assert not completion.calls
     for follower in cluster.machines[1:]:
-        follower.journal.queue.hold = False
-        follower.journal.queue.release()
+        follower.journal.hold = False
+        follower.journal.release()
     assert done(cluster, completion).value is True
     cluster.run(5.0)
     assert cluster.machines[0].replica.store.session(A) is not None
@@ -154,7 +154,7 @@ def test_new_session_can_be_renewed_through_a_lagging_node(
     """The leader's response contains the whole session."""
     submit(cluster, cluster.machines[0], create(A))
     late = cluster.machines[2]
-    late.journal.queue.hold = True
+    late.journal.hold = True
     submit(cluster, cluster.machines[0], create(B))
     session = done(cluster, renew(late, B))
     assert late.replica.store.session(B) is None
@@ -478,7 +478,7 @@ def test_a_lock_delay_survives_a_snapshot() -> None:
     cluster.until(lambda: leader.replica.raft.log.base.index > 30)
     cluster.network.heal()
     cluster.until(lambda: late.replica.store.digest == leader.replica.store.digest)
-    assert "commit" in late.snapshots.log
+    assert late.events("snapshot_accepted")
     cluster.run(0.5)
     transfer_leadership(cluster, 2)
     assert submit(cluster, late, KvLock(b"k", b"b", B)) is False

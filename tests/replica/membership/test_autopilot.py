@@ -94,14 +94,14 @@ def test_member_with_too_many_trailing_logs_is_unhealthy() -> None:
     cluster, leader = start()
     apply(cluster, leader, max_trailing_logs=3)
     slow = cluster.machines[2]
-    slow.journal.queue.hold = True
+    slow.journal.hold = True
     for number in range(10):
         leader.write(b"%d" % number)
     cluster.run(1.0)
     found = health(cluster, leader)
     assert [server.healthy for server in found.servers] == [True, True, False]
-    slow.journal.queue.hold = False
-    slow.journal.queue.release()
+    slow.journal.hold = False
+    slow.journal.release()
     cluster.run(1.0)
     assert health(cluster, leader).healthy
 

@@ -43,7 +43,7 @@ def test_five_nodes_scale_down_in_one_step(replicas: int, leader: int) -> None:
     cluster.until(lambda: completion.calls)
     assert completion.error is None
     for machine in going:
-        assert machine.identity.aside, "its next start must not use the old state"
+        assert machine.stored_identity.set_aside, "its next start must not use the old state"
         assert machine.fatal is None, "leaving the cluster is not a failure"
         assert machine.events("left_cluster")
 
@@ -61,7 +61,7 @@ def test_a_restart_changes_no_membership() -> None:
     ended = stop(cluster.machines[2])
     cluster.until(lambda: ended, 5.0)
     assert voters(cluster.machines[0]) == ["n0", "n1", "n2"]
-    assert not cluster.machines[2].identity.aside
+    assert not cluster.machines[2].stored_identity.set_aside
 
 
 @pytest.mark.parametrize("failure", ["", "the API server is down"])
@@ -71,7 +71,7 @@ def test_all_nodes_stay_members_if_the_size_is_zero_or_unknown(failure: str) -> 
     ended = stop(*cluster.machines)
     cluster.until(lambda: len(ended) == 3, 20.0)
     for machine in cluster.machines:
-        assert not machine.identity.aside
+        assert not machine.stored_identity.set_aside
         machine.start()
     cluster.until(lambda: cluster.leader() is not None)
     assert voters(cluster.machines[1]) == ["n0", "n1", "n2"]
@@ -99,7 +99,7 @@ def test_node_that_is_wanted_again_stops_requesting_its_removal() -> None:
     statefulset.replicas = 3
     cluster.until(lambda: ended, 5.0)
     assert len(voters(cluster.machines[0])) == 3
-    assert not cluster.machines[2].identity.aside
+    assert not cluster.machines[2].stored_identity.set_aside
 
 
 def test_node_serves_requests_while_it_waits_for_its_removal() -> None:
@@ -150,7 +150,7 @@ def test_dead_member_is_removed_first_so_that_the_stopping_one_can_leave() -> No
     ended = stop(cluster.machines[2])
     cluster.until(lambda: ended, 30.0)
     assert voters(cluster.machines[0]) == ["n0"]
-    assert cluster.machines[2].identity.aside
+    assert cluster.machines[2].stored_identity.set_aside
 
 
 def test_scale_down_survives_a_failed_first_query() -> None:
@@ -186,7 +186,7 @@ def test_explicit_leave_needs_no_api_server() -> None:
     ended = stop(cluster.machines[0], leave=True)
     cluster.until(lambda: ended, 10.0)
     assert voters(cluster.machines[1]) == ["n1", "n2"]
-    assert cluster.machines[0].identity.aside
+    assert cluster.machines[0].stored_identity.set_aside
     assert cluster.machines[0].fatal is None
 
 
@@ -195,7 +195,7 @@ def test_single_node_stops_without_leaving() -> None:
     cluster.led_by(0)
     ended = stop(cluster.machines[0], leave=True)
     cluster.until(lambda: ended, 10.0)
-    assert not cluster.machines[0].identity.aside
+    assert not cluster.machines[0].stored_identity.set_aside
 
 
 def test_node_with_an_old_volume_rejoins_as_a_new_member() -> None:
@@ -207,7 +207,7 @@ def test_node_with_an_old_volume_rejoins_as_a_new_member() -> None:
     cluster.until(lambda: voters(cluster.machines[0]) == ["n0", "n1", "n2"])
     statefulset.replicas = 5
     for machine in going:  # the next start quarantines the marked data
-        assert machine.identity.aside
+        assert machine.stored_identity.set_aside
         machine.wipe()
         machine.start()
     cluster.until(lambda: len(voters(cluster.machines[0])) == 5, 60.0)

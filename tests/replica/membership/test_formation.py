@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 from typing import Any
 
@@ -10,9 +11,12 @@ import pytest
 from kvnode.errors import DiskFailed, KvnodeError, Removed
 from kvnode.ports import Hello
 from kvnode.raft.types import Member, NodeId
-from kvnode.replica.membership.bootstrap import Pledge, by_ordinal
+from kvnode.replica.membership.bootstrap import Pledge, WhoResponse, by_ordinal
+from kvnode.replica.membership.formation import Formation
 from kvnode.transport.handshake import PROTOCOL
-from tests.support.cluster import CLUSTER, Cluster, Completion, Machine, SimulatedCrash
+from tests.support.cluster import CLUSTER, Cluster, Completion, Machine
+from tests.support.disk import SimCrash
+from tests.support.planted import fails_with
 
 
 def start(count: int = 3, **settings: Any) -> Cluster:
@@ -110,6 +114,7 @@ def test_nodes_that_expect_different_sizes_wait_and_report_why() -> None:
 def test_nodes_with_the_same_name_wait_and_report_why() -> None:
     cluster = Cluster(3)
     cluster.machines[2].record = cluster.machines[2].record._replace(name="n1")
+    cluster.machines[2].name = "n1"
     for machine in cluster.machines:
         machine.start()
     cluster.run(20.0)
@@ -154,18 +159,33 @@ def test_a_failed_write_of_the_identity_stops_the_node() -> None:
 # -- crashes ------------------------------------------------------------------------------------------
 
 
+def crash_after_write(machine: Machine, number: int) -> None:
+    """Crash a process once that many pledges and log writes are durable, before the last callback."""
+    writes, save = itertools.count(1), machine.identity.save
+
+    def written(*_: object) -> None:
+        if next(writes) == number:
+            raise SimCrash(machine)
+
+    machine.on_durable = written
+    machine.identity.save = lambda cluster_id, pledge, done: save(
+        cluster_id, pledge, lambda error: written() or done(error)
+    )
+
+
 def run_with_crashes(cluster: Cluster, *, wipe: bool = False) -> bool:
     """Run until a cluster forms, restarting any node that crashes. Return whether one did."""
     died = False
     for _ in range(3):
         try:
             cluster.until(lambda: formed(cluster), 60.0)
-        except SimulatedCrash as death:
-            death.machine.kill()
+        except SimCrash as death:
+            (victim,) = death.args
+            victim.kill()
             if wipe:
-                death.machine.wipe()
+                victim.wipe()
             cluster.run(0.5)
-            death.machine.start()
+            victim.start()
             died = True
         else:
             return died
@@ -178,7 +198,7 @@ def test_bootstrap_survives_a_crash_of_any_node_at_any_write(victim: int) -> Non
     while died:
         at += 1
         cluster = start()
-        cluster.machines[victim].dies_in = at
+        crash_after_write(cluster.machines[victim], at)
         died = run_with_crashes(cluster)
         if died:
             check_one_cluster(cluster)
@@ -191,7 +211,7 @@ def test_any_node_may_lose_its_volume_while_pledges_are_collected(victim: int) -
     """No cluster was created yet, so pledges to the lost node must be released."""
     for at in (1, 2):
         cluster = start()
-        cluster.machines[victim].dies_in = at
+        crash_after_write(cluster.machines[victim], at)
         assert run_with_crashes(cluster, wipe=True)
         check_one_cluster(cluster)
 
@@ -203,7 +223,7 @@ def test_a_member_may_lose_its_volume_at_any_write(victim: int) -> None:
     while died:
         at += 1
         cluster = start()
-        cluster.machines[victim].dies_in = at
+        crash_after_write(cluster.machines[victim], at)
         died = run_with_crashes(cluster, wipe=True)
         if died:
             check_one_cluster(cluster)
@@ -258,11 +278,11 @@ def idle(count: int = 3) -> Cluster:
 def test_pledge_is_confirmed_only_once_it_is_durable() -> None:
     cluster = idle()
     n0, n1, _ = cluster.machines
-    n1.identity.queue.hold = True
+    n1.worker.hold = True
     completion = request_pledge(n1, hello(n0), pledge_of(cluster, 0))
     cluster.run(0.1)
     assert completion == []
-    n1.identity.queue.release()
+    n1.worker.release()
     assert completion == [True]
     assert n1.record.pledge
 
@@ -271,11 +291,11 @@ def test_second_bootstrapper_is_rejected_even_while_the_first_pledge_is_being_wr
     """Two pledges from one node could create two clusters."""
     cluster = idle()
     n0, n1, n2 = cluster.machines
-    n1.identity.queue.hold = True
+    n1.worker.hold = True
     first = request_pledge(n1, hello(n0), pledge_of(cluster, 0))
     second = request_pledge(n1, hello(n2), pledge_of(cluster, 2, "c2"))
-    n1.identity.queue.hold = False
-    n1.identity.queue.release()
+    n1.worker.hold = False
+    n1.worker.release()
     third = request_pledge(n1, hello(n2), pledge_of(cluster, 2, "c2"))
     assert (first, second, third) == ([True], [False], [False])
     assert Pledge.decode(n1.record.pledge).cluster_id == "c1"
@@ -295,7 +315,7 @@ def test_every_bootstrap_attempt_uses_the_same_cluster_id() -> None:
     """Otherwise a delayed request could bind a node to a cluster that will never exist."""
     seen: set[str] = set()
     cluster = start()
-    cluster.machines[2].identity.queue.hold = True  # it never confirms its pledge
+    cluster.machines[2].worker.hold = True  # it never confirms its pledge
     for _ in range(3):
         cluster.until(lambda: cluster.machines[0].record.pledge)
         seen.add(Pledge.decode(cluster.machines[0].record.pledge).cluster_id)
@@ -335,6 +355,19 @@ def test_stale_response_does_not_release_a_newer_pledge() -> None:
         done(value, error)
     cluster.run(0.01)
     assert n1.record.pledge == pledge.encode()
+
+
+@fails_with(Formation._decide, "self._is_finished", "self._node.cluster_id")
+def test_pledge_is_not_released_while_the_cluster_id_is_being_written() -> None:
+    cluster = idle()
+    n0, n1, _ = cluster.machines
+    request_pledge(n1, hello(n0), pledge_of(cluster, 0))
+    cluster.until(lambda: n1.record.pledge)
+    n1.worker.hold = True
+    n1.replica.formation.on_hello(hello(n0, cluster_id="c1"))
+    n1.replica.formation._decide([WhoResponse(hello(n0), empty=True, pledged_to="")], queried=1)
+    n1.worker.release()
+    assert n1.record.cluster_id == "c1"
 
 
 def test_a_pledge_is_released_when_its_bootstrapper_holds_no_such_cluster() -> None:
@@ -434,14 +467,14 @@ def test_pledged_node_adopts_its_cluster_from_a_hello() -> None:
 def test_bootstrapper_does_not_adopt_its_cluster_before_creating_it() -> None:
     cluster = start()
     n0, n1, n2 = cluster.machines
-    n2.identity.queue.hold = True  # one pledge is still missing
+    n2.worker.hold = True  # one pledge is still missing
     cluster.until(lambda: n0.record.pledge)
     mine = Pledge.decode(n0.record.pledge)
     n0.replica.formation.on_hello(hello(n1, cluster_id=mine.cluster_id))
     cluster.run(0.1)
     assert not n0.record.cluster_id
-    n2.identity.queue.hold = False
-    n2.identity.queue.release()
+    n2.worker.hold = False
+    n2.worker.release()
     cluster.until(lambda: formed(cluster))
     check_one_cluster(cluster)
 
@@ -504,6 +537,7 @@ def test_names_are_sorted_by_ordinal() -> None:
     assert sorted(ordered) == sorted(names)
 
 
+@fails_with(Formation.may_start_over, "pledge is None or", "pledge is not None and")
 def test_empty_node_that_was_removed_before_it_learned_of_its_admission_starts_over() -> None:
     """Its node id can never rejoin, and it has no data to lose (RC-47)."""
     cluster = Cluster(3).found()
@@ -520,7 +554,7 @@ def test_empty_node_that_was_removed_before_it_learned_of_its_admission_starts_o
     new.start()
     cluster.until(lambda: new.fatal is not None, 20.0)
     assert isinstance(new.fatal, Removed)
-    assert new.identity.aside
+    assert new.stored_identity.set_aside
     new.kill()
     new.wipe()
     new.start()
@@ -543,13 +577,14 @@ def test_pledged_node_ignores_a_removal_by_another_cluster() -> None:
     machine.replica.removal.removed("another")
     cluster.run(1.0)
     assert machine.fatal is None
-    assert not machine.identity.aside
+    assert not machine.stored_identity.set_aside
 
 
+@fails_with(Formation.may_start_over, "pledge.cluster_id == removed_by", "False")
 def test_pledged_node_starts_over_if_its_own_cluster_removed_it() -> None:
     """It was an initial member but never heard from the cluster, and would otherwise wait forever."""
     cluster, machine = pledged_to("c")
     machine.replica.removal.removed("c")
     cluster.until(lambda: machine.fatal is not None)
     assert isinstance(machine.fatal, Removed)
-    assert machine.identity.aside
+    assert machine.stored_identity.set_aside

@@ -6,12 +6,13 @@ from __future__ import annotations
 
 from itertools import pairwise
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from kvnode.raft.types import Index
 from kvnode.replica.membership.lag import CHECK_INTERVAL_S, STUCK_CHECKS, Lag
-from tests.support.cluster import Cluster, patches_classes
+from tests.support.cluster import Cluster
 
 
 def test_node_without_progress_is_stuck_until_it_has_caught_up() -> None:
@@ -48,7 +49,7 @@ def test_node_that_gains_is_never_stuck(behind: int, gain: int) -> None:
         assert not lag.is_stuck
 
 
-@patches_classes
+@pytest.mark.interpreted
 def test_follower_without_entries_is_reported_by_itself_and_the_leader() -> None:
     cluster = Cluster(3).found()
     leader = cluster.led_by(0)

@@ -7,7 +7,7 @@ import pytest
 from kvnode.errors import MembershipRefused, NoLeader, NotLeader
 from kvnode.raft.types import Member, NodeId
 from kvnode.replica.membership.manager import MembershipManager
-from tests.support.cluster import Cluster, Completion, Machine, patches_classes
+from tests.support.cluster import Cluster, Completion, Machine
 
 
 def start(count: int = 3, **settings: float) -> tuple[Cluster, Machine]:
@@ -65,13 +65,13 @@ def test_learner_that_falls_behind_restarts_its_stabilization_time() -> None:
     new.start()
     manager: MembershipManager = leader.replica.membership_manager
     cluster.until(lambda: NodeId("n3") in manager._caught_up_since)
-    new.journal.queue.hold = True
+    new.journal.hold = True
     for number in range(10):
         leader.write(b"%d" % number)
     cluster.run(0.5)
     assert NodeId("n3") not in manager._caught_up_since
-    new.journal.queue.hold = False
-    new.journal.queue.release()
+    new.journal.hold = False
+    new.journal.release()
     cluster.until(lambda: NodeId("n3") in manager._caught_up_since)
     began = cluster.world.now
     cluster.until(lambda: not ids(leader)[1])
@@ -164,7 +164,7 @@ def test_follower_neither_adds_nor_removes_members() -> None:
     assert isinstance(removed.error, NotLeader)
 
 
-@patches_classes
+@pytest.mark.interpreted
 def test_rejected_promotion_is_logged_once() -> None:
     """RC-45: the core rejects a promotion after which no quorum would be reachable."""
     cluster, leader = start(5)
@@ -186,7 +186,7 @@ def test_rejected_promotion_is_logged_once() -> None:
     assert ids(leader)[1] == ["n5"]
 
 
-@patches_classes
+@pytest.mark.interpreted
 def test_rejected_change_does_not_block_the_next_one() -> None:
     """The pending changes are tried in order until one is accepted."""
     _, leader = start(3, promote_stable_s=0.0)

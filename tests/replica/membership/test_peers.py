@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.ports import LogBase
-from kvnode.raft.types import ZERO, Membership, NodeId
-from kvnode.replica.membership.peers import _learn_addresses
+from kvnode.raft.types import NodeId
+from kvnode.replica.membership.peers import PeerFinder, _learn_addresses
+from kvnode.replica.node import NodeContext
 from tests.support.cluster import CLUSTER, Cluster, Completion, Machine
+from tests.support.planted import fails_with
 
 
 def peers(machine: Machine) -> list[str]:
@@ -70,6 +71,7 @@ def test_node_without_discovery_never_queries_it() -> None:
     assert count == [0]
 
 
+@fails_with(PeerFinder.refresh, "self._book.recently_seen(node.cluster_id)", "set()")
 def test_learner_responds_before_it_knows_the_membership() -> None:
     """It has no log yet, but its responses must reach the leader."""
     cluster = Cluster(3).found()
@@ -83,10 +85,9 @@ def test_learner_responds_before_it_knows_the_membership() -> None:
 
 def test_pledged_node_stays_connected_to_the_other_initial_members() -> None:
     cluster = Cluster(3)
-    cluster.machines[2].dies_in = 10**9
     for machine in cluster.machines:
         machine.start()
-    cluster.machines[2].identity.queue.hold = True
+    cluster.machines[2].worker.hold = True
     cluster.until(lambda: cluster.machines[1].record.pledge)
     assert peers(cluster.machines[1]) == ["n0", "n2"]
 
@@ -128,20 +129,26 @@ def test_malformed_where_response_changes_nothing(response: object) -> None:
     assert book.candidates(NodeId("n1"), machine.replica.raft.membership, "") == before
 
 
-def test_node_responds_to_a_leader_whose_removal_was_rolled_back() -> None:
-    """The uncommitted removal is truncated with the log (RC-42), so the leader is a peer again."""
+def with_uncommitted_removal() -> tuple[Cluster, Machine]:
+    """Return a cluster and its isolated leader, whose log alone contains the removal of n2."""
     cluster = Cluster(3).found()
     lonely = cluster.led_by(0)
     cluster.isolate(lonely)
     raft = lonely.replica.raft
     raft.propose_membership(raft.membership.without(NodeId("n2")))
     lonely.replica.wake()
+    cluster.run(0.01)
+    return cluster, lonely
+
+
+def test_node_responds_to_a_leader_whose_removal_was_rolled_back() -> None:
+    """The uncommitted removal is truncated with the log (RC-42), so the leader is a peer again."""
+    cluster, lonely = with_uncommitted_removal()
     cluster.run(3.0)
     lonely.replica.peers.refresh()
     successor = cluster.machines[2]
-    successor.replica.raft.campaign()
-    successor.replica.wake()
-    cluster.until(lambda: successor.replica.is_leader and successor.replica.raft.has_term_commit)
+    if cluster.leader() is not successor:
+        cluster.transfer_leadership_to(2)
     cluster.network.heal()
     completion = successor.write(b"k")
     cluster.until(lambda: completion.calls)
@@ -149,6 +156,7 @@ def test_node_responds_to_a_leader_whose_removal_was_rolled_back() -> None:
     assert peers(lonely) == ["n1", "n2"]
 
 
+@fails_with(PeerFinder.poll, "self._repeat_join_request(addresses)", "pass")
 def test_learner_removed_before_any_contact_learns_of_its_removal() -> None:
     """Its log is empty, so it knows no member to dial, and no member dials it any more.
 
@@ -159,15 +167,15 @@ def test_learner_removed_before_any_contact_learns_of_its_removal() -> None:
     leader = cluster.led_by(0)
     new = cluster.add("n3")
     new.start()
+    new.journal.hold = True
     cluster.until(lambda: new.record.cluster_id)
     new.kill()
-    new.entries, new.base = [], LogBase(ZERO, Membership())
     removed = Completion()
     leader.replica.remove_member(NodeId("n3"), removed)
     cluster.until(lambda: removed.calls)
     assert removed.error is None
     new.start()
-    cluster.until(lambda: new.identity.aside, 20.0)
+    cluster.until(lambda: new.stored_identity.set_aside, 20.0)
 
 
 def test_learner_whose_admission_was_rolled_back_joins_again() -> None:
@@ -178,3 +186,22 @@ def test_learner_whose_admission_was_rolled_back_joins_again() -> None:
     new.record = new.record._replace(cluster_id=CLUSTER)
     new.start()
     cluster.until(lambda: "n3" in cluster.machines[0].replica.raft.membership.voters, 30.0)
+
+
+@fails_with(PeerFinder.refresh, "log.membership_at(log.commit_index)", "log.membership")
+def test_node_responds_to_a_leader_whose_removal_is_uncommitted_in_its_log() -> None:
+    """Otherwise it could not report the conflict, and the leader would never replace that entry."""
+    _, lonely = with_uncommitted_removal()
+    lonely.replica.peers.refresh()
+    assert peers(lonely) == ["n1", "n2"]
+
+
+@fails_with(NodeContext.is_removed, "log.membership_at(log.commit_index)", "log.membership")
+def test_uncommitted_removal_does_not_stop_the_removed_node() -> None:
+    """The entry may be rolled back, but a node that learns of its removal gives up its data (RC-47)."""
+    cluster, _ = with_uncommitted_removal()
+    cluster.network.heal()
+    cluster.network.cut("n0", "n1")
+    cluster.run(3.0)
+    assert cluster.machines[2].fatal is None
+    assert not cluster.machines[2].stored_identity.set_aside

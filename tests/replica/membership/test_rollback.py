@@ -4,27 +4,26 @@ RC-54).
 
 from __future__ import annotations
 
-import copy
 from typing import Any
 
 import pytest
 
-from kvnode.errors import VolumeRolledBack
+from kvnode.disk.quarantine import check_corruption_marker
+from kvnode.errors import CorruptLog, VolumeRolledBack
 from kvnode.replica.facade import Consistency
 from tests.support.cluster import Cluster, Machine
+from tests.support.disk import DATA
 
-_KEPT = ("record", "hard_state", "base", "entries", "engines", "snapshots")
 
-
-def image(machine: Machine) -> dict[str, Any]:
+def image(machine: Machine) -> tuple[Any, Any]:
     """Return a copy of the machine's volume."""
-    return {name: copy.deepcopy(getattr(machine, name)) for name in _KEPT}
+    return machine.disk.image(), machine.engines.copy_disk()
 
 
-def restore(machine: Machine, old: dict[str, Any]) -> None:
+def restore(machine: Machine, old: tuple[Any, Any]) -> None:
     machine.kill()
-    for name, value in copy.deepcopy(old).items():
-        setattr(machine, name, value)
+    machine.disk.restore(old[0])
+    machine.engines.restore(old[1])
     machine.start()
 
 
@@ -45,7 +44,8 @@ def cluster() -> Cluster:
 def assert_stopped(cluster: Cluster, machine: Machine) -> None:
     cluster.until(lambda: machine.fatal)
     assert isinstance(machine.fatal, VolumeRolledBack)
-    assert "old copy" in machine.fenced
+    with pytest.raises(CorruptLog, match="old copy"):
+        check_corruption_marker(machine.disk, DATA)
 
 
 def test_a_volume_from_before_a_restart_is_stopped(cluster: Cluster) -> None:
@@ -74,8 +74,10 @@ def test_old_volume_is_detected_however_often_it_is_restarted(cluster: Cluster) 
     machine = cluster.machines[2]
     old = image(machine)
     restart(cluster, machine)
-    old["record"] = old["record"]._replace(boot=9, runs=(*range(900, 908), *old["record"].runs))
     restore(machine, old)
+    for _ in range(8):
+        machine.kill()
+        machine.start()
     assert_stopped(cluster, machine)
 
 

@@ -6,27 +6,26 @@ from collections.abc import Callable
 
 import pytest
 
+from kvnode.feature_levels import LEVEL
 from kvnode.replica.membership.step_down import COOLDOWN_S
 from kvnode.store.commands.kv import KvSet
 from tests.support.cluster import Cluster, Machine
 
 
-def start(level: int = 1) -> Cluster:
-    cluster = Cluster(3)
-    for machine in cluster.machines:
-        machine.level = level
+def start(level: int = LEVEL) -> Cluster:
+    cluster = Cluster(3, level=level)
     cluster.found().led_by(0)
     return cluster
 
 
 def set_sync_time(machine: Machine, seconds: Callable[[], float]) -> None:
     """Complete the journal's calls in groups, each of which takes ``seconds()``."""
-    queue = machine.journal.queue
+    queue = machine.journal
     queue.hold = True
 
     def next_group(count: int) -> None:
         queue.release(count)
-        machine.clock.call_later(seconds() if len(queue) else 0.01, next_group, len(queue))
+        machine.clock.call_later(seconds() if queue.held else 0.01, next_group, len(queue.held))
 
     next_group(0)
 

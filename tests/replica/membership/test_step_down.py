@@ -16,8 +16,6 @@ TTL = CheckDefinition(ttl_ns=2 * 10**9)
 def start_cluster(**settings: object) -> Cluster:
     """Start three nodes of the current version."""
     cluster = Cluster(3, **settings)
-    for machine in cluster.machines:
-        machine.level = 1
     return cluster.found()
 
 
@@ -124,7 +122,7 @@ def test_full_leader_appends_no_entries_of_its_own() -> None:
 def test_leadership_is_not_transferred_to_a_lagging_or_0_1_0_voter() -> None:
     """A lagging voter could not take over in time, and 0.1.0 cannot report its free space."""
     cluster = Cluster(3)
-    cluster.machines[0].level = cluster.machines[1].level = 1
+    cluster.machines[2].level = 0
     cluster.found()
     leader, behind, _ = (cluster.led_by(0), *cluster.machines[1:])
     behind.replica.is_volume_full = True

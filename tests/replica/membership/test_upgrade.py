@@ -14,7 +14,7 @@ from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.commands.kv import KvDelete
 from kvnode.store.commands.restore import RestoreFinish, RestorePiece
 from kvnode.store.snapshot import encode_rows
-from tests.support.cluster import Cluster, Completion, Machine, patches_classes
+from tests.support.cluster import Cluster, Completion, Machine
 
 AFTER_S = 30.0
 RESTORE = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"
@@ -24,10 +24,10 @@ def cluster(*supported: int, **settings: Any) -> Cluster:
     """Return a cluster bootstrapped by 0.1.0 whose nodes support the given levels. The first is the
     leader.
     """
-    found = Cluster(len(supported), **{"finalize_after_s": AFTER_S, **settings})
+    found = Cluster(len(supported), level=0, **{"finalize_after_s": AFTER_S, **settings})
     for machine, level in zip(found.machines, supported, strict=True):
         machine.level = level
-    found.found().led_by(0)
+    found.found(level=0).led_by(0)
     return found
 
 
@@ -210,7 +210,7 @@ def deletes_are_new(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("deletes_are_new")
-@patches_classes
+@pytest.mark.interpreted
 def test_a_new_field_waits_for_its_level_and_then_works() -> None:
     found = cluster(1, 1, 0)
     leader, follower, old = found.machines

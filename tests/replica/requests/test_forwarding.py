@@ -36,6 +36,7 @@ from kvnode.store.commands.kv import KvDeleteTree, KvSet
 from kvnode.store.commands.kv_extra import KvAdd
 from kvnode.store.results import Result
 from tests.support.cluster import Cluster, Completion
+from tests.support.planted import fails_with
 
 
 class Wire:
@@ -167,12 +168,14 @@ def test_unappended_writes_are_requeued_in_order_before_newer_ones(setup: Setup)
         NoLeader("stopping"),
     ],
 )
+@fails_with(Forwarder._send_writes, "if not to_retry:", "if True:")
 def test_batch_that_had_no_effect_is_requeued(setup: Setup, error: KvnodeError) -> None:
     completions = [setup.write(), setup.write()]
     setup.flush()
     setup.wire.respond(None, error)
     assert [found.calls for found in completions] == [0, 0]
     assert len(setup.pending.writes) == 2
+    assert setup.progress == 0, "an immediate retry would be a busy loop"
 
 
 @pytest.mark.parametrize(

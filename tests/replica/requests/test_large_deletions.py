@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.errors import KvnodeError, Timeout
+from kvnode.feature_levels import LEVEL
 from kvnode.replica.requests import large_deletions
 from kvnode.store import store as store_module
 from kvnode.store.commands.base import Command
@@ -25,12 +26,10 @@ KEYS = 50
 SESSION = "0c4d4a44-8e0e-5d6f-3f1f-0a7700000001"
 
 
-def filled(*, level: int = 0, **settings: int) -> tuple[Cluster, Machine]:
-    """Start a cluster with a large tree. ``level`` is the feature level that all nodes support."""
+def filled(*, level: int = LEVEL, **settings: int) -> tuple[Cluster, Machine]:
+    """Start a cluster with a large tree. At feature level 0, only the leader precomputes."""
     settings = {"precompute_keys_min": 10, "apply_steps_max": 5, **settings}
-    cluster = Cluster(3, **settings)
-    for machine in cluster.machines:
-        machine.level = level
+    cluster = Cluster(3, level=level, **settings)
     leader = cluster.found().led_by(0)
     done = [leader.write(b"big/%d" % number) for number in range(KEYS)]
     cluster.until(lambda: all(completion.calls for completion in done))
@@ -51,20 +50,20 @@ def used(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
 
 def begin(cluster: Cluster, leader: Machine, via: Machine | None = None) -> Completion:
     """Start a delete, and run until the leader's held worker has to finish the precomputation."""
-    leader.worker.queue.hold = True
+    leader.worker.hold = True
     completion = (via or leader).submit(KvDeleteTree(b"big/"))
-    cluster.until(lambda: leader.replica.store.precomputed and len(leader.worker.queue))
+    cluster.until(lambda: leader.replica.store.precomputed and len(leader.worker.held))
     return completion
 
 
 def release(leader: Machine) -> None:
-    leader.worker.queue.hold = False
-    leader.worker.queue.release()
+    leader.worker.hold = False
+    leader.worker.release()
 
 
 @pytest.mark.parametrize("via", [0, 1])
 def test_other_writes_continue_while_a_delete_is_precomputed(used: list[bool], via: int) -> None:
-    cluster, leader = filled()
+    cluster, leader = filled(level=0)
     completion = begin(cluster, leader, cluster.machines[via])
     others = [machine.write(b"big/new") for machine in cluster.machines]
     others += [leader.write(b"other"), leader.submit(KvDeleteTree(b"big/12"))]
@@ -84,10 +83,10 @@ def test_other_writes_continue_while_a_transaction_replaces_a_tree(
     used: list[bool], via: int, value_bytes: int
 ) -> None:
     """This holds for any transaction size, although long writes are forwarded differently."""
-    cluster, leader = filled(level=1)
+    cluster, leader = filled()
     machine = cluster.machines[via]
     ops = (TxnOp(Verb.DELETE_TREE, b"big/"), TxnOp(Verb.SET, b"big/7", bytes(value_bytes)))
-    leader.worker.queue.hold = True
+    leader.worker.hold = True
     completion = machine.submit(Txn(ops, 0))
     others = [machine.submit(KvSet(b"big/8", bytes(value_bytes))), leader.write(b"other")]
     cluster.until(lambda: all(other.calls for other in others), 1.0)
@@ -105,8 +104,8 @@ def test_other_writes_continue_while_a_tree_is_copied(
     monkeypatch: pytest.MonkeyPatch, move: bool
 ) -> None:
     used = record_validity(monkeypatch, PrecomputedCommand)
-    cluster, leader = filled(level=1)
-    leader.worker.queue.hold = True
+    cluster, leader = filled()
+    leader.worker.hold = True
     copy = KvCopy(b"big/", b"new/", True, move, False, None, KEYS, 1 << 20, 100)
     completion, other = cluster.machines[1].submit(copy), cluster.machines[1].write(b"other")
     cluster.until(lambda: other.calls and leader.replica.store.precomputed, 1.0)
@@ -123,7 +122,7 @@ def test_every_node_precomputes_the_removal_of_a_session_or_node(
     monkeypatch: pytest.MonkeyPatch, end: Command
 ) -> None:
     used = record_validity(monkeypatch, PrecomputedCommand)
-    cluster, leader = filled(level=1)
+    cluster, leader = filled()
     node = Register("n1", Node("", "n1", "10.0.0.1"))
     services = [Register("n1", service=Service("n1", f"s{number}", "web")) for number in range(9)]
     session = SessionCreate(SESSION, "", "n1", 0, RELEASE, "", 0, (), ())
@@ -142,7 +141,7 @@ def test_every_node_precomputes_the_removal_of_a_session_or_node(
 
 def test_busy_log_does_not_overshoot_the_reserved_index(used: list[bool]) -> None:
     """The delete is proposed at that index, and any remaining work is done at apply time."""
-    cluster, leader = filled()
+    cluster, leader = filled(level=0)
     completion = begin(cluster, leader)
     others = []
     while leader.replica.store.precomputed and not leader.replica.store.precomputed.is_due:
@@ -195,7 +194,7 @@ def test_deposed_leader_requeues_its_deferred_deletes() -> None:
 
 
 def test_several_deletes_are_precomputed_in_sequence(used: list[bool]) -> None:
-    cluster, leader = filled()
+    cluster, leader = filled(level=0)
     results = [leader.submit(KvDeleteTree(prefix)) for prefix in (b"big/1", b"big/2", b"big/")]
     cluster.until(lambda: all(completion.calls for completion in results))
     assert used == [True, True, True]
@@ -207,7 +206,7 @@ def test_delete_is_proposed_even_if_its_precomputation_is_abandoned(
     monkeypatch: pytest.MonkeyPatch, used: list[bool]
 ) -> None:
     """A large concurrent change invalidates the precomputation, so no empty entries are appended."""
-    cluster, leader = filled()
+    cluster, leader = filled(level=0)
     completion = begin(cluster, leader)
     last = leader.replica.raft.log.last_index
     monkeypatch.setattr(store_module, "SMALL_BATCH_ROWS_MAX", 0)
@@ -226,7 +225,7 @@ def test_empty_entries_do_not_count_as_load(
     """Otherwise each delete would push the next one's reserved index further away."""
     monkeypatch.setattr(large_deletions, "_S_PER_KEY", 0.01)
     monkeypatch.setattr(large_deletions, "_RATE_MIN", 0)
-    cluster, leader = filled()
+    cluster, leader = filled(level=0)
     cluster.run(1.0)
     last = leader.replica.raft.log.last_index
     for number in range(1, 5):
@@ -253,7 +252,7 @@ def test_a_small_tree_is_not_worth_thousands_of_empty_entries(
 ) -> None:
     """A busy log and many other keys put the reserved index far ahead."""
     monkeypatch.setattr(large_deletions, "_S_PER_KEY", 100)
-    cluster, leader = filled()
+    cluster, leader = filled(level=0)
     while leader.replica.deletions._rate < 1:
         leader.write(b"other")
         cluster.run(0.01)
@@ -269,7 +268,7 @@ def test_precomputation_is_used_despite_writes_in_every_cycle(
 ) -> None:
     """Empty entries are appended in steps, the last one ahead of writes that would overshoot the index."""
     monkeypatch.setattr(large_deletions, "FILL_BATCH_ENTRIES", 5)
-    cluster, leader = filled()
+    cluster, leader = filled(level=0)
     completion = begin(cluster, leader)
     others = []
 
@@ -286,7 +285,7 @@ def test_precomputation_is_used_despite_writes_in_every_cycle(
 
 
 def test_writes_proposed_on_a_tick_do_not_overshoot_the_reserved_index(used: list[bool]) -> None:
-    cluster, leader = filled()
+    cluster, leader = filled(level=0)
     completion = begin(cluster, leader)
     replica = leader.replica
     prepared = replica.store.precomputed
@@ -307,9 +306,9 @@ def test_writes_proposed_on_a_tick_do_not_overshoot_the_reserved_index(used: lis
 @pytest.mark.parametrize("then", ["is ready", "hangs"])
 def test_leader_waits_for_a_follower_that_precomputes_slowly(then: str) -> None:
     """Otherwise reads on that follower would block behind the entry. The leader's wait is limited."""
-    cluster, leader = filled(level=1)
+    cluster, leader = filled()
     slow = cluster.machines[2]
-    slow.worker.queue.hold = True
+    slow.worker.hold = True
     completion = leader.submit(KvDeleteTree(b"big/"))
     cluster.run(0.5)
     assert leader.replica.store.precomputed.is_ready
@@ -325,24 +324,24 @@ def test_leader_waits_for_a_follower_that_precomputes_slowly(then: str) -> None:
 
 def test_slow_follower_keeps_its_precomputation() -> None:
     """The next delete is announced before the follower has applied the previous one."""
-    cluster, leader = filled(level=1)
+    cluster, leader = filled()
     slow = cluster.machines[2]
-    slow.journal.queue.hold = True
+    slow.journal.hold = True
     results = [leader.submit(KvDeleteTree(prefix)) for prefix in (b"big/1", b"big/2")]
     cluster.until(lambda: all(completion.calls for completion in results))
     cluster.run(0.1)
     prepared = slow.replica.store.precomputed
     assert prepared is not None
     assert (prepared.prefix, prepared.is_ready) == (b"big/1", True)
-    slow.journal.queue.hold = False
-    slow.journal.queue.release()
+    slow.journal.hold = False
+    slow.journal.release()
     assert_identical(cluster)
     assert prepared.is_due
 
 
 def test_forwarded_delete_waits_alone_and_gets_the_extended_timeout() -> None:
-    cluster, leader = filled(level=1)
-    leader.worker.queue.hold = True
+    cluster, leader = filled()
+    leader.worker.hold = True
     follower = cluster.machines[1]
     others = [follower.write(b"other/1")]
     completion = follower.submit(KvDeleteTree(b"big/"))
@@ -360,23 +359,21 @@ def test_forwarded_delete_waits_alone_and_gets_the_extended_timeout() -> None:
 @pytest.mark.parametrize("level", [0, 1])
 def test_delete_that_a_follower_considered_small_delays_no_other_write(level: int) -> None:
     """The follower's copy of the tree is outdated, and all writes in a batch share one response."""
-    cluster = Cluster(3, precompute_keys_min=10, apply_steps_max=5)
-    for machine in cluster.machines:
-        machine.level = level
+    cluster = Cluster(3, level=level, precompute_keys_min=10, apply_steps_max=5)
     leader, behind = cluster.found().led_by(0), cluster.machines[1]
     cluster.run(0.5)
-    behind.journal.queue.hold = True
+    behind.journal.hold = True
     done = [leader.write(b"big/%d" % number) for number in range(KEYS)]
     cluster.until(lambda: all(completion.calls for completion in done))
-    leader.worker.queue.hold = True
+    leader.worker.hold = True
     completion, other = behind.submit(KvDeleteTree(b"big/")), behind.write(b"other")
     cluster.until(lambda: other.calls, 1.0)
     assert other.error is None
     release(leader)
     cluster.until(lambda: completion.calls)
     assert completion.error is None
-    behind.journal.queue.hold = False
-    behind.journal.queue.release()
+    behind.journal.hold = False
+    behind.journal.release()
     assert list_keys(leader.replica.store) == [b"other"]
     assert_identical(cluster)
 
@@ -420,7 +417,7 @@ def test_nothing_is_precomputed_on_a_nearly_full_volume(
     used: list[bool], full: int, preparing: int
 ) -> None:
     """The flush would make RocksDB compact the whole tree again, which could fill the volume."""
-    cluster, leader = filled(level=1)
+    cluster, leader = filled()
     cluster.machines[full].replica.write_refusal = "the volume is nearly full"
     assert cluster.submit(leader, KvDeleteTree(b"big/"))
     assert_identical(cluster)

@@ -18,7 +18,7 @@ from kvnode.replica.requests.pending import (
 from kvnode.store.commands.acl import RULES_CHANGED
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.results import RefusalReason, Refused, Result
-from tests.support.cluster import Completion, patches_classes
+from tests.support.cluster import Completion
 
 COMMAND = KvSet(b"k", b"v")
 DONE = Result(True, 1)
@@ -126,7 +126,7 @@ def test_sweep_leaves_forwarded_writes_to_the_transport(pending) -> None:
     assert isinstance(completion.error, NoLeader)
 
 
-@patches_classes
+@pytest.mark.interpreted
 def test_sweep_before_the_first_deadline_visits_no_request(pending) -> None:
     """Up to 20,000 requests may be pending, and sweeps run several times per second."""
 
@@ -240,7 +240,7 @@ def test_local_only_requests_fail_and_the_others_keep_their_order(pending) -> No
     assert [*pending.writes, *pending.reads] == [own[0], own[2], own[1]]
 
 
-@patches_classes
+@pytest.mark.interpreted
 def test_queues_are_not_scanned_without_local_only_requests(
     pending,
 ) -> None:

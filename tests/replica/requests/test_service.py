@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from kvnode.errors import KvnodeError, MembershipRefused, NotLeader, RemoteProtocolError
+from kvnode.feature_levels import LEVEL
 from kvnode.ports import Hello
 from kvnode.raft.types import NodeId
 from kvnode.replica.requests.service import FOR_MEMBERS
@@ -95,7 +96,7 @@ def test_join_is_forwarded_to_the_leader_only_once(cluster: Cluster) -> None:
     new = {"node_id": NodeId("x"), "name": "x", "cluster_id": ""}
     completion = submit(cluster, 1, "join", ["x", "x", "x:1"], **new)
     assert completion.value == "n0"
-    completion = submit(cluster, 1, "join_hop", ["y", "y", "y:1"])
+    completion = submit(cluster, 1, "join_hop", ["y", "y", "y:1", False, LEVEL, ""])
     assert isinstance(completion.error, NotLeader)
 
 

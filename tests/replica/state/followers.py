@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from kvnode.raft.types import SnapshotMeta
 from tests.store.checks import check
 from tests.support.cluster import Cluster, Machine
 
@@ -23,6 +24,7 @@ def behind(count: int = 3, **settings: Any) -> tuple[Cluster, Machine, Machine]:
     """
     cluster = Cluster(count, log_entries_max=10, **settings).found()
     leader, late = cluster.led_by(0), cluster.machines[-1]
+    cluster.until(lambda: late.record.level == cluster.level)
     cluster.isolate(late)
     for number in range(40):
         leader.write(b"%d" % number)
@@ -36,3 +38,11 @@ def caught_up(leader: Machine, late: Machine) -> bool:
         and late.replica.store.digest == leader.replica.store.digest
         and not late.replica.applier.loading
     )
+
+
+def store_snapshot(machine: Machine, meta: SnapshotMeta, chunks: list[bytes]) -> None:
+    """Write a complete snapshot to a machine's disk, as if it had been received."""
+    writer = machine.snapshots.begin(meta)
+    for chunk in chunks:
+        writer.write(chunk)
+    writer.commit()

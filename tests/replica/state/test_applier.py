@@ -12,7 +12,7 @@ from kvnode.store import store as store_module
 from kvnode.store.commands.kv import KvDeleteTree
 from kvnode.store.commands.kv_extra import KvCopy
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
-from tests.replica.state.followers import assert_identical
+from tests.replica.state.followers import assert_identical, store_snapshot
 from tests.store.memory import MemoryEngine
 from tests.store.reads import list_keys
 from tests.support.cluster import Cluster, Completion, Machine
@@ -36,7 +36,7 @@ def start_cluster(**settings: int) -> tuple[Cluster, Machine]:
 def begin(cluster: Cluster, leader: Machine) -> Completion:
     """Run until every node is in the middle of deleting a tree, with no effect visible yet."""
     for machine in cluster.machines:
-        machine.worker.queue.hold = True
+        machine.worker.hold = True
     completion = leader.submit(KvDeleteTree(b"big/"))
     cluster.until(lambda: all(m.replica.applier.is_busy for m in cluster.machines))
     return completion
@@ -44,8 +44,8 @@ def begin(cluster: Cluster, leader: Machine) -> Completion:
 
 def release(cluster: Cluster) -> None:
     for machine in cluster.machines:
-        machine.worker.queue.hold = False
-        machine.worker.queue.release()
+        machine.worker.hold = False
+        machine.worker.release()
 
 
 def test_heartbeats_and_stale_reads_continue_during_a_slow_entry() -> None:
@@ -134,14 +134,14 @@ def test_snapshot_abandons_the_entries_in_progress() -> None:
     victim = cluster.machines[1]
     cluster.isolate(victim)
     for machine in (leader, cluster.machines[2]):
-        machine.worker.queue.hold = False
-        machine.worker.queue.release()
+        machine.worker.hold = False
+        machine.worker.release()
     after = leader.write(b"after")
     cluster.until(lambda: completion.calls and after.calls)
     raft, store = leader.replica.raft, leader.replica.store
     meta = SnapshotMeta(raft.log.last, raft.membership)
     assert meta.last.index == store.applied_index
-    victim.snapshots.whole = meta, list(store.dump())
+    store_snapshot(victim, meta, list(store.dump()))
     victim.replica.applier.loading = True
     victim.replica.step_snapshot(InstallSnapshot(raft.id, victim.replica.raft.id, raft.term, meta))
     cluster.network.heal()
@@ -187,13 +187,13 @@ def test_entries_in_progress_are_not_compacted() -> None:
     """RC-10: a node that crashes now has to apply them again."""
     cluster, leader = start_cluster(log_entries_max=10)
     for machine in cluster.machines:
-        machine.worker.queue.hold = True
+        machine.worker.hold = True
     done = [leader.submit(KvDeleteTree(b"big/")), *[leader.write(b"behind") for _ in range(40)]]
     log, store = leader.replica.raft.log, leader.replica.store
     cluster.until(lambda: log.applied_index == log.last_index > store.applied_index)
     cluster.run(3.0)
-    while len(leader.worker.queue):
-        leader.worker.queue.release(1)
+    while len(leader.worker.held):
+        leader.worker.release(1)
         assert log.base.index <= store.applied_index
     release(cluster)
     cluster.until(lambda: all(completion.calls for completion in done))

@@ -108,9 +108,9 @@ def test_saving_new_entries_takes_priority_over_applying(cluster: Cluster) -> No
     """The leader is waiting for the save."""
     leader, follower, _ = cluster.machines
     many = [leader.write(b"a%d" % number) for number in range(DEFERRED_MAX + 1)]
-    follower.journal.queue.hold = True
+    follower.journal.hold = True
     cluster.until(lambda: all(each.calls for each in many))
-    follower.journal.queue.release()  # the entries are now durable, but not known to be committed
+    follower.journal.release()  # the entries are now durable, but not known to be committed
     cluster.run(0.001)
     assert not has_applied(follower)
     newer = leader.write(b"newer")
@@ -118,6 +118,6 @@ def test_saving_new_entries_takes_priority_over_applying(cluster: Cluster) -> No
     log = follower.replica.raft.log
     assert log.commit_index - log.applied_index > DEFERRED_MAX
     assert not has_applied(follower)
-    follower.journal.queue.release()
+    follower.journal.release()
     cluster.run(0.001)
     assert has_applied(follower)

@@ -113,7 +113,7 @@ def test_diverged_learner_stops_and_does_not_count_as_a_vote() -> None:
 def test_lagging_or_unreachable_member_is_not_a_mismatch() -> None:
     cluster = start()
     cluster.machines[2].kill()
-    cluster.machines[1].worker.queue.hold = True
+    cluster.machines[1].worker.hold = True
     traffic(cluster)
     cluster.machines[2].start()
     traffic(cluster)

@@ -38,7 +38,7 @@ def test_oversized_log_drops_its_older_half_after_a_flush() -> None:
     log = node.replica.raft.log
     assert 15 <= log.last_index - log.base.index <= 25
     cluster.run(0.1)
-    assert node.base.last == log.base
+    assert node.stored_log().base.last == log.base
     assert flushed_index(node) >= log.base.index
 
 
@@ -48,12 +48,12 @@ def test_log_is_never_compacted_beyond_the_flushed_index() -> None:
     for _ in range(30):
         fill(cluster, node, 7)
         cluster.run(1.1)
-        assert node.base.last.index <= flushed_index(node)
+        assert node.stored_log().base.last.index <= flushed_index(node)
         node.kill()
         node.engines.crash(0)
         node.start()
         cluster.until(lambda: node.replica.is_leader and node.replica.raft.has_term_commit)
-    assert node.base.last.index > 50
+    assert node.stored_log().base.last.index > 50
     assert node.fatal is None
 
 
@@ -80,7 +80,7 @@ def test_log_with_few_large_entries_is_compacted_by_size() -> None:
 def test_unapplied_entries_are_not_compacted() -> None:
     cluster, node = start(3)
     for machine in cluster.machines[1:]:
-        machine.journal.queue.hold = True
+        machine.journal.hold = True
     for number in range(100):
         node.write(b"%d" % number)
     cluster.run(0.8)
@@ -138,6 +138,7 @@ def test_a_failed_flush_stops_the_node_and_compacts_nothing() -> None:
 
 def test_flush_that_did_not_run_is_retried() -> None:
     cluster, node = start()
+    cluster.run(2.0)  # the worker first updates the identity file
     node.worker.submit_error = Overloaded("busy")
     fill(cluster, node, 40)
     cluster.run(3.0)
@@ -149,13 +150,13 @@ def test_flush_that_did_not_run_is_retried() -> None:
 def test_nothing_is_compacted_while_a_snapshot_is_loaded() -> None:
     """RC-38."""
     cluster, node = start()
-    node.worker.queue.hold = True
+    node.worker.hold = True
     fill(cluster, node, 40)
-    cluster.until(lambda: len(node.worker.queue))
+    cluster.until(lambda: len(node.worker.held))
     node.replica.applier.loading = True
-    node.worker.queue.release()
+    node.worker.release()
     assert node.replica.raft.log.base.index == 0
-    node.worker.queue.hold = False
+    node.worker.hold = False
     cluster.run(3.0)
     assert node.replica.raft.log.base.index == 0
 

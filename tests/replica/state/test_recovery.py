@@ -28,10 +28,10 @@ from kvnode.replica.codec import encode
 from kvnode.replica.state.recovery import Recovery, load_snapshot, recover
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.store import Store
-from tests.disk.crash_disk import CrashDisk, MachineStopped
 from tests.replica.state.followers import behind, caught_up
 from tests.store.memory import MemoryEngine, MemoryEngineFactory
 from tests.support.cluster import Cluster, Machine
+from tests.support.disk import SimCrash, SimDisk
 
 MEMBERSHIP = Membership(
     voters=frozenset({NodeId("a")}), members=(Member(NodeId("a"), "n-0", "h:1"),)
@@ -56,18 +56,18 @@ class Engines(MemoryEngineFactory):
 
     __slots__ = ("_crash_disk",)
 
-    def __init__(self, disk: CrashDisk) -> None:
+    def __init__(self, disk: SimDisk) -> None:
         super().__init__()
         self._crash_disk = disk
 
     def create_next(self) -> MemoryEngine:
-        self._crash_disk.step("make an engine")
+        self._crash_disk.operate("make an engine")
         return super().create_next()
 
     def switch_to_next(self) -> None:
-        self._crash_disk.step("switch the engine")
+        self._crash_disk.operate("switch the engine")
         super().switch_to_next()
-        self._crash_disk.step("after the switch")
+        self._crash_disk.operate("after the switch")
 
 
 class DirectJournal:
@@ -101,7 +101,7 @@ class Volume:
     """
 
     def __init__(self, seed: int, log: list[Entry]) -> None:
-        self.disk = CrashDisk(seed)
+        self.disk = SimDisk(seed)
         self.engines = Engines(self.disk)
         core, _ = open_journal(self.disk, "/d/raft", fresh=True)
         core.run([Save(HardState(Term(log[-1].term if log else 1), None), log)])
@@ -194,7 +194,7 @@ def test_power_loss_at_any_step_of_the_installation_is_recovered(name: str, orde
     for at in range(1, operations(name, order) + 1):
         volume = Volume(at, LOGS[name])
         volume.disk.crash_at = volume.disk.operations + at
-        with pytest.raises(MachineStopped):
+        with pytest.raises(SimCrash):
             volume.install(order, keeps_log=name == "matching")
         volume.disk.crash()
         volume.engines.crash(0)
@@ -226,7 +226,7 @@ def test_power_loss_at_any_step_of_the_recovery_is_recovered(name: str) -> None:
         volume.disk.crash_at = at
         try:
             volume.recover()
-        except MachineStopped:
+        except SimCrash:
             volume.disk.crash()
             volume.engines.crash(0)
         else:
@@ -277,11 +277,11 @@ def test_an_empty_disk_is_an_empty_node() -> None:
 
 def step(cluster: Cluster, late: Machine, first: str) -> bool:
     """Complete one disk operation, preferring the thread named by ``first``."""
-    queues = [late.journal.queue, late.worker.queue]
+    queues = [late.journal, late.worker]
     if first == "worker":
         queues.reverse()
     for queue in queues:
-        if len(queue):
+        if queue.held:
             queue.release(1)
             return True
     cluster.run(0.02)
@@ -294,7 +294,7 @@ def test_crash_between_any_two_disk_operations_is_recovered(first: str, power_lo
     done = 0
     for kill_after in range(1, 60):
         cluster, leader, late = behind()
-        late.journal.queue.hold = late.worker.queue.hold = True
+        late.journal.hold = late.worker.hold = True
         cluster.network.heal()
         done = 0
         while done < kill_after and not caught_up(leader, late):
@@ -302,11 +302,12 @@ def test_crash_between_any_two_disk_operations_is_recovered(first: str, power_lo
         finished = caught_up(leader, late)
         late.kill()
         if power_lost:
+            late.disk.crash()
             late.engines.crash(0)
         late.start()
         cluster.until(lambda leader=leader, late=late: caught_up(leader, late))  # type: ignore[misc]
         assert late.fatal is None
-        assert late.snapshots.whole is None
+        assert late.snapshots.complete() is None
         if finished:
             break
     assert done > 5, "the installation has more than five steps"

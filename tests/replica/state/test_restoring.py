@@ -21,7 +21,8 @@ from kvnode.store.snapshot import LOAD_ROWS_MAX
 from tests.store.checks import check
 from tests.store.reads import list_keys
 from tests.store.restores import HOLDER, OTHER, RESTORE, key_row, pieces, session_row
-from tests.support.cluster import Cluster, Completion, Machine, SimulatedCrash
+from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.disk import SimCrash
 
 ROWS = [session_row(), *[key_row(b"new/%02d" % number) for number in range(9)]]
 ONE = "8a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"
@@ -86,7 +87,7 @@ def staged() -> tuple[Cluster, Machine, RestoreFinish]:
 def begin(cluster: Cluster, leader: Machine, finish: RestoreFinish) -> Completion:
     """Propose the final entry, and run until every node is about to build the new state."""
     for machine in cluster.machines:
-        machine.worker.queue.hold = True
+        machine.worker.hold = True
     completion = leader.submit(finish)
     cluster.until(lambda: all(m.replica.applier.rebuilding for m in cluster.machines))
     return completion
@@ -94,8 +95,8 @@ def begin(cluster: Cluster, leader: Machine, finish: RestoreFinish) -> Completio
 
 def release(cluster: Cluster) -> None:
     for machine in cluster.machines:
-        machine.worker.queue.hold = False
-        machine.worker.queue.release()
+        machine.worker.hold = False
+        machine.worker.release()
 
 
 def test_later_entries_wait_for_the_rebuild() -> None:
@@ -197,7 +198,7 @@ class Dying:
 
     def _die(self, moment: str) -> None:
         if moment == self._when:
-            raise SimulatedCrash(self._machine)
+            raise SimCrash(self._machine)
 
 
 @pytest.mark.parametrize("when", ["created", "built", "switched"])
@@ -210,7 +211,7 @@ def test_crash_during_the_rebuild_leaves_the_old_or_the_new_state(when: str, who
         victim.replica.restorer.close()  # as after a restart, nothing is prepared
     victim.replica.restorer._state._engines = Dying(victim, when)  # type: ignore[assignment]
     leader.submit(finish)
-    with pytest.raises(SimulatedCrash):
+    with pytest.raises(SimCrash):
         cluster.run(10.0)
     victim.kill()
     victim.start()
@@ -228,7 +229,7 @@ def test_node_that_crashes_while_preparing_still_completes_the_restore(who: int)
     victim.replica.restorer._state._engines = Dying(victim, "created")  # type: ignore[assignment]
     commands = pieces(ROWS, 3)
     cluster.machines[2].submit(commands[0])
-    with pytest.raises(SimulatedCrash):
+    with pytest.raises(SimCrash):
         cluster.run(10.0)
     victim.kill()
     victim.start()
@@ -306,13 +307,13 @@ def test_half_prepared_engine_is_not_used_for_the_new_state() -> None:
             return created[0]
 
     victim.replica.restorer._state._engines = Engines(victim, "")  # type: ignore[assignment]
-    victim.worker.queue.hold = True
+    victim.worker.hold = True
     rows = [key_row(b"new/%02d" % number) for number in range(LOAD_ROWS_MAX + 50)]
     rows.sort()
     assert submit(cluster, leader, pieces(rows, len(rows))) == [True, True]
     cluster.until(lambda: victim.replica.applier.rebuilding)
-    victim.worker.queue.hold = False
-    victim.worker.queue.release()
+    victim.worker.hold = False
+    victim.worker.release()
     cluster.until(lambda: all(map(restored, cluster.machines)))
     assert created
     assert_converged(cluster)
@@ -506,10 +507,8 @@ def test_a_restored_session_of_a_foreign_node_stays_for_a_minute() -> None:
 def test_final_entry_waits_until_the_voters_have_prepared(slow: int, recovers: bool) -> None:
     """Otherwise all writes, or one node's reads, would wait for that work. A stuck voter times out."""
     cluster = Cluster(3)
-    for machine in cluster.machines:
-        machine.level = 1
     cluster.found().led_by(0)
-    queue = cluster.machines[slow].worker.queue
+    queue = cluster.machines[slow].worker
     queue.hold = True
     submit(cluster, cluster.machines[1], pieces(ROWS, 3)[:-1])
     completion = Completion()
@@ -529,9 +528,7 @@ def test_a_voter_without_space_is_reported_before_the_final_entry(
     count: int, is_rejected: bool
 ) -> None:
     """A few pieces fit into the reserve, so a small archive can still free a nearly full volume."""
-    cluster = Cluster(3)
-    for machine in cluster.machines:
-        machine.level = 1
+    cluster = Cluster(3, level=1)  # from level 2 on, such a voter defers the keys instead
     leader = cluster.found().led_by(0)
     cluster.machines[2].replica.write_refusal = "the volume is nearly full"
     submit(cluster, leader, pieces([key_row(b"%02d" % number) for number in range(count)], 1)[:-1])
@@ -549,8 +546,6 @@ RESERVE = 16
 def tight(free: Callable[[], int] = lambda: RESERVE) -> tuple[Cluster, Machine, Machine]:
     """Return a cluster at feature level 2, its leader, and a follower with this much free space."""
     cluster = Cluster(3)
-    for machine in cluster.machines:
-        machine.level = 2
     leader = cluster.found().led_by(0)
     submit(cluster, leader, [RaiseLevel(2), KvSet(b"old/4", b"v")])
     follower = cluster.machines[2]

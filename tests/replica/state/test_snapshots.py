@@ -6,6 +6,8 @@ from typing import Any
 
 import pytest
 
+from kvnode.disk.journal import Reset, Save
+from kvnode.disk.snapshots import FileSnapshotStore, FileSnapshotWriter
 from kvnode.errors import (
     CorruptLog,
     DiskFailed,
@@ -18,35 +20,61 @@ from kvnode.errors import (
 from kvnode.raft.messages import Heartbeat, InstallSnapshot
 from kvnode.raft.types import HardState, Index, LogId, Member, NodeId, SnapshotMeta, Term
 from kvnode.replica.facade import Consistency
-from tests.replica.state.followers import behind, caught_up
+from tests.replica.state.followers import behind, caught_up, store_snapshot
 from tests.support.cluster import Cluster, Completion, Machine
+
+
+class SnapshotSteps:
+    """Records the steps of storing received snapshots. ``fail`` maps a step to the error it raises."""
+
+    def __init__(self) -> None:
+        self.log: list[str] = []
+        self.fail: dict[str, KvnodeError] = {}
+
+    def wrap(self, method: Any) -> Any:
+        def step(*arguments: Any) -> Any:
+            self.log.append(method.__name__)
+            if method.__name__ in self.fail:
+                raise self.fail[method.__name__]
+            return method(*arguments)
+
+        return step
+
+
+@pytest.fixture
+def steps(monkeypatch: pytest.MonkeyPatch) -> SnapshotSteps:
+    spy = SnapshotSteps()
+    for name in ("begin", "write", "commit", "abort", "discard"):
+        owner = FileSnapshotStore if hasattr(FileSnapshotStore, name) else FileSnapshotWriter
+        monkeypatch.setattr(owner, name, spy.wrap(getattr(owner, name)))
+    return spy
 
 
 def until_loading(cluster: Cluster, late: Machine) -> None:
     """Run until the snapshot is complete on disk and the worker's next job would load it."""
-    while late.snapshots.whole is None:
+    while late.snapshots.complete() is None:
         cluster.run(0.05)
-        late.worker.queue.release(1)
+        late.worker.release(1)
     cluster.run(0.2)
 
 
-def test_follower_behind_the_log_catches_up_by_snapshot() -> None:
+def test_follower_behind_the_log_catches_up_by_snapshot(steps: SnapshotSteps) -> None:
     cluster, leader, late = behind()
     cluster.network.heal()
     cluster.until(lambda: caught_up(leader, late))
-    assert late.snapshots.log == ["begin", "write", "write", "commit", "discard"]
+    assert steps.log == ["begin", "write", "write", "commit", "discard"]
     completion = late.write(b"after")
     cluster.until(lambda: completion.calls)
     assert completion.error is None
-    assert late.snapshots.whole is None
+    assert late.snapshots.complete() is None
 
 
 def test_nothing_is_applied_and_no_read_is_released_while_a_snapshot_is_loaded() -> None:
     """RC-38. Stale reads continue from the old engine."""
     cluster, _leader, late = behind()
-    late.worker.queue.hold = True
+    late.worker.hold = True
     cluster.network.heal()
-    cluster.until(lambda: len(late.worker.queue))
+    cluster.until(lambda: len(late.worker.held))
     before = late.replica.store.applied_index
     until_loading(cluster, late)
     completion, stale = late.read(), Completion()
@@ -56,10 +84,10 @@ def test_nothing_is_applied_and_no_read_is_released_while_a_snapshot_is_loaded()
     assert completion.calls == 0
     assert stale.calls == 1
     assert late.replica.store.get(b"39") is None
-    late.worker.queue.release(1)  # loaded; the old engine is still to be closed
+    late.worker.release(1)  # loaded; the old engine is still to be closed
     assert late.replica.store.get(b"39") is not None
-    late.worker.queue.hold = False
-    late.worker.queue.release()
+    late.worker.hold = False
+    late.worker.release()
     cluster.until(lambda: completion.calls)
     assert completion.error is None
 
@@ -95,7 +123,7 @@ def test_the_old_engine_is_closed_only_after_the_new_one_is_in_place() -> None:
 def test_a_leader_that_loads_a_snapshot_has_none_to_send() -> None:
     """Its log begins after the applied index of its store."""
     cluster, _leader, late = behind()
-    late.worker.queue.hold = True
+    late.worker.hold = True
     cluster.network.heal()
     until_loading(cluster, late)
     cluster.until(lambda: late.replica.raft.log.base.index > 20)
@@ -107,10 +135,12 @@ def test_a_leader_that_loads_a_snapshot_has_none_to_send() -> None:
 
 
 @pytest.mark.parametrize("step", ["begin", "write", "commit"])
-def test_snapshot_that_does_not_fit_is_dropped_without_stopping_the_node(step: str) -> None:
+def test_snapshot_that_does_not_fit_is_dropped_without_stopping_the_node(
+    steps: SnapshotSteps, step: str
+) -> None:
     """RC-70: there is no crash loop. The leader retries after a pause."""
     cluster, leader, late = behind()
-    late.snapshots.fail[step] = DiskFull("no space left")
+    steps.fail[step] = DiskFull("no space left")
     cluster.network.heal()
     began, requested = cluster.world.now, len(leader.events("snapshot_needed"))
     cluster.until(lambda: len(leader.events("snapshot_send_failed")) >= 3)
@@ -121,15 +151,15 @@ def test_snapshot_that_does_not_fit_is_dropped_without_stopping_the_node(step: s
     completion = leader.write(b"more")
     cluster.until(lambda: completion.calls)
     assert completion.error is None
-    late.snapshots.fail.clear()
+    steps.fail.clear()
     cluster.until(lambda: caught_up(leader, late))
 
 
 @pytest.mark.parametrize("step", ["write", "commit", "discard"])
-def test_disk_failure_while_receiving_stops_the_node(step: str) -> None:
+def test_disk_failure_while_receiving_stops_the_node(steps: SnapshotSteps, step: str) -> None:
     """RC-8: a failed write is never retried."""
     cluster, _leader, late = behind()
-    late.snapshots.fail[step] = DiskFailed("input/output error")
+    steps.fail[step] = DiskFailed("input/output error")
     cluster.network.heal()
     cluster.until(lambda: late.fatal)
     assert isinstance(late.fatal, DiskFailed)
@@ -145,12 +175,12 @@ def test_rejected_worker_job_ends_only_the_stream() -> None:
     cluster.until(lambda: caught_up(leader, late))
 
 
-def test_nearly_full_node_rejects_a_snapshot() -> None:
+def test_nearly_full_node_rejects_a_snapshot(steps: SnapshotSteps) -> None:
     cluster, leader, late = behind()
     late.replica.write_refusal = "1 MiB free"
     cluster.network.heal()
     cluster.until(lambda: leader.events("snapshot_send_failed"))
-    assert late.snapshots.log == []
+    assert steps.log == []
     late.replica.write_refusal = ""
     cluster.until(lambda: caught_up(leader, late))
 
@@ -209,14 +239,16 @@ class Dumps:
 
 
 @pytest.mark.parametrize("trouble", ["none", "refused", "cut", "no_space"])
-def test_a_dump_is_closed_exactly_once_however_the_stream_ends(trouble: str) -> None:
+def test_a_dump_is_closed_exactly_once_however_the_stream_ends(
+    steps: SnapshotSteps, trouble: str
+) -> None:
     """An open dump keeps the engine's directory locked."""
     cluster, leader, late = behind(snapshot_pause_s=100.0)
     dumps = Dumps(leader)
     if trouble == "refused":
         late.replica.applier.loading = True
     if trouble == "no_space":
-        late.snapshots.fail["write"] = DiskFull("no space")
+        steps.fail["write"] = DiskFull("no space")
     cluster.network.heal()
     cluster.until(lambda: dumps.open)
     if trouble == "cut":
@@ -230,7 +262,7 @@ def test_a_dump_is_closed_exactly_once_however_the_stream_ends(trouble: str) -> 
 def test_a_deposed_leader_ends_its_stream() -> None:
     """The stream is useless, and it would block the next leader's."""
     cluster, leader, late = behind()
-    leader.worker.queue.hold = True
+    leader.worker.hold = True
     cluster.network.heal()
     cluster.until(lambda: leader.replica.sender.busy_with)
     requested: list[Any] = []
@@ -292,7 +324,9 @@ def receiving() -> Receiving:
     return Receiving()
 
 
-def test_a_newer_leaders_stream_replaces_an_older_ones(receiving: Receiving) -> None:
+def test_a_newer_leaders_stream_replaces_an_older_ones(
+    steps: SnapshotSteps, receiving: Receiving
+) -> None:
     r = receiving
     assert r.receiver.begin(r.hellos[0], r.term, r.meta)
     assert r.chunk(0) is None
@@ -301,7 +335,7 @@ def test_a_newer_leaders_stream_replaces_an_older_ones(receiving: Receiving) -> 
     assert isinstance(r.chunk(0), PeerUnreachable), "the old sender gets an error"
     assert isinstance(r.end(0, ok=False), PeerUnreachable), "it cannot end the new stream"
     assert r.chunk(1) is None
-    assert r.node.snapshots.log == ["begin", "write", "abort", "begin", "write"]
+    assert steps.log == ["begin", "write", "abort", "begin", "abort", "write"]  # begin aborts again
 
 
 def test_stream_of_an_old_term_fails_at_its_next_chunk(
@@ -343,17 +377,17 @@ def test_snapshot_that_the_core_no_longer_needs_is_dropped(
     r = receiving
     assert r.receiver.begin(r.hellos[0], r.term, r.meta)
     assert r.chunk(0) is None
-    r.node.worker.queue.hold = True
+    r.node.worker.hold = True
     completions: list[KvnodeError | None] = []
     r.receiver.end(r.hellos[0], True, completions.append)
     raft = r.node.replica.raft
     raft.step(Heartbeat(NodeId("n1"), raft.id, Term(r.term + 1), Index(0), 0))
-    r.node.worker.queue.hold = False
-    r.node.worker.queue.release()
+    r.node.worker.hold = False
+    r.node.worker.release()
     r.cluster.run(0.1)
     assert completions == [None]
     assert not r.node.replica.applier.loading
-    assert r.node.snapshots.whole is None
+    assert r.node.snapshots.complete() is None
     assert r.node.fatal is None
 
 
@@ -364,13 +398,12 @@ def test_the_hard_state_is_saved_before_the_log_is_reset(receiving: Receiving) -
     r = receiving
     term = Term(r.term + 3)
     meta = SnapshotMeta(LogId(Index(50), Term(r.term + 2)), r.meta.membership)
-    r.node.journal.queue.hold = True
-    r.node.journal.calls.clear()
+    r.node.journal.hold = True
     r.node.replica.step_snapshot(InstallSnapshot(NodeId("n1"), NodeId("n2"), term, meta))
-    assert r.node.journal.calls[:2] == ["save+state", "reset"]
-    r.node.journal.queue.release(2)  # the fake journal checks the terms, as a restart would
-    assert r.node.hard_state == HardState(term, None)
-    assert r.node.base.last == meta.last
+    assert [type(operation) for operation, _ in r.node.journal.held[:2]] == [Save, Reset]
+    r.node.journal.release(2)  # the machine checks the terms, as a restart would
+    assert r.node.stored_log().hard_state == HardState(term, None)
+    assert r.node.stored_log().base.last == meta.last
 
 
 def test_writes_skipped_by_a_snapshot_have_an_unknown_outcome() -> None:
@@ -394,10 +427,10 @@ def test_writes_skipped_by_a_snapshot_have_an_unknown_outcome() -> None:
 def test_snapshot_with_a_wrong_index_stops_the_node() -> None:
     cluster, leader, late = behind()
     cluster.network.heal()
-    cluster.until(lambda: late.snapshots.whole)
-    assert late.snapshots.whole is not None
-    meta, chunks = late.snapshots.whole
-    late.snapshots.whole = (meta, chunks[:-1])
+    cluster.until(lambda: late.snapshots.complete())
+    assert late.snapshots.complete() is not None
+    meta, handle = late.snapshots.complete()
+    store_snapshot(late, meta, list(late.snapshots.read(handle))[:-1])
     cluster.until(lambda: late.fatal)
     assert isinstance(late.fatal, CorruptLog | InvariantBroken)
     assert leader.fatal is None

@@ -45,7 +45,7 @@ class Acls(Workload):
     def turn(self, client: Client) -> None:
         rng, bench = client.rng, self.bench
         node = rng.choice(bench.up())
-        if not node.build.is_current:
+        if not node.level:
             bench.read(client, node, "rules of a released version", lambda _: None, _ignore)
             return
         assert node.replica is not None

@@ -1,7 +1,7 @@
 """The base class of workloads, which supply a feature's operations and invariants.
 
 To add a workload, subclass ``Workload`` in a new module in this directory and list it in
-``catalog.py``. Each workload's weight is drawn from its own random generator, so a new workload does
+``all_workloads.py``. Each workload's weight is drawn from its own random generator, so a new workload does
 not change the draws of the others. During a run:
 
 1. ``turn`` is called when a client is idle and this workload is chosen. It sends one request with

@@ -15,6 +15,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from kvnode.errors import KvnodeError
+from kvnode.feature_levels import level_of
 from kvnode.replica.clocks.check_timers import EXPIRED
 from kvnode.replica.clocks.leader_clock import STEP_MAX_S
 from kvnode.store.commands.base import Command
@@ -85,7 +86,7 @@ class Catalog(Workload):
         match kind:
             case "register":
                 command = self._registration(client, owner, service)
-                if self._numbers % 2 and node.build.is_current:
+                if self._numbers % 2 and node.level >= level_of(_as_transaction(command)):
                     command = _as_transaction(command)
             case "report":
                 status = rng.choice((PASSING, PASSING, PASSING, WARNING, CRITICAL))

@@ -4,6 +4,9 @@ The expected changes are computed from the oracle's state after each commit. A r
 position. Any node must return exactly the changes after it, or correctly report that the position is
 compacted. A streaming feed waits on a node's watches like the HTTP feeds do, resumes from
 ``Watches.settled``, and must not miss a change either.
+
+Clients also purge the history. Once a node has applied a purge, it must return none of the earlier
+values of those keys, but still every change, the current values, and the values of all other keys.
 """
 
 from __future__ import annotations
@@ -13,10 +16,12 @@ from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
 
-from kvnode.errors import Compacted, KvnodeError
+from kvnode.errors import Compacted, KvnodeError, ValuePurged
+from kvnode.feature_levels import level_of
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.history import Changes, HistoryChange, Position, TrimHistory
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
+from kvnode.store.commands.purge import PurgeHistory
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.records import KV, KVPair, decode_key, key_range
 from kvnode.store.results import Result, Value
@@ -48,6 +53,8 @@ class _Past(NamedTuple):
     found: bool
     pair: KVPair | None
     floor: int
+    applied: int
+    is_purged: bool = False
 
 
 @dataclass
@@ -73,6 +80,8 @@ class ChangeFeed(Workload):
         self._changes: list[tuple[int, bytes, KVPair | None, KVPair | None]] = []
         self._order: list[tuple[int, bytes]] = []
         """The index and key of each expected change."""
+        self._purged_at: dict[tuple[bytes, int], int] = {}
+        """The index of the purge that erased a value, by its key and modify index."""
 
     @classmethod
     def window(cls, seed: int) -> int:
@@ -85,6 +94,11 @@ class ChangeFeed(Workload):
         if isinstance(command, TrimHistory):
             self.bench.note("history trimmed")
             return
+        if isinstance(command, PurgeHistory):
+            for _, key, old, _ in self._changes:
+                is_selected = key.startswith(command.key) if command.tree else key == command.key
+                if is_selected and old is not None and old.value:
+                    self._purged_at.setdefault((key, old.modify_index), index)
         rows = dict(self.bench.oracle.engine.scan(*key_range(KV, b"")))
         if rows == self._rows:
             return
@@ -99,6 +113,27 @@ class ChangeFeed(Workload):
             if old != new:
                 self._changes.append((index, key, old, new))
                 self._order.append((index, key))
+
+    def _is_purged(self, pair: KVPair | None, applied: int) -> bool:
+        return (
+            pair is not None
+            and self._purged_at.get((pair.key, pair.modify_index), applied + 1) <= applied
+        )
+
+    def _visible(self, pair: KVPair | None, applied: int) -> tuple[KVPair | None, bool]:
+        """Return a pair as a node at index ``applied`` must report it, and whether it is purged."""
+        if not self._is_purged(pair, applied):
+            return pair, False
+        self.bench.note("purged value read")
+        return pair._replace(value=b""), True
+
+    def _check_past(self, key: bytes, past: _Past) -> None:
+        if past.found != (past.floor <= past.index):
+            raise Violation(f"{key!r} at {past.index}: known {past.found}, from {past.floor}")
+        pair = self._as_of(key, past.index)
+        expected = (None, True) if self._is_purged(pair, past.applied) else (pair, False)
+        if past.found and (past.pair, past.is_purged) != expected:
+            raise Violation(f"{key!r}: got {past}, expected {expected}")
 
     def _between(
         self, since: Position, until: Position, prefix: bytes
@@ -128,7 +163,10 @@ class ChangeFeed(Workload):
         if not read.floor <= low:
             raise Violation(f"{who}: changes from {since}, below the window at {read.floor}")
         reported = [_plain(change) for change in read.part.found]
-        truth = self._between(since, read.part.position, reader.prefix)
+        truth = [
+            (index, key, self._visible(old, read.applied), self._visible(new, read.applied))
+            for index, key, old, new in self._between(since, read.part.position, reader.prefix)
+        ]
         if reported != truth:
             raise Violation(
                 f"{who}: {reader.prefix!r} from {since}: got {reported}, expected {truth}"
@@ -144,7 +182,10 @@ class ChangeFeed(Workload):
         node = client.rng.choice(self.bench.up())
         dice = client.rng.random()
         free = [reader for reader in self._readers if not reader.busy]
-        if dice < 0.4 or not free:
+        if dice < 0.03 and node.level >= level_of(PurgeHistory(b"")):
+            purge = PurgeHistory(self.rng.choice(_PREFIXES), tree=self.rng.random() < 0.5)
+            self.bench.write(client, node, purge, _ignore)
+        elif dice < 0.4 or not free:
             self.bench.write(client, node, self._draw(client), _ignore)
         elif dice < 0.85:
             self._read_on(client, node, client.rng.choice(free))
@@ -198,20 +239,12 @@ class ChangeFeed(Workload):
         back = client.rng.choice((0, 1, 5, 40))
 
         def look(store: Store) -> _Past:
-            index = max(0, store.applied_index - back)
-            try:
-                return _Past(index, True, store.as_of(key, index), store.history_floor())
-            except Compacted:
-                return _Past(index, False, None, store.history_floor())
+            return _past(store, key, max(0, store.applied_index - back))
 
         def on_response(past: _Past | None, error: KvnodeError | None) -> None:
-            if past is None:
-                return
-            if past.found != (past.floor <= past.index):
-                raise Violation(f"{key!r} at {past.index}: known {past.found}, from {past.floor}")
-            if past.found and past.pair != self._as_of(key, past.index):
-                raise Violation(f"{key!r} was not {past.pair} at {past.index}")
-            self.bench.note("past read")
+            if past is not None:
+                self._check_past(key, past)
+                self.bench.note("past read")
 
         self.bench.read(client, node, f"{key!r} {back} back", look, on_response)
 
@@ -266,8 +299,17 @@ class ChangeFeed(Workload):
         floor, applied = store.history_floor(), store.applied_index
         for key in _KEYS:
             for index in range(floor, applied + 1, 1 + (applied - floor) // 50):
-                if store.as_of(key, index) != self._as_of(key, index):
-                    raise Violation(f"{key!r} at {index}: {store.as_of(key, index)}")
+                self._check_past(key, _past(store, key, index))
+
+
+def _past(store: Store, key: bytes, index: int) -> _Past:
+    window = (store.history_floor(), store.applied_index)
+    try:
+        return _Past(index, True, store.as_of(key, index), *window)
+    except ValuePurged:
+        return _Past(index, True, None, *window, is_purged=True)
+    except Compacted:
+        return _Past(index, False, None, *window)
 
 
 def _changes(store: Store, since: Position, prefix: bytes, rows_max: int) -> _Read:
@@ -278,8 +320,14 @@ def _changes(store: Store, since: Position, prefix: bytes, rows_max: int) -> _Re
     return _Read(part, store.history_floor(), store.applied_index)
 
 
-def _plain(change: HistoryChange) -> tuple[int, bytes, KVPair | None, KVPair | None]:
-    return change.index, change.key, change.old, change.new
+def _plain(change: HistoryChange) -> tuple[object, ...]:
+    change = HistoryChange(*change)  # Earlier releases have fewer fields.
+    return (
+        change.index,
+        change.key,
+        (change.old, change.is_old_purged),
+        (change.new, change.is_new_purged),
+    )
 
 
 def _as_key(position: Position) -> tuple[int, bytes]:

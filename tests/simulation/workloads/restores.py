@@ -71,11 +71,7 @@ class Restores(Workload):
             job = self._jobs[client.name] = self._new_job(client)
         dice = rng.random()
         # The released build cannot propose commands that it does not know.
-        if (
-            job is not None
-            and dice < 0.8
-            and (node.build.is_current or not level_of(job.commands[-1]))
-        ):
+        if job is not None and dice < 0.8 and node.level >= level_of(job.commands[-1]):
             self._send_next_step(client, node, job)
         elif dice < 0.9:
             self.bench.read(client, node, "list g/", _check_atomic, _ignore)

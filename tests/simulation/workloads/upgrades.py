@@ -1,8 +1,8 @@
 """Upgrade workload: the feature level follows the oldest member (``kvnode.feature_levels``).
 
 It runs only in mixed-version seeds, where nodes are upgraded and downgraded at any time. Clients
-request a higher level at random nodes. The level may rise only if no member has recently run the
-released build, and it must rise once all members run the current build.
+request a higher level at random nodes. The level may rise only if no member has recently run a
+build below it, and it must reach the highest level that all members support.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from tests.simulation.workloads.base import Workload
 
 DELAYED_S = 8.0
 """The longest that a pause, a clogged connection and a slow disk together can delay a decision."""
-_RAISED = encode(RaiseLevel(LEVEL))
+_LEVELS = {encode(RaiseLevel(level)): level for level in range(1, LEVEL + 1)}
 
 
 class Upgrades(Workload):
@@ -45,9 +45,13 @@ class Upgrades(Workload):
     def _writing(self, node_id: NodeId, entries: Iterable[Entry]) -> None:
         entries = tuple(entries)
         for entry in entries:
-            if entry.data == _RAISED and not self.bench.oracle.level():
-                self._check_versions(self._removed_before(entry))
+            if (level := _LEVELS.get(entry.data)) and level > self.bench.oracle.level():
+                self._check_versions(level, self._removed_before(entry))
         self._inner(node_id, entries)
+
+    def finish(self, store: Store) -> None:
+        if self.bench.oracle.level() == LEVEL and all(n.build.is_current for n in self.bench.up()):
+            self.bench.note(f"completed the upgrade from {self.bench.swarm.release}")
 
     def _removed_before(self, entry: Entry) -> set[NodeId]:
         """Return the members whose removal precedes ``entry``, and so commits whenever it does."""
@@ -59,19 +63,21 @@ class Upgrades(Workload):
             for removed in log.membership_at(entry.index).removed
         }
 
-    def _check_versions(self, removed: set[NodeId]) -> None:
+    def _check_versions(self, level: int, removed: set[NodeId]) -> None:
         membership = self.bench.invariants.membership
         members = membership.members if membership is not None else ()
         names = {member.name for member in members if member.node_id not in removed}
         for node in self.bench.nodes:
             since = self.bench.now - node.version_since
-            if node.name in names and not node.build.is_current and since > self._unnoticed_s:
-                raise Violation(f"the level was raised while {node.name} runs the released version")
+            if node.name in names and node.level < level and since > self._unnoticed_s:
+                raise Violation(
+                    f"level {level} was set while {node.name} runs {node.build.version}"
+                )
 
     def turn(self, client: Client) -> None:
         """Request the new feature level, or propose its entry directly."""
         node = client.rng.choice(self.bench.up())
-        if not node.build.is_current:
+        if node.level < LEVEL:
             self.bench.read(client, node, "level of a released version", _nothing, _ignore)
         elif client.rng.random() < 0.5:
             self.bench.write(client, node, RaiseLevel(LEVEL), self._on_response)
@@ -86,13 +92,12 @@ class Upgrades(Workload):
         self.bench.note("level refused" if isinstance(error, LevelTooLow) else "level asked")
 
     def missing(self) -> str | None:
-        """Require the new level once all members are upgraded. A dead member may still be on the old
-        build.
-        """
+        """Require the level of the oldest member. A dead member may still hold the level back."""
         started = [node for node in self.bench.nodes if node.life]
-        if not all(node.is_up and node.build.is_current for node in started):
+        if not all(node.is_up for node in started):
             return None
-        return None if self.bench.oracle.level() == LEVEL else "the newest level"
+        level = min(node.level for node in started)
+        return None if self.bench.oracle.level() >= level else f"level {level}"
 
 
 def _nothing(_store: Store) -> None:

@@ -1,0 +1,106 @@
+"""Memory engines that share the faults of a simulated disk, and can charge simulated CPU time."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Callable, Collection, Iterable, Sequence
+from typing import Any
+
+from kvnode.scheduling.steps import Steps
+from kvnode.store.engine import Rows, StagedBatch, Write
+from tests.store.memory import MemoryEngine, MemoryEngineFactory, StagedRows, taken
+from tests.support.disk import SimDisk
+
+Worked = Callable[[int], None]
+"""Charges simulated CPU time for a number of records read or written."""
+
+
+class _Engine(MemoryEngine):
+    """A memory engine whose flush is subject to disk faults and crashes."""
+
+    __slots__ = ("_sim_disk",)
+
+    def __init__(self, engine_disk: Any, sim_disk: SimDisk) -> None:
+        super().__init__(engine_disk)
+        self._sim_disk = sim_disk
+
+    def flush(self) -> None:
+        self._sim_disk.operate("state", sync=True)
+        super().flush()
+
+
+class _SlowEngine(_Engine):
+    """An engine that charges simulated time for each record. Snapshot reads are free."""
+
+    __slots__ = ("_worked",)
+
+    def __init__(self, engine_disk: Any, sim_disk: SimDisk, worked: Worked) -> None:
+        super().__init__(engine_disk, sim_disk)
+        self._worked = worked
+        rows = self._rows
+
+        def get(key: bytes) -> bytes | None:
+            worked(1)
+            value: bytes | None = rows.get(key)
+            return value
+
+        self.get = get
+
+    def scan(self, start: bytes, stop: bytes | None, *, reverse: bool = False) -> Rows:
+        for row in super().scan(start, stop, reverse=reverse):
+            self._worked(1)
+            yield row
+
+    def write(self, batch: Sequence[Write]) -> None:
+        self._worked(len(batch))
+        super().write(batch)
+
+    def writing(self, batch: Collection[Write], prepared: StagedBatch | None = None) -> Steps[None]:
+        rows = list(batch)
+        yield lambda: self._worked(len(rows))
+        if isinstance(prepared, StagedRows):
+            rows = prepared.rows + rows
+        super().write(rows)
+
+    def stage_in_steps(self, batch: Iterable[Write]) -> Steps[StagedBatch]:
+        rows = yield from taken(batch)
+        yield lambda: self._worked(len(rows))
+        return StagedRows(rows)
+
+
+class SimEngines(MemoryEngineFactory):
+    """``EngineFactory`` whose flushes and switches are operations of the simulated disk."""
+
+    __slots__ = ("_sim_disk", "_worked")
+
+    def __init__(self, sim_disk: SimDisk, worked: Worked | None = None) -> None:
+        super().__init__()
+        self._sim_disk = sim_disk
+        self._worked = worked
+
+    def _engine(self, engine_disk: Any) -> MemoryEngine:
+        if self._worked is None:
+            return _Engine(engine_disk, self._sim_disk)
+        return _SlowEngine(engine_disk, self._sim_disk, self._worked)
+
+    def open_current(self) -> MemoryEngine:
+        super().open_current()
+        return self._engine(self._current)
+
+    def create_next(self) -> MemoryEngine:
+        self._sim_disk.operate("state", write=True)
+        super().create_next()
+        return self._engine(self._next)
+
+    def switch_to_next(self) -> None:
+        self._sim_disk.operate("state", sync=True)
+        super().switch_to_next()
+
+    def copy_disk(self) -> Any:
+        """Return a copy of the engine's data for clones and rollbacks."""
+        return copy.deepcopy(self._current)
+
+    def restore(self, disk: Any) -> None:
+        """Replace the engine's data with a copy from ``copy_disk``."""
+        self._current = copy.deepcopy(disk)
+        self._next = None

@@ -1,0 +1,263 @@
+"""A simulated machine: a persistent disk, and the successive processes that run on it.
+
+Each process runs the real replica, log, identity and snapshot code on the memory engine, with a
+simulated clock, threads and network. The simulator extends it with random timing and invariant checks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from kvnode.disk.identity import StoredIdentity, read_identity, write_identity
+from kvnode.disk.journal import Operation, Reset, Save, open_journal
+from kvnode.errors import KvnodeError, MustStop
+from kvnode.feature_levels import LEVEL, RELEASES
+from kvnode.ports import Hello, IdentityRecord, Recovered, ScaleSource
+from kvnode.raft.messages import Message
+from kvnode.raft.types import Entry, HardState, Member, NodeId, Term
+from kvnode.replica.facade import Consistency
+from kvnode.replica.membership.bootstrap import first_entries
+from kvnode.replica.replica import Replica
+from kvnode.replica.settings import ReplicaSettings
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.kv import KvSet
+from kvnode.transport.handshake import PROTOCOL
+from tests.support.builds import CURRENT
+from tests.support.clock import LoopWorld, NodeClock, derive
+from tests.support.disk import DATA, SimDisk
+from tests.support.engines import SimEngines
+from tests.support.network import SimTransport
+from tests.support.threads import SimJournal, SimWorker
+
+if TYPE_CHECKING:
+    from tests.support.cluster import Cluster
+
+CLUSTER = "the-cluster"
+
+
+class Machine:
+    """One node: its disk, and the process that runs or last ran on it."""
+
+    wake_up_s = 0.0
+    """The time that the journal thread takes to notice new work."""
+
+    def __init__(self, cluster: Cluster, name: str) -> None:
+        self.cluster = cluster
+        self.name = name
+        self.address = f"{name}:1"
+        self.settings = cluster.settings
+        self.seeds: list[str] | None = None
+        """The addresses that discovery returns. Default: those of all machines."""
+        self.scale: ScaleSource | None = None
+        self.build = CURRENT
+        self.level = LEVEL
+        """The feature level that the node announces. 0 imitates version 0.1.0, which announces none."""
+        self.disk = SimDisk(f"{cluster.seed}/disk/{name}", capacity=None)
+        self.engines = self._new_engines()
+        self.life = 0
+        """Number of processes started so far."""
+        self.is_up = False
+        """Whether a process exists, even if it is paused or its replica has stopped."""
+        self.fatal: MustStop | None = None
+        """The fatal error that stopped the current or last process."""
+        self.traces: list[tuple[str, dict[str, Any]]] = []
+        self._incarnation = 1
+        self._last_id: NodeId | None = None
+
+    # -- the volume -----------------------------------------------------------------------------
+
+    def wipe(self) -> None:
+        """Replace the volume with an empty one."""
+        self._incarnation += 1
+        self.disk.wipe()
+        self.engines = self._new_engines()
+
+    @property
+    def stored_identity(self) -> StoredIdentity:
+        """The content of the identity file, or the identity that an empty volume will get."""
+        empty = IdentityRecord(NodeId(self._new_node_id()), self.name, "", "", 0)
+        return read_identity(self.disk, DATA) or StoredIdentity(empty, False, False)
+
+    @property
+    def record(self) -> IdentityRecord:
+        """The durable identity. Setting it takes effect at the next start."""
+        return (self.identity if self.is_up else self.stored_identity).record
+
+    @record.setter
+    def record(self, record: IdentityRecord) -> None:
+        write_identity(self.disk, DATA, self.stored_identity._replace(record=record))
+
+    def stored_log(self) -> Recovered:
+        """Return the hard state and the log that a start would find now."""
+        copy = SimDisk(capacity=None)
+        copy.restore(self.disk.image())
+        return open_journal(copy, f"{DATA}/raft", fresh=True)[1]
+
+    @property
+    def entries(self) -> Sequence[Entry]:
+        """The entries on disk."""
+        return self.stored_log().entries
+
+    def belongs(self, members: tuple[Member, ...], level: int = LEVEL) -> None:
+        """Write the state of an initial member, as a bootstrap at that feature level would."""
+        self.record = self.record._replace(cluster_id=CLUSTER)
+        core, _ = open_journal(self.disk, f"{DATA}/raft", fresh=True)
+        core.run([Save(HardState(Term(1), None), first_entries(members, level))])
+
+    def member(self) -> Member:
+        return Member(self.record.node_id, self.name, self.address)
+
+    # -- processes ------------------------------------------------------------------------------
+
+    def start(self) -> Replica:
+        world = self.cluster.world
+        self._incarnation += self.stored_identity.set_aside
+        self.clock = NodeClock(
+            world, self.name, start=world.now if isinstance(world, LoopWorld) else 0.0
+        )
+        self._assemble(self.settings)
+        self.replica.start()
+        return self.replica
+
+    def _assemble(self, settings: ReplicaSettings) -> None:
+        """Open the volume and build the replica, as the agent does."""
+        assert not self.is_up, "started twice"
+        self.life += 1
+        self.fatal, self.traces = None, []
+        disk, build = self.disk, self.build
+        rng = self._process_rng = derive(self.cluster.seed, f"life/{self.name}/{self.life}")
+        build.module("disk.quarantine").check_corruption_marker(disk, DATA)
+        identities = build.module("disk.identity")
+        identity, fresh, _ = identities.open_identity(
+            disk, DATA, self.name, self._new_node_id, lambda: 1 + rng.getrandbits(62)
+        )
+        record = identity.record
+        if self._last_id not in (None, record.node_id):
+            self.engines = self._new_engines()  # The previous state was quarantined.
+        self._last_id = record.node_id
+        core, recovered = build.module("disk.journal").open_journal(
+            disk, f"{DATA}/raft", fresh=fresh
+        )
+        if fresh:
+            identity = identity._replace(log_made=True)
+            identities.write_identity(disk, DATA, identity)
+        self.on_recovered(recovered)
+        self.worker, self.journal = SimWorker(self), SimJournal(self, core)
+        self.identity = build.module("disk.identity_store").IdentityFile(
+            disk, DATA, identity, self.worker
+        )
+        self.snapshots = build.module("disk.snapshots").FileSnapshotStore(disk, f"{DATA}/snapshots")
+        hello = Hello(
+            PROTOCOL, record.cluster_id, record.node_id, record.name, record.boot, self.address, "",
+            settings.bootstrap_expect, record.runs, recovered.hard_state.term,
+            recovered.base.last.index + len(recovered.entries),
+        )  # fmt: skip
+        if self.level:
+            version = RELEASES[self.level] if self.level < build.level else build.version
+            hello = hello._replace(level=self.level, cluster_level=record.level, version=version)
+        unpack = build.module("transport.framing").unpack_frame
+        self.transport = SimTransport(
+            self.cluster.network, self.name, hello, self.clock, self.on_sent, unpack
+        )
+        try:
+            self.replica = build.replica(
+                settings=build.settings(settings),
+                identity=self.identity,
+                recovered=recovered,
+                journal=self.journal,
+                engines=self.engines,
+                snapshots=self.snapshots,
+                worker=self.worker,
+                transport=self.transport,
+                scheduler=self.clock,
+                rng=rng,
+                discover=partial(self.cluster.discover, self),
+                scale=self.scale,
+                on_fatal=self.on_fatal,
+                trace=self.on_event,
+            )
+        except BaseException:
+            self.transport.stop()
+            raise
+        self.is_up = True
+
+    def kill(self) -> None:
+        """Kill the process, losing all journal writes that have not completed."""
+        self.clock.kill()
+        self.disk.kill()
+        if self.is_up:
+            self.is_up, self.replica.stopped = False, True
+            self.transport.stop()
+
+    # -- hooks that the simulator overrides -----------------------------------------------------
+
+    def _new_engines(self) -> SimEngines:
+        return SimEngines(self.disk)
+
+    def _new_node_id(self) -> str:
+        return self.name if self._incarnation == 1 else f"{self.name}-{self._incarnation}"
+
+    def disk_latency(self) -> float:
+        """Return the duration of the next journal write or worker job."""
+        return 0.0
+
+    def on_recovered(self, recovered: Recovered) -> None:
+        """Observe the log that a starting process has read."""
+
+    def on_writing(self, operation: Operation) -> None:
+        """Observe the start of a journal operation."""
+
+    def on_durable(self, operation: Operation) -> None:
+        """Observe a completed journal operation."""
+        if isinstance(operation, Reset):
+            self.stored_log()  # Raises if the log's term is ahead of the hard state.
+
+    def on_sent(self, message: Message) -> None:
+        """Observe an outgoing Raft message."""
+
+    def on_event(self, event: str, fields: dict[str, Any]) -> None:
+        self.traces.append((event, fields))
+
+    def on_fatal(self, error: MustStop) -> None:
+        assert self.fatal is None, "on_fatal was called twice"
+        self.fatal = error
+
+    # -- events and requests --------------------------------------------------------------------
+
+    def events(self, name: str) -> list[dict[str, Any]]:
+        return [fields for event, fields in self.traces if event == name]
+
+    def write(self, key: bytes, value: bytes = b"v") -> Completion:
+        return self.submit(KvSet(key, value))
+
+    def submit(self, command: Command) -> Completion:
+        completion = Completion()
+        self.replica.write(command, completion)
+        return completion
+
+    def read(self) -> Completion:
+        completion = Completion()
+        self.replica.read(Consistency.CONSISTENT, completion)
+        return completion
+
+
+class Completion:
+    """A completion callback that records its arguments, and fails if it is called twice."""
+
+    def __init__(self) -> None:
+        self.value: Any = None
+        self.error: KvnodeError | None = None
+        self.calls = 0
+
+    def __call__(self, value: Any, error: KvnodeError | None) -> None:
+        self.calls += 1
+        assert self.calls == 1, "completed twice"
+        assert value is None or error is None
+        self.value, self.error = value, error
+
+    @property
+    def effect(self) -> str:
+        assert self.error is not None, f"succeeded with {self.value}"
+        return str(getattr(self.error, "took_effect", "-"))
