@@ -12,7 +12,7 @@ from cryptography import x509
 from typer.testing import CliRunner
 
 from kvnode.cli.app import app
-from kvnode.cli.connection import base_addresses
+from kvnode.client.environment import Environment
 from kvnode.client.tls import ClientTls
 from kvnode.errors import BadRequest
 from kvnode.tls.authority import make_certificate
@@ -99,12 +99,18 @@ def test_http_ssl_variable_forces_https(monkeypatch: pytest.MonkeyPatch) -> None
     for name in ("KVNODE_HTTP_SSL", "CONSUL_HTTP_SSL"):
         monkeypatch.delenv(name, raising=False)
     given = "a:1, http://b:2,https://c:3"
-    assert base_addresses(given) == ["a:1", "http://b:2", "https://c:3"]
-    assert base_addresses('"a:1, http://b:2"\r') == ["a:1", "http://b:2"], "left by an env file"
+    assert Environment({"http_addr": given}).addresses() == ["a:1", "http://b:2", "https://c:3"]
+    assert Environment({"http_addr": '"a:1, http://b:2"\r'}).addresses() == ["a:1", "http://b:2"], (
+        "left by an env file"
+    )
     monkeypatch.setenv("CONSUL_HTTP_SSL", "true")
-    assert base_addresses(given) == ["https://a:1", "https://b:2", "https://c:3"]
+    assert Environment({"http_addr": given}).addresses() == [
+        "https://a:1",
+        "https://b:2",
+        "https://c:3",
+    ]
     monkeypatch.setenv("KVNODE_HTTP_SSL", "false")
-    assert base_addresses(given) == ["a:1", "http://b:2", "https://c:3"]
+    assert Environment({"http_addr": given}).addresses() == ["a:1", "http://b:2", "https://c:3"]
 
 
 def test_missing_ca_file_exits_with_2(tmp_path: Path) -> None:
