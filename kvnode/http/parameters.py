@@ -70,3 +70,10 @@ IDEMPOTENCY_KEY: Final = Parameter(
     "header",
 )
 """The runner implements this header for the routes that declare it."""
+CONDITIONAL_HEADERS: Final = (
+    Parameter(
+        "If-None-Match", "`*`: write only if the key is missing, otherwise 412.", TEXT, "header"
+    ),
+    Parameter("If-Match", "`*`: write only if the key exists, otherwise 412.", TEXT, "header"),
+)
+"""A write that does not declare these headers rejects them."""

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from multidict import istr
 
-from kvnode.gocompat.go_text import parse_duration_ns, parse_uint, quote
+from kvnode.gocompat.go_text import FALSE, parse_duration_ns, parse_uint, quote
 from kvnode.http.query_string import parse_query
 from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import Consistency
@@ -43,6 +43,11 @@ class QueryOptions(NamedTuple):
         """Return the first value of a parameter, or None when it is absent."""
         found = self.values.get(name)
         return found[0] if found else None
+
+    def is_on(self, name: str) -> bool:
+        """Whether a flag is present, with a value other than false."""
+        found = self.values.get(name)
+        return found is not None and found[0] not in FALSE
 
     def number(self, name: str) -> int | None:
         """Return a numeric parameter, or None if it is absent.
@@ -158,12 +163,13 @@ def reject_namespace(headers: Mapping[str, str]) -> None:
     """Reject a header that selects a namespace or a partition. ``QueryOptions.enterprise`` covers the query.
 
     Raises:
-        ApiError: One of the two headers has a value.
+        ApiError: A header names a namespace, or a partition other than the default.
     """
     if _NAMESPACE not in headers and _PARTITION not in headers:
         return
     for header, feature in ((_NAMESPACE, "Namespaces"), (_PARTITION, "Partitions")):
-        if headers.get(header):
+        value = headers.get(header)
+        if value and (header, value) != (_PARTITION, "default"):
             reason = f"{feature} are a Consul Enterprise feature"
             raise ApiError(400, f'Bad request: Invalid header: "{header}" - {reason}')
 

@@ -12,11 +12,12 @@ from typing import Any, Final, NamedTuple, final
 
 from kvnode.acl.permissions import Permission
 from kvnode.http.bodies import Stream
-from kvnode.http.conditions import ineffective_condition
+from kvnode.http.conditions import PRECONDITIONS, check_query
 from kvnode.http.messages import VARY, Response, own_text, text
 from kvnode.http.operations import Operation, Request
 from kvnode.http.parameters import Parameter
 from kvnode.http.paths import redirect, resolve, unquote
+from kvnode.net.api_error import ApiError
 from kvnode.store.readable import ReadableStore
 
 HandlerResult = Operation | Response | Coroutine[Any, Any, Response | Stream]
@@ -37,7 +38,7 @@ class Route(NamedTuple):
     """An exact path, or a prefix if it ends with a slash. It is also the route's label in the metrics."""
     handler: Handler
     parameters: tuple[Parameter, ...] = ()
-    """A parameter that ``conditions`` lists is rejected unless it is declared here."""
+    """The parameters that the route implements. ``conditions`` handles all others."""
     namespaced: bool = False
     """True if the route's data is namespaced in Consul Enterprise. Requests that name a namespace are
     rejected.
@@ -58,6 +59,17 @@ class Route(NamedTuple):
     """
     is_verbatim: bool = False
     """True if the rest of the path is an ID or a name that is not normalized, such as ``a://b``."""
+    rejects: frozenset[str] = frozenset()
+    """The undeclared parameters that are rejected, because ignoring them would give a wrong result."""
+    may_only_read: bool = False
+    """True if a request can be a read although the method is not GET. If it is a write, the handler must
+    reject its preconditions.
+    """
+
+    @property
+    def is_write(self) -> bool:
+        """Whether every request to this route is a write."""
+        return self.method != "GET" and not self.may_only_read
 
     @property
     def v1(self) -> bool:
@@ -69,9 +81,11 @@ class Route(NamedTuple):
 class RouteMatch:
     """A route together with the path that matched it."""
 
-    __slots__ = ("may_stream", "path", "rest", "route")
+    __slots__ = ("ignored_head", "may_stream", "path", "rest", "route")
 
-    def __init__(self, route: Route, path: bytes, rest: bytes, may_stream: bool) -> None:
+    def __init__(
+        self, route: Route, path: bytes, rest: bytes, may_stream: bool, ignored_head: bytes
+    ) -> None:
         self.route: Final = route
         self.path: Final = path
         """The decoded and normalized path."""
@@ -79,6 +93,10 @@ class RouteMatch:
         """The part of the path after the route's prefix."""
         self.may_stream: Final = may_stream
         """Whether the request or the response may be streamed."""
+        self.ignored_head: Final = ignored_head
+        """The header line that names the ignored parameters, or empty. It is not sent with status 400,
+        because the handler may have rejected one of them.
+        """
 
 
 @final
@@ -90,7 +108,9 @@ class _Target:
         self.prefix_bytes: Final = len(route.path.encode())
         self.may_stream: Final = route.upload or iscoroutinefunction(route.handler)
         self.declared: Final = frozenset([parameter.name for parameter in route.parameters])
-        self.checks_query: Final = route.path.startswith(("/v1/", "/kv/", "/history/"))
+        rejected = route.rejects | PRECONDITIONS if route.is_write else route.rejects
+        self.rejected: Final = rejected - self.declared
+        self.checks_query: Final = route.is_write or route.path.startswith(("/v1/", "/kv/"))
         """False for the web UI and the probes, which may receive parameters meant for other systems."""
 
 
@@ -138,12 +158,16 @@ class Router:
         if target is None and method == "HEAD" and not path.startswith(b"/v1/"):
             target = methods.get("GET")
         if target is not None:
-            route = target.route
+            route, ignored = target.route, b""
             if raw_query and target.checks_query:
-                error = ineffective_condition(route.method, raw_query, target.declared)
-                if error:
-                    return route.path, text(400, error) if route.v1 else own_text(400, error)
-            return RouteMatch(route, path, path[target.prefix_bytes :], target.may_stream)
+                try:
+                    ignored = check_query(
+                        raw_query, target.declared, target.rejected, route.method == "GET"
+                    )
+                except ApiError as error:
+                    message = str(error)
+                    return route.path, text(400, message) if route.v1 else own_text(400, message)
+            return RouteMatch(route, path, path[target.prefix_bytes :], target.may_stream, ignored)
         any_route = next(iter(methods.values())).route
         label, v1 = any_route.path, any_route.v1
         allow = b"Allow: %b\r\n" % _allow(methods, v1=v1).encode()

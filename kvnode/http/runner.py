@@ -22,6 +22,7 @@ from kvnode.errors import BadRequest, KvnodeError, PermissionDenied
 from kvnode.http import errors, idempotency
 from kvnode.http.blocking import BlockingQuery, BlockingQueryManager
 from kvnode.http.bodies import Stream
+from kvnode.http.conditions import IF_MATCH, IF_NONE_MATCH
 from kvnode.http.context import HttpSettings
 from kvnode.http.filtered_watch import filtered_watch
 from kvnode.http.guarded_streams import while_allowed
@@ -211,8 +212,12 @@ class Runner:
         key = request.headers.get(idempotency.HEADER)
         if key is None or IDEMPOTENCY_KEY not in route.parameters:
             return None
+        query = request.query
+        for name in (IF_MATCH, IF_NONE_MATCH):  # a condition makes it a different request
+            if request.headers.get(name) == "*":
+                query += b" " + name.encode()
         return idempotency.make_stamp(
-            key, request.method, request.path, request.query, request.body, self._settings
+            key, request.method, request.path, query, request.body, self._settings
         )
 
     def _guarded(self, stream: Stream, route: Route, request: Request) -> Stream:

@@ -50,6 +50,7 @@ _BY_STATUS: Final = {
     403: ErrorCode.PERMISSION_DENIED,
     404: ErrorCode.NOT_FOUND,
     409: ErrorCode.CONFLICT,
+    412: ErrorCode.CONFLICT,
     410: ErrorCode.COMPACTED,
     413: ErrorCode.TOO_LARGE,
     414: ErrorCode.TOO_LARGE,

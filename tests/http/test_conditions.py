@@ -1,4 +1,4 @@
-"""A parameter that narrows a request or makes it conditional takes effect or is rejected by name."""
+"""A condition takes effect or is rejected by name, unless the result is correct without it."""
 
 from __future__ import annotations
 
@@ -7,6 +7,9 @@ import json
 import pytest
 
 from tests.http.conftest import Node, Start
+
+IGNORED = "x-kvnode-ignored-parameters"
+ABSENT, PRESENT = {"If-None-Match": "*"}, {"If-Match": "*"}
 
 
 @pytest.mark.parametrize("fast_path", [True, False])
@@ -21,14 +24,26 @@ async def test_ineffective_condition_is_rejected(start: Start, fast_path: bool) 
         ("PUT", "/v1/kv/a?x=1;cas=0", "cas"),
         ("PUT", "/v1/kv/a?cas=%zz", "cas"),
         ("PUT", "/v1/kv/a?dc=other;", "dc"),
-        ("PUT", "/v1/txn?cas=0", "cas"),
-        ("GET", "/v1/kv/?recurse&filter=x", "filter"),
-        ("GET", "/v1/session/list?node=a", "node"),
-        ("GET", "/v1/event/list?filter=x", "filter"),
+        ("PUT", "/v1/kv/a?note=x;cas=0", "cas"),
+        ("PUT", "/v1/kv/a?once=x", "once"),
+        ("DELETE", "/v1/kv/?recurse&start=b", "start"),
+        ("DELETE", "/v1/kv/?recurse&start=b;c", "start"),
+        ("DELETE", "/v1/kv/?recurse&separator=/", "separator"),
+        ("DELETE", "/kv/?recurse&end=", "end"),
+        ("DELETE", "/kv/?recurse&limit=0", "limit"),
+        ("DELETE", "/kv/a?history", "history"),
+        ("PUT", "/kv/b?move=a&recurse&after=a", "after"),
+        ("PUT", "/kv/b?copy=a&as_of=1", "as_of"),
+        ("DELETE", "/history/a?limit=1", "limit"),
+        ("PUT", "/v1/snapshot?start=b", "start"),
+        ("PUT", "/v1/catalog/deregister?service=web", "service"),
+        ("PUT", "/v1/agent/maintenance?enable=true&service=web", "service"),
+        ("PUT", "/v1/agent/leave?node=other", "node"),
+        ("POST", "/v1/operator/raft/transfer-leader?name=other", "name"),
+        ("POST", "/upgrade/finalize?cas=1", "cas"),
         ("GET", "/v1/query/q/execute?connect=true", "connect"),
         ("GET", "/v1/health/service/web?sameness-group=g", "sameness-group"),
         ("GET", "/v1/health/service/web?sg=g", "sg"),
-        ("GET", "/v1/catalog/service/web?passing", "passing"),
         ("GET", "/v1/catalog/nodes?filter=Node+==+100%", "filter"),
         ("GET", "/v1/agent/members?partition=team", "partition"),
         ("PUT", "/v1/agent/force-leave/a?wan", "wan"),
@@ -38,7 +53,104 @@ async def test_ineffective_condition_is_rejected(start: Start, fast_path: bool) 
         await wire("PUT", "/v1/kv/a", "kept")
         response = await wire(method, target)
         assert (response.status, f'parameter: "{name}"' in response.text) == (400, True), target
+        assert response.headers.get(IGNORED) is None
         assert (await wire("GET", "/kv/a")).text == "kept"
+
+
+@pytest.mark.parametrize("fast_path", [True, False])
+async def test_ignored_parameters_are_named_in_a_header(start: Start, fast_path: bool) -> None:
+    wire = (await start(fast_path=fast_path)).wire
+    await wire("PUT", "/v1/agent/service/register", '{"Name": "web", "Check": {"TTL": "1h"}}')
+    for method, path, query, names in (
+        ("PUT", "/v1/kv/a", "tag=a&index=3", "tag, index"),
+        ("GET", "/v1/kv/a", "filter=x&stale&pretty&token=", "filter"),
+        ("GET", "/v1/kv/a", "a%0D%0Ab=1", "a%0D%0Ab"),
+        ("GET", "/v1/catalog/services", "tag=http", "tag"),
+        ("GET", "/v1/catalog/node/kvnode-0", "node-meta=a:b", "node-meta"),
+        ("GET", "/v1/catalog/service/web", "passing", "passing"),
+        ("GET", "/v1/session/list", "node=a", "node"),
+        ("GET", "/v1/agent/members", "ns=a&partition=default", None),
+        ("PUT", "/v1/agent/check/pass/service:web", "note=ok;load=1;node=a", "note"),
+        ("DELETE", "/v1/kv/a", "limit=1", "limit"),
+    ):
+        plain, response = await wire(method, path), await wire(method, f"{path}?{query}")
+        assert (response.status, response.headers.get(IGNORED)) == (200, names), query
+        assert "".join(response.text.split()) == "".join(plain.text.split())
+
+
+@pytest.mark.parametrize("fast_path", [True, False])
+@pytest.mark.parametrize("path", ["/kv/e", "/v1/kv/e", "/"])
+async def test_key_write_honours_conditions(start: Start, fast_path: bool, path: str) -> None:
+    wire = (await start(fast_path=fast_path, root_key="e")).wire
+    stored = ""
+    for number, (query, headers, status) in enumerate(
+        (
+            ("", PRESENT, 412),
+            ("", ABSENT, 200),
+            ("", ABSENT, 412),
+            ("?ttl=1h", ABSENT, 412),
+            ("", PRESENT, 200),
+            ("", {"If-Match": '"7"'}, 412),
+            ("", {"If-None-Match": '"7"'}, 200),
+            ("?overwrite=false", {}, 400),
+            ("?dc=other", {}, 500 if path.startswith("/v1") else 400),
+        )
+    ):
+        response = await wire("POST", path + query, str(number), headers=headers)
+        stored = str(number) if status == 200 else stored
+        assert (response.status, (await wire("GET", "/kv/e")).text) == (status, stored), number
+
+
+async def test_every_kind_of_key_write_honours_if_none_match(node: Node) -> None:
+    wire = node.wire
+    session = (await wire("PUT", "/v1/session/create")).json["ID"]
+    await wire("PUT", "/kv/a", "1")
+    for target in ("b?add=1", "c?copy=a&overwrite", f"d?acquire={session}"):
+        statuses = [(await wire("PUT", f"/kv/{target}", headers=ABSENT)).status for _ in range(2)]
+        assert statuses == [200, 412], target
+    assert (await wire("DELETE", "/kv/a", headers=ABSENT)).status == 412
+    assert (await wire("DELETE", "/kv/?recurse", headers=ABSENT)).status == 400
+    assert (await wire("PUT", f"/v1/session/destroy/{session}", headers=ABSENT)).status == 400
+
+
+async def test_conditional_header_is_part_of_an_idempotent_request(node: Node) -> None:
+    key = {"Idempotency-Key": "k"}
+    attempts = (key | ABSENT, key | ABSENT, key | PRESENT, key)
+    statuses = [(await node.wire("PUT", "/kv/a", headers=headers)).status for headers in attempts]
+    assert statuses == [200, 200, 422, 422]
+
+
+async def test_root_key_honours_cas(start: Start) -> None:
+    wire = (await start(root_key="e")).wire
+    assert [(await wire("POST", "/?cas=0", value)).status for value in "ab"] == [200, 409]
+    assert (await wire("POST", "/?acquire=x", "c")).status == 400
+    assert (await wire("GET", "/kv/e")).text == "a"
+
+
+async def test_false_flag_does_not_widen_a_write(node: Node) -> None:
+    for key in ("a", "ab"):
+        await node.wire("PUT", f"/kv/{key}", key)
+    assert (await node.wire("PUT", "/kv/ab?copy=a&overwrite=false")).status == 409
+    await node.wire("DELETE", "/v1/kv/a?recurse=false")
+    assert (await node.wire("GET", "/kv/?keys")).json == ["ab"]
+
+
+@pytest.mark.parametrize(
+    ("verb", "statuses"),
+    [("get-tree", [200, 200, 200]), ("set", [400, 400, 200]), ("delete-tree", [400, 400, 400])],
+)
+async def test_transaction_rejects_conditions_on_its_writes(
+    node: Node, verb: str, statuses: list[int]
+) -> None:
+    body = json.dumps([{"KV": {"Verb": verb, "Key": "a"}}])
+    assert [
+        (await node.wire("PUT", f"/v1/txn{query}", body, headers=headers)).status
+        for query, headers in (("?cas=0", {}), ("", ABSENT), ("?start=b", {}))
+    ] == statuses
+
+
+async def test_default_partition_header_is_accepted(node: Node) -> None:
+    assert (await node.wire("PUT", "/v1/kv/a", headers={"X-Consul-Partition": "default"})).json
 
 
 async def test_routine_parameters_are_accepted(node: Node) -> None:

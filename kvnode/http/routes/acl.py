@@ -47,6 +47,7 @@ from kvnode.auth.enforcer import AccessControl
 from kvnode.errors import PermissionDenied
 from kvnode.gocompat.go_json import JsonFields
 from kvnode.gocompat.go_text import quote
+from kvnode.http.conditions import reject
 from kvnode.http.context import HttpSettings
 from kvnode.http.messages import Response, json_response
 from kvnode.http.openapi import summary_of
@@ -200,9 +201,6 @@ class AclRoutes:
         secret = request.secret
         if not secret:
             raise PermissionDenied("ACL not found")
-        if _EXPANDED.name in request.options.values:
-            problem = "is not supported here; read the token by its AccessorID"
-            raise ApiError(400, f'Bad request: the query parameter "expanded" {problem}')
         return self._rows.read(
             request,
             lambda _: self._access.token(secret),
@@ -211,7 +209,7 @@ class AclRoutes:
 
     def tokens(self, request: Request) -> Read:
         """List the tokens that have not expired, without their secrets."""
-        acl_requests.reject_parameters(request, "authmethod-ns", "authmethod-partition")
+        reject(request.options, frozenset({"authmethod-ns", "authmethod-partition"}))
         filters = tuple([(request.options.first(one.name) or "").lower() for one in _TOKEN_FILTERS])
 
         def each(view: View) -> Iterator[Any]:

@@ -348,13 +348,6 @@ def _links(members: JsonFields, field: str, engine: Engine, kind: type[D]) -> tu
     return tuple(ids)
 
 
-def reject_parameters(request: Request, *names: str) -> None:
-    """Reject query parameters that would narrow or change the response but are not supported."""
-    for name in names:
-        if request.options.first(name):
-            raise ApiError(400, f"Bad request: the query parameter {quote(name)} is not supported")
-
-
 def require_id(request: Request, what: str) -> str:
     """Return the UUID in the path after validating it."""
     found = request.name

@@ -27,6 +27,7 @@ from kvnode.errors import KvnodeError
 from kvnode.feature_levels import RELEASES
 from kvnode.http import metrics, route_permissions
 from kvnode.http.bodies import Stream
+from kvnode.http.conditions import SELECTORS
 from kvnode.http.context import CONSUL_VERSION, HttpContext
 from kvnode.http.errors import error_code
 from kvnode.http.listing.json_stream import Document, Items
@@ -122,7 +123,7 @@ class AgentRoutes:
                 agent + "members",
                 self.members,
                 _MEMBERS,
-                namespaced=True,
+                rejects=frozenset({"partition"}),
                 needs=route_permissions.data_permissions_only,
             ),
             Route("GET", agent + "metrics", self.metrics, _METRICS, needs=reads),
@@ -130,14 +131,21 @@ class AgentRoutes:
             Route("GET", agent + "version", self.version, needs=reads),
             Route("GET", agent + "monitor", self.monitor, _MONITOR, needs=lambda *_: (follows,)),
             Route("PUT", agent + "reload", self.reload, needs=writes),
-            Route("PUT", agent + "leave", self.leave, needs=writes),
-            Route("PUT", agent + "join/", self.join, _JOIN, namespaced=True, needs=writes),
+            Route("PUT", agent + "leave", self.leave, needs=writes, rejects=SELECTORS),
+            Route(
+                "PUT",
+                agent + "join/",
+                self.join,
+                _JOIN,
+                rejects=frozenset({"partition"}),
+                needs=writes,
+            ),
             Route(
                 "PUT",
                 agent + "force-leave/",
                 self.force_leave,
                 _FORCE,
-                namespaced=True,
+                rejects=frozenset({"partition", "wan"}),
                 needs=route_permissions.OPERATOR_WRITE,
             ),
             Route("GET", "/metrics", self.prometheus, needs=reads),

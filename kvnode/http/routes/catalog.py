@@ -99,6 +99,8 @@ class CatalogRead(NamedTuple):
     """
     missing: str = ""
     """The kind of name in the path, for the error message if it is missing."""
+    rejects: frozenset[str] = frozenset()
+    """See ``Route.rejects``."""
 
 
 # -- the reads ------------------------------------------------------------------------------------
@@ -320,7 +322,7 @@ KINDS: Final = (
          _health_state, CHECK, _state_index, _on(CHECK_INDEX), _NODES, "check state"),
     CatalogRead("/v1/health/service/", "List a service's instances with their checks",
          _health_service, HEALTH, _health_index, _on_service, (_PASSING, *_INSTANCES, _CACHED),
-         _SERVICE),
+         _SERVICE, frozenset({"sameness-group", "sg"})),
     CatalogRead("/v1/health/connect/", "List mesh-capable instances with their checks (always empty)",
          _nothing, HEALTH, _absent_index, _on_any, (_PASSING, *_INSTANCES), _SERVICE),
 )  # fmt: skip
@@ -365,6 +367,7 @@ class CatalogRoutes:
                     needs=data_permissions_only,
                     summary=kind.summary,
                     is_verbatim=True,
+                    rejects=kind.rejects,
                 )
                 for kind in KINDS
             ),

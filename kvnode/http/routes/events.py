@@ -81,6 +81,7 @@ class EventRoutes:
             "/v1/event/fire/",
             self.fire,
             (*_FILTERS, DC),
+            rejects=frozenset({"node-meta", "passing"}),
             namespaced=True,
             needs=data_permissions_only,
         )

@@ -13,6 +13,7 @@ from typing import Final
 from kvnode.acl.filtered_store import unreadable_prefix
 from kvnode.gocompat.go_text import format_duration, quote
 from kvnode.http import errors
+from kvnode.http.conditions import IF_MATCH, IF_NONE_MATCH, REVISIONS, SELECTORS, reject
 from kvnode.http.context import HttpSettings
 from kvnode.http.kv_serializers import entry_json, revisions_json, timed_entry_json
 from kvnode.http.listing.key_lists import UNREADABLE, KeyListQuery, PrefixIndexQuery
@@ -31,6 +32,7 @@ from kvnode.http.operations import (
 )
 from kvnode.http.parameters import (
     BLOCKING,
+    CONDITIONAL_HEADERS,
     CONSISTENT,
     DC,
     FLAG,
@@ -45,7 +47,7 @@ from kvnode.http.query_options import QueryOptions, parse_options, reject_namesp
 from kvnode.http.query_string import encode_query
 from kvnode.http.route_permissions import data_permissions_only
 from kvnode.http.router import Route
-from kvnode.http.routes import kv_extra, session_ids
+from kvnode.http.routes import kv_conditions, kv_extra, session_ids
 from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import ReadView
 from kvnode.store.commands.base import Command
@@ -105,6 +107,8 @@ _WRITES: Final = (
     *kv_extra.WRITE_PARAMETERS,
     *kv_extra.COPY_PARAMETERS,
     IDEMPOTENCY_KEY,
+    *CONDITIONAL_HEADERS,
+    DC,
 )
 _DELETES: Final = (
     _RECURSE,
@@ -114,6 +118,8 @@ _DELETES: Final = (
         NUMBER,
     ),
     IDEMPOTENCY_KEY,
+    *CONDITIONAL_HEADERS,
+    DC,
 )
 
 
@@ -127,7 +133,7 @@ class KeyRoutes:
         """Return the routes under ``/v1/kv/`` and ``/kv/``."""
         v1, own = V1_PREFIX.decode(), OWN_PREFIX.decode()
         reads = (_RAW, _RECURSE, *_READS, *BLOCKING)
-        writes = (*_WRITES, PRETTY, DC)
+        writes = (*_WRITES, PRETTY)
         read = "Read a key, or all keys under a prefix"
         write = "Write, lock, unlock, increment, copy or move a key"
         delete = "Delete a key, or all keys under a prefix"
@@ -136,7 +142,7 @@ class KeyRoutes:
             Route("GET", v1, parse, reads, summary=read),
             Route("PUT", v1, parse, writes, large_body=True, summary=write),
             Route("POST", v1, parse, writes, large_body=True, summary=write, listed=False),
-            Route("DELETE", v1, parse, (*_DELETES, PRETTY, DC), summary=delete),
+            Route("DELETE", v1, parse, (*_DELETES, PRETTY), summary=delete),
             Route("GET", own, parse, (*_READS, CONSISTENT, STALE, MAX_STALE), summary=read),
             Route("PUT", own, parse, _WRITES, large_body=True, summary=write),
             Route("POST", own, parse, _WRITES, large_body=True, summary=write),
@@ -145,10 +151,13 @@ class KeyRoutes:
         return tuple([route._replace(needs=data_permissions_only) for route in declared])
 
     def _parse(self, request: Request) -> Operation | Response:
-        path = request.path
+        path, headers = request.path, request.headers
         if path.startswith(V1_PREFIX):
-            reject_namespace(request.headers)
-        return parse_decoded(request.method, path, request.query, request.body, self._settings)
+            reject_namespace(headers)
+        parsed = parse_decoded(request.method, path, request.query, request.body, self._settings)
+        if isinstance(parsed, Write) and (IF_NONE_MATCH in headers or IF_MATCH in headers):
+            return kv_conditions.with_headers(parsed, headers, self._settings)
+        return parsed
 
 
 # -- parsing --------------------------------------------------------------------------------------
@@ -185,7 +194,7 @@ def parse_decoded(
         parsed = _write(_parse_delete(key, options), v1)
     if len(key) > settings.key_bytes_max:
         raise ApiError(400, errors.key_too_long(len(key), settings))
-    if values and v1:
+    if values and (v1 or not reads):
         options.check_datacenter(settings.datacenter)
     return parsed
 
@@ -235,6 +244,9 @@ def _parse_put(
     v1: bool, key: bytes, options: QueryOptions, body: bytes, settings: HttpSettings
 ) -> Write | Response:
     values = options.values
+    is_copy = "copy" in values or "move" in values
+    if "overwrite" in values and not options.is_on("overwrite") and not is_copy:
+        raise ApiError(400, "?overwrite requires ?copy or ?move; to only create a key, use ?cas=0")
     if not kv_extra.WRITES.isdisjoint(values):
         return _write(kv_extra.parse_put(key, options, body, settings), v1)
     if not key:
@@ -261,8 +273,10 @@ def _parse_put(
 
 
 def _parse_delete(key: bytes, options: QueryOptions) -> Command:
-    _reject_conflict(options, ("recurse", "cas"))
-    if "recurse" in options.values:
+    reject(options, REVISIONS)
+    if options.is_on("recurse"):
+        _reject_conflict(options, ("recurse", "cas"))
+        reject(options, SELECTORS)
         return KvDeleteTree(key)
     if not key:
         raise ApiError(400, _MISSING_KEY)

@@ -12,6 +12,7 @@ from typing import Final
 from urllib.parse import quote_from_bytes
 
 from kvnode.gocompat.go_text import INT64_MAX, format_duration, parse_duration_ns, parse_uint, quote
+from kvnode.http.conditions import REVISIONS, SELECTORS, reject
 from kvnode.http.context import HttpSettings
 from kvnode.http.parameters import FLAG, INTEGER, NUMBER, Parameter
 from kvnode.http.query_options import QueryOptions
@@ -240,7 +241,8 @@ def _parse_copy(
     key: bytes, verb: str, options: QueryOptions, body: bytes, settings: HttpSettings
 ) -> KvCopy:
     values = options.values
-    tree = "recurse" in values
+    tree = options.is_on("recurse")
+    reject(options, REVISIONS | SELECTORS if tree else REVISIONS)
     source = _bytes(options, verb)
     if not source:
         raise ApiError(400, f"Missing key name: ?{verb}=<source>")
@@ -259,7 +261,7 @@ def _parse_copy(
         key,
         tree,
         verb == "move",
-        "overwrite" in values,
+        options.is_on("overwrite"),
         options.number("cas"),
         settings.copy_keys_max,
         settings.copy_bytes_max,

@@ -15,6 +15,7 @@ from kvnode.acl.rules import Access
 from kvnode.errors import BadRequest
 from kvnode.gocompat.go_json import JsonFields, load
 from kvnode.gocompat.go_text import INT64_MAX, format_duration, parse_duration_ns, parse_uint, quote
+from kvnode.http.conditions import SELECTORS
 from kvnode.http.context import CONSUL_VERSION, HttpSettings
 from kvnode.http.listing.json_stream import Document, Items
 from kvnode.http.listing.list_builder import ListResult
@@ -90,12 +91,20 @@ class OperatorRoutes:
         return (
             Route("GET", raft + "configuration", self.configuration, stale, needs=OPERATOR_READ),
             Route("DELETE", raft + "peer", self.remove_peer, _PEER, needs=OPERATOR_WRITE),
-            Route("POST", raft + "transfer-leader", transfer, _TRANSFER, needs=OPERATOR_WRITE),
+            Route(
+                "POST",
+                raft + "transfer-leader",
+                transfer,
+                _TRANSFER,
+                needs=OPERATOR_WRITE,
+                rejects=SELECTORS,
+            ),
             Route(
                 "PUT",
                 raft + "transfer-leader",
                 transfer,
                 _TRANSFER,
+                rejects=SELECTORS,
                 listed=False,
                 needs=OPERATOR_WRITE,
             ),

@@ -6,8 +6,8 @@ the key.
 
 from __future__ import annotations
 
-from kvnode.gocompat.go_text import FALSE
 from kvnode.http import errors
+from kvnode.http.conditions import SELECTORS
 from kvnode.http.context import HttpSettings
 from kvnode.http.messages import JSON_TYPE, Response
 from kvnode.http.operations import Request, Write
@@ -29,12 +29,11 @@ class PurgeRoute:
         """Return the purge route."""
         recurse = Parameter("recurse", "Apply to all keys under the prefix.", FLAG)
         route = Route("DELETE", "/history/", self.purge, (recurse, DC), namespaced=True)
-        return (route._replace(needs=data_permissions_only),)
+        return (route._replace(needs=data_permissions_only, rejects=SELECTORS),)
 
     def purge(self, request: Request) -> Write:
         """Erase the earlier values of a key from the history."""
-        key, recurse = request.rest, request.options.first("recurse")
-        tree = recurse is not None and recurse not in FALSE
+        key, tree = request.rest, request.options.is_on("recurse")
         if not key and not tree:
             raise ApiError(400, "Missing key name; add ?recurse to purge all keys")
         if len(key) > self._settings.key_bytes_max:

@@ -29,6 +29,7 @@ from kvnode.catalog.query_definitions import check_query, check_template, read_q
 from kvnode.catalog.serializers import health_json
 from kvnode.errors import BadRequest
 from kvnode.gocompat.go_text import quote
+from kvnode.http.conditions import reject
 from kvnode.http.context import HttpSettings
 from kvnode.http.large_bodies import if_large
 from kvnode.http.listing.json_stream import Document, Items
@@ -165,6 +166,7 @@ class QueryRoutes:
 
     def _execute(self, request: Request, text: str) -> Read:
         options = request.options.validated()
+        reject(options, frozenset({"connect"}))
         limit, near = _limit_of(options.first("limit") or ""), options.first("near")
         order = random.randrange(_ORDERS)
 

@@ -23,6 +23,7 @@ from kvnode.catalog.local_health import LocalHealth
 from kvnode.catalog.validation import NODE_MAINTENANCE, SERVICE_MAINTENANCE
 from kvnode.errors import BadRequest
 from kvnode.gocompat.go_text import FALSE, TRUE, quote
+from kvnode.http.conditions import SELECTORS
 from kvnode.http.context import HttpSettings
 from kvnode.http.large_bodies import if_large
 from kvnode.http.listing.json_stream import Document, Items
@@ -83,13 +84,21 @@ class RegistrationRoutes:
         service, check = "/v1/agent/service/", "/v1/agent/check/"
         declared = (
             Route("PUT", "/v1/catalog/register", self.register, (DC,)),
-            Route("PUT", "/v1/catalog/deregister", self.deregister, (DC,)),
+            Route("PUT", "/v1/catalog/deregister", self.deregister, (DC,), rejects=SELECTORS),
             Route("PUT", service + "register", self.register_service, (_REPLACE,)),
-            Route("PUT", service + "deregister/", self.deregister_service),
-            Route("PUT", service + "maintenance/", self.service_maintenance, _MAINTENANCE),
-            Route("PUT", "/v1/agent/maintenance", self.maintenance, _MAINTENANCE),
+            Route("PUT", service + "deregister/", self.deregister_service, rejects=SELECTORS),
+            Route(
+                "PUT",
+                service + "maintenance/",
+                self.service_maintenance,
+                _MAINTENANCE,
+                rejects=SELECTORS,
+            ),
+            Route(
+                "PUT", "/v1/agent/maintenance", self.maintenance, _MAINTENANCE, rejects=SELECTORS
+            ),
             Route("PUT", check + "register", self.register_check),
-            Route("PUT", check + "deregister/", self.deregister_check),
+            Route("PUT", check + "deregister/", self.deregister_check, rejects=SELECTORS),
             Route("PUT", check + "pass/", partial(self.report, PASSING), (_NOTE,)),
             Route("PUT", check + "warn/", partial(self.report, WARNING), (_NOTE,)),
             Route("PUT", check + "fail/", partial(self.report, CRITICAL), (_NOTE,)),

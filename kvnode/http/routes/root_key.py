@@ -15,19 +15,36 @@ from kvnode.acl.rules import Access
 from kvnode.http.context import HttpContext
 from kvnode.http.messages import TEXT_TYPE, Response
 from kvnode.http.operations import Operation, Read, ReadResult, Request, Write
-from kvnode.http.parameters import CONSISTENT, MAX_STALE, STALE
+from kvnode.http.parameters import (
+    CONDITIONAL_HEADERS,
+    CONSISTENT,
+    DC,
+    IDEMPOTENCY_KEY,
+    MAX_STALE,
+    STALE,
+    Parameter,
+)
 from kvnode.http.query_options import QueryOptions
+from kvnode.http.query_string import encode_query
 from kvnode.http.route_permissions import data_permissions_only
 from kvnode.http.router import Route
-from kvnode.http.routes import kv
+from kvnode.http.routes import kv, kv_conditions
 from kvnode.http.routes.pods import find_pods
 from kvnode.replica.facade import PodValue, ReadView
 from kvnode.replica.futures import wait_for
+from kvnode.scheduling.steps import Steps
 from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Result
 
 _HEAD = TEXT_TYPE + b"X-Content-Type-Options: nosniff\r\n"
 _NOTHING = b"No data posted yet"
+_CONDITIONS = ("cas", "if-index", "overwrite")
+_WRITES = (
+    *[Parameter(name, "As on /kv.") for name in _CONDITIONS],
+    *CONDITIONAL_HEADERS,
+    IDEMPOTENCY_KEY,
+    DC,
+)
 
 
 class RootKeyRoutes:
@@ -46,16 +63,23 @@ class RootKeyRoutes:
             get = Route(
                 "GET", "/", self.show, (CONSISTENT, STALE, MAX_STALE), needs=data_permissions_only
             )
-        return get, Route("POST", "/", self.store, large_body=True, needs=data_permissions_only)
+        post = Route("POST", "/", self.store, _WRITES, large_body=True, needs=data_permissions_only)
+        return get, post._replace(rejects=frozenset({"ns", "partition"}))
 
-    def store(self, request: Request) -> Operation | Response:
+    def store(self, request: Request) -> Write:
         """Store the request body in the root key."""
+        settings, values = self._context.settings, request.options.values
+        query = encode_query({name: values[name] for name in _CONDITIONS if name in values})
         write = kv.parse_decoded(
-            "POST", kv.OWN_PREFIX + self._key, b"", request.body, self._context.settings
+            "POST", kv.OWN_PREFIX + self._key, query.encode(), request.body, settings
         )
-        return Write(write.command, self._stored, write.v1) if isinstance(write, Write) else write
+        assert isinstance(write, Write), "only a release can be decided without a write"
+        stored = Write(write.command, partial(self._stored, write), write.v1)
+        return kv_conditions.with_headers(stored, request.headers, settings)
 
-    def _stored(self, _result: Result) -> Response:
+    def _stored(self, write: Write, result: Result) -> Response | Steps[Response]:
+        if result.value is False:
+            return write.build_response(result)
         return Response(200, _HEAD, b"Data stored on pod %b\n" % self._name)
 
     def show(self, request: Request) -> Operation:

@@ -49,6 +49,7 @@ from kvnode.http.bodies import (
     open_spool,
     reserve_space,
 )
+from kvnode.http.conditions import SELECTORS
 from kvnode.http.context import HttpContext
 from kvnode.http.messages import VARY, Response, json_response
 from kvnode.http.operations import Request
@@ -121,7 +122,15 @@ class SnapshotRoutes:
         return (
             Route("GET", path, self.save, reads, needs=ACL_WRITE),
             Route("PUT", path + "/confirm", self.confirm, (DC,), needs=ACL_WRITE),
-            Route("PUT", path, self.restore, (*_RESTORE, DC), upload=True, needs=ACL_WRITE),
+            Route(
+                "PUT",
+                path,
+                self.restore,
+                (*_RESTORE, DC),
+                upload=True,
+                needs=ACL_WRITE,
+                rejects=SELECTORS,
+            ),
         )
 
     def _require_leader(self) -> None:

@@ -26,7 +26,7 @@ def routes() -> tuple[Route, ...]:
     return (
         Route("GET", "/v1/acl/templated-policies", _list, options, needs=ACL_READ),
         Route("GET", one + "name/", _read, options, needs=ACL_READ),
-        Route("POST", one + "preview/", _preview, options, needs=ACL_READ),
+        Route("POST", one + "preview/", _preview, options, needs=ACL_READ, may_only_read=True),
     )
 
 

@@ -21,6 +21,7 @@ from kvnode.catalog.serializers import Json, check_json, node_json, service_json
 from kvnode.gocompat.go_json import JsonFields, kind_of, load
 from kvnode.gocompat.go_text import quote
 from kvnode.http import errors
+from kvnode.http.conditions import PRECONDITIONS, SELECTORS, reject, reject_headers
 from kvnode.http.context import HttpSettings
 from kvnode.http.kv_serializers import entry_json
 from kvnode.http.large_bodies import if_large
@@ -76,7 +77,11 @@ class TxnRoute:
         # Compiled functions have no docstring to take the summary from.
         summary = "Execute several operations atomically"
         route = Route("PUT", "/v1/txn", self.run, parameters, namespaced=True, summary=summary)
-        return (route._replace(needs=if_large(Access.READ, "key", "service", "node")),)
+        return (
+            route._replace(
+                may_only_read=True, needs=if_large(Access.READ, "key", "service", "node")
+            ),
+        )
 
     def run(self, request: Request) -> Read | Write:
         """Execute several operations atomically."""
@@ -94,6 +99,7 @@ class TxnRoute:
                 builder.add(item)
         except ValueError as error:
             raise ApiError(400, f"Failed to parse body: {error}") from error
+        builder.reject_conditions(request)
         return builder.operation(request.options)
 
 
@@ -226,6 +232,16 @@ class _TxnBuilder:
     def _append(self, op: TxnOp, *, writes: bool) -> None:
         self._ops.append(op)
         self._writes |= writes
+
+    def reject_conditions(self, request: Request) -> None:
+        """Raise an ``ApiError`` if the transaction writes, and has a condition outside its body."""
+        if not self._writes:
+            return
+        reject_headers(request.headers)
+        if request.query:
+            reject(request.options, PRECONDITIONS)
+            if any(op.verb == Verb.DELETE_TREE for op in self._ops):
+                reject(request.options, SELECTORS)
 
     def operation(self, options: QueryOptions) -> Read | Write:
         """Return the read or write that executes the transaction.

@@ -46,7 +46,10 @@ _Summary = Iterator[dict[str, Any] | None]
 def routes() -> tuple[Route, ...]:
     """Return the routes under ``/ui/api/``."""
     return tuple(
-        Route(method, f"/ui/api/{each.__name__}", each, (STALE,), needs=data_permissions_only)
+        Route(
+            method, f"/ui/api/{each.__name__}", each, (STALE,), needs=data_permissions_only,
+            may_only_read=True,
+        )
         for method, each in (
             ("GET", services), ("GET", nodes), ("POST", previews), ("POST", permissions),
         )

@@ -146,7 +146,7 @@ class AiohttpHandler:
     def _record(
         self, delegated: DelegatedRequest, label: str, started: float, response: Response | Stream
     ) -> bytes:
-        """Count and log a response or the start of a stream. Return its ``X-Request-Id`` line, if any."""
+        """Count and log a response or the start of a stream. Return the header lines to add to it."""
         head, seconds = delegated.head, perf_counter() - started
         untimed, size = STREAM, None
         if isinstance(response, Response):
@@ -154,9 +154,12 @@ class AiohttpHandler:
         # Unknown methods share a label, which limits the metric's cardinality.
         method = head.method if head.method in _METHODS else "OTHER"
         self._recorder.observe(label, method, response.status, seconds, untimed)
-        return self._access_log.record(
+        lines = self._access_log.record(
             head, label, address_of(delegated), seconds, response.status, response.head, size
         )
+        if isinstance(head.found, RouteMatch) and response.status != 400:
+            lines += head.found.ignored_head
+        return lines
 
     def _lacks_certificate(self, request: web.BaseRequest, raw_path: bytes) -> bool:
         """Whether the request requires a client certificate and the client presented none."""
@@ -196,7 +199,7 @@ class AiohttpHandler:
         """
         head, route = delegated.head, found.route
         secret, address = secret_of(head.query, head.headers.secret), address_of(delegated)
-        self._screening.check(head, found.path, secret, address)
+        self._screening.check(head, found, secret, address)
         parsed = Request(
             head.method, found.path, head.query, head.headers.fields, b"", None, found.rest, secret,
             self._runner.store_of(secret), address, route.path,

@@ -16,6 +16,7 @@ from typing import Final, final
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 from multidict import CIMultiDict, CIMultiDictProxy, istr
 
+from kvnode.http.conditions import IF_MATCH, IF_NONE_MATCH
 from kvnode.http.messages import TEXT_TYPE, Response
 from kvnode.http.router import RouteMatch, Router
 
@@ -77,6 +78,7 @@ class ParsedHeaders:
         self.is_plain: Final = not self.is_chunked and _EXPECT not in fields
         """Whether a body of known length follows without an interim response."""
         self.is_from_browser: Final = _ORIGIN in fields or _SITE in fields
+        self.is_conditional: Final = IF_MATCH in fields or IF_NONE_MATCH in fields
         secret = fields[_TOKEN].strip() if _TOKEN in fields else ""
         if not secret and _AUTHORIZATION in fields:
             secret = bearer_of(fields[_AUTHORIZATION])

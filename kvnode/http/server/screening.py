@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
+from kvnode.http.conditions import reject_headers
 from kvnode.http.context import HttpSettings
+from kvnode.http.parameters import CONDITIONAL_HEADERS
 from kvnode.http.query_options import parse_options
-from kvnode.http.router import Route
+from kvnode.http.router import Route, RouteMatch
 from kvnode.http.routes.txn import is_read_only
 from kvnode.http.server.headers import RequestHead
 from kvnode.http.server.perimeter import READS_BY_POST, Perimeter
@@ -60,20 +62,25 @@ class Screening:
         """Return the size limit of a body that is held in memory."""
         return self._value_bytes_max if route.large_body else self._txn_bytes_max
 
-    def check(self, head: RequestHead, path: bytes, secret: str, address: str) -> None:
-        """Check a request, and count it toward its client's rate limit. ``path`` is decoded and normalized.
+    def check(self, head: RequestHead, match: RouteMatch, secret: str, address: str) -> None:
+        """Check a request, and count it toward its client's rate limit.
 
         A transaction is counted by ``check_body`` instead.
 
         Raises:
-            ApiError: The node's settings forbid the request.
+            ApiError: The node's settings forbid the request, or the route cannot evaluate its condition.
             LimitExceeded: The client has exceeded its rate limit.
         """
+        path = match.path
         if self._is_restricted or head.headers.is_from_browser:
             self._perimeter.check(head.method, path, head.headers.fields, address)
         if self._clients is not None and path != _TXN and not path.startswith(_UNLIMITED):
             is_write = head.method in WRITES and not path.startswith(_READS)
             self._clients.admit(address, secret, write=is_write)
+        if head.headers.is_conditional:
+            route = match.route
+            if route.is_write and CONDITIONAL_HEADERS[0] not in route.parameters:
+                reject_headers(head.headers.fields)
 
     def check_body(self, path: bytes, body: bytes, secret: str, address: str) -> None:
         """Count a transaction as a read or a write, which only its body shows.

@@ -181,10 +181,11 @@ async def test_lists_are_filtered(acl_client):
         assert [token["AccessorID"] for token in tokens] == expected
     roles = (await acl_client.request("GET", f"/v1/acl/roles?policy={policy}")).json
     assert [role["Name"] for role in roles] == ["team-red"]
-    for path in ("tokens?authmethod-ns=a", "policies?filter=a", "token/self?expanded"):
-        response = await acl_client.request("GET", f"/v1/acl/{path}")
-        assert response.status == 400
-        assert path.partition("?")[2].partition("=")[0] in response.text
+    response = await acl_client.request("GET", "/v1/acl/tokens?authmethod-ns=a")
+    assert (response.status, "authmethod-ns" in response.text) == (400, True)
+    for path, name in (("policies", "filter"), ("token/self", "expanded")):
+        response = await acl_client.request("GET", f"/v1/acl/{path}?{name}=a")
+        assert (response.status, response.headers["x-kvnode-ignored-parameters"]) == (200, name)
     assert (await acl_client.request("GET", "/v1/acl/replication")).json["Enabled"] is False
 
 

@@ -72,7 +72,7 @@ class FastPathExchange:
         context, head, address = self.connection.context, self.head, self.connection.address
         runner, headers = context.runner, head.headers
         secret = secret_of(head.query, headers.secret) if head.query else headers.secret
-        context.screening.check(head, found.path, secret, address)
+        context.screening.check(head, found, secret, address)
         context.screening.check_body(found.path, body, secret, address)
         request = named(Request, (
             head.method, found.path, head.query, headers.fields, body, None, found.rest, secret,
@@ -154,6 +154,9 @@ class FastPathExchange:
         if len(response.body) > LARGE_RESPONSE_BYTES and not connection.is_lost:
             v1, write = self.label.startswith("/v1/"), self.head.method != "GET"
             response = errors.admit(response, admission, v1=v1, write=write)
+        match = self.head.found
+        if isinstance(match, RouteMatch) and match.ignored_head and response.status != 400:
+            response = Response(response.status, response.head + match.ignored_head, response.body)
         self.response = response
         self._leave()
         head, seconds = self.head, perf_counter() - self.started
