@@ -27,6 +27,7 @@ from kvnode.disk.identity import OpenedIdentity, open_identity, write_identity
 from kvnode.disk.identity_store import IdentityFile
 from kvnode.disk.journal import JournalCore, open_journal
 from kvnode.disk.lock import DirectoryLock
+from kvnode.disk.permissions import restrict_access
 from kvnode.disk.quarantine import (
     check_corruption_marker,
     has_quarantined_data,
@@ -101,8 +102,8 @@ class DataDir:
         _ensure_writable(path)
         lock = DirectoryLock.take(path)
         try:
+            warnings = _warnings(path, locked=lock.locked) + restrict_access(path)
             check_corruption_marker(files, path)
-            warnings = _warnings(path, locked=lock.locked)
             opened = _using_reserve(
                 files, path, warnings, lambda: open_identity(files, path, name, _new_node_id)
             )

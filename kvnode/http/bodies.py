@@ -50,7 +50,7 @@ class Upload(NamedTuple):
 def open_spool(directory: str) -> IO[bytes]:
     """Open an anonymous temporary file. This call blocks."""
     if directory:
-        os.makedirs(directory, exist_ok=True)
+        os.makedirs(directory, mode=0o700, exist_ok=True)
     return tempfile.TemporaryFile(dir=directory or None)
 
 

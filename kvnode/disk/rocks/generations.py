@@ -125,7 +125,7 @@ class RocksEngineFactory:
 
     def _create_first(self) -> RocksEngine:
         if not self._directory.exists():
-            self._directory.mkdir()
+            self._directory.mkdir(mode=0o700)
             sync_path(self._directory.parent)
         engine = self._open(1, create=True)
         self._write_current(1)
