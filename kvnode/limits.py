@@ -7,9 +7,9 @@ limits on messages between nodes are in ``kvnode.wire_limits``.
 
 To add a limit:
 
-1. Declare it in the section of its area: ``TAGS: Final = Limit("catalog", "the number of tags", 1024)``.
-   Choose a value above what real clients send, and use Consul's value if Consul has one.
-2. Call ``TAGS.check(len(tags))``, or ``NAME.check_text(name)`` for a size in bytes. Both raise
+1. Declare it in the section of its area: ``LINKS: Final = Limit("ACLs", "the number of links", 1024)``.
+   Limit a total instead of its parts, and choose a value above what real clients send.
+2. Call ``LINKS.check(len(links))``, or ``NAME.check_text(name)`` for a size in bytes. Both raise
    ``LimitError``, which is a ``ValueError``.
 3. Run ``python -m kvnode.limits`` and paste the table into ``docs/reference/limits.md``. A test compares
 the two.
@@ -75,16 +75,8 @@ UNKNOWN_FIELDS: Final = Limit(
 
 # -- Catalog --------------------------------------------------------------------------------------
 
-NAME: Final = Limit("catalog", "the name or ID of a node or service", KIB, "bytes")
-ADDRESS: Final = Limit("catalog", "the address of a node or service", KIB, "bytes")
-TAGGED_ADDRESSES: Final = Limit("catalog", "the number of tagged addresses", 64)
-TAGS: Final = Limit("catalog", "the number of tags", 1024)
-TAGS_SIZE: Final = Limit("catalog", "the total size of the tags", 64 * KIB, "bytes")
-NODE_META_PAIRS: Final = Limit("catalog", "the number of node metadata pairs", 1024)
-# The three limits on service metadata are Consul's (agent/structs/structs.go).
-SERVICE_META_PAIRS: Final = Limit("catalog", "the number of service metadata pairs", 64)
-SERVICE_META_KEY: Final = Limit("catalog", "a service metadata key", 128, "bytes")
-SERVICE_META_VALUE: Final = Limit("catalog", "a service metadata value", 512, "bytes")
+# Names are storage keys, and each check repeats those of its owner. Other fields only count toward the total.
+NAME: Final = Limit("catalog", "the name or ID of a node or service", 4 * KIB, "bytes")
 CATALOG_RECORD: Final = Limit(
     "catalog", "the total size of one node, service or check", 128 * KIB, "bytes"
 )
@@ -92,8 +84,7 @@ CATALOG_RECORD: Final = Limit(
 # -- Health checks --------------------------------------------------------------------------------
 
 # Larger than NAME, because the default name and ID of a check contain those of its service.
-CHECK_NAME: Final = Limit("checks", "the name or ID of a check", 2 * KIB, "bytes")
-CHECK_HEADERS: Final = Limit("checks", "the number of HTTP header values of a check", 128)
+CHECK_NAME: Final = Limit("checks", "the name or ID of a check", 8 * KIB, "bytes")
 REQUEST_CHECKS: Final = Limit("checks", "the number of checks in one registration", 256)
 SERVICE_CHECKS: Final = Limit("checks", "the number of checks of one service instance", 256)
 NODE_CHECKS: Final = Limit("checks", "the number of node-level checks of one node", 1024)

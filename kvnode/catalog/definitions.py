@@ -15,7 +15,7 @@ from typing import Any, Final
 from kvnode import limits
 from kvnode.catalog import field_rules as known
 from kvnode.catalog.field_rules import FieldChecker
-from kvnode.catalog.validation import WEIGHT_MAX, effective_weights, validate
+from kvnode.catalog.validation import WEIGHT_MAX, effective_weights, encoded_size, validate
 from kvnode.gocompat.go_json import JsonFields, load
 from kvnode.gocompat.go_text import parse_duration_ns
 from kvnode.net.api_error import ApiError
@@ -37,7 +37,7 @@ from kvnode.store.encoding.catalog import (
 
 STATUSES: Final = (PASSING, WARNING, CRITICAL)
 OUTPUT_MAX: Final = 4096
-"""Maximum number of bytes of check output that are stored."""
+"""The number of bytes to which long check output is truncated."""
 _UUID: Final = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}").fullmatch
 _INTERVAL: Final = "Invalid check: Interval must be > 0 for Script, HTTP, or TCP checks"
 
@@ -240,7 +240,6 @@ def _definition(members: JsonFields, *, is_local: bool = True) -> CheckDefinitio
     grpc, h2ping = members.text("GRPC"), members.text("H2PING")
     defaults_to_tls = is_local and members.get("H2PingUseTLS") is None
     headers = members.typed("Header", dict, "map[string][]string") or {}
-    limits.CHECK_HEADERS.check(len(headers))
     return CheckDefinition(
         members.text("HTTP"),
         members.text("Method"),
@@ -327,8 +326,8 @@ def _node(members: JsonFields, meta: str = "NodeMeta") -> Node:
         members.text("ID"),
         members.text("Node"),
         members.text("Address"),
-        _pairs(members, "TaggedAddresses", limits.TAGGED_ADDRESSES),
-        _pairs(members, meta, limits.NODE_META_PAIRS),
+        _pairs(members, "TaggedAddresses"),
+        _pairs(members, meta),
     )
 
 
@@ -366,7 +365,7 @@ def _catalog_check(fields: FieldChecker, members: JsonFields, node: Node) -> Che
         is_local=False,
     )
     kind = next(iter(_target_kinds(definition)), "")
-    return Check(
+    check = Check(
         members.text("Node") or node.name,
         members.text("CheckID") or name,
         name,
@@ -377,6 +376,10 @@ def _catalog_check(fields: FieldChecker, members: JsonFields, node: Node) -> Che
         type=members.text("Type") or kind,
         definition=definition,
     )
+    # Consul's catalog stores the whole output, so it is truncated only if the check would be rejected.
+    if check.output and encoded_size(check) > limits.CATALOG_RECORD.maximum:
+        return check._replace(output=truncate_output(check.output))
+    return check
 
 
 def catalog_deregistration(body: bytes, datacenter: str) -> Deregister:
@@ -454,7 +457,6 @@ def _service(
     weights = members.get("Weights")
     weight_fields = _object_fields(fields, weights, known.WEIGHTS, ".Weights")
     tagged = members.typed("TaggedAddresses", dict, "map[string]structs.ServiceAddress") or {}
-    limits.TAGGED_ADDRESSES.check(len(tagged))
     addresses = []
     for kind, value in sorted(tagged.items()):
         address = _object_fields(fields, value, known.ADDRESS, ".TaggedAddresses")
@@ -466,7 +468,7 @@ def _service(
         members.texts("Tags", "string"),
         members.text("Address"),
         tuple(addresses),
-        _pairs(members, "Meta", limits.SERVICE_META_PAIRS),
+        _pairs(members, "Meta"),
         members.integer("Port"),
         (1, 1)
         if weights is None
@@ -475,9 +477,10 @@ def _service(
     )
 
 
-def _pairs(members: JsonFields, name: str, limit: limits.Limit) -> Pairs:
+def _pairs(members: JsonFields, name: str) -> Pairs:
     given = members.typed(name, dict, "map[string]string") or {}
-    limit.check(len(given))
+    if all(isinstance(text, str) and text.isascii() for text in given.values()):
+        return tuple(sorted(given.items()))
     inner = {key: JsonFields({key: text}, f".{name}", "").text(key) for key, text in given.items()}
     return tuple(sorted(inner.items()))
 

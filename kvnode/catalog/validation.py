@@ -1,8 +1,7 @@
-"""Validates a node, service or check on its own: the sizes of its fields, and reserved IDs."""
+"""Validates a node, service or check on its own: its size, its names, and reserved IDs."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final
 
 from kvnode import limits
@@ -32,13 +31,14 @@ def validate(record: Record) -> None:
     """Validate a record that a client wants to write.
 
     Raises:
-        ValueError: A field exceeds its limit, or a check has a reserved ID.
+        ValueError: The record or a name exceeds its limit, or a check has a reserved ID.
     """
     match record:
         case Node():
-            _validate_node(record)
+            limits.NAME.check_text(record.name)
         case Service():
-            _validate_service(record)
+            for name in (record.node, record.service_id, record.name):
+                limits.NAME.check_text(name)
         case Check():
             _validate_check(record)
     limits.CATALOG_RECORD.check(encoded_size(record))
@@ -49,31 +49,6 @@ def encoded_size(record: Record) -> int:
     return len(pack(as_written(record)))
 
 
-def validate_tags(tags: Sequence[str]) -> None:
-    """Raise ``LimitError`` if there are too many tags, or if they are too large together."""
-    limits.TAGS.check(len(tags))
-    limits.TAGS_SIZE.check_text("".join(tags))
-
-
-def _validate_node(node: Node) -> None:
-    limits.NAME.check_text(node.name)
-    limits.ADDRESS.check_text(node.address)
-    limits.TAGGED_ADDRESSES.check(len(node.tagged_addresses))
-    limits.NODE_META_PAIRS.check(len(node.meta))
-
-
-def _validate_service(service: Service) -> None:
-    for name in (service.node, service.service_id, service.name):
-        limits.NAME.check_text(name)
-    limits.ADDRESS.check_text(service.address)
-    limits.TAGGED_ADDRESSES.check(len(service.tagged_addresses))
-    validate_tags(service.tags)
-    limits.SERVICE_META_PAIRS.check(len(service.meta))
-    for key, value in service.meta:
-        limits.SERVICE_META_KEY.check_text(key)
-        limits.SERVICE_META_VALUE.check_text(value)
-
-
 def _validate_check(check: Check) -> None:
     limits.NAME.check_text(check.node)
     limits.NAME.check_text(check.service_id)
@@ -81,7 +56,6 @@ def _validate_check(check: Check) -> None:
     limits.NAME.check_text(check.definition.alias_service)
     limits.CHECK_NAME.check_text(check.check_id)
     limits.CHECK_NAME.check_text(check.name)
-    limits.CHECK_HEADERS.check(sum(len(values) or 1 for _, values in check.definition.header))
     _validate_owner(check)
 
 

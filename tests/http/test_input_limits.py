@@ -39,18 +39,16 @@ def txn(kind: str, record: dict[str, Any], verb: str = "set") -> list[Any]:
 
 REJECTED = [
     (SERVICE, {"Name": "a", "Tags": ["t" * 490_000], "Checks": [TTL] * 1024}, "number of checks"),
-    (SERVICE, {"Name": "a", "Tags": ["t" * 490_000], "Check": TTL}, "size of the tags"),
+    (SERVICE, {"Name": "a", "Tags": ["t" * 490_000], "Check": TTL}, "total size of one"),
     (SERVICE, {"Name": "a", "Tags": ["t"] * 70_000}, "number of values"),
-    (SERVICE, {"Name": "a", "Tags": ["t"] * 2000}, "number of tags"),
     (SERVICE, {"Name": "a" * 250_000, "Checks": [TTL] * 200}, "name or ID"),
-    (SERVICE, {"Name": "a", "Meta": {"k": "v" * 513}}, "metadata value"),
-    (SERVICE, {"Name": "a", "Meta": dict.fromkeys(map(str, range(65)), "")}, "metadata pairs"),
+    (SERVICE, {"Name": "a", "Meta": {"k": "v" * 200_000}}, "total size of one"),
     (SERVICE, {"Name": "a", **UNKNOWN}, "unknown fields"),
     (SERVICE, {"Name": "a", "Checks": [TTL | {f"x{n}": 1} for n in range(99)]}, "unknown fields"),
     (CHECK, {"Name": "c", "Notes": "n" * 200_000, **TTL}, "total size of one"),
-    ("catalog/register", catalog(Node="n" * 2000), "name or ID"),
+    ("catalog/register", catalog(Node="n" * 5000), "name or ID"),
     ("txn", [{"KV": {"Verb": "set", "Key": "k", **UNKNOWN}}], "unknown fields"),
-    ("txn", txn("Service", {"Service": "s", "Tags": ["t" * 400_000]}), "size of the tags"),
+    ("txn", txn("Service", {"Service": "s", "Tags": ["t" * 400_000]}), "total size of one"),
     ("session/create", {"Name": "n" * 66_000}, "name of a session"),
     ("session/create", {"NodeChecks": ["serfHealth"] * 1000}, "checks of a session"),
     ("query", query(TEMPLATE, Service="${name.full}" * 40_000), "size of a query"),
@@ -99,6 +97,35 @@ async def test_large_realistic_registration_is_accepted(node: Node) -> None:
     assert (await send(node, SERVICE, body)).status == 200
 
 
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"Meta": {"k" * 200: "v" * 600}},
+        {"Meta": {f"k{number}": "v" for number in range(100)}},
+        {"Tags": [f"t{number}" for number in range(1100)]},
+        {"Tags": ["t" * 100_000]},
+        {"TaggedAddresses": {f"a{number}": {"Address": "a", "Port": 1} for number in range(100)}},
+    ],
+)
+async def test_only_the_total_size_of_a_service_is_limited(
+    node: Node, fields: dict[str, Any]
+) -> None:
+    assert (await send(node, SERVICE, {"Name": "a", "Check": TTL, **fields})).status == 200
+    stored = (await node.wire("GET", "/v1/agent/service/a")).json
+    assert {name: stored[name] for name in fields} == fields
+
+
+@pytest.mark.parametrize(("size", "kept"), [(100_000, 100_000), (140_000, 4096)])
+async def test_output_is_truncated_if_the_check_would_not_fit(
+    node: Node, size: int, kept: int
+) -> None:
+    check = {"Node": "n", "Name": "a", "Output": "#" * size}
+    await send(node, "catalog/register", catalog(Check=check))
+    await send(node, "txn", txn("Check", check | {"Name": "b"}))
+    stored = (await node.wire("GET", "/v1/health/node/n")).json
+    assert [each["Output"].count("#") for each in stored] == [kept, kept]
+
+
 async def test_external_node_may_have_the_reserved_checks(node: Node) -> None:
     checks = [{"Name": "serfHealth"}, {"Name": "_service_maintenance:s", "ServiceID": "s"}]
     body = catalog(Service={"Service": "s"}, Checks=checks)
@@ -106,8 +133,8 @@ async def test_external_node_may_have_the_reserved_checks(node: Node) -> None:
 
 
 async def test_stored_service_above_the_limits_can_be_read_and_deleted(node: Node) -> None:
-    name = "s" * 2 * limits.NAME.maximum
-    stored = Service("kvnode-0", name, name, ("t",) * 2 * limits.TAGS.maximum)
+    name = "s" * (limits.NAME.maximum + 1)
+    stored = Service("kvnode-0", name, name, ("t" * limits.CATALOG_RECORD.maximum,))
     node.replica.apply(Register("kvnode-0", service=stored))
     assert len((await node.wire("GET", f"/v1/catalog/service/{name}")).json) == 1
     deletion = txn("Service", {"ID": name, "Service": name}, "delete")
