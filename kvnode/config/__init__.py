@@ -27,8 +27,8 @@ Invariants:
 
 - An invalid value is a startup error: a ``SettingError`` that names the source of the value.
 - An unknown key in a *file* becomes a ``Notice``, which the agent logs, because Consul has many keys
-  that do not apply to kvnode. A security setting either takes effect or is a startup error
-  (``protections.py``).
+  that do not apply to kvnode. It is a startup error only if access would be wider than configured
+  (``protections.py``, ``misspellings.py``).
 - A ``Config`` is frozen. Nothing changes while the node runs, except what SIGHUP reloads.
 
 This package does not use the network and creates no directories; ``kvnode.agent`` does both.

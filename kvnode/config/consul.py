@@ -100,7 +100,12 @@ _HARMLESS: Final = (
     # auto_config.enabled decides; the rest configures how servers issue credentials
     "auto_config.",
     "auto_encrypt.",  # auto_encrypt.tls decides
+    "connect.",  # there is no service mesh
+    "telemetry.",
+    "cloud.",
     "http_config.max_header_bytes",  # headers have a fixed limit
+    "addresses.grpc",
+    "serf_wan",
     "tls.grpc.",  # there is no gRPC port
 )
 """Prefixes of keys that look like security settings, although ignoring them exposes nothing."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any, Final, Literal, NamedTuple
 
-_KINDS_BY_KEY: Final[dict[str, Literal["service", "check"]]] = {
+KINDS_BY_KEY: Final[dict[str, Literal["service", "check"]]] = {
     "service": "service",
     "services": "service",
     "check": "check",
@@ -29,8 +29,8 @@ class Definition(NamedTuple):
 def take_definitions(document: dict[str, Any], where: str) -> list[Definition]:
     """Remove the definitions from a parsed file and return them."""
     found = []
-    for name in [name for name in document if name.lower() in _KINDS_BY_KEY]:
-        kind = _KINDS_BY_KEY[name.lower()]
+    for name in [name for name in document if name.lower() in KINDS_BY_KEY]:
+        kind = KINDS_BY_KEY[name.lower()]
         bodies = _as_list(document.pop(name))
         found += [Definition(kind, _with_list_of_checks(body), where) for body in bodies]
     return found

@@ -35,14 +35,14 @@ precedence is flags, variables, files, defaults. A setting's default and range a
 - Sizes (`64MiB`) and durations (`250ms`, `1m30s`) accept a unit. A bare number is in the setting's unit.
 - Whitespace, a byte order mark and quotes around a value are stripped. Files can be UTF-8 or UTF-16.
 - An entry ends with the equivalent Consul flags and keys. Other Consul options are logged as
-  `flag_ignored` or `member_ignored`. A security setting either takes effect or is a startup error: see
+  `flag_ignored` or `member_ignored`. One is a startup error only if ignoring it would widen access: see
   [Security](../operations/security.md#consuls-security-settings). As in Consul, lists from several files are
   concatenated.
 - The variables of Consul's container image are supported: `CONSUL_LOCAL_CONFIG`, `CONSUL_BIND_INTERFACE` and
   `CONSUL_CLIENT_INTERFACE`. An address can contain IPv4 templates such as `{{ GetPrivateIP }}`,
   `{{ GetInterfaceIP "eth0" }}` or `{{ GetAllInterfaces | include "network" "10.0.0.0/8" | attr "address" }}`.
-- If a value is invalid, the agent exits with 2 and an error that begins with the setting's name. A
-  misspelled key in a TOML file is an error too. `kvnode validate FILE` checks a file without starting a node.
+- If a value is invalid, the agent exits with 2 and an error that begins with the setting's name. An
+  unknown key or variable is a warning. `kvnode validate FILE` lists every problem without starting a node.
 - Files can also define services and checks: see [the catalog](api/catalog.md#from-configuration-files).
 - SIGHUP reloads [some settings](../operations/hosts.md#signals-and-exit-codes). Changes to certificates and
   the peer secret file are also detected within seconds. Every other change requires a restart.

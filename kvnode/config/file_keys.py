@@ -7,15 +7,10 @@ from typing import Any
 
 from kvnode.config import consul
 from kvnode.config.declaration import Setting, Value
-from kvnode.config.notices import Notice
-from kvnode.config.protections import (
-    FileValue,
-    has_requirement,
-    is_loopback,
-    looks_like_security_setting,
-)
+from kvnode.config.notices import Findings, Notice, UnknownName
+from kvnode.config.protections import FileValue, has_requirement, is_loopback
 from kvnode.config.settings import SETTINGS
-from kvnode.config.values import convert, is_off
+from kvnode.config.values import convert
 from kvnode.errors import SettingError
 from kvnode.limits import CONFIG_KEY, LimitError
 
@@ -27,45 +22,38 @@ _BY_KEY: dict[str, tuple[Setting, int]] = {
 }
 """The setting and rank of each key. If several keys set the same setting, the highest rank wins."""
 _LEVELS_MAX = 4
-_SIMILARITY_MIN = 0.84
 
 
 def read_file_keys(
-    document: dict[str, Any],
-    where: str,
-    notices: list[Notice],
-    keys: dict[str, FileValue],
-    *,
-    strict: bool = False,
+    document: dict[str, Any], where: str, findings: Findings, keys: dict[str, FileValue]
 ) -> dict[str, Value]:
-    """Return the settings of one file, and record each of its keys in ``keys``.
-
-    With ``strict``, a misspelled setting is an error. Files in Consul's formats are not strict, because
-    many of Consul's keys resemble a setting.
-
-    Raises:
-        SettingError: A key has an invalid value, or is unknown and looks like a security setting.
-    """
+    """Return the valid settings of one file, and record each of its keys in ``keys``."""
     found: dict[str, Value] = {}
     ranks: dict[str, int] = {}
-    for key, raw in _flattened(document, "", where):
+    for key, raw in _flattened(document, "", where, findings):
         place = f"{key} in {where}"
         keys[key] = FileValue(raw, place)
         if key == "acl_datacenter":
             raw = True  # naming an ACL datacenter enables ACLs, regardless of acl.enabled
         elif key == "ports.https":
             continue  # see apply_listeners
-        setting, rank = _BY_KEY.get(key, (None, 0))
-        if setting is None:
-            _report_unknown(key, raw, place, notices, strict=strict)
+        elif key == "http_config.response_headers" and isinstance(raw, dict):
+            raw = dict(_valid_headers(raw, place, findings.notices))
         elif key in ("verify_incoming", "verify_incoming_https") and raw is False:
             continue  # Consul verifies clients if either key is true
-        elif setting.kind == "list":
-            found[setting.name] = concatenate_unique(
-                found.get(setting.name, ()), convert(setting, raw, place)
-            )
-        elif rank >= ranks.get(setting.name, 0):
-            found[setting.name], ranks[setting.name] = convert(setting, raw, place), rank
+        setting, rank = _BY_KEY.get(key, (None, 0))
+        if setting is None:
+            if not consul.is_silent(key, raw) and not has_requirement(key):
+                notice = Notice("member_ignored", f"{place} has no effect here")
+                findings.unknown.append(UnknownName(key, raw, place, notice))
+            continue
+        with findings.collecting():
+            if setting.kind == "list":
+                found[setting.name] = concatenate_unique(
+                    found.get(setting.name, ()), convert(setting, raw, place)
+                )
+            elif rank >= ranks.get(setting.name, 0):
+                found[setting.name], ranks[setting.name] = convert(setting, raw, place), rank
     return found
 
 
@@ -121,35 +109,22 @@ def _apply_https_port(found: dict[str, Value], https: FileValue, notices: list[N
         notices.append(Notice("member_ignored", detail))
 
 
-def _report_unknown(key: str, raw: Any, place: str, notices: list[Notice], *, strict: bool) -> None:
-    """Report a key that is not a setting, unless ignoring it makes no difference.
-
-    Raises:
-        SettingError: The key looks like a security setting, or with ``strict``, like any setting.
-    """
-    if consul.is_silent(key, raw) or has_requirement(key):
-        return
-    similar = _similar_key(key)
-    hint = f"; did you mean {similar}?" if similar else ""
-    if looks_like_security_setting(key) and not consul.is_harmless(key) and not is_off(raw):
-        raise SettingError(
-            f"{place}: unknown security setting, which would not take effect; correct or remove it{hint}"
-        )
-    if strict and similar:
-        raise SettingError(f"{place}: unknown setting{hint}")
-    notices.append(Notice("member_ignored", f"{place} has no effect here{hint}"))
+def _valid_headers(
+    headers: dict[str, Any], place: str, notices: list[Notice]
+) -> Iterator[tuple[str, Any]]:
+    """Yield the response headers that kvnode can send. Consul accepts more, so the others are reported."""
+    for name, value in headers.items():
+        try:
+            convert(SETTINGS["http_response_headers"], {name: value}, place)
+        except SettingError as error:
+            notices.append(Notice("member_ignored", str(error)))
+        else:
+            yield name, value
 
 
-def _similar_key(key: str) -> str:
-    """Return the key that ``key`` is probably a misspelling of, or an empty string."""
-    from difflib import get_close_matches
-
-    is_consul_key = consul.is_harmless(key) or key.endswith(("_wan", "_ipv4", "_ipv6"))
-    matches = get_close_matches(key.replace("-", "_"), _BY_KEY, n=1, cutoff=_SIMILARITY_MIN)
-    return matches[0] if matches and not is_consul_key else ""
-
-
-def _flattened(document: dict[str, Any], prefix: str, where: str) -> Iterator[tuple[str, Any]]:
+def _flattened(
+    document: dict[str, Any], prefix: str, where: str, findings: Findings
+) -> Iterator[tuple[str, Any]]:
     """Yield the dotted keys and their values in file order. An object that is a setting is not
     flattened.
 
@@ -162,12 +137,15 @@ def _flattened(document: dict[str, Any], prefix: str, where: str) -> Iterator[tu
         try:
             CONFIG_KEY.check(len(key))
         except LimitError as error:
-            raise SettingError(f"{where}: {error}") from None
+            findings.errors.append(f"{where}: {error}")
+            continue
         inner = key + "."
         several = isinstance(raw, list) and any(isinstance(item, dict) for item in raw)
         if several and any(path == key or path.startswith(inner) for path in _BY_KEY):
-            raise SettingError(f"{key} in {where}: given more than once; merge the blocks into one")
-        if isinstance(raw, dict) and key not in _BY_KEY and prefix.count(".") < _LEVELS_MAX - 1:
-            yield from _flattened(raw, inner, where)
+            findings.errors.append(
+                f"{key} in {where}: given more than once; merge the blocks into one"
+            )
+        elif isinstance(raw, dict) and key not in _BY_KEY and prefix.count(".") < _LEVELS_MAX - 1:
+            yield from _flattened(raw, inner, where, findings)
         else:
             yield key, raw

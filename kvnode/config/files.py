@@ -5,11 +5,13 @@ from __future__ import annotations
 import errno
 import json
 import re
+import stat
 import unicodedata
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from kvnode.config.definitions import KINDS_BY_KEY
 from kvnode.config.hcl import parse_hcl
 from kvnode.config.notices import Notice
 from kvnode.errors import SettingError
@@ -39,44 +41,45 @@ def read_documents(
     Raises:
         SettingError: A file cannot be read or parsed.
     """
+    for file in find_files(path, notices):
+        yield str(file), read_document(file, form, notices)
+
+
+def find_files(path: Path, notices: list[Notice]) -> list[Path]:
+    """Return the files that ``read_documents`` reads, or raise ``SettingError``."""
     try:
-        children = sorted(path.iterdir()) if path.is_dir() else None
-        content = path.read_bytes() if children is None else b""
+        if not stat.S_ISDIR(path.stat().st_mode):
+            return [path]
+        files = [child for child in sorted(path.iterdir()) if not child.is_dir()]
     except OSError as error:
         if error.errno not in (errno.ENOENT, errno.ENOTDIR):
             raise _unreadable(path, error) from error
         notices.append(Notice("config_file_skipped", f"{path}: {error.strerror}"))
-        return
-    if children is None:
-        yield _document(path, content, form, notices)
-        return
-    files = [child for child in children if not child.is_dir()]
+        return []
     read = [child for child in files if child.suffix.lower() in _FORMATS]
     skipped = ", ".join(child.name for child in files if child not in read)
     skipped = f"; skipped (not .toml, .json or .hcl): {skipped}" if skipped else ""
     detail = f"{path} is a directory with {len(read)} configuration files{skipped}"
     notices.append(Notice("config_folder_read", detail))
-    for child in read:
-        try:
-            content = child.read_bytes()
-        except OSError as error:
-            raise _unreadable(child, error) from error
-        yield _document(child, content, form, notices)
+    return read
 
 
 def _unreadable(path: Path, error: OSError) -> SettingError:
     return SettingError(f"{path}: cannot be read: {error.strerror}")
 
 
-def _document(
-    path: Path, content: bytes, form: str, notices: list[Notice]
-) -> tuple[str, dict[str, Any]]:
+def read_document(path: Path, form: str, notices: list[Notice]) -> dict[str, Any]:
+    """Read and parse one file, or raise ``SettingError``."""
+    try:
+        content = path.read_bytes()
+    except OSError as error:
+        raise _unreadable(path, error) from error
     if not content.strip():
         notices.append(Notice("config_file_empty", str(path)))
-    return str(path), parse_document(content, str(path), format_of(path, form))
+    return parse_document(content, str(path), _format_of(path, form))
 
 
-def format_of(path: Path, form: str) -> str:
+def _format_of(path: Path, form: str) -> str:
     """Return ``form``, or for ``auto`` the format that the file's extension indicates, if any."""
     return _FORMATS.get(path.suffix.lower(), form) if form == "auto" else form
 
@@ -132,12 +135,15 @@ def _parse(text: str, form: str) -> Any:
 
 
 def _merge_repeated_blocks(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    """Build an object in which repeated blocks form a list, as in HCL, so that none is lost silently."""
+    """Build an object in which no repeated block is lost: definitions form a list, and others are merged."""
     found: dict[str, Any] = {}
     for name, value in pairs:
         before = found.get(name)
         if isinstance(value, dict) and isinstance(before, dict):
-            found[name] = [before, value]
+            if name.lower() in KINDS_BY_KEY:
+                found[name] = [before, value]
+            else:
+                found[name] = _merge_repeated_blocks([*before.items(), *value.items()])
         elif isinstance(value, dict | list) and isinstance(before, list):
             before += value if isinstance(value, list) else [value]
         else:

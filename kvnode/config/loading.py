@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from kvnode.config.declaration import Value
 from kvnode.config.definitions import Definition, take_definitions
 from kvnode.config.file_keys import apply_listeners, merge_files, read_file_keys
-from kvnode.config.files import format_of, parse_document, read_documents
+from kvnode.config.files import find_files, parse_document, read_document
 from kvnode.config.flags import read_flags
-from kvnode.config.notices import Notice
-from kvnode.config.protections import FileValue, check_protections, looks_like_security_setting
+from kvnode.config.misspellings import intended_setting, widens_access
+from kvnode.config.notices import Findings, Notice, UnknownName
+from kvnode.config.protections import FileValue, check_protections, has_peer_tls
 from kvnode.config.settings import SETTINGS, Config
 from kvnode.config.values import convert
 from kvnode.errors import SettingError
@@ -53,47 +55,63 @@ _SERVICE_LINK_VALUE = re.compile(r"(tcp|udp|sctp)://")
 _SERVICE_LINK_NAME = re.compile(r"KVNODE_(.*_)?(SERVICE_(HOST|PORT.*)|PORT(_\d+_.*)?)")
 
 
-def load(
-    argv: Sequence[str], environ: Mapping[str, str], *, require_data_dir: bool = True
-) -> LoadedConfig:
+def load(argv: Sequence[str], environ: Mapping[str, str]) -> LoadedConfig:
     """Load all settings. The order of precedence is flags, environment variables, files, defaults.
 
     Args:
         argv: The arguments after ``kvnode agent``, as ``--flag value`` or Consul's ``-flag=value``.
         environ: The environment.
-        require_data_dir: False to validate files without the flags that they are used with.
 
     Returns:
         A validated ``Config``, with notices about ignored options.
 
     Raises:
-        SettingError: A value is invalid. The message names the value and its source.
+        SettingError: The settings are invalid. Each line of the message names a value and its source.
     """
-    notices: list[Notice] = []
+    loaded, errors = load_with_errors(argv, environ)
+    if not errors and not loaded.config.data_dir and not loaded.config.dev:
+        errors = ["--data-dir: required (or use --dev for a temporary node)"]
+    if errors:
+        raise SettingError("\n".join(errors))
+    return loaded
+
+
+def load_with_errors(
+    argv: Sequence[str], environ: Mapping[str, str]
+) -> tuple[LoadedConfig, list[str]]:
+    """Return the valid part of the settings with all errors. Unlike ``load``, require no data directory.
+
+    Raises:
+        SettingError: A flag is invalid, so the meaning of the following arguments is unknown.
+    """
+    findings = Findings()
+    notices = findings.notices
     keys: dict[str, FileValue] = {}
     flags = read_flags(argv, notices, keys)
-    variables = _read_variables(environ, notices)
+    variables = _read_variables(environ, findings)
     definitions: list[Definition] = []
     early_config = Config(**(variables | flags))  # type: ignore[arg-type]
-    files = _read_files(early_config, environ, notices, definitions, keys)
+    files = _read_files(early_config, environ, findings, definitions, keys)
     given = files | variables | flags
     _drop_cloud_joins(given, notices)
     _apply_domain(given)
     config = _with_implied_defaults(given)
-    if require_data_dir and not config.data_dir and not config.dev:
-        raise SettingError("--data-dir: required (or use --dev for a temporary node)")
-    _check(config)
-    _check_acl(config, given)
-    _check_https_port(config, keys)
-    check_protections(keys, config)
-    _report_implied_tls(config, given, keys, notices)
-    return LoadedConfig(config, tuple(notices), frozenset(given), tuple(definitions))
+    if "tls_verify_clients" not in {*variables, *flags, *keys}:
+        config = _exempt_plain_http(config, notices)
+    findings.errors += _conflicts(config, given)
+    with findings.collecting():
+        _check_https_port(config, keys)
+        _report_implied_tls(config, given, keys, notices)
+    check_protections(keys, config, findings)
+    _report_unknown(config, findings)
+    loaded = LoadedConfig(config, tuple(notices), frozenset(given), tuple(definitions))
+    return loaded, list(dict.fromkeys(findings.errors))
 
 
 # -- variables --------------------------------------------------------------------------------------
 
 
-def _read_variables(environ: Mapping[str, str], notices: list[Notice]) -> dict[str, Value]:
+def _read_variables(environ: Mapping[str, str], findings: Findings) -> dict[str, Value]:
     known = {setting.variable: setting for setting in SETTINGS.values()}
     found: dict[str, Value] = {}
     # `env $(cat FILE)` passes on the byte order mark of a file that was saved on Windows.
@@ -101,36 +119,34 @@ def _read_variables(environ: Mapping[str, str], notices: list[Notice]) -> dict[s
     for name in sorted(environ):
         if not name.startswith("KVNODE_") or name in _NOT_SETTINGS:
             if name not in known and name.upper() in known:
-                _skip_variable(name, environ[name], "must be in upper case", notices)
+                _skip_variable(name, environ[name], "must be in upper case", findings)
             continue
         value = environ[name]
         setting = known.get(name)
         if setting is None:
             if not _SERVICE_LINK_NAME.fullmatch(name):
-                _skip_variable(name, value, "is not a setting", notices)
+                _skip_variable(name, value, "is not a setting", findings)
         elif _SERVICE_LINK_VALUE.match(value):
-            notices.append(
+            findings.notices.append(
                 Notice("variable_ignored", f"{name}={value} describes a Kubernetes Service")
             )
         elif trim(value):  # Manifests use an empty variable for "not set".
-            found[setting.name] = convert(setting, value, name)
+            with findings.collecting():
+                found[setting.name] = convert(setting, value, name)
             if setting.kind == "str" and not setting.secret and _SHELL_COMMENT.search(value):
                 detail = f"{name}: # does not start a comment here, so it is part of the value"
-                notices.append(Notice("variable_doubted", detail))
+                findings.notices.append(Notice("variable_doubted", detail))
     for name, target in _CONSUL_INTERFACES.items():
         if interface := trim(environ.get(name, "")):
             template = f'{{{{ GetInterfaceIP "{interface}" }}}}'
-            found.setdefault(target, convert(SETTINGS[target], template, name))
+            with findings.collecting():
+                found.setdefault(target, convert(SETTINGS[target], template, name))
     return found
 
 
-def _skip_variable(name: str, value: str, reason: str, notices: list[Notice]) -> None:
-    """Report an unknown variable, or raise ``SettingError`` if it looks like a security setting."""
-    if trim(value) and looks_like_security_setting(name[len("KVNODE_") :]):
-        raise SettingError(
-            f"{name}: unknown security setting, which would not take effect; correct or remove it"
-        )
-    notices.append(Notice("variable_ignored", f"{name} {reason}"))
+def _skip_variable(name: str, value: str, reason: str, findings: Findings) -> None:
+    notice = Notice("variable_ignored", f"{name} {reason}")
+    findings.unknown.append(UnknownName(name[len("KVNODE_") :], trim(value), name, notice))
 
 
 # -- files ------------------------------------------------------------------------------------------
@@ -139,7 +155,7 @@ def _skip_variable(name: str, value: str, reason: str, notices: list[Notice]) ->
 def _read_files(
     where: Config,
     environ: Mapping[str, str],
-    notices: list[Notice],
+    findings: Findings,
     definitions: list[Definition],
     keys: dict[str, FileValue],
 ) -> dict[str, Value]:
@@ -149,18 +165,24 @@ def _read_files(
     """
     found: dict[str, Value] = {}
 
-    def read(document: dict[str, Any], name: str, *, is_toml: bool = False) -> None:
+    def read(document: dict[str, Any], name: str) -> None:
         definitions.extend(take_definitions(document, name))
-        merge_files(found, read_file_keys(document, name, notices, keys, strict=is_toml))
+        merge_files(found, read_file_keys(document, name, findings, keys))
 
     texts = [("CONSUL_LOCAL_CONFIG", environ.get("CONSUL_LOCAL_CONFIG", ""))]
+    files: list[Path] = []
     for path in where.config_file:
-        for name, document in read_documents(Path(path), where.config_format, notices):
-            read(document, name, is_toml=format_of(Path(name), where.config_format) == "toml")
+        with findings.collecting():
+            files += find_files(Path(path), findings.notices)
+    for file in files:
+        with findings.collecting():
+            read(read_document(file, where.config_format, findings.notices), str(file))
     texts += [("-hcl", text) for text in where.hcl]
     for name, text in texts:
-        read(parse_document(text.encode(), name, "hcl"), name)
-    apply_listeners(found, keys, notices)
+        with findings.collecting():
+            read(parse_document(text.encode(), name, "hcl"), name)
+    with findings.collecting():
+        apply_listeners(found, keys, findings.notices)
     return found
 
 
@@ -198,49 +220,67 @@ def _with_implied_defaults(given: Mapping[str, Any]) -> Config:
         values.setdefault("bind", "127.0.0.1")
         values.setdefault("bootstrap", True)
     if values.get("bootstrap"):
-        if values.get("bootstrap_expect", 1) not in (0, 1):
-            raise SettingError(
-                "--bootstrap: creates a single-node cluster; remove it or --bootstrap-expect"
-            )
         values["bootstrap_expect"] = 1
     if not values.get("server", True) and not values.get("bootstrap_expect"):
         values.setdefault("read_replica", True)
     if values.get("tls_verify_clients"):
         # DNS has no client certificates, so it would expose the catalog to any client.
         values.setdefault("dns_port", -1)
+    if values.get("node_failure_s", 0) > SETTINGS["node_failure_s"].default:
+        # An operator who tolerates long silences does not expect services to leave within seconds.
+        values.setdefault("node_unreachable_s", values["node_failure_s"])
     return Config(**values)
 
 
-def _check(config: Config) -> None:
-    """Validate the settings against each other.
+def _exempt_plain_http(config: Config, notices: list[Notice]) -> Config:
+    """Apply Consul's ``verify_incoming`` only to the peer port if HTTPS is explicitly off, as Consul does."""
+    if not config.tls_verify_clients or config.tls_http or not has_peer_tls(config):
+        return config
+    detail = "verify_incoming applies only to the peer port, because --tls-http is off"
+    notices.append(Notice("protection_missing", detail))
+    return replace(config, tls_verify_clients=False)
 
-    Raises:
-        SettingError: Two settings conflict.
-    """
+
+def _report_unknown(config: Config, findings: Findings) -> None:
+    """Turn each unknown name into a warning, or into an error if ignoring it widens access."""
+    for name, value, place, notice in findings.unknown:
+        setting = intended_setting(name)
+        hint = ""
+        if setting and setting != name.lower():
+            is_variable = notice.event == "variable_ignored"
+            hint = f"; did you mean {SETTINGS[setting].variable if is_variable else setting}?"
+        if widens_access(setting, value, config):
+            findings.errors.append(
+                f"{place}: unknown security setting, which would not take effect; correct or remove it{hint}"
+            )
+        else:
+            findings.notices.append(notice._replace(detail=notice.detail + hint))
+
+
+def _conflicts(config: Config, given: Mapping[str, Value]) -> Iterator[str]:
+    """Yield an error for each pair of settings that conflict."""
+    if config.bootstrap and given.get("bootstrap_expect", 1) not in (0, 1):
+        yield "--bootstrap: creates a single-node cluster; remove it or --bootstrap-expect"
     if config.heartbeat_ms % config.tick_ms:
-        raise SettingError(
+        yield (
             f"--heartbeat-ms: {config.heartbeat_ms} is not a multiple of "
             f"--tick-ms, {config.tick_ms}"
         )
     if config.election_timeout_ms < 3 * config.heartbeat_ms:
-        raise SettingError(
+        yield (
             f"--election-timeout-ms: {config.election_timeout_ms} is less than three times "
             f"--heartbeat-ms, {config.heartbeat_ms}: one lost heartbeat could start an election"
         )
     if config.election_timeout_ms % config.tick_ms:
-        raise SettingError(
+        yield (
             f"--election-timeout-ms: {config.election_timeout_ms} is not a multiple of "
             f"--tick-ms, {config.tick_ms}"
         )
-    _check_tls(config)
+    yield from _tls_conflicts(config)
     if config.peer_port and config.peer_port == config.http_port:
-        raise SettingError(f"--peer-port: {config.peer_port} is also the HTTP port")
-
-
-def _check_acl(config: Config, given: Mapping[str, Value]) -> None:
-    """Reject a default policy of deny that nothing enforces, unless ACLs are explicitly disabled."""
+        yield f"--peer-port: {config.peer_port} is also the HTTP port"
     if config.acl_default_policy == "deny" and "acl_enabled" not in given:
-        raise SettingError(
+        yield (
             "--acl-default-policy: deny has no effect while ACLs are disabled; set --acl-enabled, or "
             "--acl-enabled=false to run without ACLs"
         )
@@ -278,25 +318,25 @@ def _report_implied_tls(
         notices.append(Notice("dns_not_served", detail))
 
 
-def _check_tls(config: Config) -> None:
+def _tls_conflicts(config: Config) -> Iterator[str]:
     if config.tls_verify_clients and not config.tls_http:
-        raise SettingError(
+        yield (
             "--tls-verify-clients: client certificates require HTTPS, but --tls-http is off; change one of "
             "the two"
         )
     if bool(config.tls_cert_file) != bool(config.tls_key_file):
         missing = "--tls-key-file" if config.tls_cert_file else "--tls-cert-file"
-        raise SettingError(f"{missing}: the certificate and the key must be set together")
+        yield f"{missing}: the certificate and the key must be set together"
     if not config.tls_cert_file:
         if config.tls_verify_clients:
-            raise SettingError("--tls-verify-clients: requires --tls-cert-file and --tls-key-file")
+            yield "--tls-verify-clients: requires --tls-cert-file and --tls-key-file"
         return
     if config.tls_ca_file:
         return
     if config.tls_peers != "off":
-        raise SettingError(
+        yield (
             "--tls-ca-file: required, because nodes verify each other's certificates (or use "
             "--tls-peers=off for HTTPS only)"
         )
     if config.tls_verify_clients:
-        raise SettingError("--tls-verify-clients: requires --tls-ca-file")
+        yield "--tls-verify-clients: requires --tls-ca-file"

@@ -1,8 +1,12 @@
-"""Warnings about the configuration that do not prevent the node from starting."""
+"""Collects the warnings and errors of a configuration, so that all of them are reported together."""
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, NamedTuple
+
+from kvnode.errors import SettingError
 
 
 class Notice(NamedTuple):
@@ -11,3 +15,33 @@ class Notice(NamedTuple):
     event: str
     """The name of the log event."""
     detail: str
+
+
+class UnknownName(NamedTuple):
+    """A key or variable that is not a setting."""
+
+    name: str
+    """The dotted key, or the variable without ``KVNODE_``."""
+    value: Any
+    place: str
+    notice: Notice
+    """The warning, if it is safe to ignore the name."""
+
+
+class Findings:
+    """The warnings and errors that were found so far."""
+
+    def __init__(self) -> None:
+        self.notices: list[Notice] = []
+        self.errors: list[str] = []
+        """Each one prevents the node from starting."""
+        self.unknown: list[UnknownName] = []
+        """Each one becomes a notice or an error, depending on the final settings."""
+
+    @contextmanager
+    def collecting(self) -> Iterator[None]:
+        """Record a ``SettingError``, and continue after the block."""
+        try:
+            yield
+        except SettingError as error:
+            self.errors.append(str(error))

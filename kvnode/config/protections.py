@@ -1,18 +1,18 @@
 """Checks that every security setting ("protection") in a Consul configuration takes effect.
 
 A key that restricts access either maps to a setting (``consul_json``), or has an entry in
-``_REQUIREMENTS`` that states which settings provide the same protection. If they do not, the node does
-not start. An unknown key that looks like a security setting, such as ``acl.enabeld``, is a startup
-error too.
+``_REQUIREMENTS`` that states which settings provide the same protection. If they do not, and access
+would be wider than configured, the node does not start. Otherwise it logs a warning. ``misspellings`` applies
+the same rule to unknown keys.
 """
 
 from __future__ import annotations
 
 import ipaddress
-import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
+from kvnode.config.notices import Findings, Notice
 from kvnode.config.settings import SETTINGS, Config
 from kvnode.config.values import convert, is_off
 from kvnode.errors import SettingError
@@ -32,18 +32,22 @@ class _Requirement(NamedTuple):
     is_met: Callable[[Config, Any], bool]
     """Takes the final settings and the value of the key."""
     problem: str
-    """The error message, which states what is missing and what the operator can do."""
+    """The message, which states what is missing and what the operator can do."""
+    widens_access: Callable[[Config], bool] = lambda _config: True
+    """Whether the node grants more access if the requirement is not met."""
 
 
-_SECURITY_NAME: Final = re.compile(
-    r"(acl|tls|http_config|auto_config|auto_encrypt|audit)([._].*)?|(verify|encrypt|peer_secret|enable_acl).*"
-    r"|http_(allow|block).*|allow_write_http_from|block_endpoints"
-)
+def has_peer_tls(config: Config) -> bool:
+    """Whether the node requires verified TLS from its peers."""
+    return bool(config.tls_cert_file) and config.tls_peers == "require"
 
 
-def looks_like_security_setting(name: str) -> bool:
-    """Whether the name of an unknown key or variable (without ``KVNODE_``) suggests a protection."""
-    return _SECURITY_NAME.fullmatch(name.lower()) is not None
+def _never(_config: Config) -> bool:
+    return False
+
+
+def _serves_plain_http(config: Config) -> bool:
+    return not (config.tls_cert_file and config.tls_http)
 
 
 def is_loopback(hosts: str) -> bool:
@@ -57,15 +61,16 @@ def is_loopback(hosts: str) -> bool:
         return False
 
 
-def _unsupported(problem: str) -> _Requirement:
-    return _Requirement(lambda _config, _value: False, problem)
+def _unsupported(problem: str, widens_access: Callable[[Config], bool]) -> _Requirement:
+    return _Requirement(lambda _config, _value: False, problem, widens_access)
 
 
-def _same_as(name: str, problem: str) -> _Requirement:
+def _same_as(name: str, widens_access: Callable[[Config], bool]) -> _Requirement:
     setting = SETTINGS[name]
     return _Requirement(
         lambda config, value: getattr(config, name) == convert(setting, value, setting.flag),
-        problem,
+        _ONE_CERTIFICATE,
+        widens_access,
     )
 
 
@@ -93,7 +98,7 @@ def _is_local_primary(config: Config, value: Any) -> bool:
 
 
 _PEER_TLS: Final = _Requirement(
-    lambda config, _: bool(config.tls_cert_file) and config.tls_peers == "require",
+    lambda config, _: has_peer_tls(config),
     "requires TLS between nodes; set --tls-cert-file, --tls-key-file and --tls-ca-file on every node, and "
     "leave --tls-peers at require",
 )
@@ -104,13 +109,17 @@ _CLIENT_CERTIFICATES: Final = _Requirement(
 _CA_PATH: Final = _Requirement(
     lambda config, _: bool(config.tls_ca_file),  # Consul also prefers ca_file
     "a directory of CA certificates is not supported; concatenate them into one --tls-ca-file",
+    _never,  # a node that verifies certificates does not start without a CA file
 )
 _CIPHER_SUITES: Final = _Requirement(
     lambda config, _: config.tls_min_version == "tls13",
     "the cipher suites of TLS 1.2 cannot be configured; set --tls-min-version=tls13, or remove this key",
+    _never,
 )
 _TLS_VERSION: Final = _Requirement(
-    _has_tls_version, "another setting allows an older TLS version; set --tls-min-version=tls13"
+    _has_tls_version,
+    "another setting allows an older TLS version; set --tls-min-version=tls13",
+    lambda config: bool(config.tls_cert_file),
 )
 _DOWN_POLICY: Final = _Requirement(
     lambda config, value: not config.acl_enabled or str(value).lower() != "deny",
@@ -121,6 +130,7 @@ _PRIMARY: Final = _Requirement(
     _is_local_primary,
     "the ACLs of another datacenter cannot be used, because there is no WAN federation; name this node's "
     "--datacenter, and create the ACLs in this cluster",
+    lambda config: config.acl_default_policy != "deny" or not config.acl_initial_management,
 )
 _ONE_CERTIFICATE: Final = (
     "both ports use the same certificate, key and CA; move them to tls.defaults"
@@ -129,38 +139,48 @@ _ONE_CERTIFICATE: Final = (
 _REQUIREMENTS: Final[Mapping[str, _Requirement]] = {
     "acl.down_policy": _DOWN_POLICY,
     "acl_down_policy": _DOWN_POLICY,
+    "acl.msp_disable_bootstrap": _Requirement(
+        lambda config, _: not config.acl_enabled or bool(config.acl_initial_management),
+        "any client could bootstrap the ACLs; set --acl-initial-management",
+    ),
     "acl_datacenter": _PRIMARY,
     "primary_datacenter": _PRIMARY,
     "addresses.http": _limits_listener("client"),
     "addresses.https": _limits_listener("client"),
     "audit.enabled": _unsupported(
-        "Consul's audit sinks are not supported; use --acl-audit instead"
+        "Consul's audit sinks are not supported; use --acl-audit instead", _never
     ),
     "auto_config.enabled": _unsupported(
-        "servers do not distribute settings; give this node its own ACL settings, certificate and peer secret"
+        "servers do not distribute settings; give this node its own ACL settings, certificate "
+        "and peer secret",
+        lambda config: not (config.acl_enabled and has_peer_tls(config)),
     ),
+    "auto_encrypt": _PEER_TLS,  # repeated blocks are not flattened
     "auto_encrypt.tls": _PEER_TLS,
     "enable_agent_tls_for_checks": _unsupported(
         "health checks use the system's CA certificates and present no certificate; remove this key, and "
-        "name a private CA in the variable SSL_CERT_FILE"
+        "name a private CA in the variable SSL_CERT_FILE",
+        _never,
     ),
     "limits.rpc_rate": _Requirement(
         lambda _, value: str(value).startswith("-"),  # negative means unlimited
         "requests between nodes have no rate limit; use --client-reads-per-s and --client-writes-per-s",
+        _never,
     ),
     "partition": _Requirement(
         lambda _, value: value == "default",
         "admin partitions are not supported; run one cluster for each",
     ),
     "segment": _unsupported(
-        "network segments are not supported; separate the nodes with a firewall"
+        "network segments are not supported; separate the nodes with a firewall", _never
     ),
     "segments": _unsupported(
-        "network segments are not supported; separate the nodes with a firewall"
+        "network segments are not supported; separate the nodes with a firewall", _never
     ),
-    "serf_lan_allowed_cidrs": _unsupported(
+    "serf_lan_allowed_cidrs": _Requirement(
+        lambda config, _: is_loopback(config.bind),
         "the peer port has no address filter; protect it with --peer-secret-file, TLS or a firewall, and "
-        "remove this option"
+        "remove this option",
     ),
     "verify_outgoing": _PEER_TLS,
     "verify_incoming_rpc": _PEER_TLS,
@@ -174,9 +194,9 @@ _REQUIREMENTS: Final[Mapping[str, _Requirement]] = {
     "tls.internal_rpc.verify_outgoing": _PEER_TLS,
     "tls.internal_rpc.verify_server_hostname": _PEER_TLS,
     "tls.https.verify_incoming": _CLIENT_CERTIFICATES,
-    "tls.https.ca_file": _same_as("tls_ca_file", _ONE_CERTIFICATE),
-    "tls.https.cert_file": _same_as("tls_cert_file", _ONE_CERTIFICATE),
-    "tls.https.key_file": _same_as("tls_key_file", _ONE_CERTIFICATE),
+    "tls.https.ca_file": _same_as("tls_ca_file", lambda config: config.tls_verify_clients),
+    "tls.https.cert_file": _same_as("tls_cert_file", _serves_plain_http),
+    "tls.https.key_file": _same_as("tls_key_file", _serves_plain_http),
     **{
         f"tls.{section}.{key}": requirement
         for section in ("defaults", "internal_rpc", "https")
@@ -194,26 +214,25 @@ def has_requirement(key: str) -> bool:
     return key in _REQUIREMENTS
 
 
-def check_protections(keys: Mapping[str, FileValue], config: Config) -> None:
+def check_protections(keys: Mapping[str, FileValue], config: Config, findings: Findings) -> None:
     """Check the final settings against the keys of all configuration files.
 
     Args:
         keys: The last value of each key, by its dotted path.
         config: The settings from files, variables and flags together.
-
-    Raises:
-        SettingError: A protection would not take effect. The message lists every such key.
+        findings: Receives an error or a warning for each protection that would not take effect.
     """
-    problems = [
-        f"{given.place}: {requirement.problem}"
-        for key, given in keys.items()
-        if (requirement := _REQUIREMENTS.get(key)) is not None
-        and not is_off(given.value)
-        and not requirement.is_met(config, given.value)
-    ]
+    for key, given in keys.items():
+        requirement = _REQUIREMENTS.get(key)
+        if requirement is None or is_off(given.value):
+            continue
+        with findings.collecting():
+            if not requirement.is_met(config, given.value):
+                message = f"{given.place}: {requirement.problem}"
+                if requirement.widens_access(config):
+                    raise SettingError(message)
+                findings.notices.append(Notice("protection_missing", message))
     # The one CA file would admit HTTP clients with a certificate that was issued for the peer port.
     general, peers = keys.get("tls.defaults.ca_file"), keys.get("tls.internal_rpc.ca_file")
     if config.tls_verify_clients and general and peers and general.value != peers.value:
-        problems.append(f"{peers.place}: {_ONE_CERTIFICATE}")
-    if problems:
-        raise SettingError("\n".join(problems))
+        findings.errors.append(f"{peers.place}: {_ONE_CERTIFICATE}")

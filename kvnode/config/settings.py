@@ -744,7 +744,8 @@ class Config:
         5.0,
         "Time without contact with the leader after which a member's services leave DNS and "
         "`?passing` results. Sessions are not affected. After a graceful shutdown it is tripled, or "
-        "in a StatefulSet ignored. It has no effect unless it is below node_failure_s.",
+        "in a StatefulSet ignored. It has no effect unless it is below node_failure_s. If that is "
+        "raised, this defaults to the same value.",
         unit="s",
         bounds=(1, 86_400),
     )

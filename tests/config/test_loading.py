@@ -385,3 +385,17 @@ def test_the_help_names_every_flag() -> None:
     text = flags_help()
     for setting in SETTINGS.values():
         assert f"  {setting.flag}" in text
+
+
+@pytest.mark.parametrize(
+    ("flags", "expected"),
+    [
+        (["--node-failure-s=300"], 300),
+        (["--node-failure-s=300", "--node-unreachable-s=5"], 5),
+        (["--node-failure-s=60"], 5),
+    ],
+)
+def test_raised_failure_timeout_raises_the_unreachable_timeout(
+    flags: list[str], expected: int
+) -> None:
+    assert load(["--dev", *flags], {}).config.node_unreachable_s == expected

@@ -1,4 +1,4 @@
-"""Every Consul setting that protects something takes effect or stops the node."""
+"""A setting without effect stops the node if access would be wider than configured, and otherwise warns."""
 
 from __future__ import annotations
 
@@ -81,30 +81,21 @@ def test_protection_takes_effect(keys: dict[str, Any], expected: dict[str, Any])
 @pytest.mark.parametrize(
     ("key", "value"),
     [
-        ("acl.enabeld", True),
         ("acl.tokens.initial", "secret"),
         ("acl.msp_disable_bootstrap", True),
         ("acl.down_policy", "deny"),
         ("acl_down_policy", "deny"),
         ("acl_datacenter", "other"),
         ("primary_datacenter", "other"),
-        ("audit.enabled", True),
         ("auto_config.enabled", True),
         ("auto_encrypt.tls", True),
         ("auto_encrypt", [{"tls": True}, {"ip_san": []}]),
-        ("ca_path", "/ca"),
-        ("enable_agent_tls_for_checks", True),
         ("http_config.block_endpoint", ["/v1/acl"]),
         ("http_config.block_endpoints", ["v1/acl"]),
         ("http_config.allow_write_http_from", ["office"]),
-        ("http_config.response_headers", {"Content-Length": "0"}),
-        ("http_config.response_headers", {"A": "b\r\nC: d"}),
         ("http_allowed_origins", ["example.com"]),
-        ("limits.rpc_rate", 100),
         ("partition", "team"),
-        ("segment", "alpha"),
         ("serf_lan_allowed_cidrs", ["10.0.0.0/8"]),
-        ("tls.defaults.tls_cipher_suites", "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384"),
         ("tls.https.cert_file", "c"),
         ("tls.internal_rpc.verify_incoming", True),
         ("tls.internal_rpc.verify_server_hostname", True),
@@ -123,7 +114,8 @@ def test_protection_without_effect_stops_the_node(key: str, value: Any) -> None:
     [
         ([{"acl_default_policy": "deny"}], (), "--acl-default-policy"),
         ([{"ports.http": -1, "ports.https": 8501}], (), "ports.https"),
-        ([{"verify_incoming": True}], (*TLS, "--no-tls-http"), "--tls-verify-clients"),
+        ([{"tls_verify_clients": True}], (*TLS, "--no-tls-http"), "--tls-verify-clients"),
+        ([{"verify_incoming_https": True}], (*TLS, "--no-tls-http"), "verify_incoming_https"),
         ([{"verify_outgoing": True}], (*TLS, "--tls-peers=prefer"), "verify_outgoing"),
         ([{"addresses.http": "127.0.0.1"}], ("-client=0.0.0.0",), "addresses.http"),
         ([], ("-serf-lan-allowed-cidrs", "10.0.0.0/8"), "-serf-lan-allowed-cidrs"),
@@ -157,6 +149,66 @@ def test_protection_that_another_setting_defeats_stops_the_node(
         configured(*files, flags=flags)
 
 
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [
+        ("acl.enabeld", True),
+        ("audit.enabled", True),
+        ("ca_path", "/ca"),
+        ("enable_agent_tls_for_checks", True),
+        ("http_config.response_headers", {"Content-Length": "0"}),
+        ("http_config.response_headers", {"A": "b\r\nC: d"}),
+        ("limits.rpc_rate", 100),
+        ("segment", "alpha"),
+        ("tls.defaults.tls_cipher_suites", "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384"),
+        ("log-level", "debug"),
+        ("acl.token_tll", "30s"),
+        ("tls.https.ca_file", "a"),
+        ("connect.ca_config.cert_file", "c"),
+    ],
+)
+def test_key_that_leaves_access_unchanged_is_a_warning(key: str, value: Any) -> None:
+    (notice,) = configured({"acl.enabled": True, key: value}).notices
+    assert notice.detail.startswith(f"{key} in -hcl")
+
+
+@pytest.mark.parametrize(
+    ("key", "value", "flags"),
+    [
+        ("acls.enabled", True, ("--acl-enabled",)),
+        ("acls", [{"enabled": True}], ("--acl-enabled",)),
+        ("acl.enabeld", True, ("--acl-enabled",)),
+        ("acl-enabled", True, ("--acl-enabled",)),
+        ("security.acl.enabled", True, ("--acl-enabled",)),
+        ("acls.defaultpolicy", "deny", ("--acl-enabled", "--acl-default-policy=deny")),
+        ("bind-addr", "127.0.0.1", ("--bind=127.0.0.1",)),
+        ("encrpyt", "s", ("--peer-secret-file=f",)),
+        ("tls.enabled", True, TLS),
+        ("verify_outgiong", True, TLS),
+        ("verify-incoming", True, (*TLS, "--tls-verify-clients")),
+    ],
+)
+def test_misspelled_protection_stops_the_node_unless_it_is_in_effect(
+    key: str, value: Any, flags: tuple[str, ...]
+) -> None:
+    with pytest.raises(SettingError, match=f"^{re.escape(key)} in -hcl: unknown security setting"):
+        configured({key: value})
+    assert len(configured({key: value}, flags=flags).notices) == 1
+
+
+@pytest.mark.parametrize(
+    "name", ["TLS_DIR", "TLS_CERT_DIR", "ACL_FILE", "ACLS", "ACL_TOKEN", "AUDIT_LOG", "BIN"]
+)
+def test_variable_of_a_wrapper_script_is_a_warning(name: str) -> None:
+    (notice,) = load(["--dev"], {f"KVNODE_{name}": "/etc/kvnode"}).notices
+    assert notice.event == "variable_ignored"
+
+
+def test_verify_incoming_with_plain_http_protects_the_peer_port() -> None:
+    loaded = configured({"verify_incoming": True}, flags=(*TLS, "--no-tls-http"))
+    assert [notice.event for notice in loaded.notices] == ["protection_missing"]
+
+
 def test_later_file_can_withdraw_a_protection() -> None:
     assert configured({"verify_outgoing": True}, {"verify_outgoing": False}).notices == ()
 
@@ -166,10 +218,10 @@ def test_listener_address_overrides_client_addr_of_a_later_file() -> None:
     assert loaded.config.client == "127.0.0.1"
 
 
-def test_repeated_json_block_is_rejected() -> None:
+def test_repeated_json_blocks_are_merged() -> None:
     text = '{"acl": {"enabled": true}, "acl": {"tokens": {"default": "t"}}}'
-    with pytest.raises(SettingError, match="acl in -hcl: given more than once"):
-        load(["--dev", f"-hcl={text}"], {})
+    config = load(["--dev", f"-hcl={text}"], {}).config
+    assert (config.acl_enabled, config.acl_default_token) == (True, "t")
 
 
 @pytest.mark.parametrize("name", ["KVNODE_ACL_ENABLE", "kvnode_acl_enabled", "KVNODE_TLS_VERIFY"])

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import os
 from typing import Annotated
 
 import typer
 
 from kvnode.cli.inputs import path
 from kvnode.cli.output import Output, OutputOption, confirm, fail, print_message
-from kvnode.errors import BadRequest, SettingError
+from kvnode.errors import SettingError
 
 
 def validate(
@@ -21,34 +22,30 @@ def validate(
 ) -> None:
     """Check the settings, services and checks in configuration files. Exits with 1 if one is invalid.
 
-    Pass all files of a node together. Environment variables and certificates are not read.
+    Pass all files of a node together. The KVNODE_* variables apply as they do to the node. An unusable
+    certificate or secret file is a warning, because it may exist only on the node's host.
 
     Examples: kvnode validate /etc/kvnode/kvnode.toml
     """
-    from kvnode.agent.configured_services import registration_of
-    from kvnode.config import load
-    from kvnode.net.api_error import ApiError
+    from kvnode.agent.preflight import file_problems, value_problems
+    from kvnode.config.loading import load_with_errors
 
-    for file in files:
-        if not path(file).exists():
-            fail(f"{file}: no such file")
-    flags = [f"--config-file={path(file)}" for file in files]
+    problems = [f"{file}: no such file" for file in files if not path(file).exists()]
+    flags = [f"--config-file={path(file)}" for file in files if path(file).exists()]
     flags += [f"--config-format={config_format}"] if config_format else []
     try:
-        loaded = load(flags, {}, require_data_dir=False)
+        loaded, errors = load_with_errors(flags, os.environ)
     except SettingError as error:
         fail(f"invalid configuration: {error}")
-    is_valid = True
-    for definition in loaded.definitions:
-        try:
-            registration_of(definition, "node")
-        except (ApiError, BadRequest, TypeError, ValueError) as error:
-            print_message(f"kvnode: invalid {definition.kind} in {definition.where}: {error}")
-            is_valid = False
-    if not is_valid:
+    problems += [f"invalid configuration: {error}" for error in errors]
+    problems += value_problems(loaded)
+    if quiet and not problems:
+        return
+    warnings = [notice.detail for notice in loaded.notices] + file_problems(loaded.config)
+    for warning in warnings:
+        print_message(f"warning: {warning}")
+    for problem in problems:
+        print_message(f"kvnode: {problem}")
+    if problems:
         raise typer.Exit(1)
-    if not quiet:
-        warnings = [notice.detail for notice in loaded.notices]
-        for warning in warnings:
-            print_message(f"warning: {warning}")
-        confirm(output, "Configuration is valid!", warnings=warnings)
+    confirm(output, "Configuration is valid!", warnings=warnings)

@@ -53,7 +53,8 @@ def _if_absent(command: Command) -> Command:
             return command
         case KvSet() | KvPut() | KvAdd() | KvDelete() | KvCopy(tree=False) if not command.cas:
             return command if command.cas == 0 else command._replace(cas=0)
-    raise unsupported_header(IF_NONE_MATCH)
+        case _:
+            raise unsupported_header(IF_NONE_MATCH)
 
 
 def _if_present(command: Command, settings: HttpSettings) -> Command:
@@ -66,7 +67,8 @@ def _if_present(command: Command, settings: HttpSettings) -> Command:
             exists = TxnOp(Verb.GET, command.key)
             store = TxnOp(Verb.SET, command.key, command.value, command.flags)
             return Txn((exists, store), settings.txn_read_bytes_max)
-    raise unsupported_header(IF_MATCH)
+        case _:
+            raise unsupported_header(IF_MATCH)
 
 
 def _respond(write: Write, header: str, result: Result) -> Response | Steps[Response]:

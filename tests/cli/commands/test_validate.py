@@ -14,12 +14,13 @@ from kvnode.cli.app import app
     ("name", "text", "code", "message"),
     [
         ("a.toml", "http_port = 1", 0, "Configuration is valid!"),
-        ("a.toml", "http_prot = 1", 1, "did you mean http_port?"),
-        ("a.toml", 'log-level = "info"', 1, "did you mean log_level?"),
+        ("a.toml", "http_prot = 1", 0, "did you mean http_port?"),
+        ("a.toml", 'log-level = "info"', 0, "did you mean log_level?"),
         ("a.toml", 'retry_join_wan = ["a"]', 0, "has no effect"),
         ("a.toml", "unheard_of = 1", 0, "has no effect"),
         ("a.hcl", "bootstrap_expcet = 3", 0, "did you mean bootstrap_expect?"),
         ("a.hcl", "service { port = 1 }", 1, "Missing service name"),
+        ("a.toml", 'peer_secret_file = "/missing"', 0, "would not start on this host"),
         ("a.json", "{", 1, "cannot be read"),
         ("other/a.json", None, 1, "no such file"),
     ],
@@ -38,3 +39,17 @@ def test_every_invalid_definition_is_reported(tmp_path: Path) -> None:
     (tmp_path / "b.hcl").write_text("service { port = 2 }")
     done = CliRunner().invoke(app, ["validate", str(tmp_path)])
     assert (done.exit_code, done.output.count("Missing service name")) == (1, 2), done.output
+
+
+def test_every_problem_of_files_and_variables_is_reported(tmp_path: Path) -> None:
+    (tmp_path / "a.json").write_text("{")
+    (tmp_path / "b.toml").write_text(
+        'http_port = "x"\nui = 7\nheartbeat_ms = 1001\nlog-level = "info"'
+    )
+    (tmp_path / "c.hcl").write_text('service { port = 1 }\nencrypt = "short"\nretry_join = ["a:0"]')
+    done = CliRunner().invoke(app, ["validate", str(tmp_path)], env={"KVNODE_ACL_ENABLE": "true"})
+    expected = (
+        "a.json", "http_port in", "ui in", "--heartbeat-ms:", "--election-timeout-ms:", "log-level",
+        "Missing service name", "--peer-secret", "retry-join", "KVNODE_ACL_ENABLE:",
+    )  # fmt: skip
+    assert (done.exit_code, [text for text in expected if text not in done.output]) == (1, [])

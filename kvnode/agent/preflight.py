@@ -1,0 +1,47 @@
+"""Runs the checks that a starting node applies after loading its settings, without starting one."""
+
+from __future__ import annotations
+
+from kvnode.agent.configured_services import registration_of
+from kvnode.agent.security import read_secrets, tls_files
+from kvnode.agent.settings import peer_address
+from kvnode.config import Config, LoadedConfig
+from kvnode.config.notices import Findings
+from kvnode.discovery.retry_join import parse_retry_join
+from kvnode.errors import BadRequest
+from kvnode.net.api_error import ApiError
+from kvnode.tls.contexts import build
+
+
+def value_problems(loaded: LoadedConfig) -> list[str]:
+    """Return an error for each invalid address, peer secret, service and check."""
+    config, findings = loaded.config, Findings()
+    if config.advertise:
+        with findings.collecting():
+            peer_address(config)
+    if not config.peer_secret_file:
+        with findings.collecting():
+            read_secrets(config)
+    for address in config.retry_join:
+        try:
+            parse_retry_join([address], config.peer_port)
+        except BadRequest as error:
+            findings.errors.append(str(error))
+    for definition in loaded.definitions:
+        try:
+            registration_of(definition, "node")
+        except (ApiError, BadRequest, TypeError, ValueError) as error:
+            findings.errors.append(f"invalid {definition.kind} in {definition.where}: {error}")
+    return findings.errors
+
+
+def file_problems(config: Config) -> list[str]:
+    """Return a message for each certificate or secret file that is unusable on this host."""
+    findings = Findings()
+    if config.tls_cert_file and config.tls_key_file:
+        with findings.collecting():
+            build(tls_files(config))
+    if config.peer_secret_file:
+        with findings.collecting():
+            read_secrets(config)
+    return [f"a node would not start on this host: {error}" for error in findings.errors]
