@@ -35,22 +35,16 @@ def _shows_half(
     engine.write(rows[len(rows) // 2 :])
 
 
-_real_resume = Applier.resume
-
-
 @replaces(Applier, "resume", "an unlimited slice", "RC-69", undisturbed=True)
-def _all_at_once(applier: Applier) -> None:
+def _all_at_once(real: Any, applier: Applier) -> None:
     """Apply everything in one event-loop iteration, ignoring the time budget."""
     object.__setattr__(applier._node.settings, "apply_steps_max", 1 << 60)
-    _real_resume(applier)
-
-
-_real_finish = Restorer.finish
+    real(applier)
 
 
 @replaces(Restorer, "finish", "a restore in the loop", "RC-69", undisturbed=True)
 def _restores_in_the_loop(
-    restorer: Restorer, index: int, command: RestoreFinish, done: Done[Rebuilt]
+    real: Any, restorer: Restorer, index: int, command: RestoreFinish, done: Done[Rebuilt]
 ) -> None:
     """Build the restored state on the event loop instead of in the worker thread."""
     node = restorer._node
@@ -59,7 +53,7 @@ def _restores_in_the_loop(
         node.scheduler.call_soon(done, job(), None)
 
     with mock.patch.object(node.worker, "submit", submit):
-        _real_finish(restorer, index, command, done)
+        real(restorer, index, command, done)
 
 
 @replaces(

@@ -40,6 +40,10 @@ OnResponse = Callable[[T | None, KvnodeError | None], None]
 CommitListener = Callable[[int, Command, Value], None]
 
 
+def _ignore(_value: object, _error: KvnodeError | None) -> None:
+    """Ignore a response, because the workload checks the committed log instead."""
+
+
 class GaveUp(NotNow):
     """The client timed out or lost its connection."""
 
@@ -170,7 +174,7 @@ class Bench:
         node: SimNode,
         text: str,
         send: Callable[[Replica, Done[T]], None],
-        on_response: OnResponse[T],
+        on_response: OnResponse[T] = _ignore,
         *,
         timeout_s: float = 5.0,
     ) -> None:
@@ -238,7 +242,7 @@ class Bench:
         client: Client,
         node: SimNode,
         command: Command,
-        on_response: OnResponse[Result],
+        on_response: OnResponse[Result] = _ignore,
         text: str = "",
     ) -> None:
         """Send a write, and check its result against the oracle."""
@@ -261,7 +265,7 @@ class Bench:
         node: SimNode,
         text: str,
         look: Callable[[Store], T],
-        on_response: OnResponse[T],
+        on_response: OnResponse[T] = _ignore,
         consistency: Consistency = Consistency.DEFAULT,
     ) -> None:
         """Send a read. ``look`` runs as soon as the consistency mode allows reading the store."""

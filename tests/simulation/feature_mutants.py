@@ -17,7 +17,7 @@ from kvnode.replica.membership.rollback import RollbackDetector
 from kvnode.replica.membership.upgrade import Upgrade
 from kvnode.scheduling.steps import Steps, finish
 from kvnode.store.batch import Batch
-from kvnode.store.commands import catalog_apply, kv, kv_put, sessions, txn_apply
+from kvnode.store.commands import catalog_apply, kv_put, sessions, txn_apply
 from kvnode.store.commands.acl import Permitted
 from kvnode.store.commands.kv import KvDelete
 from kvnode.store.commands.sessions import KvLock, KvUnlock
@@ -64,9 +64,6 @@ def _never_runs(_delays: LockDelays, _key: bytes) -> bool:
     return False
 
 
-_real_is_running = LockDelays.is_running
-
-
 @replaces(
     LockDelays,
     "is_running",
@@ -75,44 +72,38 @@ _real_is_running = LockDelays.is_running
     faults=("crash_all", "transfer"),
     workloads=("sessions",),
 )
-def _forgets_older(delays: LockDelays, key: bytes) -> bool:
+def _forgets_older(real: Any, delays: LockDelays, key: bytes) -> bool:
     """Ignore lock-delays that began at or before the oldest index that this process tracks (RC-62)."""
     found = delays._store.lock_delay(key)
-    return found is not None and found[0] > delays._indexes[0] and _real_is_running(delays, key)
-
-
-_real_lock_key = kv_put.lock_key
+    return found is not None and found[0] > delays._indexes[0] and real(delays, key)
 
 
 @replaces(
     HANDLERS, KvLock, "a lock is granted during a new lock-delay", "RC-62", workloads=("sessions",)
 )
-def _ignores_as_of(batch: Any, index: int, command: KvLock) -> Result:
+def _ignores_as_of(real: Any, batch: Any, index: int, command: KvLock) -> Result:
     """Grant a lock that was validated before a lock-delay began (RC-62)."""
-    return _real_lock_key(batch, index, command._replace(as_of=1 << 60))
+    return real(batch, index, command._replace(as_of=1 << 60))
 
 
 @replaces(HANDLERS, KvLock, "a held lock can be acquired", "RC-63", workloads=("sessions",))
-def _takes_over(batch: Any, index: int, command: KvLock) -> Result:
+def _takes_over(real: Any, batch: Any, index: int, command: KvLock) -> Result:
     """Grant a lock even if another session holds it."""
     raw = KV + command.key
     record = batch.get(raw)
     pair = None if record is None else decode_key(raw, record)
     if pair is not None and pair.session not in ("", command.session):
         kv_put.unlock_key(batch, index, KvUnlock(command.key, pair.value, pair.session))
-    return _real_lock_key(batch, index, command)
+    return real(batch, index, command)
 
 
 # -- the catalog ----------------------------------------------------------------------------------
 
 
-_real_set = CheckTimers._set
-
-
 @replaces(CheckTimers, "_set", "a report that does not count", "RC-61", workloads=("registry",))
-def _unheard(timers: CheckTimers, check: Check, *, written: bool) -> None:
+def _unheard(real: Any, timers: CheckTimers, check: Check, *, written: bool) -> None:
     """Do not reset a check's TTL when the check is updated (RC-61)."""
-    _real_set(timers, check, written=False)
+    real(timers, check, written=False)
 
 
 @replaces(
@@ -142,9 +133,6 @@ def _half_applied(batch: Any, index: int, command: Txn) -> Result:
 # -- watches --------------------------------------------------------------------------------------
 
 
-_real_delete_key = kv.delete_key
-
-
 @replaces(
     HANDLERS,
     KvDelete,
@@ -152,10 +140,10 @@ _real_delete_key = kv.delete_key
     "RC-65",
     workloads=("keys", "blocking queries"),
 )
-def _deletes_quietly(batch: Any, index: int, command: KvDelete) -> Result:
+def _deletes_quietly(real: Any, batch: Any, index: int, command: KvDelete) -> Result:
     """Do not notify watchers when a key is deleted (RC-65)."""
     change_count = len(batch.changes)
-    result = _real_delete_key(batch, index, command)
+    result = real(batch, index, command)
     del batch.changes[change_count:]
     return result
 
@@ -181,17 +169,16 @@ def _walk_without_tombstones(self: View, prefix: bytes, visit: Any) -> Any:
     "RC-65",
     workloads=("keys", "blocking queries"),
 )
-def _parks_later(self: blocking.BlockingQueryManager, parked: blocking.BlockingQuery) -> None:
+def _parks_later(
+    real: Any, self: blocking.BlockingQueryManager, parked: blocking.BlockingQuery
+) -> None:
     """Register a blocking query some time after its read (RC-65)."""
 
     def park() -> None:
         if not parked.settled:
-            _real_park(self, parked)
+            real(self, parked)
 
     self._loop.call_later(0.02, park)
-
-
-_real_park = blocking.BlockingQueryManager._park
 
 
 @replaces(

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from kvnode.replica.watches import Watches
 from kvnode.scheduling.steps import finish
 from kvnode.store.batch import Batch
@@ -14,15 +16,15 @@ from kvnode.store.results import Result
 from tests.simulation.mutant import plant, replaces
 from tests.support.planted import rewriting
 
-_real_record = Batch.record
-
 
 @replaces(
     Batch, "record", "a deleted tree leaves no changes", "decision 0013", workloads=("change feed",)
 )
-def _forgets_trees(batch: Batch, index: int, key: bytes, old: bytes | None, cause: int) -> bool:
+def _forgets_trees(
+    real: Any, batch: Batch, index: int, key: bytes, old: bytes | None, cause: int
+) -> bool:
     """Record no changes for the keys of a recursive delete."""
-    return cause == Cause.DELETE_TREE or _real_record(batch, index, key, old, cause)
+    return cause == Cause.DELETE_TREE or real(batch, index, key, old, cause)
 
 
 @replaces(
@@ -33,10 +35,10 @@ def _forgets_trees(batch: Batch, index: int, key: bytes, old: bytes | None, caus
     workloads=("change feed",),
 )
 def _records_every_step(
-    batch: Batch, index: int, key: bytes, old: bytes | None, cause: int
+    real: Any, batch: Batch, index: int, key: bytes, old: bytes | None, cause: int
 ) -> bool:
     """Record the value before an entry's last step instead of the value before the entry."""
-    is_recorded = _real_record(batch, index, key, old, cause)
+    is_recorded = real(batch, index, key, old, cause)
     raw = revision_key(key, index)
     if batch.overlay.get(raw):
         batch.overlay[raw] = encode_revision(raw, cause, old or b"")
@@ -60,17 +62,11 @@ def _keeps_the_floor(batch: Batch, index: int, command: TrimHistory) -> Result:
     return result
 
 
-_real_wake = Watches.wake
-
-
 @replaces(Watches, "wake", "a feed that has seen what woke it", "RC-65", workloads=("change feed",))
-def _settles_first(watches: Watches, applied: int = 0) -> None:
+def _settles_first(real: Any, watches: Watches, applied: int = 0) -> None:
     """Advance the settled index first, so that a woken feed skips the change that woke it."""
     watches.settled = max(watches.settled, applied)
-    _real_wake(watches, applied)
-
-
-_real_changes = history.changes
+    real(watches, applied)
 
 
 @replaces(
@@ -80,9 +76,9 @@ _real_changes = history.changes
     "decision 0013",
     workloads=("change feed",),
 )
-def _goes_on_behind_the_entry(*args: object) -> history.Changes:
+def _goes_on_behind_the_entry(real: Any, *args: object) -> history.Changes:
     """Resume after an entry when the position is inside that entry."""
-    part = _real_changes(*args)  # type: ignore[arg-type]
+    part = real(*args)  # type: ignore[arg-type]
     return part._replace(position=history.Position(part.position.index, None))
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from typing import Any
 from unittest import mock
 
 from kvnode.replica.clocks.key_timers import KeyTimers
@@ -21,9 +22,6 @@ def _goes_on(self: KeyTimers) -> None:
     self._walked = b""
 
 
-_real_changed = KeyTimers.changed
-
-
 @replaces(
     KeyTimers,
     "changed",
@@ -31,22 +29,21 @@ _real_changed = KeyTimers.changed
     "RC-61",
     workloads=("beyond consul",),
 )
-def _begins_at_the_last_tick(self: KeyTimers, key: bytes, since: int, ttl_ns: int) -> None:
+def _begins_at_the_last_tick(
+    real: Any, self: KeyTimers, key: bytes, since: int, ttl_ns: int
+) -> None:
     if since and self._clock.term is not None:
         self._set(key, since, ttl_ns)
     else:
-        _real_changed(self, key, since, ttl_ns)
-
-
-_real_set = KeyTimers._set
+        real(self, key, since, ttl_ns)
 
 
 @replaces(KeyTimers, "_set", "a renewed key still expires", "RC-61", workloads=("beyond consul",))
-def _forgets_the_renewal(self: KeyTimers, key: bytes, since: int, ttl_ns: int) -> None:
+def _forgets_the_renewal(real: Any, self: KeyTimers, key: bytes, since: int, ttl_ns: int) -> None:
     """Keep a key's first deadline even after the key is renewed."""
     self._since[key] = since
     if key not in self._deadlines or self._deadlines.is_taken(key):
-        _real_set(self, key, since, ttl_ns)
+        real(self, key, since, ttl_ns)
 
 
 @replaces(

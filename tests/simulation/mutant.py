@@ -48,10 +48,19 @@ def plant(name: str, rule: str, patch: Callable[[], Any], **settings: Any) -> No
 def replaces(
     owner: Any, attribute: Any, name: str, rule: str, **settings: Any
 ) -> Callable[[Any], Any]:
-    """Declare the decorated function as a planted bug that replaces an attribute of ``owner``."""
+    """Declare the decorated function as a planted bug that replaces an attribute of ``owner``.
+
+    If its first parameter is named ``real``, that parameter receives the replaced function.
+    """
 
     def declare(function: Any) -> Any:
-        plant(name, rule, replacing(owner, attribute, function), **settings)
+        def bug(*args: Any, **options: Any) -> Any:
+            return function(*bound, *args, **options)
+
+        bound = []
+        if function.__code__.co_varnames[0] == "real":
+            bound.append(owner[attribute] if isinstance(owner, dict) else getattr(owner, attribute))
+        plant(name, rule, replacing(owner, attribute, bug), **settings)
         return function
 
     return declare

@@ -32,7 +32,6 @@ from kvnode.replica import watches
 from kvnode.replica.requests import pending
 from kvnode.replica.requests.forwarding import Forwarder
 from kvnode.replica.state.housekeeping import Housekeeper
-from kvnode.store.commands import kv
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.table import HANDLERS
 from kvnode.store.encoding.records import META_KEY
@@ -45,27 +44,21 @@ from tests.support.disk import _SimFile
 
 
 @replaces(election, "handle_vote", "vote for any log", "RC-12", core=True)
-def _grants_any_log(core: Core, message: Vote) -> None:
+def _grants_any_log(real: Any, core: Core, message: Vote) -> None:
     with mock.patch.object(RaftLog, "is_up_to_date", return_value=True):
-        _real_handle_vote(core, message)
-
-
-_real_handle_vote = election.handle_vote
+        real(core, message)
 
 
 @replaces(election, "handle_vote", "vote twice in a term", "RC-2", core=True)
-def _votes_again(core: Core, message: Vote) -> None:
+def _votes_again(real: Any, core: Core, message: Vote) -> None:
     if core.role is not Role.LEADER:
         core.vote = None
-    _real_handle_vote(core, message)
+    real(core, message)
 
 
 @replaces(rawnode.RawNode, "step", "accept messages for another node", "RC-27", core=True)
-def _hears_everything(raw: rawnode.RawNode, message: Message) -> None:
-    _real_step(raw, message._replace(to=raw._core.id))
-
-
-_real_step = rawnode.RawNode.step
+def _hears_everything(real: Any, raw: rawnode.RawNode, message: Message) -> None:
+    real(raw, message._replace(to=raw._core.id))
 
 
 @replaces(Core, "send", "send before the state is durable", "RC-1", core=True)
@@ -92,11 +85,8 @@ def _counts_old_terms(core: Core) -> bool:
     return True
 
 
-_real_advance_commit = replication.advance_commit
-
-
 @replaces(replication, "advance_commit", "count learners", "RC-44", core=True)
-def _counts_learners(core: Core) -> bool:
+def _counts_learners(real: Any, core: Core) -> bool:
     counted = core.membership.voters | core.membership.learners
     majority_of_all = majority_index(
         counted,
@@ -109,41 +99,37 @@ def _counts_learners(core: Core) -> bool:
         core.log.commit_to(majority_of_all)
         core.uncommitted_bytes = core.log.bytes_after(core.log.commit_index)
         return True
-    return _real_advance_commit(core)
+    return real(core)
 
 
 @replaces(replication, "advance_commit", "count oneself before the sync", "RC-4", core=True)
-def _counts_itself_early(core: Core) -> bool:
+def _counts_itself_early(real: Any, core: Core) -> bool:
     """Count the leader's own entries toward the majority before they are durable."""
     stable = core.log.stable_index
     core.log.stable_index = core.log.last_index
     try:
-        return _real_advance_commit(core)
+        return real(core)
     finally:
         core.log.stable_index = stable
 
 
-_real_append_after = RaftLog.append_after
-
-
 @replaces(RaftLog, "append_after", "truncate on a stale append", "RC-23", core=True)
-def _always_truncates(log: RaftLog, prev: LogId, entries: tuple[Entry, ...]) -> Index | None:
+def _always_truncates(
+    real: Any, log: RaftLog, prev: LogId, entries: tuple[Entry, ...]
+) -> Index | None:
     """Truncate the log after the request's last entry even without a conflict (RC-23)."""
-    matched = _real_append_after(log, prev, entries)
+    matched = real(log, prev, entries)
     if matched is not None and log.commit_index <= matched < log.last_index:
         log._truncate(Index(matched + 1))
     return matched
 
 
-_real_handle_append = replication.handle_append
-
-
 @replaces(
     replication, "handle_append", "commit entries that are not known to match", "RC-25", core=True
 )
-def _trusts_commit(core: Core, message: AppendEntries) -> None:
+def _trusts_commit(real: Any, core: Core, message: AppendEntries) -> None:
     """Adopt the leader's commit index beyond the entries that are known to match (RC-25)."""
-    _real_handle_append(core, message)
+    real(core, message)
     core.log.commit_to(min(message.commit_index, core.log.last_index))
 
 
@@ -161,24 +147,20 @@ def _confirms_alone(core: Core) -> None:
 @replaces(
     read_index, "confirm_rounds", "count the previous read round's responses", "RC-31", core=True
 )
-def _counts_the_last_quorum(core: Core) -> None:
+def _counts_the_last_quorum(real: Any, core: Core) -> None:
     """Count the previous round's acknowledgements toward the current read round (RC-31)."""
     while core.open_rounds and has_majority(core.membership.voters, core.read_quorum):
         _, index, reads = core.open_rounds.popleft()
         core.confirmed_reads.append((index, reads))
-    _real_confirm_rounds(core)
-
-
-_real_confirm_rounds = read_index.confirm_rounds
-_real_start_round = read_index.start_round
+    real(core)
 
 
 @replaces(read_index, "start_round", "read before the term's no-op", "RC-22", core=True)
-def _reads_before_noop(core: Core) -> None:
+def _reads_before_noop(real: Any, core: Core) -> None:
     """Serve reads before the term's no-op is committed (RC-22)."""
     start, core.term_start = core.term_start, Index(0)
     try:
-        _real_start_round(core)
+        real(core)
     finally:
         core.term_start = start
 
@@ -187,14 +169,11 @@ def _reads_before_noop(core: Core) -> None:
 
 
 @replaces(rawnode.RawNode, "ready", "forget the vote on disk", "RC-2", core=True)
-def _forgets_vote(self: rawnode.RawNode, *args: Any, **kwargs: Any) -> Any:
-    ready = _real_ready(self, *args, **kwargs)
+def _forgets_vote(real: Any, self: rawnode.RawNode, *args: Any, **kwargs: Any) -> Any:
+    ready = real(self, *args, **kwargs)
     if ready.hard_state is not None:
         ready.hard_state = HardState(ready.hard_state.term, None)
     return ready
-
-
-_real_ready = rawnode.RawNode.ready
 
 
 @replaces(_SimFile, "sync", "acknowledge a log write without a sync", "RC-1")
@@ -208,41 +187,34 @@ def _saves_nothing(_engine: Any) -> None:
     """Skip the engine flush."""
 
 
-_real_changed = watches.Watches.changed
-
-
 @replaces(watches.Watches, "changed", "a deleted tree wakes no watcher", "RC-65")
-def _sleeps_through_trees(self: watches.Watches, index: int, key: bytes, tree: bool) -> None:
+def _sleeps_through_trees(
+    real: Any, self: watches.Watches, index: int, key: bytes, tree: bool
+) -> None:
     """Do not notify watchers of a recursive delete (RC-65)."""
     if not tree:
-        _real_changed(self, index, key, tree)
-
-
-_real_take_readable = pending.PendingRequests.take_readable
+        real(self, index, key, tree)
 
 
 @replaces(
     pending.PendingRequests, "take_readable", "serve a read before its index is applied", "RC-30"
 )
-def _releases_early(pending: pending.PendingRequests, _applied: Index) -> Any:
+def _releases_early(real: Any, pending: pending.PendingRequests, _applied: Index) -> Any:
     """Serve a read without waiting for the applied index (RC-30 d)."""
-    return _real_take_readable(pending, Index(1 << 60))
+    return real(pending, Index(1 << 60))
 
 
 # -- peer messages --------------------------------------------------------------------------------
 
 
-_real_pre_vote_reply = election.handle_pre_vote_reply
-
-
 @replaces(election, "handle_pre_vote_reply", "count a pre-vote as a vote", "RC-16", core=True)
-def _counts_pre_votes(core: Core, message: PreVoteReply) -> None:
+def _counts_pre_votes(real: Any, core: Core, message: PreVoteReply) -> None:
     """Count a late pre-vote response as a vote (RC-16)."""
     if core.role is Role.CANDIDATE and message.granted and message.term == core.term:
         core.votes.setdefault(message.sender, True)
         election._tally(core)
         return
-    _real_pre_vote_reply(core, message)
+    real(core, message)
 
 
 @replaces(
@@ -253,57 +225,45 @@ def _heartbeat_commits_all(core: Core, node: NodeId, _progress: Progress) -> Non
     core.send(Heartbeat(core.id, node, core.term, core.log.commit_index, core.read_round))
 
 
-_real_truncate = RaftLog._truncate
-
-
 @replaces(RaftLog, "_truncate", "a replaced membership stays in force", "RC-42", core=True)
-def _keeps_memberships(log: RaftLog, start: Index) -> None:
+def _keeps_memberships(real: Any, log: RaftLog, start: Index) -> None:
     """Keep a membership active after its entry was replaced (RC-42)."""
     kept = list(log._memberships)
-    _real_truncate(log, start)
+    real(log, start)
     log._memberships = kept
 
 
 @replaces(RaftLog, "_truncate", "believe a write that was cut off", "RC-5", core=True)
-def _believes_old_writes(log: RaftLog, start: Index) -> None:
+def _believes_old_writes(real: Any, log: RaftLog, start: Index) -> None:
     """Accept the completion of a disk write whose entries have since been truncated (RC-5)."""
     tickets = list(log._pending_writes)
-    _real_truncate(log, start)
+    real(log, start)
     log._pending_writes = tickets
 
 
-_real_take_committed = RaftLog.take_committed
-
-
 @replaces(RaftLog, "take_committed", "apply before it is durable here", "RC-10", core=True)
-def _applies_unsynced(log: RaftLog, bytes_max: int) -> tuple[Entry, ...]:
+def _applies_unsynced(real: Any, log: RaftLog, bytes_max: int) -> tuple[Entry, ...]:
     """Apply committed entries before they are durable locally (RC-6)."""
     stable, log.stable_index = log.stable_index, log.last_index
     try:
-        return _real_take_committed(log, bytes_max)
+        return real(log, bytes_max)
     finally:
         log.stable_index = stable
 
 
-_real_send = Core.send
-
-
 @replaces(Core, "send", "acknowledge unsynced entries", "RC-3", core=True)
-def _acknowledges_memory(core: Core, message: Message) -> None:
+def _acknowledges_memory(real: Any, core: Core, message: Message) -> None:
     """Acknowledge entries before they are durable (RC-3)."""
     if isinstance(message, AppendEntriesReply) and core.is_state_durable:
         core.messages.append(message)
     else:
-        _real_send(core, message)
+        real(core, message)
 
 
 @replaces(replication, "_probe_at_base", "a snapshot without asking", "RC-37", core=True)
 def _offers_at_once(core: Core, node: NodeId, progress: Progress) -> None:
     """Offer a snapshot without first probing whether the follower needs it (RC-27)."""
     replication._send_snapshot(core, node, progress, core.log.base.index)
-
-
-_real_accept = replication._accept
 
 
 @replaces(
@@ -316,46 +276,40 @@ _real_accept = replication._accept
     "so the first request that a follower accepts in a term replaces its divergent tail",
 )
 def _acknowledges_its_end(
-    core: Core, message: AppendEntries | InstallSnapshot, _matched: Index
+    real: Any, core: Core, message: AppendEntries | InstallSnapshot, _matched: Index
 ) -> None:
     """Acknowledge the end of the log instead of the last index known to match (RC-3)."""
-    _real_accept(core, message, core.log.last_index)
+    real(core, message, core.log.last_index)
 
 
 @replaces(
     replication, "_accept_restored", "acknowledge a snapshot before the reset", "RC-37", core=True
 )
-def _snapshot_before_disk(core: Core, message: InstallSnapshot) -> None:
+def _snapshot_before_disk(real: Any, core: Core, message: InstallSnapshot) -> None:
     """Acknowledge a snapshot before the log reset is durable (RC-37)."""
     held, core.held_messages = core.held_messages, core.messages
     try:
-        _real_accept_restored(core, message)
+        real(core, message)
     finally:
         core.held_messages = held
 
 
-_real_accept_restored = replication._accept_restored
-
-
 @replaces(read_index, "start_round", "a read joins an open round", "RC-31", core=True)
-def _joins_open_round(core: Core) -> None:
+def _joins_open_round(real: Any, core: Core) -> None:
     """Add a read to a round that started before the read arrived (RC-31)."""
     if core.role is Role.LEADER and core.open_rounds:
         core.open_rounds[-1][2].extend(core.waiting_reads)
         core.waiting_reads = []
-    _real_start_round(core)
-
-
-_real_drop_leadership = Core._drop_leadership
+    real(core)
 
 
 @replaces(Core, "_drop_leadership", "serve reads when deposed", "RC-32", core=True)
-def _serves_reads_when_deposed(core: Core) -> None:
+def _serves_reads_when_deposed(real: Any, core: Core) -> None:
     """Serve pending reads on losing leadership instead of failing them (RC-32)."""
     waiting = [*core.waiting_reads, *(read for _, _, reads in core.open_rounds for read in reads)]
     core.waiting_reads = []
     core.open_rounds.clear()
-    _real_drop_leadership(core)
+    real(core)
     if waiting:
         core.confirmed_reads.append((core.log.commit_index, waiting))
 
@@ -374,21 +328,15 @@ def _changes_at_once(core: Core, _new: Membership) -> None:
 # -- the driver, the journal and the store ----------------------------------------------------------
 
 
-_real_run = JournalCore.run
-
-
 @replaces(
     JournalCore, "run", "a failed sync counts as done", "RC-8", faults=("disk_error", "power")
 )
-def _swallows_errors(core: JournalCore, operations: Any) -> None:
+def _swallows_errors(real: Any, core: JournalCore, operations: Any) -> None:
     """Report a failed write or sync as successful (RC-8)."""
     try:
-        _real_run(core, operations)
+        real(core, operations)
     except DiskFailed:
         core.failure = None
-
-
-_real_engine_write = MemoryEngine.write
 
 
 @replaces(
@@ -398,9 +346,9 @@ _real_engine_write = MemoryEngine.write
     "RC-6",
     faults=("crash", "power"),
 )
-def _applied_elsewhere(engine: MemoryEngine, batch: Any) -> None:
+def _applied_elsewhere(real: Any, engine: MemoryEngine, batch: Any) -> None:
     """Write the applied index separately from the changes that it covers (RC-6)."""
-    _real_engine_write(engine, [item for item in batch if item[0] != META_KEY])
+    real(engine, [item for item in batch if item[0] != META_KEY])
 
 
 @replaces(
@@ -433,10 +381,6 @@ def _drops_unflushed(self: Housekeeper, now: float) -> None:
         self._drop(Index(node.store.applied_index))
 
 
-_real_save = JournalCore._save
-_real_open = raft_log.SegmentedLog.open
-
-
 @replaces(
     JournalCore,
     "_save",
@@ -445,14 +389,14 @@ _real_open = raft_log.SegmentedLog.open
     faults=("power", "crash_all"),
 )
 def _notes_the_end_first(
-    self: JournalCore, hard_state: HardState | None, entries: list[Entry]
+    real: Any, self: JournalCore, hard_state: HardState | None, entries: list[Entry]
 ) -> None:
     """Record the log's end before syncing, so that a crash looks like corruption (RC-71)."""
     if entries:
         sequence, offset = self._log.end
         offset += sum(size for _, size in raft_log._frames(entries))
         self._hard_state.save(hard_state or self._hard_state.state, LogEnd(sequence, offset))
-    _real_save(self, None if entries else hard_state, entries)
+    real(self, None if entries else hard_state, entries)
 
 
 @replaces(
@@ -463,10 +407,10 @@ def _notes_the_end_first(
     faults=("lost_writes",),
 )
 def _believes_any_end(
-    fs: FileSystem, directory: str, _synced: LogEnd
+    real: Any, fs: FileSystem, directory: str, _synced: LogEnd
 ) -> tuple[raft_log.SegmentedLog, list[Entry]]:
     """Treat zeroed frames as torn writes even if they were recorded as synced (RC-71)."""
-    return _real_open(fs, directory)
+    return real(fs, directory)
 
 
 @replaces(SimNode, "_new_node_id", "an old id on an empty disk", "RC-49", faults=("wipe", "power"))
@@ -488,10 +432,8 @@ def _no_noop() -> Iterator[None]:
 
 
 @replaces(HANDLERS, KvSet, "ignore the condition of a cas", "RC-60")
-def _set_without_cas(transaction: Any, index: int, command: Any) -> Any:
-    return _real_set_key(transaction, index, command._replace(cas=None))
+def _set_without_cas(real: Any, transaction: Any, index: int, command: Any) -> Any:
+    return real(transaction, index, command._replace(cas=None))
 
-
-_real_set_key = kv.set_key
 
 plant("no no-op", "RC-22", _no_noop, core=True)

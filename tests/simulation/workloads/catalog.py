@@ -14,7 +14,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from kvnode.errors import KvnodeError
 from kvnode.feature_levels import level_of
 from kvnode.replica.clocks.check_timers import EXPIRED
 from kvnode.replica.clocks.leader_clock import STEP_MAX_S
@@ -36,7 +35,7 @@ from kvnode.store.encoding.catalog import (
     Service,
 )
 from kvnode.store.encoding.records import RELEASE
-from kvnode.store.results import Result, TxnOutcome, Value
+from kvnode.store.results import TxnOutcome, Value
 from kvnode.store.store import Store
 from tests.simulation.bench import Bench, Client
 from tests.simulation.checkers import Violation
@@ -97,7 +96,7 @@ class Catalog(Workload):
                 command = self._session(owner, f"c-{service}")
             case _:
                 command = SessionDestroy(rng.choice([*self._sessions, self._id()]))
-        bench.write(client, node, command, _ignore)
+        bench.write(client, node, command)
 
     def _registration(self, client: Client, owner: str, service: str) -> Register:
         ttl_s = client.rng.choice((0.5, 1.0, 3.0))
@@ -237,7 +236,3 @@ def _as_transaction(command: Register) -> Txn:
     assert command.service is not None
     records = map(AnyRecord.of, (command.service, *command.checks))
     return Txn(tuple([TxnOp(Verb.SET, b"", record=record) for record in records]), 10_000)
-
-
-def _ignore(_value: Result | None, _error: KvnodeError | None) -> None:
-    """Ignore the response, because the committed log is checked instead."""

@@ -24,7 +24,7 @@ from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.commands.purge import PurgeHistory
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.records import KV, KVPair, decode_key, key_range
-from kvnode.store.results import Result, Value
+from kvnode.store.results import Value
 from kvnode.store.store import Store
 from tests.simulation.bench import Bench, Client
 from tests.simulation.checkers import Violation
@@ -184,9 +184,9 @@ class ChangeFeed(Workload):
         free = [reader for reader in self._readers if not reader.busy]
         if dice < 0.03 and node.level >= level_of(PurgeHistory(b"")):
             purge = PurgeHistory(self.rng.choice(_PREFIXES), tree=self.rng.random() < 0.5)
-            self.bench.write(client, node, purge, _ignore)
+            self.bench.write(client, node, purge)
         elif dice < 0.4 or not free:
-            self.bench.write(client, node, self._draw(client), _ignore)
+            self.bench.write(client, node, self._draw(client))
         elif dice < 0.85:
             self._read_on(client, node, client.rng.choice(free))
         else:
@@ -333,7 +333,3 @@ def _plain(change: HistoryChange) -> tuple[object, ...]:
 def _as_key(position: Position) -> tuple[int, bytes]:
     index, key = position
     return (index, key) if key is not None else (index + 1, b"")
-
-
-def _ignore(_result: Result | None, _error: KvnodeError | None) -> None:
-    """Ignore the response, because the committed log is checked instead."""

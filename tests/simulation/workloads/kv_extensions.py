@@ -117,17 +117,17 @@ class KvExtensions(Workload):
             KvDelete(key),
         )
         command = rng.choices(commands, (8, 1, 1))[0]
-        self.bench.write(client, node, command, _ignore)
+        self.bench.write(client, node, command)
 
     def _move(self, client: Client, node: SimNode) -> None:
         if not self._moving:
             ops = [TxnOp(Verb.CHECK_NOT_EXISTS, side + NAMES[0]) for side in SIDES]
             ops += [TxnOp(Verb.SET, SIDES[0] + name, name) for name in NAMES]
-            self.bench.write(client, node, Txn(tuple(ops), 0), _ignore, "put what moves")
+            self.bench.write(client, node, Txn(tuple(ops), 0), text="put what moves")
             return
         source, target = client.rng.sample(SIDES, 2)
         command = KvCopy(source, target, True, True, False, None, 100, 10_000, 100)
-        self.bench.write(client, node, command, _ignore, f"move {source!r} to {target!r}")
+        self.bench.write(client, node, command, text=f"move {source!r} to {target!r}")
 
     def _look(self, client: Client, node: SimNode) -> None:
         def look(store: Store) -> list[bytes]:
@@ -241,7 +241,3 @@ class KvExtensions(Workload):
             raise Violation(f"{store.idempotency_key_count()} keys of {len(self._done)} writes")
         if store.ttls():
             raise Violation(f"{store.ttls()} should be gone")
-
-
-def _ignore(_value: object, _error: KvnodeError | None) -> None:
-    """Ignore the response, because the committed log is checked instead."""

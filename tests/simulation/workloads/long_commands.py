@@ -8,14 +8,13 @@ Without other faults, these commands must not cause an election (RC-69). Mixed-v
 exempt, because version 0.1.0 applies each command in one event-loop iteration.
 
 A restore replaces the state that other workloads depend on, so this workload only runs on its own. See
-``tests/simulation/test_long_commands.py``.
+``tests/simulation/test_seeds.py``.
 """
 
 from __future__ import annotations
 
 from typing import Any
 
-from kvnode.errors import KvnodeError
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDeleteTree, KvSet
 from kvnode.store.commands.kv_extra import KvCopy
@@ -58,12 +57,12 @@ class LongCommands(Workload):
             self._planner = client
         if client is not self._planner:
             command: Command = KvSet(b"w/%d" % rng.randrange(4), b"%d" % self.bench.request_count)
-            self.bench.write(client, node, command, _ignore)
+            self.bench.write(client, node, command)
             return
         if not self._plan:
             self._plan = self._new_plan()
         command = self._plan.pop(0)
-        self.bench.write(client, node, command, _ignore, f"{command!r:.80}")
+        self.bench.write(client, node, command, text=f"{command!r:.80}")
 
     def _new_plan(self) -> list[Command]:
         rng = self.rng
@@ -99,7 +98,3 @@ class LongCommands(Workload):
         is_undisturbed = swarm.record_s and not swarm.faults and not swarm.release
         if what == "became_leader" and self._last and is_undisturbed:
             raise Violation(f"{node.name} was elected without a fault, after {self._last}")
-
-
-def _ignore(_value: object, _error: KvnodeError | None) -> None:
-    """Ignore the response, because the committed log is checked instead."""

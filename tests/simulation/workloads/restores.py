@@ -1,7 +1,7 @@
 """Restore workload: restores are staged through any node, then finished, abandoned or superseded.
 
 A restore replaces the state that other workloads depend on, so this workload only runs on its own. See
-``tests/simulation/test_restores.py``.
+``tests/simulation/test_seeds.py``.
 
 - Restores are atomic. Every node always shows all keys of exactly one restore, even in a stale
   read, during a rebuild or after a crash. At feature level 2, most restores are complete, and
@@ -74,11 +74,11 @@ class Restores(Workload):
         if job is not None and dice < 0.8 and node.level >= level_of(job.commands[-1]):
             self._send_next_step(client, node, job)
         elif dice < 0.9:
-            self.bench.read(client, node, "list g/", _check_atomic, _ignore)
+            self.bench.read(client, node, "list g/", _check_atomic)
         else:
             self._values += 1
             key = b"w/%d" % rng.randrange(4)
-            self.bench.write(client, node, KvSet(key, b"%d" % self._values), _ignore)
+            self.bench.write(client, node, KvSet(key, b"%d" % self._values))
 
     def _new_job(self, client: Client) -> _Job:
         rng = client.rng
@@ -209,7 +209,3 @@ def _generations(store: Store) -> dict[str, tuple[int, ...]]:
         kind: tuple(int(name[8:]) for name in found if name.startswith("restore-"))
         for kind, found in names.items()
     }
-
-
-def _ignore(_value: object, _error: KvnodeError | None) -> None:
-    """Ignore the response, because the committed log is checked instead."""

@@ -105,15 +105,15 @@ class Sessions(Workload):
         kind = rng.choices(("acquire", "release", "renew", "destroy"), (6, 3, 3, 1))[0]
         match kind:
             case "acquire":
-                self.bench.write(client, node, KvLock(key, value, life.session_id), _ignore)
+                self.bench.write(client, node, KvLock(key, value, life.session_id))
             case "release":
                 holder = self._holders.get(key, life.session_id)
-                self.bench.write(client, node, KvUnlock(key, value, holder), _ignore)
+                self.bench.write(client, node, KvUnlock(key, value, holder))
             case "renew":
                 self._renew(client, node, life)
             case _:
                 life.doomed = True
-                self.bench.write(client, node, SessionDestroy(life.session_id), _ignore)
+                self.bench.write(client, node, SessionDestroy(life.session_id))
 
     def _create(self, client: Client) -> None:
         rng, bench = client.rng, self.bench
@@ -317,7 +317,3 @@ class Sessions(Workload):
 def _is_own(session_id: str) -> bool:
     """Return whether this workload created the session."""
     return session_id[14:23] == "4000-8000"
-
-
-def _ignore(_value: object, _error: KvnodeError | None) -> None:
-    """Ignore the response, because the committed log is checked instead."""

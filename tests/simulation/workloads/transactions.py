@@ -62,7 +62,7 @@ class Transactions(Workload):
         """Create all accounts in one transaction if they do not exist."""
         ops = [TxnOp(Verb.CHECK_NOT_EXISTS, key) for key in ACCOUNTS]
         ops += [TxnOp(Verb.SET, key, b"%d" % EACH) for key in ACCOUNTS]
-        self.bench.write(client, node, Txn(tuple(ops), 0), _ignore, "open accounts")
+        self.bench.write(client, node, Txn(tuple(ops), 0), text="open accounts")
 
     def _move(self, client: Client, node: SimNode) -> None:
         source, target = client.rng.sample(self._known, 2)
@@ -114,7 +114,7 @@ class Transactions(Workload):
             TxnOp(Verb.DELETE, keys[1]),
             TxnOp(Verb.CHECK_INDEX, client.rng.choice(ACCOUNTS), index=1),
         )
-        self.bench.write(client, node, Txn(ops, 0), _ignore, "a transaction that must fail")
+        self.bench.write(client, node, Txn(ops, 0), text="a transaction that must fail")
 
     # -- invariants ---------------------------------------------------------------------------
 
@@ -141,7 +141,3 @@ class Transactions(Workload):
 
 def _plus(pair: KVPair, amount: int) -> bytes:
     return b"%d" % (int(pair.value) + amount)
-
-
-def _ignore(_value: object, _error: KvnodeError | None) -> None:
-    """Ignore the response, because the total is checked instead."""

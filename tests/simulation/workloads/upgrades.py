@@ -78,7 +78,7 @@ class Upgrades(Workload):
         """Request the new feature level, or propose its entry directly."""
         node = client.rng.choice(self.bench.up())
         if node.level < LEVEL:
-            self.bench.read(client, node, "level of a released version", _nothing, _ignore)
+            self.bench.read(client, node, "level of a released version", _nothing)
         elif client.rng.random() < 0.5:
             self.bench.write(client, node, RaiseLevel(LEVEL), self._on_response)
         else:
@@ -102,7 +102,3 @@ class Upgrades(Workload):
 
 def _nothing(_store: Store) -> None:
     """Read nothing."""
-
-
-def _ignore(_value: object, _error: KvnodeError | None) -> None:
-    """Ignore the response."""
