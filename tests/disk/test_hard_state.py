@@ -40,6 +40,7 @@ def test_begins_at_term_zero_without_a_vote() -> None:
     assert read(fresh()) == state(0)
 
 
+@pytest.mark.integration
 @given(st.lists(st.tuples(st.integers(1, 2**60), st.none() | st.text(min_size=1, max_size=60))))
 def test_the_last_saved_state_is_read_back(saves: list[tuple[int, str | None]]) -> None:
     disk = fresh()

@@ -43,6 +43,7 @@ def holder(tmp_path: Path) -> Iterator[subprocess.Popen[str]]:
     process.communicate()
 
 
+@pytest.mark.slow
 def test_second_process_is_rejected_and_the_error_names_the_owner(
     tmp_path: Path, holder: subprocess.Popen[str]
 ) -> None:

@@ -23,7 +23,7 @@ in_every_tier = pytest.mark.parametrize(
     "cases",
     [
         pytest.param(150, id="short", marks=pytest.mark.slow),
-        pytest.param(1000, id="long", marks=pytest.mark.integration),
+        pytest.param(2500, id="long", marks=pytest.mark.integration),
         pytest.param(
             int(os.environ.get("KVNODE_FUZZ_CASES", "10000")), id="soak", marks=pytest.mark.soak
         ),

@@ -192,6 +192,7 @@ def generate(seed: int, count: int, keys: int, clients: int) -> list[Operation]:
     return history
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(30))
 def test_histories_of_a_correct_store_pass(seed: int) -> None:
     report = check(generate(seed, 300, keys=3, clients=5))
@@ -236,6 +237,7 @@ def _break(history: list[Operation], rng: random.Random) -> list[Operation] | No
     return None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(30))
 def test_a_single_stale_read_in_a_long_history_is_found(seed: int) -> None:
     broken = _break(generate(seed, 300, keys=3, clients=5), random.Random(seed))

@@ -60,6 +60,8 @@ from kvnode.store.commands.kv import KvSet
 from tests.http.kv_requests import parse_kv
 from tests.support.cluster import Cluster, Completion, Machine
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parent.parent.parent
 
 

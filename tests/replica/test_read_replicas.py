@@ -13,6 +13,8 @@ from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import Service
 from tests.support.cluster import Cluster, Completion, Machine
 
+pytestmark = pytest.mark.slow
+
 
 def start(**settings: float) -> tuple[Cluster, Machine, Machine]:
     """Start three voters and a read replica that has joined them."""

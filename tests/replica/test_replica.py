@@ -320,6 +320,7 @@ def test_appended_write_times_out_regardless_of_the_leader_wait() -> None:
     assert completion.effect == "unknown"
 
 
+@pytest.mark.slow
 def test_zero_leader_wait_still_allows_a_known_leader_to_respond() -> None:
     cluster = Cluster(3, leader_wait_s=0).found()
     leader, follower = cluster.led_by(0), cluster.machines[1]
@@ -370,6 +371,7 @@ def test_stopping_leader_transfers_leadership_and_completes_pending_requests(
     assert cluster.leader() not in (None, leader)
 
 
+@pytest.mark.slow
 def test_continuous_requests_do_not_delay_shutdown(cluster: Cluster) -> None:
     leader = cluster.machines[0]
     completions: list[Completion] = []
@@ -506,6 +508,7 @@ def test_event_loop_stall_is_logged(cluster: Cluster) -> None:
     assert cluster.machines[1].events("loop_stalled") == []
 
 
+@pytest.mark.slow
 def test_leader_outage_is_logged_once_with_the_missing_members(cluster: Cluster) -> None:
     last = cluster.machines[0]
     for other in cluster.machines[1:]:

@@ -93,6 +93,7 @@ def test_number_of_watchers_is_limited():
 NAMES = st.text("ab/", max_size=4).map(str.encode)
 
 
+@pytest.mark.slow
 @given(
     watched=st.lists(st.tuples(NAMES, st.booleans()), max_size=20),
     cancelled=st.sets(st.integers(0, 19)),

@@ -41,6 +41,8 @@ from tests.raft.cluster import Cluster, nid
 from tests.store.memory import MemoryEngine
 from tests.support.cluster import Cluster as Replicas
 
+pytestmark = pytest.mark.slow
+
 LONGEST_ID = "\N{MATHEMATICAL DOUBLE-STRUCK SMALL K}" * 64
 """Each character takes four bytes."""
 LARGEST = 2**63 - 1

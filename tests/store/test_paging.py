@@ -78,6 +78,7 @@ def test_empty_store_returns_an_empty_page(store: Store) -> None:
     assert read_page(store, b"x", b"/", PageRequest(5, b"y", True)) == ([], None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(30))
 def test_pages_of_any_size_add_up_to_the_list(store: Store, seed: int) -> None:
     rng = random.Random(seed)

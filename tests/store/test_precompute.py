@@ -42,6 +42,8 @@ from tests.store.memory import MemoryEngine
 from tests.store.random_entries import entries, stamps
 from tests.store.restores import HOLDER
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def used(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
@@ -58,6 +60,7 @@ def used_commands(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
     return record_validity(monkeypatch, PrecomputedCommand)
 
 
+@pytest.mark.integration
 def test_precomputation_writes_the_same_bytes_despite_intervening_entries(
     used: list[bool], used_commands: list[bool]
 ) -> None:
@@ -85,6 +88,7 @@ def test_precomputation_writes_the_same_bytes_for_stamped_entries(used: list[boo
     assert used.count(True) > 10
 
 
+@pytest.mark.integration
 def test_transaction_with_a_precomputed_tree_writes_the_same_bytes(
     used: list[bool], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -24,6 +24,8 @@ from tests.store.checks import check
 from tests.store.memory import MemoryEngine, MemoryEngineFactory
 from tests.store.random_entries import entries, stamps
 
+pytestmark = pytest.mark.slow
+
 
 def count(store: Store, table: bytes) -> int:
     return len(list(store.engine.scan(*key_range(table, b""))))

@@ -20,6 +20,8 @@ from kvnode.store.store import Store
 from tests.store.checks import check
 from tests.store.memory import MemoryEngine
 
+pytestmark = pytest.mark.slow
+
 ONE = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"
 TWO = "8a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"
 HEADER = Struct("<4sBII")

@@ -20,6 +20,8 @@ from tests.store.checks import check
 from tests.store.memory import MemoryEngine
 from tests.store.random_entries import entries
 
+pytestmark = pytest.mark.slow
+
 
 def test_finish_also_runs_worker_jobs() -> None:
     done: list[int] = []

@@ -43,6 +43,8 @@ from tests.store.checks import check
 from tests.store.memory import MemoryEngineFactory
 from tests.store.reads import list_held, list_pairs, list_tombstones, prefix_index
 
+pytestmark = pytest.mark.slow
+
 
 class Model:
     """A simple reference implementation of Consul's keys, sessions and transactions."""

@@ -93,6 +93,7 @@ SCALARS = st.none() | st.booleans() | st.integers() | st.floats() | st.text() | 
 RAW = st.recursive(SCALARS, lambda inner: st.lists(inner, max_size=8).map(tuple), max_leaves=30)
 
 
+@pytest.mark.slow
 @given(st.integers(0, 12), st.lists(RAW, max_size=8))
 def test_arbitrary_fields_give_a_message_or_a_protocol_error(tag, fields):
     with contextlib.suppress(RemoteProtocolError):

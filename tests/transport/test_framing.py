@@ -49,6 +49,7 @@ def test_is_whole_recognizes_exactly_one_frame(data):
     assert not decoder.is_whole(data)
 
 
+@pytest.mark.slow
 @given(st.lists(PLAIN))
 def test_frames_round_trip(values):
     frame = (7, *values)

@@ -23,6 +23,8 @@ from kvnode.transport.tcp import TcpTransport
 from tests.tls.conftest import Files
 from tests.transport.conftest import QUICK
 
+pytestmark = pytest.mark.slow
+
 LONG_TIMEOUTS = replace(QUICK, greet_timeout_s=5.0, connect_timeout_s=5.0)
 """On a busy machine, an early timeout would otherwise suppress other log lines for ten seconds."""
 SERVICE = "*.kvnode.test.svc.cluster.local"

@@ -300,6 +300,7 @@ async def test_large_frame_is_rejected_before_the_handshake(net):
     writer.close()
 
 
+@pytest.mark.slow
 async def test_a_flood_of_bad_connections_does_not_grow_memory(net):
     a = await net.start("a")
 

@@ -49,6 +49,7 @@ def test_all_file_variants_yield_the_same_secret(ours, theirs, tmp_path):
     assert is_accepted(read(tmp_path / "a", files[ours]), read(tmp_path / "b", files[theirs]))
 
 
+@pytest.mark.slow
 def test_same_file_is_compatible_with_version_0_1_0_in_both_directions(tmp_path):
     remark = "\ufeff# the secret of the cluster\r\n"
     contents = [*FILES.values(), *((remark + text).encode() for text in (ONE, f"{ONE}\r\n{TWO}"))]

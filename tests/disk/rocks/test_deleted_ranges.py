@@ -14,6 +14,8 @@ from kvnode.disk.rocks import RocksEngine, deleted_ranges
 from kvnode.disk.rocks.deleted_ranges import GAPS_MAX, DeletedRanges
 from kvnode.scheduling.steps import finish
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def every_scan_is_slow(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -40,6 +40,8 @@ from tests.store.checks import check
 from tests.store.reads import list_pairs, prefix_index
 from tests.support.waiting import block_until
 
+pytestmark = pytest.mark.slow
+
 SMALL = Config(write_buffer_bytes=64 * 1024, block_cache_bytes=256 * 1024)
 
 

@@ -38,6 +38,7 @@ def test_flipped_bit_in_the_spill_file_is_detected(value: bytes | None) -> None:
         list(rows)
 
 
+@pytest.mark.integration
 def test_the_memory_for_deleting_a_tree_does_not_grow_with_it(tmp_path: Path) -> None:
     """Held in memory all at once, the rows of these keys and their history would take 23 MB."""
     store = Store(RocksEngineFactory(tmp_path).open_current())

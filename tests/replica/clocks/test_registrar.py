@@ -20,6 +20,8 @@ from tests.store.checks import check as audit
 from tests.support.cluster import Cluster, Machine
 from tests.support.planted import fails_with
 
+pytestmark = pytest.mark.slow
+
 ONE = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"
 TWO = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a78"
 
@@ -91,6 +93,7 @@ def test_deleted_member_registration_is_restored() -> None:
     cluster.until(lambda: status(leader, "n1") == "passing")
 
 
+@pytest.mark.integration
 def test_large_cluster_reconciles_all_members_in_rotation() -> None:
     """Each round covers some stable members, but an unreachable one is noticed immediately."""
     cluster, leader = start_cluster(2 * STABLE_PER_ROUND + 1, node_failure_s=2.0)

@@ -226,6 +226,7 @@ def test_timers_of_destroyed_sessions_do_not_accumulate(leader: Leader) -> None:
     assert len(leader.ends) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_no_session_expires_early_under_random_operations(seed: int) -> None:
     """The operations are creates, renewals, destroys, pauses and leader changes."""

@@ -20,6 +20,8 @@ from kvnode.store.results import Result, TxnError, TxnErrorReason, TxnOutcome
 from tests.store.checks import check
 from tests.support.cluster import Cluster, Completion, Machine
 
+pytestmark = pytest.mark.slow
+
 A = "aaaaaaaa-0c4d-4a44-8e0e-5d6f3f1f0a77"
 B = "bbbbbbbb-0c4d-4a44-8e0e-5d6f3f1f0a77"
 SECOND = 10**9

@@ -16,6 +16,8 @@ from kvnode.replica.membership.manual_joins import MANUAL_JOINS_MAX
 from kvnode.store.commands.cluster import AutopilotSet
 from tests.support.cluster import Cluster, Completion, Machine
 
+pytestmark = pytest.mark.slow
+
 NS = 10**9
 
 

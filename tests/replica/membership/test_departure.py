@@ -10,6 +10,8 @@ import pytest
 from tests.replica.membership.pods import StatefulSet, start, stop, voters
 from tests.support.cluster import Cluster, Completion
 
+pytestmark = pytest.mark.slow
+
 
 def scaled(
     count: int, replicas: int, leader: int, **settings: float

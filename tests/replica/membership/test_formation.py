@@ -18,6 +18,8 @@ from tests.support.cluster import CLUSTER, Cluster, Completion, Machine
 from tests.support.disk import SimCrash
 from tests.support.planted import fails_with
 
+pytestmark = pytest.mark.slow
+
 
 def start(count: int = 3, **settings: Any) -> Cluster:
     cluster = Cluster(count, **settings)

@@ -14,6 +14,8 @@ from kvnode.raft.types import Index
 from kvnode.replica.membership.lag import CHECK_INTERVAL_S, STUCK_CHECKS, Lag
 from tests.support.cluster import Cluster
 
+pytestmark = pytest.mark.slow
+
 
 def test_node_without_progress_is_stuck_until_it_has_caught_up() -> None:
     lag = Lag()

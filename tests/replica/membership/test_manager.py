@@ -9,6 +9,8 @@ from kvnode.raft.types import Member, NodeId
 from kvnode.replica.membership.manager import MembershipManager
 from tests.support.cluster import Cluster, Completion, Machine
 
+pytestmark = pytest.mark.slow
+
 
 def start(count: int = 3, **settings: float) -> tuple[Cluster, Machine]:
     cluster = Cluster(count, **settings).found()

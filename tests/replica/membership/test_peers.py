@@ -10,6 +10,8 @@ from kvnode.replica.node import NodeContext
 from tests.support.cluster import CLUSTER, Cluster, Completion, Machine
 from tests.support.planted import fails_with
 
+pytestmark = pytest.mark.slow
+
 
 def peers(machine: Machine) -> list[str]:
     return sorted(machine.transport._peers)

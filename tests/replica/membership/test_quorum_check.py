@@ -52,6 +52,7 @@ def writes(machine: Machine) -> bool:
     return completion.error is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("leader", [0, 2])
 def test_stopping_node_waits_until_the_third_is_back(leader: int) -> None:
     """It votes and serves but is not ready. A leader transfers leadership early, as no Service lists it."""
@@ -86,6 +87,7 @@ def test_wait_for_the_quorum_times_out() -> None:
     assert cluster.machines[2].events("majority_not_reached")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dead", [0, 1])
 @pytest.mark.parametrize("count", [1, 2, 3, 5])
 def test_nodes_that_all_stop_do_not_wait_for_each_other(count: int, dead: int) -> None:

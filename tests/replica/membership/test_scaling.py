@@ -6,6 +6,8 @@ import pytest
 
 from tests.replica.membership.pods import start, voters
 
+pytestmark = pytest.mark.slow
+
 
 def test_dead_member_that_was_scaled_away_is_removed_after_the_grace_period() -> None:
     cluster, statefulset, leader = start(5)

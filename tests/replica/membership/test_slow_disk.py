@@ -11,6 +11,8 @@ from kvnode.replica.membership.step_down import COOLDOWN_S
 from kvnode.store.commands.kv import KvSet
 from tests.support.cluster import Cluster, Machine
 
+pytestmark = pytest.mark.slow
+
 
 def start(level: int = LEVEL) -> Cluster:
     cluster = Cluster(3, level=level)
@@ -90,6 +92,7 @@ def test_slow_leader_keeps_serving_among_nodes_that_cannot_report_free_space() -
     assert transfers(cluster) == 0
 
 
+@pytest.mark.integration
 def test_second_transfer_waits_for_the_cooldown() -> None:
     cluster = start()
     slow = cluster.machines[0]

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import pytest
+
 from kvnode.errors import DiskNearlyFull
 from kvnode.replica.membership.step_down import POLL_INTERVAL_S
 from kvnode.store.commands.catalog import Register, UpdateCheck
 from kvnode.store.commands.kv import KvDelete
 from kvnode.store.encoding.catalog import Check, CheckDefinition, Node
 from tests.support.cluster import Cluster, Machine
+
+pytestmark = pytest.mark.slow
 
 FULL = "the volume is nearly full"
 TTL = CheckDefinition(ttl_ns=2 * 10**9)

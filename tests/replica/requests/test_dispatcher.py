@@ -13,6 +13,8 @@ from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from tests.support.cluster import Cluster, Completion, Machine
 
+pytestmark = pytest.mark.slow
+
 LARGE = bytes(300)
 
 

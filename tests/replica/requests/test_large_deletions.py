@@ -22,6 +22,8 @@ from tests.store.applying import record_validity
 from tests.store.reads import list_keys
 from tests.support.cluster import Cluster, Completion, Machine
 
+pytestmark = pytest.mark.slow
+
 KEYS = 50
 SESSION = "0c4d4a44-8e0e-5d6f-3f1f-0a7700000001"
 

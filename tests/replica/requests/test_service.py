@@ -37,6 +37,7 @@ def submit(cluster: Cluster, number: int, method: str, payload: Any, **sender: A
     return completion
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", sorted(FOR_MEMBERS))
 @pytest.mark.parametrize("cluster_id", ["", "another"])
 def test_non_members_cannot_call_member_methods(
@@ -83,6 +84,7 @@ def test_members_can_look_up_the_addresses_of_others(cluster: Cluster) -> None:
         assert isinstance(submit(cluster, 0, "where", payload).error, RemoteProtocolError)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["join", "join_hop"])
 @pytest.mark.parametrize(
     "payload", [None, [], ["a", "b"], [1, 2, 3], ["", "b", "c"], ["a" * 600, "b", "c"]]

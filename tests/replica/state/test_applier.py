@@ -17,6 +17,8 @@ from tests.store.memory import MemoryEngine
 from tests.store.reads import list_keys
 from tests.support.cluster import Cluster, Completion, Machine
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def every_batch_is_large(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,6 +12,8 @@ from kvnode.raft.types import NodeId
 from kvnode.store.encoding.records import DIGEST_MASK
 from tests.support.cluster import Cluster, Completion, Machine
 
+pytestmark = pytest.mark.slow
+
 
 def start(count: int = 3, **settings: Any) -> Cluster:
     cluster = Cluster(count, compare_interval_s=1.0, **settings).found()

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from kvnode.errors import DiskFailed, Overloaded
 from kvnode.raft.types import Index
 from kvnode.store.commands.kv import KvDelete
@@ -12,6 +14,8 @@ from tests.store.memory import MemoryEngine
 from tests.store.reads import list_tombstones
 from tests.store.restores import key_row, pieces
 from tests.support.cluster import Cluster, Machine
+
+pytestmark = pytest.mark.slow
 
 
 def start(count: int = 1, **settings: Any) -> tuple[Cluster, Machine]:

@@ -33,6 +33,8 @@ from tests.store.memory import MemoryEngine, MemoryEngineFactory
 from tests.support.cluster import Cluster, Machine
 from tests.support.disk import SimCrash, SimDisk
 
+pytestmark = pytest.mark.slow
+
 MEMBERSHIP = Membership(
     voters=frozenset({NodeId("a")}), members=(Member(NodeId("a"), "n-0", "h:1"),)
 )
@@ -187,6 +189,7 @@ def check(volume: Volume, recovery: Recovery) -> None:
         assert applied <= 2
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("order", ["journal", "worker"])
 @pytest.mark.parametrize("name", LOGS)
 def test_power_loss_at_any_step_of_the_installation_is_recovered(name: str, order: str) -> None:
@@ -288,6 +291,7 @@ def step(cluster: Cluster, late: Machine, first: str) -> bool:
     return False
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("power_lost", [False, True])
 @pytest.mark.parametrize("first", ["journal", "worker"])
 def test_crash_between_any_two_disk_operations_is_recovered(first: str, power_lost: bool) -> None:

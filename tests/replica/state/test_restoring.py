@@ -24,6 +24,8 @@ from tests.store.restores import HOLDER, OTHER, RESTORE, key_row, pieces, sessio
 from tests.support.cluster import Cluster, Completion, Machine
 from tests.support.disk import SimCrash
 
+pytestmark = pytest.mark.slow
+
 ROWS = [session_row(), *[key_row(b"new/%02d" % number) for number in range(9)]]
 ONE = "8a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"
 

@@ -319,6 +319,7 @@ def test_snapshot_includes_the_catalog(applied: Applied) -> None:
     assert applied.checks[-1] is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_every_catalog_change_advances_the_catalog_version(seed: int) -> None:
     """Catalog responses are cached for as long as this version is unchanged."""

@@ -64,6 +64,7 @@ def rows_by_step(command: Any) -> list[int]:
     return [*found, counted.rows]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "command",
     [

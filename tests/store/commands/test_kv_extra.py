@@ -394,6 +394,7 @@ def _commands(rng: random.Random) -> Iterator[Command]:
             yield ReapIdempotencyKeys(rng.randrange(60))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_batch_boundaries_affect_neither_results_nor_digest(
     new_engine: Callable[[], Engine], seed: int
