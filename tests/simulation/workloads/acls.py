@@ -46,7 +46,7 @@ class Acls(Workload):
         rng, bench = client.rng, self.bench
         node = rng.choice(bench.up())
         if not node.level:
-            bench.read(client, node, "rules of a released version", lambda _: None, _ignore)
+            bench.read(client, node, "rules of a released version", lambda _: None)
             return
         assert node.replica is not None
         get = node.replica.store.engine.get
@@ -57,14 +57,14 @@ class Acls(Workload):
             command: Command = (
                 AclWrite(as_of, (), (("token", token),)) if is_known else AclWrite(as_of, (row,))
             )
-            bench.write(client, node, command, _ignore)
+            bench.write(client, node, command)
         elif is_known:
             self._writes += 1
             write = KvSet(PREFIX + token.encode(), b"%d" % self._writes)
-            bench.write(client, node, Permitted(as_of, write), _ignore)
+            bench.write(client, node, Permitted(as_of, write))
         else:
             self.bench.note("refused by the rules")
-            bench.read(client, node, "nothing", lambda _: None, _ignore)
+            bench.read(client, node, "nothing", lambda _: None)
 
     def committed(self, index: int, command: Command, value: Value) -> None:
         if isinstance(command, AclWrite):
@@ -92,7 +92,3 @@ class Acls(Workload):
             raise Violation(f"the final tokens are {sorted(held)}, not {sorted(self._known)}")
         if store.catalog().index(ACL_INDEX) != self._changed:
             raise Violation(f"the ACL index is not {self._changed}")
-
-
-def _ignore(*_: Any) -> None:
-    pass

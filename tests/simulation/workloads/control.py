@@ -9,7 +9,6 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from typing import Any
 
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.cluster import (
@@ -53,7 +52,7 @@ class Control(Workload):
         if kind == "fire":
             self._numbers += 1
             event_id = f"{self._numbers:08d}-0000-4000-9000-{bench.seed % 10**12:012d}"
-            bench.write(client, node, EventFire(event_id, "e", b"%d" % self._numbers), _ignore)
+            bench.write(client, node, EventFire(event_id, "e", b"%d" % self._numbers))
         elif kind == "set":
             known = 0 if self._parameters is None else self._parameters.modify_index
             # Keep the settings short enough that nodes become voters soon after healing.
@@ -62,9 +61,9 @@ class Control(Workload):
                 rng.random() < 0.5, rng.choice((1, 5)) * _NS, 250, 0, stable_ns, "", False, "",
                 rng.choice((None, known, 1)),
             )  # fmt: skip
-            bench.write(client, node, command, _ignore)
+            bench.write(client, node, command)
         else:
-            bench.read(client, node, "events", lambda store: len(store.events()), _ignore)
+            bench.read(client, node, "events", lambda store: len(store.events()))
 
     # -- invariants ---------------------------------------------------------------------------
 
@@ -131,7 +130,3 @@ class Control(Workload):
 def _newest(store: Store) -> int:
     events = store.events()
     return events[-1].fired_at if events else 0
-
-
-def _ignore(*_: Any) -> None:
-    pass
