@@ -10,8 +10,6 @@ import codecs
 import re
 from typing import Final
 
-from kvnode.gocompat.go_text import parse_duration_ns
-
 BYTE_ORDER_MARK: Final = "\ufeff"
 _MARKS: Final = (  # UTF-32 first: its little-endian mark starts with that of UTF-16
     (codecs.BOM_UTF32_LE, "utf-32"),
@@ -70,6 +68,9 @@ def parse_duration_s(text: str) -> float:
     Raises:
         ValueError: The text is not a duration with a unit.
     """
+    # Imported here, because every command loads this module and few need a duration.
+    from kvnode.gocompat.go_text import parse_duration_ns
+
     plain = "".join(text.lower().split())
     if len(plain) > _DURATION_CHARACTERS_MAX:
         raise ValueError("too long for a duration")

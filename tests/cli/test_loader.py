@@ -8,6 +8,8 @@ import sys
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 HEAVY = {
     "aiohttp", "rich", "structlog", "cryptography", "rocksdict", "msgpack",
     "kvnode.agent", "kvnode.backup", "kvnode.config", "kvnode.http", "kvnode.kubernetes", "kvnode.raft",
@@ -17,9 +19,10 @@ HEAVY = {
 QUICK = {
     "kvnode", "kvnode.cli", "kvnode.cli.formatting", "kvnode.cli.main", "kvnode.cli.fast_start.commands",
     "kvnode.cli.fast_start", "kvnode.cli.fast_start.request", "kvnode.cli.streams", "kvnode.errors",
+    "kvnode.client", "kvnode.client.environment", "kvnode.text", "kvnode.text.decoding",
 }  # fmt: skip
 """All modules outside the standard library that the fast-start commands import."""
-PARSING = {"kvnode.client", "kvnode.client.results"}
+PARSING = {"kvnode.client.results"}
 """The additional modules of commands that parse lists."""
 SLOW_STANDARD = {"asyncio", "dataclasses", "inspect", "logging", "pathlib", "subprocess"}
 
