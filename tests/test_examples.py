@@ -7,8 +7,7 @@ import queue
 import subprocess
 import sys
 import threading
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from urllib.request import urlopen
 
@@ -17,6 +16,7 @@ import pytest
 from kvnode.client import SyncKvnodeClient
 from tests.client.conftest import address, shared_server
 from tests.support.ports import free_ports
+from tests.support.waiting import block_until
 
 __all__ = ["address", "shared_server"]
 pytestmark = pytest.mark.integration
@@ -94,13 +94,7 @@ def test_raftos_program_keeps_its_data_when_the_leader_and_then_all_are_killed(
     assert programs.numbers[-1] > highest
 
 
-def until(condition: Callable[[], bool]) -> None:
-    while not condition():
-        time.sleep(0.05)
-
-
 def test_web_service_registers_and_reloads_its_configuration(address: str) -> None:
-    pytest.importorskip("uvicorn")
     (port,) = free_ports(1)
 
     def greeting() -> bytes:
@@ -117,10 +111,10 @@ def test_web_service_registers_and_reloads_its_configuration(address: str) -> No
         subprocess.Popen(command, env=os.environ | {"KVNODE_HTTP_ADDR": address}) as process,
     ):
         try:
-            until(lambda: greeting() == b'"hello"')
+            block_until(lambda: greeting() == b'"hello"')
             assert [each.port for each in kv.instances("greeter")] == [port]
             kv.put("greeter/greeting", "hi")
-            until(lambda: greeting() == b'"hi"')
+            block_until(lambda: greeting() == b'"hi"')
         finally:
             process.terminate()
         process.wait()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -10,14 +11,12 @@ from pathlib import Path
 import pytest
 
 from kvnode.testing import Cluster
+from tests.support import waiting
 
 APPLICATION_TESTS = """
-import sys, time
+import sys
 import pytest
-
-def until(condition):
-    while not condition():
-        time.sleep(0.05)
+from waiting import block_until
 
 def test_unused_plugin_imports_nothing_else():
     assert {name for name in sys.modules if name.startswith(("kvnode", "aiohttp"))} == {
@@ -44,15 +43,15 @@ def test_failover(kvnode_cluster):
     with kv.live_config("app/") as config, kv.service("web", ttl=3):
         assert nodes() == [first.name]
         first.kill()
-        until(lambda: nodes() in ([second.name], [third.name]))  # the registration has moved
+        block_until(lambda: nodes() in ([second.name], [third.name]))  # the registration has moved
         second.stop()
         third.kill()
-        until(lambda: not config.is_current)
+        block_until(lambda: not config.is_current)
         assert config == {"a": "1"}
         first.start()
         second.start()
         kv.put("app/a", "2")
-        until(lambda: config.is_current and config == {"a": "2"})
+        block_until(lambda: config.is_current and config == {"a": "2"})
         leader = cluster.leader()
         leader.pause()
         assert not leader.is_leader
@@ -64,6 +63,7 @@ def test_failover(kvnode_cluster):
 @pytest.mark.integration
 def test_fixtures(tmp_path: Path) -> None:
     (tmp_path / "test_application.py").write_text(APPLICATION_TESTS)
+    shutil.copy(waiting.__file__, tmp_path)
     environ = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "KVNODE_ACL_ENABLED": "true"}
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "-q", "-W", "error", "-p", "kvnode.pytest_plugin",

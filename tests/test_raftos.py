@@ -27,7 +27,7 @@ def test_stop_leaves_no_task_in_a_loop_that_is_not_running(monkeypatch: pytest.M
         assert not asyncio.all_tasks(loop)
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 async def test_replicated_objects_and_callbacks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -20,6 +20,11 @@ Override = Callable[[web.Request, dict[str, bytes]], web.Response | None]
 """Returns a response in place of the store's, or None to let the store handle the request."""
 
 
+@pytest.fixture(autouse=True)
+async def bench_clock(virtual_time: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kvnode.bench.load.monotonic", asyncio.get_running_loop().time)
+
+
 class FakeStore:
     """An in-memory store whose responses a test can override or pause."""
 
@@ -34,14 +39,13 @@ class FakeStore:
         if self.pause is not None:
             await self.pause.wait()
         body = await request.read()
+        await asyncio.sleep(0.005)
         special = self.override(request, self.data)
         if special is not None:
             return special
         key = request.path.removeprefix("/v1/kv/")
         if request.method == "PUT":
             self.data[key] = body
-        elif request.method == "DELETE" and "recurse" in request.query:
-            self.data = {k: v for k, v in self.data.items() if not k.startswith(key)}
         elif request.method == "DELETE":
             self.data.pop(key, None)
         elif "keys" in request.query:
@@ -64,7 +68,7 @@ async def fake_store() -> AsyncIterator[tuple[FakeStore, URL]]:
 
 def plan(url: URL, mix: str, **more: float) -> BenchPlan:
     operations = {Operation(name): 1 for name in mix.split()}
-    settings = {"connections": 4, "keys": 12, "duration_s": 0.3, "timeout_s": 5.0} | more
+    settings = {"connections": 4, "keys": 12, "duration_s": 0.3, "timeout_s": 5.0, "seed": 1} | more
     return BenchPlan(addresses=[url], mix=operations, **settings)  # type: ignore[arg-type]
 
 
@@ -141,28 +145,18 @@ async def test_unknown_and_rejected_outcomes_are_distinguished() -> None:
         assert await again.verify() == []
 
 
-@pytest.mark.integration
 async def test_stall_at_a_fixed_rate_counts_for_all_delayed_requests() -> None:
     """There is no coordinated omission: a blocked connection must not hide the requests behind it."""
     async with fake_store() as (store, url):
-        for _ in range(3):  # retry if the machine itself stalls
-            load = Load(plan(url, "get", connections=1, rate=100.0, duration_s=4.0, timeout_s=30.0))
-            await load.fill()
-            before, store.pause = store.requests, asyncio.Event()
-            async with asyncio.TaskGroup() as group:
-                group.create_task(load.run())
-                while store.requests == before:  # noqa: ASYNC110  # a counter, not an event
-                    await asyncio.sleep(0.005)
-                await asyncio.sleep(2.0)
-                store.pause.set()
-            store.pause = None
-            times = load.results.tallies[Operation.GET].times
-            # The first 200 of 400 were due during the pause, and 150 of them more than 0.5 s before its end.
-            assert times.percentile(0.8) > 0.5
-            assert times.count <= 401
-            if times.count >= 250:
-                return
-    raise AssertionError("the delayed requests were not sent")
+        load = Load(plan(url, "get", connections=1, rate=25.0, duration_s=4.0))
+        await load.fill()
+        store.pause = asyncio.Event()
+        asyncio.get_running_loop().call_later(2.0, store.pause.set)
+        await load.run()
+        times = load.results.tallies[Operation.GET].times
+        # Half of the requests were due during the pause, and most of those over 0.5 s before its end.
+        assert times.percentile(0.8) > 0.5
+        assert 100 <= times.count <= 101
 
 
 async def test_request_without_a_response_times_out_and_is_counted() -> None:

@@ -26,7 +26,8 @@ def test_longest_matching_mount_point_wins(path, found):
     assert parse_mountinfo(MOUNTS, path) == found
 
 
-def test_sync_probe_removes_its_file(tmp_path: Path):
+def test_sync_probe_removes_only_its_file(tmp_path: Path):
+    (tmp_path / "fdatasync.probe").touch()
     probe = probe_fdatasync_ms(tmp_path, count=5)
     assert 0 < probe["p50"] <= probe["p99"]
-    assert not list(tmp_path.iterdir())
+    assert [path.name for path in tmp_path.iterdir()] == ["fdatasync.probe"]

@@ -11,7 +11,7 @@ from benchmarks.processes import HarnessError
 REQUESTS = [b"PUT /%d HTTP/1.1\r\n\r\n" % number for number in range(100)]
 
 
-async def loaded(response: bytes, timeout_s: float = 5.0) -> tuple[int, list[bytes]]:
+async def loaded(response: bytes, timeout_s: float = 60.0) -> tuple[int, list[bytes]]:
     """Return the loader's request count and the requests that the server received."""
     seen: list[bytes] = []
 

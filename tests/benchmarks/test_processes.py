@@ -16,6 +16,7 @@ from benchmarks.processes import (
     parse_stat_kernel_ticks,
     parse_status,
 )
+from tests.support.waiting import block_until
 
 STUBBORN = (
     "import signal, time; signal.signal(signal.SIGTERM, signal.SIG_IGN);"
@@ -58,6 +59,7 @@ def test_free_ports_skips_a_port_in_use(monkeypatch):
             free_ports(1)
 
 
+@pytest.mark.integration
 def test_resource_usage_of_a_child_can_be_read(tmp_path):
     process = Process("sleeper", ["sleep", "60"], log=tmp_path / "log")
     try:
@@ -76,14 +78,13 @@ def test_resource_usage_of_a_child_can_be_read(tmp_path):
 
 def test_process_that_ignores_sigterm_is_killed_after_the_grace_period(tmp_path):
     process = Process("stubborn", [sys.executable, "-c", STUBBORN], log=tmp_path / "log")
-    while "ready" not in (tmp_path / "log").read_text():
-        process.check_alive()
+    block_until(lambda: "ready" in (tmp_path / "log").read_text())
     process.stop(grace_s=0.1)
     assert not process.alive
 
 
 def test_exited_process_is_reported_with_its_log_tail(tmp_path):
-    process = Process("brief", ["sh", "-c", "echo no disk; exit 3"], log=tmp_path / "log")
+    process = Process("brief", [sys.executable, "-c", "raise SystemExit(3)"], log=tmp_path / "log")
     process.stop()
     with pytest.raises(HarnessError, match="brief exited"):
         process.check_alive()

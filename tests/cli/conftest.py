@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import functools
+import itertools
 import json
 import os
+import re
 import shlex
 import signal
 import subprocess
 import sys
-import time
+import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -22,12 +24,24 @@ from typer.testing import CliRunner, Result
 
 from kvnode.cli.app import app
 from tests.support.launcher import Launched, end_with_parent, launch
+from tests.support.waiting import HANG_S, block_until
 
-START_S = 40.0
 Run = Callable[..., Result]
 
 # Typer's runner rebuilds all commands for each call, which takes longer than most commands do.
 typer.testing._get_command = functools.cache(typer.testing._get_command)
+
+
+def fetch(url: str) -> str:
+    """Return the body of a successful response, or an empty string."""
+    try:
+        with urllib.request.urlopen(url, timeout=HANG_S) as response:
+            return response.read().decode()
+    except urllib.error.HTTPError as error:
+        error.close()
+    except OSError:
+        pass
+    return ""
 
 
 class Node:
@@ -64,17 +78,17 @@ class Node:
 
     def event(self, name: str) -> dict[str, Any]:
         """Wait for a log event. Fail if the node exits without logging it."""
-        deadline = time.monotonic() + START_S
-        while True:
-            ended = self.process.poll() is not None
-            for line in self.lines():
-                if line["event"] == name:
-                    return line
-            if ended or time.monotonic() > deadline:
-                raise AssertionError(
-                    f"no {name}; exit code {self.process.poll()}\n{self.log.read_text()[-3000:]}"
-                )
-            time.sleep(0.02)
+
+        def logged() -> dict[str, Any] | None:
+            code = self.process.poll()
+            line = next((line for line in self.lines() if line["event"] == name), None)
+            assert line or code is None, f"no {name}; exit code {code}\n{self._tail()}"
+            return line
+
+        return block_until(logged, lambda: f"{name}\n{self._tail()}")
+
+    def _tail(self) -> str:
+        return self.log.read_text()[-3000:]
 
     @property
     def url(self) -> str:
@@ -83,34 +97,17 @@ class Node:
     def ready(self) -> str:
         """Wait until the node is ready, and return its URL."""
         self.event("leader_known")
-        deadline = time.monotonic() + START_S
-        while time.monotonic() < deadline:
-            with (
-                suppress(OSError),
-                urllib.request.urlopen(f"{self.url}/health/ready", timeout=5) as response,
-            ):
-                response.read()
-                return self.url
-            time.sleep(0.02)
-        raise AssertionError(f"not ready\n{self.log.read_text()[-3000:]}")
+        block_until(lambda: fetch(f"{self.url}/health/ready"), lambda: f"readiness\n{self._tail()}")
+        return self.url
 
     def busy(self, address: str) -> None:
         """Wait until a request other than this method's own is in progress."""
-        deadline = time.monotonic() + START_S
-        while time.monotonic() < deadline:
-            with urllib.request.urlopen(f"http://{address}/metrics", timeout=5) as response:
-                for line in response.read().decode().splitlines():
-                    if (
-                        line.startswith("kvnode_http_requests_in_progress ")
-                        and float(line.split()[1]) >= 2
-                    ):
-                        return
-            time.sleep(0.02)
-        raise AssertionError("no request in progress")
+        several = re.compile(r"^kvnode_http_requests_in_progress (?![01]\b)", re.MULTILINE)
+        block_until(lambda: several.search(fetch(f"http://{address}/metrics")), "a pending request")
 
     def end(self, number: int = signal.SIGTERM) -> int:
         self.process.send_signal(number)
-        return self.process.wait(START_S)
+        return self.process.wait(HANG_S)
 
 
 @pytest.fixture
@@ -149,7 +146,7 @@ def shared_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 def cluster_of_one(shared_node: str) -> str:
     """The address of the shared node, after deleting all its keys."""
     everything = urllib.request.Request(f"{shared_node}/v1/kv/?recurse", method="DELETE")
-    urllib.request.urlopen(everything, timeout=START_S).close()
+    urllib.request.urlopen(everything, timeout=HANG_S).close()
     return shared_node
 
 
@@ -162,6 +159,13 @@ def run(cluster_of_one: str) -> Run:
         return CliRunner().invoke(app, words, input=stdin, env=env)
 
     return run
+
+
+@pytest.fixture
+def counted_bench(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make ``kvnode bench`` count readings of its clock as milliseconds, so that its work is fixed."""
+    monkeypatch.setattr("kvnode.bench.load.monotonic", itertools.count(1, 0.001).__next__)
+    monkeypatch.setattr("kvnode.cli.commands.bench._PROGRESS_INTERVAL_S", 0.002)
 
 
 MANAGEMENT = "5ec2e700-0000-4000-8000-00000000c11a"

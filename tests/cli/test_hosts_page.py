@@ -9,15 +9,15 @@ from __future__ import annotations
 import re
 import shlex
 import shutil
-import time
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
-from tests.cli.conftest import START_S, Node
+from tests.cli.conftest import Node
 from tests.cli.examples import run_example
 from tests.support.ports import free_ports
+from tests.support.waiting import block_until
 
 ROOT = Path(__file__).parents[2]
 HOSTS = {f"n{i}.example": f"127.0.0.{i + 1}" for i in (1, 2, 3)}
@@ -73,14 +73,14 @@ def test_page_secures_three_hosts(tmp_path: Path) -> None:
         admin = dict(exports)
 
         def await_status(expected: str) -> None:
-            deadline = time.monotonic() + START_S
-            while True:
-                text = run_example("kvnode status", admin, tmp_path).stdout
+            texts = []
+
+            def is_shown() -> bool:
+                texts.append(text := run_example("kvnode status", admin, tmp_path).stdout)
                 shows_disk_space = text.count("%)") == 3 - text.count("is unreachable")
-                if expected in text and shows_disk_space:
-                    return
-                assert time.monotonic() < deadline, text
-                time.sleep(0.2)
+                return expected in text and shows_disk_space
+
+            block_until(is_shown, lambda: f"{expected}\n{texts[-1]}")
 
         await_status("1 voter can fail")
         for token, key, code in (

@@ -9,7 +9,6 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from pathlib import Path
 from urllib.request import urlopen
 
@@ -21,10 +20,14 @@ from kvnode.tls import authority
 from tests.cli.conftest import Node
 from tests.cli.s3_proxy import S3Proxy
 from tests.deployment.charts import ROOT
+from tests.support.ports import free_ports
+from tests.support.waiting import block_until
 
-pytest.importorskip("obstore")
 RCLONE = shutil.which("rclone", path=str(Path(sys.executable).parent))
-pytestmark = pytest.mark.skipif(RCLONE is None, reason="rclone is in the dev extra on Linux")
+pytestmark = [
+    pytest.mark.integration,
+    pytest.mark.skipif(RCLONE is None, reason="rclone is in the dev extra on Linux"),
+]
 Run = Callable[..., Result]
 
 
@@ -33,19 +36,19 @@ def storage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, Pat
     """Address of the server, and the folder of its bucket."""
     folder = tmp_path_factory.mktemp("s3")
     (folder / "backups").mkdir()
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
+    (port,) = free_ports(1)
     assert RCLONE is not None
     server = subprocess.Popen(
         [RCLONE, "serve", "s3", f"--addr=127.0.0.1:{port}", "--auth-key=accesskey,secretkey",
          "--config=/dev/null", str(folder)], stderr=subprocess.DEVNULL,
     )  # fmt: skip
+
+    def is_listening() -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", port)) == 0
+
     try:
-        deadline = time.monotonic() + 20
-        while time.monotonic() < deadline:
-            with suppress(OSError), socket.create_connection(("127.0.0.1", port)):
-                break
-            time.sleep(0.05)
+        block_until(is_listening, "the S3 server")
         yield f"http://127.0.0.1:{port}", folder / "backups"
     finally:
         server.kill()
@@ -279,7 +282,6 @@ def test_private_ca_is_named_in_the_error_and_can_be_trusted(
     assert done.exit_code == 0, done.output
 
 
-@pytest.mark.integration
 def test_backup_and_restore_jobs_of_the_chart(
     run: Run, private_ca: bytes, start: Callable[..., Node], tmp_path: Path
 ) -> None:
@@ -287,13 +289,15 @@ def test_backup_and_restore_jobs_of_the_chart(
 
     The response to the restore is lost, and a key is written before the Job retries.
     """
-    CliRunner().invoke(app, ["kv", "put", "s3/jobs", "kept"])
+    # The shared node may have services of other tests, which a restore elsewhere would skip.
+    source = start("-dev", "--http-port=0", "--peer-port=0").ready()
+    CliRunner().invoke(app, ["kv", "put", "--http-addr", source, "s3/jobs", "kept"])
     url = "s3://backups/jobs/"
     environment = os.environ | {
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
         "S3_URL": url, "KEEP": "2", "KEEP_DAYS": "30", "VERIFY": "true", "SNAPSHOT": url,
         "S3_CA_CERT": private_ca.decode(), "TIMEOUT": "300", "TMPDIR": str(tmp_path),
-        "NAME": "kv", "NAMESPACE": "shop", "SOURCE": "kv.shop",
+        "NAME": "kv", "NAMESPACE": "shop", "SOURCE": "kv.shop", "KVNODE_HTTP_ADDR": source,
     }  # fmt: skip
 
     def job(name: str) -> str:

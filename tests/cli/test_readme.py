@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+import os
 import re
+import shlex
+import subprocess
+import sys
+from argparse import ArgumentParser
 from pathlib import Path
+from urllib.request import Request, urlopen
 
 import pytest
 
-from tests.cli.examples import run_example
+from tests.cli.examples import Ended, run_example
+from tests.support.waiting import HANG_S
 
 README = (Path(__file__).parents[2] / "README.md").read_text()
 IN_TABLE = re.compile(r"\| `((?:curl|kvnode|echo) [^`]*)` \|")
@@ -24,17 +31,45 @@ def at(address: str, text: str) -> str:
     return re.sub(r"(kvnode bench .*)-d \d+", r"\1-d 0.5", text)
 
 
-@pytest.mark.integration
+def curl(words: list[str]) -> Ended:
+    """Send the request that curl would send. An unknown option or an error status fails the test."""
+    parser = ArgumentParser()
+    parser.add_argument("url")
+    parser.add_argument("-X")
+    parser.add_argument("-d", type=str.encode)
+    options = parser.parse_args(words)
+    with urlopen(Request(options.url, options.d, method=options.X), timeout=HANG_S) as response:
+        return Ended(0, response.read().decode(), "")
+
+
+def run_without_a_shell(command: str, variables: dict[str, str], folder: Path) -> Ended:
+    match shlex.split(command):
+        case ["curl", *words]:
+            return curl(words)
+        case ["echo", typed, "|", *words]:
+            return run_example(shlex.join(words), variables, folder, typed + "\n")
+        case ["kvnode", "lock", name, "echo", text]:
+            echo = [sys.executable, "-c", f"print({text!r})"]
+            done = subprocess.run(
+                [sys.executable, "-m", "kvnode", "lock", name, *echo],
+                env=os.environ | variables, capture_output=True, text=True, check=False,
+            )  # fmt: skip
+            return Ended(done.returncode, done.stdout, done.stderr)
+    return run_example(command, variables, folder)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("counted_bench")
 def test_readme_commands_succeed(cluster_of_one: str, tmp_path: Path) -> None:
     assert len(COMMANDS) > 15
     outputs = []
     for command in COMMANDS:
         text = at(cluster_of_one, command)
-        done = run_example(text, {"KVNODE_HTTP_ADDR": cluster_of_one}, tmp_path)
+        done = run_without_a_shell(text, {"KVNODE_HTTP_ADDR": cluster_of_one}, tmp_path)
         assert done.code == 0, (text, done)
         assert '"error"' not in done.stdout
         outputs.append(done.stdout.strip())
-    assert {"hello", "postgres"} <= {*outputs}
+    assert {"hello", "postgres", "mine"} <= {*outputs}
 
 
 def test_documented_commands_quote_glob_characters() -> None:

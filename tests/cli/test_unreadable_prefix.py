@@ -17,7 +17,8 @@ from kvnode.cli.app import app
 from kvnode.cli.fast_start import commands
 from kvnode.cli.key_watcher import KeyWatcher, WatchTarget
 from kvnode.client import KvnodeClient
-from tests.cli.conftest import START_S, Node
+from tests.cli.conftest import Node
+from tests.support.waiting import HANG_S
 
 pytestmark = pytest.mark.slow
 MANAGEMENT = "11111111-1111-4111-8111-111111111111"
@@ -42,7 +43,7 @@ def put(address: str, path: str, document: object) -> dict:
         f"{address}/v1/{path}", json.dumps(document).encode(), method="PUT"
     )
     request.add_header("X-Consul-Token", MANAGEMENT)
-    with urllib.request.urlopen(request, timeout=START_S) as response:
+    with urllib.request.urlopen(request, timeout=HANG_S) as response:
         return json.load(response)
 
 

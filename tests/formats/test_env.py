@@ -58,6 +58,7 @@ def test_export_is_read_by_python_dotenv(form: FileFormat) -> None:
 
 
 @pytest.mark.parametrize("form", [FileFormat.env, FileFormat.shell])
+@pytest.mark.integration
 def test_export_is_read_by_a_shell(form: FileFormat) -> None:
     values = PORTABLE + DIFFERENT
     script = (

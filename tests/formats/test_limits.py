@@ -10,6 +10,8 @@ from kvnode.config import SettingError, load
 from kvnode.formats import read
 from kvnode.formats.folders import read_folder
 
+pytestmark = pytest.mark.slow
+
 LONG = "x" * 60_000
 COUNT = 2_000
 MANIFEST = "apiVersion: v1\n"

@@ -12,6 +12,8 @@ import pytest
 from kvnode.cli.children.child import Child
 from kvnode.cli.children.user_command import Program
 
+pytestmark = pytest.mark.integration
+
 
 async def test_signal_during_start_is_forwarded_to_the_command(
     monkeypatch: pytest.MonkeyPatch,

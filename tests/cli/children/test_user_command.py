@@ -7,23 +7,27 @@ import json
 import os
 import re
 import select
+import shlex
 import signal
 import socket
 import subprocess
 import sys
 import termios
-import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from tests.support.launcher import Launched, launch
+from tests.support.waiting import HANG_S, block_until
+
 pytestmark = pytest.mark.integration
 
-Start = Callable[..., subprocess.Popen[bytes]]
+Start = Callable[..., Launched]
 
 
 @pytest.fixture
@@ -31,17 +35,14 @@ def start(cluster_of_one: str, tmp_path: Path) -> Iterator[Start]:
     """Start ``kvnode`` against the shared node with its output in the file ``out``; stop it after the
     test.
     """
-    processes: list[subprocess.Popen[bytes]] = []
+    processes: list[Launched] = []
     environ = {
         k: v for k, v in os.environ.items() if not k.startswith(("KVNODE_", "CONSUL_"))
-    } | {"KVNODE_HTTP_ADDR": cluster_of_one}  # fmt: skip
+    } | {"KVNODE_HTTP_ADDR": cluster_of_one, "PYTHONFAULTHANDLER": "1"}  # fmt: skip
 
-    def run(*words: str, out: str = "out") -> subprocess.Popen[bytes]:
+    def run(*words: str, out: str = "out") -> Launched:
         with (tmp_path / out).open("ab") as file:
-            process = subprocess.Popen(
-                [sys.executable, "-m", "kvnode", *words],
-                stdin=subprocess.DEVNULL, stdout=file, stderr=file, env=environ, cwd=tmp_path,
-            )  # fmt: skip
+            process = launch(words, file.fileno(), environ, directory=tmp_path)
         processes.append(process)
         return process
 
@@ -49,27 +50,17 @@ def start(cluster_of_one: str, tmp_path: Path) -> Iterator[Start]:
     for process in processes:
         if process.poll() is None:
             process.terminate()  # kvnode then terminates its children
-            process.wait(20)
+            process.wait(HANG_S)
 
 
 def call_api(base: str, method: str, path: str, body: bytes | None = None) -> Any:
     request = urllib.request.Request(base + path, data=body, method=method)
     try:
-        with urllib.request.urlopen(request, timeout=10) as response:
+        with urllib.request.urlopen(request, timeout=HANG_S) as response:
             return json.loads(response.read() or b"null")
     except urllib.error.HTTPError as error:
         with error:
             return error.code
-
-
-def until(condition: Callable[[], Any], what: str = "the condition holds") -> Any:
-    deadline = time.monotonic() + 20
-    while time.monotonic() < deadline:
-        found = condition()
-        if found:
-            return found
-        time.sleep(0.03)
-    raise AssertionError(f"not in time: {what}")
 
 
 def holder(base: str, name: str) -> str:
@@ -83,10 +74,10 @@ def holder(base: str, name: str) -> str:
 def test_lock_exits_with_the_commands_code_and_cleans_up(
     start: Start, cluster_of_one: str, tmp_path: Path
 ) -> None:
-    assert start("lock", "run/code", "echo inside; exit 7").wait(30) == 7
+    assert start("lock", "run/code", "echo inside; exit 7").wait(HANG_S) == 7
     assert "inside" in (tmp_path / "out").read_text()
-    assert start("lock", "run/code", "sh", "-c", "kill -9 $$").wait(30) == 128 + 9
-    assert start("lock", "run/code", "no-such-program", "-x").wait(30) == 127
+    assert start("lock", "run/code", "sh", "-c", "kill -9 $$").wait(HANG_S) == 128 + 9
+    assert start("lock", "run/code", "no-such-program", "-x").wait(HANG_S) == 127
     assert call_api(cluster_of_one, "GET", "/v1/kv/run/code?keys") == 404
     sessions = call_api(cluster_of_one, "GET", "/v1/session/list")
     assert [s for s in sessions if "run/code" in s["Name"]] == []
@@ -96,20 +87,26 @@ def test_lock_is_mutually_exclusive(start: Start, tmp_path: Path) -> None:
     log = tmp_path / "order"
     script = f"echo in >> {log}; sleep 0.4; echo out >> {log}"
     both = [start("lock", "run/one", script) for _ in range(2)]
-    assert [process.wait(40) for process in both] == [0, 0]
+    assert [process.wait(HANG_S) for process in both] == [0, 0]
     assert log.read_text().split() == ["in", "out"] * 2
 
 
-def test_semaphore_admits_as_many_as_its_limit(start: Start, tmp_path: Path) -> None:
+def test_semaphore_admits_as_many_as_its_limit(
+    start: Start, cluster_of_one: str, tmp_path: Path
+) -> None:
     log = tmp_path / "order"
     log.touch()
     script = f"echo in >> {log}; until [ -e release ]; do sleep 0.05; done; echo out >> {log}"
     three = [start("lock", "-v", "-n", "2", "run/two", script) for _ in range(3)]
-    until(lambda: (tmp_path / "out").read_text().count("waiting for the lock") == 3, "all contend")
-    until(lambda: log.read_text().count("in") >= 2, "two commands run")
-    time.sleep(0.5)  # gives the third a chance to enter wrongly
+    block_until(
+        lambda: (tmp_path / "out").read_text().count("waiting for the lock") == 3, "all contend"
+    )
+    block_until(lambda: log.read_text().count("in") >= 2, "two commands run")
+    keys = "/v1/kv/run/two/?keys"
+    block_until(lambda: len(call_api(cluster_of_one, "GET", keys)) == 4, "the third has its key")
+    assert start("lock", "-n", "2", "--acquire-timeout=1", "run/two", "true").wait(HANG_S) == 1
     (tmp_path / "release").touch()
-    assert [process.wait(40) for process in three] == [0, 0, 0]
+    assert [process.wait(HANG_S) for process in three] == [0, 0, 0]
     inside = most = 0
     for word in log.read_text().split():
         inside += 1 if word == "in" else -1
@@ -122,10 +119,10 @@ def test_lost_lock_terminates_the_command_and_its_children(
 ) -> None:
     done = tmp_path / "done"
     process = start("lock", "run/lost", f"echo inside; sleep 60 && touch {done}; touch {done}")
-    until(lambda: "inside" in (tmp_path / "out").read_text(), "the command runs")
+    block_until(lambda: "inside" in (tmp_path / "out").read_text(), "the command runs")
     session = holder(cluster_of_one, "run/lost")
     call_api(cluster_of_one, "PUT", f"/v1/session/destroy/{session}")
-    assert process.wait(20) == 1
+    assert process.wait(HANG_S) == 1
     assert "the lock is lost" in (tmp_path / "out").read_text()
     assert not done.exists()
 
@@ -135,7 +132,7 @@ STUBBORN = "trap '' TERM; echo $$ > pid.tmp; mv pid.tmp pid; exec sleep 60"
 
 
 def worker_pid(directory: Path) -> int:
-    until((directory / "pid").exists, "the worker runs")
+    block_until((directory / "pid").exists, "the worker runs")
     return int((directory / "pid").read_text())
 
 
@@ -152,24 +149,34 @@ def test_next_holder_never_overlaps_a_worker_that_ignores_sigterm(
     start: Start, cluster_of_one: str, tmp_path: Path, event: str
 ) -> None:
     (tmp_path / "worker.sh").write_text(STUBBORN)
-    timing = ("--lock-delay=1",) if event == "destroy" else ("--lock-delay=0", "--ttl=2")
-    expected = 128 + signal.SIGTERM if event == "SIGTERM" else 1
-    for attempt in range(3):  # a pause longer than the TTL loses the lock, which exits with 1
-        name = f"run/stubborn-{event}-{attempt}"
-        (tmp_path / "pid").unlink(missing_ok=True)
-        first = start("lock", *timing, name, "sh worker.sh; echo done")
-        pid = worker_pid(tmp_path)
-        if event == "destroy":
-            call_api(cluster_of_one, "PUT", f"/v1/session/destroy/{holder(cluster_of_one, name)}")
-        else:
-            first.send_signal(signal.Signals[event])
-        try:
-            assert start("lock", name, f"! kill -0 {pid}").wait(30) == 0
-        finally:
-            first.send_signal(signal.SIGCONT)
-        if first.wait(20) == expected or first.returncode != 1:
-            break
-    assert first.returncode == expected
+    timing = ["--lock-delay=6" if event == "destroy" else "--lock-delay=0"]
+    timing += ["--ttl=5"] if event == "SIGSTOP" else []
+    name = f"run/stubborn-{event}"
+    first = start("lock", *timing, name, "sh worker.sh; echo done")
+    pid = worker_pid(tmp_path)
+    if event == "destroy":
+        call_api(cluster_of_one, "PUT", f"/v1/session/destroy/{holder(cluster_of_one, name)}")
+    else:
+        first.send_signal(signal.Signals[event])
+    try:
+        assert start("lock", name, f"! kill -0 {pid}").wait(HANG_S) == 0
+    finally:
+        first.send_signal(signal.SIGCONT)
+    assert first.wait(HANG_S) == (128 + signal.SIGTERM if event == "SIGTERM" else 1)
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "lock run/job 'nohup {}'",
+        "lock --keep-background run/job '{}'",
+        "exec --watch run/job/ sh -c 'nohup {}'",
+        "exec --watch --keep-background run/job/ sh -c '{}'",
+    ],
+)
+def test_server_outlives_a_normal_exit(start: Start, tmp_path: Path, line: str) -> None:
+    assert start(*shlex.split(line.format("sleep 60 & echo $! > pid"))).wait(HANG_S) == 0
+    os.kill(worker_pid(tmp_path), signal.SIGKILL)  # raises if it is gone
 
 
 def test_command_gets_its_session_and_a_rising_fencing_token(
@@ -177,7 +184,7 @@ def test_command_gets_its_session_and_a_rising_fencing_token(
 ) -> None:
     script = "env > env.tmp; mv env.tmp env; exec sleep 60"
     process = start("lock", "run/token", script)
-    until((tmp_path / "env").exists)
+    block_until((tmp_path / "env").exists)
     found = dict(
         re.findall(r"^KVNODE_LOCK_(\w+)=(.*)", (tmp_path / "env").read_text(), re.MULTILINE)
     )
@@ -190,7 +197,7 @@ def test_command_gets_its_session_and_a_rising_fencing_token(
     }
     process.terminate()
     higher = f"test $KVNODE_LOCK_FENCING_TOKEN -gt {pair['ModifyIndex']}"
-    assert start("lock", "run/token", higher).wait(30) == 0
+    assert start("lock", "run/token", higher).wait(HANG_S) == 0
 
 
 @pytest.mark.parametrize("ending", ["SIGINT", "SIGTERM", "timeout"])
@@ -200,10 +207,11 @@ def test_waiting_ends_although_no_node_responds(start: Start, tmp_path: Path, en
         flags = [f"--http-addr=127.0.0.1:{silent.getsockname()[1]}", "--timeout=1h"]
         flags += ["--acquire-timeout=0.2"] if ending == "timeout" else []
         process = start("lock", *flags, "run/nowhere", "true")
-        with silent.accept()[0]:
+        # The timeout may expire before the command has connected.
+        with nullcontext() if ending == "timeout" else silent.accept()[0]:
             if ending != "timeout":
                 process.send_signal(signal.Signals[ending])
-            assert process.wait(20) == 1
+            assert process.wait(HANG_S) == 1
     assert ("no node could create" in (tmp_path / "out").read_text()) == (ending == "timeout")
 
 
@@ -235,12 +243,12 @@ def test_command_can_prompt_on_the_terminal_and_gets_one_ctrl_c(cluster_of_one: 
 
     try:
         os.write(master, b"password\n")
-        until(lambda: shows(b"read password"), "the command has read the terminal")
+        block_until(lambda: shows(b"read password"), "the command has read the terminal")
         os.write(master, b"\x03")
-        until(lambda: shows(b"interrupted"), "Ctrl-C has arrived")
+        block_until(lambda: shows(b"interrupted"), "Ctrl-C has arrived")
         process.send_signal(signal.SIGUSR1)  # a forwarded SIGINT would arrive before it
-        until(lambda: shows(b"finished"), "SIGUSR1 has arrived")
-        assert (process.wait(20), shown.count(b"interrupted")) == (0, 1)
+        block_until(lambda: shows(b"finished"), "SIGUSR1 has arrived")
+        assert (process.wait(HANG_S), shown.count(b"interrupted")) == (0, 1)
     finally:
         process.kill()
         process.wait()
@@ -267,7 +275,7 @@ def test_grandchildren_do_not_outlive_a_killed_kvnode(
     pid = worker_pid(tmp_path)
     session = holder(cluster_of_one, "run/orphaned")
     process.kill()
-    until(lambda: not is_running(pid), "the grandchild has exited")
+    block_until(lambda: not is_running(pid), "the grandchild has exited")
     if session:  # the node is shared with other tests
         call_api(cluster_of_one, "PUT", f"/v1/session/destroy/{session}")
 
@@ -281,10 +289,10 @@ def test_signal_is_forwarded_to_the_command(
         "run/signal",
         f"trap 'echo caught; exit 5' USR1; touch {trapped}; while :; do sleep 0.1; done",
     )
-    until(lambda: holder(cluster_of_one, "run/signal"), "the lock is held")
-    until(trapped.exists, "the shell has set its trap")
+    block_until(lambda: holder(cluster_of_one, "run/signal"), "the lock is held")
+    block_until(trapped.exists, "the shell has set its trap")
     process.send_signal(signal.SIGUSR1)
-    assert process.wait(20) == 5
+    assert process.wait(HANG_S) == 5
     assert "caught" in (tmp_path / "out").read_text()
     assert holder(cluster_of_one, "run/signal") == ""
 
@@ -293,21 +301,21 @@ def test_waiting_for_a_lock_ends_on_timeout_or_signal(
     start: Start, cluster_of_one: str, tmp_path: Path
 ) -> None:
     first = start("lock", "run/wait", "sleep 60")
-    until(lambda: holder(cluster_of_one, "run/wait"), "the lock is held")
-    assert start("lock", "--acquire-timeout", "0.5", "run/wait", "true").wait(20) == 1
+    block_until(lambda: holder(cluster_of_one, "run/wait"), "the lock is held")
+    assert start("lock", "--acquire-timeout", "0.5", "run/wait", "true").wait(HANG_S) == 1
     waiting = start("lock", "-v", "run/wait", "true", out="waiting")
-    until(lambda: "waiting for the lock" in (tmp_path / "waiting").read_text())
+    block_until(lambda: "waiting for the lock" in (tmp_path / "waiting").read_text())
     waiting.terminate()
-    assert waiting.wait(20) == 1
+    assert waiting.wait(HANG_S) == 1
     first.terminate()
-    assert first.wait(20) == 128 + signal.SIGTERM
+    assert first.wait(HANG_S) == 128 + signal.SIGTERM
 
 
 def test_key_that_is_not_a_lock_is_rejected(
     start: Start, cluster_of_one: str, tmp_path: Path
 ) -> None:
     call_api(cluster_of_one, "PUT", "/v1/kv/run/other/.lock", b"data")
-    assert start("lock", "run/other", "true").wait(20) == 2
+    assert start("lock", "run/other", "true").wait(HANG_S) == 2
     assert "not used as a lock" in (tmp_path / "out").read_text()
     assert call_api(cluster_of_one, "GET", "/v1/kv/run/other/.lock")[0]["Value"] == "ZGF0YQ=="
 
@@ -319,10 +327,11 @@ def test_keys_become_variables(start: Start, cluster_of_one: str, tmp_path: Path
     call_api(cluster_of_one, "PUT", "/v1/kv/run/env/db/host", b"localhost")
     call_api(cluster_of_one, "PUT", "/v1/kv/run/env/db-port", b"5432")
     script = 'echo "$DB_HOST:$DB_PORT:$HOME" ; exit 4'
-    assert start("exec", "run/env/", "--", "sh", "-c", script).wait(20) == 4
+    assert start("exec", "run/env/", "--", "sh", "-c", script).wait(HANG_S) == 4
     assert f"localhost:5432:{os.environ['HOME']}" in (tmp_path / "out").read_text()
     assert (
-        start("exec", "--pristine", "--as-is", "run/env/", "/usr/bin/env", out="env").wait(20) == 0
+        start("exec", "--pristine", "--as-is", "run/env/", "/usr/bin/env", out="env").wait(HANG_S)
+        == 0
     )
     assert sorted((tmp_path / "env").read_text().split()) == ["db_host=localhost", "db_port=5432"]
 
@@ -334,22 +343,18 @@ def test_burst_of_changes_restarts_the_command_once(
     call_api(cluster_of_one, "PUT", "/v1/kv/run/again/number", b"0")
     script = "trap 'echo end; exit 3' TERM; echo is $NUMBER; while :; do sleep 0.05; done"
     process = start("exec", "--watch", "run/again/", "--", "sh", "-c", script)
-    until(lambda: "is 0" in out.read_text())
-    lines = ["is 0"]
-    for last in (5, 10, 15):  # retry if a pause splits the burst
-        for number in range(last - 4, last + 1):
-            call_api(cluster_of_one, "PUT", "/v1/kv/run/again/number", str(number).encode())
-        until(lambda last=last: f"is {last}" in out.read_text())
-        expected = [*lines, "end", f"is {last}"]
-        if (lines := re.findall(r"is \d+|end", out.read_text())) == expected:
-            break
-    assert lines == expected
-    call_api(cluster_of_one, "PUT", "/v1/kv/run/again/number", b"%d" % last)  # unchanged value
+    block_until(lambda: "is 0" in out.read_text())
+    process.send_signal(signal.SIGSTOP)  # so that a pause of this test cannot split the burst
+    for number in range(1, 6):
+        call_api(cluster_of_one, "PUT", "/v1/kv/run/again/number", b"%d" % number)
+    process.send_signal(signal.SIGCONT)
+    block_until(lambda: "is 5" in out.read_text())
+    call_api(cluster_of_one, "PUT", "/v1/kv/run/again/number", b"5")  # unchanged value
     call_api(cluster_of_one, "PUT", "/v1/kv/run/again/bad", b"\0")  # no variable can hold it
-    until(lambda: "the command keeps its current environment" in out.read_text())
+    block_until(lambda: "the command keeps its current environment" in out.read_text())
     process.terminate()
-    assert process.wait(20) == 3
-    assert re.findall(r"is \d+|end", out.read_text()) == [*lines, "end"]
+    assert process.wait(HANG_S) == 3
+    assert re.findall(r"is \d+|end", out.read_text()) == ["is 0", "end", "is 5", "end"]
 
 
 def test_watched_command_can_be_signalled_instead_of_restarted(
@@ -359,11 +364,11 @@ def test_watched_command_can_be_signalled_instead_of_restarted(
     call_api(cluster_of_one, "PUT", "/v1/kv/run/told/a", b"1")
     script = "trap 'echo told; exit 4' HUP; echo ready; while :; do sleep 0.05; done"
     process = start("exec", "--watch", "--signal", "hup", "run/told/", "--", "sh", "-c", script)
-    until(lambda: "ready" in out.read_text())
+    block_until(lambda: "ready" in out.read_text())
     call_api(cluster_of_one, "PUT", "/v1/kv/run/told/b", b"2")
-    assert process.wait(20) == 4
-    assert start("exec", "--signal", "none", "run/told/", "true").wait(20) == 2
-    assert start("exec", "--watch", "run/told/", "no-such-program").wait(20) == 127
+    assert process.wait(HANG_S) == 4
+    assert start("exec", "--signal", "none", "run/told/", "true").wait(HANG_S) == 2
+    assert start("exec", "--watch", "run/told/", "no-such-program").wait(HANG_S) == 127
 
 
 # -- sync
@@ -376,16 +381,16 @@ def test_sync_keeps_the_directory_up_to_date(
     call_api(cluster_of_one, "PUT", "/v1/kv/run/sync/db/host", b"one")
     process = start("sync", "run/sync", str(folder))
     try:
-        until((folder / "db" / "host").exists)
+        block_until((folder / "db" / "host").exists)
         call_api(cluster_of_one, "PUT", "/v1/kv/run/sync/db/..x", b"x")
-        until(lambda: "'db/..x' cannot be a file" in (tmp_path / "out").read_text())
+        block_until(lambda: "'db/..x' cannot be a file" in (tmp_path / "out").read_text())
         call_api(cluster_of_one, "PUT", "/v1/kv/run/sync/name", b"two")
         call_api(cluster_of_one, "DELETE", "/v1/kv/run/sync/db/?recurse")
-        until((folder / "name").exists)
-        until(lambda: not (folder / "db").is_symlink())
+        block_until((folder / "name").exists)
+        block_until(lambda: not (folder / "db").is_symlink())
         assert (folder / "name").read_bytes() == b"two"
         process.terminate()
-        assert process.wait(20) == 0
+        assert process.wait(HANG_S) == 0
     finally:
         process.kill()
         process.wait()
@@ -400,12 +405,12 @@ def test_render_watch_updates_the_file(start: Start, cluster_of_one: str, tmp_pa
     file, out = tmp_path / "a", tmp_path / "out"
     process = start("render", "--watch", "--run", "echo ran", "a.j2", "a")
     try:
-        until(lambda: file.exists() and file.read_text() == "one")
+        block_until(lambda: file.exists() and file.read_text() == "one")
         call_api(cluster_of_one, "DELETE", "/v1/kv/run/render")
-        until(lambda: "no such key: run/render; a is unchanged" in out.read_text())
+        block_until(lambda: "no such key: run/render; a is unchanged" in out.read_text())
         call_api(cluster_of_one, "PUT", "/v1/kv/run/render", b"two")
-        until(lambda: file.read_text() == "two")
-        until(lambda: out.read_text().count("ran\n") == 2)
+        block_until(lambda: file.read_text() == "two")
+        block_until(lambda: out.read_text().count("ran\n") == 2)
     finally:
         process.kill()
         process.wait()
@@ -421,12 +426,12 @@ def test_a_key_is_printed_now_and_at_each_change(
     call_api(cluster_of_one, "PUT", "/v1/kv/run/watched", b"one")
     process = start("kv", "watch", "run/watched")
     try:
-        until(lambda: out.read_text() == "one\n")
+        block_until(lambda: out.read_text() == "one\n")
         call_api(cluster_of_one, "PUT", "/v1/kv/run/unrelated", b"x")
         call_api(cluster_of_one, "PUT", "/v1/kv/run/watched", b"two")
-        until(lambda: out.read_text() == "one\ntwo\n")
+        block_until(lambda: out.read_text() == "one\ntwo\n")
         call_api(cluster_of_one, "DELETE", "/v1/kv/run/watched")
-        until(lambda: out.read_text() == "one\ntwo\nthe key does not exist\n")
+        block_until(lambda: out.read_text() == "one\ntwo\nthe key does not exist\n")
     finally:
         process.kill()
         process.wait()
@@ -437,7 +442,7 @@ def test_watch_command_gets_the_pair_and_its_index(
 ) -> None:
     call_api(cluster_of_one, "PUT", "/v1/kv/run/handled", b"one")
     assert start("kv", "watch", "--once", "run/handled", "--", "sh", "-c",
-                 "cat; echo $KVNODE_INDEX").wait(20) == 0  # fmt: skip
+                 "cat; echo $KVNODE_INDEX").wait(HANG_S) == 0  # fmt: skip
     document, index = (tmp_path / "out").read_text().splitlines()
     assert json.loads(document)["value"] == "one"
     assert json.loads(document)["modify_index"] == int(index)

@@ -10,7 +10,7 @@ import pytest
 
 from tests.cli.conftest import Run
 
-pytestmark = pytest.mark.integration
+pytestmark = pytest.mark.slow
 
 
 def masked(text: str) -> str:

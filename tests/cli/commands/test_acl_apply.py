@@ -19,6 +19,8 @@ from kvnode.tls import authority
 from tests.cli.conftest import Node
 from tests.deployment.charts import HERE, render, the
 
+pytestmark = pytest.mark.slow
+
 Run = Callable[..., Result]
 MANAGEMENT = str(uuid.uuid4())
 TOKENS = {name: str(uuid.uuid4()) for name in ("metrics", "jobs")}

@@ -5,8 +5,6 @@ from __future__ import annotations
 import json
 import signal
 import socket
-import threading
-import time
 import urllib.request
 from collections.abc import Callable
 from pathlib import Path
@@ -15,9 +13,10 @@ from typing import Any
 import pytest
 
 from kvnode.process import signals
+from tests.support.waiting import HANG_S, block_until
 from tests.tls.conftest import Files
 
-pytestmark = pytest.mark.integration
+pytestmark = pytest.mark.slow
 
 Start = Callable[..., Any]
 PORTS = ("--http-port=0", "--peer-port=0", "--dns-port=0", "--bind=127.0.0.1")
@@ -25,12 +24,12 @@ PORTS = ("--http-port=0", "--peer-port=0", "--dns-port=0", "--bind=127.0.0.1")
 
 def put(url: str, key: str, value: bytes) -> None:
     request = urllib.request.Request(f"{url}/v1/kv/{key}", data=value, method="PUT")
-    with urllib.request.urlopen(request, timeout=10) as response:
+    with urllib.request.urlopen(request, timeout=HANG_S) as response:
         assert response.read() == b"true"
 
 
 def get(url: str, key: str) -> bytes:
-    with urllib.request.urlopen(f"{url}/kv/{key}", timeout=10) as response:
+    with urllib.request.urlopen(f"{url}/kv/{key}", timeout=HANG_S) as response:
         data: bytes = response.read()
         return data
 
@@ -62,7 +61,7 @@ def hold_a_write(node: Any) -> socket.socket:
     """Send a write that blocks, and return its connection."""
     address = node.url.removeprefix("http://")
     host, _, port = address.partition(":")
-    connection = socket.create_connection((host, int(port)), timeout=20)
+    connection = socket.create_connection((host, int(port)), timeout=HANG_S)
     connection.sendall(b"PUT /v1/kv/k HTTP/1.1\r\nHost: n\r\nContent-Length: 4\r\n\r\nhalf")
     node.busy(address)
     return connection
@@ -78,6 +77,7 @@ def test_second_signal_exits_immediately(leaderless: Any) -> None:
     assert node.event("stopped_at_once")["signal"] == "SIGTERM"
 
 
+@pytest.mark.integration
 def test_signal_during_startup_is_deferred(start: Start) -> None:
     """Signals are blocked across exec, as when a node restarts itself, so the shutdown is still
     graceful.
@@ -85,7 +85,7 @@ def test_signal_during_startup_is_deferred(start: Start) -> None:
     with signals.held():
         node = start("-dev", *PORTS, python=())
         node.process.send_signal(signal.SIGTERM)
-    assert node.process.wait(20) == 0
+    assert node.process.wait(HANG_S) == 0
     node.event("node_started")
     node.event("node_stopped")
 
@@ -98,14 +98,14 @@ def test_pending_request_gets_a_response_before_shutdown(leaderless: Any) -> Non
         response = connection.recv(65536)
     assert response.startswith(b"HTTP/1.1 500")
     assert b"No cluster leader" in response
-    assert node.process.wait(20) == 0
+    assert node.process.wait(HANG_S) == 0
 
 
 def test_the_metrics_show_disk_memory_and_peers(start: Start) -> None:
     node = start("-dev", *PORTS)
     url = node.ready()
     put(url, "k", b"v")
-    with urllib.request.urlopen(f"{url}/metrics", timeout=10) as response:
+    with urllib.request.urlopen(f"{url}/metrics", timeout=HANG_S) as response:
         text = response.read().decode()
     values = dict(line.rsplit(" ", 1) for line in text.splitlines() if not line.startswith("#"))
     assert float(values["kvnode_log_syncs_total"]) >= 1
@@ -115,10 +115,11 @@ def test_the_metrics_show_disk_memory_and_peers(start: Start) -> None:
     assert values["kvnode_peers_refused_total"] == "0.0"
 
 
+@pytest.mark.integration
 def test_python_without_assertions_is_rejected(start: Start, tmp_path: Path) -> None:
     """RC-75: assertions are the last defence against corrupting data."""
     node = start("-dev", *PORTS, python=("-O",))
-    assert node.process.wait(20) == 2
+    assert node.process.wait(HANG_S) == 2
     assert "python -O" in node.log.read_text()
 
 
@@ -129,7 +130,7 @@ def test_port_in_use_exits_with_1_and_names_the_flag(flag: str, start: Start) ->
         taken.listen()
         port = taken.getsockname()[1]
         node = start("-dev", *PORTS, f"{flag}={port}")
-        assert node.process.wait(20) == 1
+        assert node.process.wait(HANG_S) == 1
         error = node.event("node_cannot_start")["error"]
     assert error == f"{flag}: cannot listen on 127.0.0.1:{port}: Address already in use"
 
@@ -139,6 +140,7 @@ def test_port_in_use_exits_with_1_and_names_the_flag(flag: str, start: Start) ->
     ("hosts", "answering"),
     [("127.0.0.1 127.0.0.2", ("127.0.0.1", "127.0.0.2")), ("::", ("127.0.0.1", "::1"))],
 )
+@pytest.mark.integration
 def test_node_listens_on_every_client_address(
     hosts: str, answering: tuple[str, ...], tls: bool, start: Start, tmp_path: Path
 ) -> None:
@@ -165,7 +167,7 @@ def test_one_process_per_directory(start: Start, tmp_path: Path) -> None:
     first = start(*flags)
     url = first.ready()
     second = start(*flags)
-    assert second.process.wait(20) == 1
+    assert second.process.wait(HANG_S) == 1
     assert "advice" in second.event("node_cannot_start")
     put(url, "k", b"v")
 
@@ -176,22 +178,23 @@ def test_data_directory_of_another_node_is_rejected(start: Start, tmp_path: Path
     first.ready()
     assert first.end() == 0
     second = start(*flags, "--node-name=n2")
-    assert second.process.wait(20) == 1
+    assert second.process.wait(HANG_S) == 1
 
 
 def test_invalid_join_address_exits_with_2(start: Start) -> None:
     node = start("-dev", *PORTS, "--retry-join=a b")
-    assert node.process.wait(20) == 2
+    assert node.process.wait(HANG_S) == 2
     assert "retry-join" in node.event("settings_refused")["error"]
 
 
+@pytest.mark.integration
 def test_sighup_reloads_the_log_level(start: Start, tmp_path: Path) -> None:
     file = tmp_path / "c.json"
     file.write_text('{"log_level": "warn"}')
     node = start("-dev", *PORTS, f"--config-file={file}", f"--pid-file={tmp_path / 'pid'}")
     # Only warnings are logged so far, so wait for the pid file and the signal handler instead.
     pid = tmp_path / "pid"
-    wait_until(lambda: pid.exists() and pid.read_text().strip() == str(node.process.pid))
+    block_until(lambda: pid.exists() and pid.read_text().strip() == str(node.process.pid))
     wait_for_signal_handler(node.process.pid)
     assert node.lines() == []
     file.write_text('{"log_level": "info"}')
@@ -204,15 +207,6 @@ def test_sighup_reloads_the_log_level(start: Start, tmp_path: Path) -> None:
     assert not (tmp_path / "pid").exists()
 
 
-def wait_until(condition: Callable[[], bool]) -> None:
-    clock = threading.Event()
-    for _ in range(1000):
-        if condition():
-            return
-        clock.wait(0.02)
-    raise AssertionError("the condition was not met in time")
-
-
 def wait_for_signal_handler(pid: int) -> None:
     """Wait until the process handles SIGHUP. Before that, the signal would terminate it."""
 
@@ -221,7 +215,7 @@ def wait_for_signal_handler(pid: int) -> None:
         caught = next(line for line in status.splitlines() if line.startswith("SigCgt"))
         return bool(int(caught.split()[1], 16) & 1 << (signal.SIGHUP - 1))
 
-    wait_until(is_caught)
+    block_until(is_caught)
 
 
 def test_configuration_of_a_consul_test_suite_starts_a_node(start: Start, tmp_path: Path) -> None:
@@ -240,10 +234,7 @@ def test_configuration_of_a_consul_test_suite_starts_a_node(start: Start, tmp_pa
     assert node.event("node_started")["node"] == "suite"
     shown = get_json(f"{url}/v1/agent/self")["Config"]
     assert (shown["NodeName"], shown["NodeID"]) == ("suite", document["node_id"])
-    deadline = time.monotonic() + 20
-    while not (listed := get_json(f"{url}/v1/catalog/nodes?node-meta=zone:a")):
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
+    listed = block_until(lambda: get_json(f"{url}/v1/catalog/nodes?node-meta=zone:a"))
     assert listed[0]["ID"] == document["node_id"]
     assert listed[0]["Meta"] == {"consul-network-segment": "", "zone": "a"}
     notices = [line for line in node.lines() if "detail" in line and "term" not in line]
@@ -252,10 +243,11 @@ def test_configuration_of_a_consul_test_suite_starts_a_node(start: Start, tmp_pa
 
 
 def get_json(url: str) -> Any:
-    with urllib.request.urlopen(url, timeout=10) as response:
+    with urllib.request.urlopen(url, timeout=HANG_S) as response:
         return json.loads(response.read())
 
 
+@pytest.mark.integration
 def test_flags_of_a_consul_manifest_start_a_node(
     start: Start, tmp_path: Path, refusing: str
 ) -> None:
@@ -271,7 +263,7 @@ def test_flags_of_a_consul_manifest_start_a_node(
     node.event("node_started")
     assert node.event("config_folder_read")
     copy = tmp_path / "log" / "kvnode.log"
-    wait_until(lambda: "node_started" in copy.read_text())  # stderr has each line first
+    block_until(lambda: "node_started" in copy.read_text())  # stderr has each line first
 
 
 def test_certificate_without_server_usage_exits_with_2(start: Start, tmp_path: Path) -> None:
@@ -283,6 +275,6 @@ def test_certificate_without_server_usage_exits_with_2(start: Start, tmp_path: P
         f"--data-dir={data}", f"--tls-cert-file={files.cert}", f"--tls-key-file={files.key}",
         f"--tls-ca-file={files.ca}",
     )  # fmt: skip
-    assert node.process.wait(20) == 2
+    assert node.process.wait(HANG_S) == 2
     assert "for both server and client authentication" in node.event("settings_refused")["error"]
     assert not data.exists()

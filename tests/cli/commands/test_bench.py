@@ -11,13 +11,15 @@ from kvnode.cli.commands.bench import parse_mix
 from kvnode.errors import BadRequest
 from tests.cli.conftest import Run
 
+pytestmark = pytest.mark.usefixtures("counted_bench")
+
 
 @pytest.mark.slow
 def test_short_run_reports_results_and_deletes_its_keys(run: Run) -> None:
     """The JSON result goes to stdout and the progress to stderr."""
     done = run(
         "bench", "-d", "1.2", "-c", "4", "--keys", "20", "--mix", "put,get=3,stale,list,delete",
-        "--verify", "-o", "json",
+        "--verify", "--seed=1", "-o", "json",
     )  # fmt: skip
     assert done.exit_code == 0, done.stderr
     document = json.loads(done.stdout)
@@ -35,7 +37,7 @@ def test_short_run_reports_results_and_deletes_its_keys(run: Run) -> None:
 def test_only_keys_of_a_benchmark_are_changed(run: Run) -> None:
     run("kv", "import", "shop/db=x", "shop/00000000/a=y", "shop/00000002=z")
     before = run("kv", "export").stdout
-    words = ("bench", "--prefix=shop/", "-d", "0.5", "-c", "2", "--rate=10")
+    words = ("bench", "--prefix=shop/", "-d", "0.05", "-c", "2")
     assert run(*words, "--keys=2", "--keep").exit_code == 0
     assert run(*words, "--keys=2").exit_code == 0
     rejected = run(*words, "--keys=3")

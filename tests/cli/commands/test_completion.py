@@ -12,6 +12,8 @@ from typer.testing import CliRunner
 
 from kvnode.cli.app import app
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.fixture(scope="module")
 def functions() -> str:

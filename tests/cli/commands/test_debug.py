@@ -6,19 +6,24 @@ import base64
 import tarfile
 import threading
 import uuid
-from contextlib import suppress
+from collections.abc import AsyncIterator
+from contextlib import aclosing, suppress
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from kvnode.cli.commands.debug import redact
+from kvnode.cli.log_stream import follow_log
 from kvnode.client import SyncKvnodeClient
 from kvnode.errors import KvnodeError
 from tests.cli.conftest import MANAGEMENT, NODE_META, PEER_SECRET, Run
 
 
-@pytest.mark.integration
-def test_bundle_contains_no_secret(admin: Run, node_with_acls: str, tmp_path: Path) -> None:
+@pytest.mark.slow
+def test_bundle_contains_no_secret(
+    admin: Run, node_with_acls: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """While the log is recorded, clients send secrets in every place that the API accepts them."""
     token, unknown, value, password, bearer = (str(uuid.uuid4()) for _ in range(5))
     check = {
@@ -42,16 +47,23 @@ def test_bundle_contains_no_secret(admin: Run, node_with_acls: str, tmp_path: Pa
                     kv.login("missing", bearer)
             kv.deregister_service("leaky")
 
+    async def follow_three_rounds(*arguments: Any, **options: Any) -> AsyncIterator[bytes]:
+        log = b""
+        async with aclosing(follow_log(*arguments, **options)) as chunks:
+            async for chunk in chunks:
+                yield chunk
+                log += chunk
+                if log.count(b"/v1/acl/login") > 2 and b"/kv/missing" in log:
+                    raise TimeoutError  # as at the end of --duration
+
+    monkeypatch.setattr("kvnode.cli.commands.debug.follow_log", follow_three_rounds)
+    archive = tmp_path / "debug.tar.gz"
     sender = threading.Thread(target=send_secrets)
     sender.start()
     try:
-        for attempt in range(10):  # on a busy machine, a short recording can be empty
-            archive = tmp_path / f"{attempt}.tar.gz"
-            admin(f"debug --timeout 30 --duration {1.2 + attempt} {archive}")
-            with tarfile.open(archive) as tar:
-                files = {Path(m.name).name: tar.extractfile(m).read() for m in tar}  # type: ignore[union-attr]
-            if files["log.jsonl"].count(b"/v1/acl/login") > 2:
-                break
+        admin(f"debug --timeout 60 --duration 60 {archive}")
+        with tarfile.open(archive) as tar:
+            files = {Path(m.name).name: tar.extractfile(m).read() for m in tar}  # type: ignore[union-attr]
     finally:
         stop.set()
         sender.join()

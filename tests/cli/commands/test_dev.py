@@ -6,12 +6,11 @@ import errno
 import fcntl
 import json
 import os
+import shlex
 import signal
 import socket
 import subprocess
 import sys
-import threading
-import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -33,6 +32,7 @@ from kvnode.config import load
 from tests.cli.examples import run_example
 from tests.dns.lookups import look_up
 from tests.support.ports import free_ports
+from tests.support.waiting import block_until
 
 pytestmark = pytest.mark.timeout(240)
 """Allows for three processes to start, elect a leader and stop on a busy machine."""
@@ -41,6 +41,8 @@ Result = subprocess.CompletedProcess[str]
 
 
 def kvnode(*words: str, timeout: float = 90) -> Result:
+    if "--detach" not in words:  # only the supervisor needs its own process
+        return Result(words, *run_example(shlex.join(["kvnode", *words]), {}, Path.cwd()))
     environ = {k: v for k, v in os.environ.items() if not k.startswith(("KVNODE_", "CONSUL_"))}
     return subprocess.run(
         [sys.executable, "-m", "kvnode", *words],
@@ -52,10 +54,7 @@ def eventually(good: Callable[[Result], bool], *words: str) -> None:
     """Retry a command until ``good`` accepts its result. A node may not listen yet, or the leader may
     change.
     """
-    deadline = time.monotonic() + 20
-    while not good(done := kvnode(*words)):
-        assert time.monotonic() < deadline, done
-        time.sleep(0.1)
+    block_until(lambda: good(kvnode(*words)), lambda: repr(kvnode(*words)))
 
 
 def succeeded(done: Result) -> bool:
@@ -208,13 +207,9 @@ def test_dead_node_is_reported_and_the_others_continue(
     log = tmp_path / "data" / "dev.log"
     victim = node_pid(tmp_path / "data" / "kvnode-2")
     os.kill(victim, signal.SIGKILL)
-    clock = threading.Event()
-    for _ in range(1000):
-        if "kvnode-2 exited unexpectedly: signal SIGKILL" in log.read_text():
-            break
-        clock.wait(0.02)
-    else:
-        raise AssertionError(log.read_text())
+    block_until(
+        lambda: "kvnode-2 exited unexpectedly: signal SIGKILL" in log.read_text(), log.read_text
+    )
     eventually(succeeded, "kv", "put", "k", "v", "--http-addr", f"127.0.0.1:{http}")
     status = kvnode("dev", "status", cluster[0], "-o", "json")
     assert [row["role"] == "dead" for row in json.loads(status.stdout)] == [False, False, True]
@@ -260,12 +255,7 @@ def test_nodes_do_not_outlive_a_killed_supervisor(cluster: tuple[str, ...], tmp_
     assert state is not None
     node = node_pid(tmp_path / "data" / "kvnode-0")
     os.kill(state.pid, signal.SIGKILL)
-    clock = threading.Event()
-    for _ in range(1500):
-        if not Path(f"/proc/{node}").exists():
-            return
-        clock.wait(0.02)
-    raise AssertionError("the node is still running")
+    block_until(lambda: not Path(f"/proc/{node}").exists(), "the node exits")
 
 
 @pytest.mark.integration

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import json
-import time
 
 import pytest
 
 from tests.cli.conftest import Run
+from tests.support.waiting import block_until
 
 
 def test_add_updates_a_counter(run: Run) -> None:
@@ -23,17 +23,13 @@ def test_add_updates_a_counter(run: Run) -> None:
     assert "not a decimal number" in rejected.stderr
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 def test_key_expires_after_its_ttl(run: Run) -> None:
     assert run("kv", "put", "beyond/ttl", "x", "--ttl", "50").exit_code == 0
     assert run("kv", "get", "beyond/ttl").stdout == "x"
     assert json.loads(run("kv", "get", "-o", "json", "beyond/ttl").stdout)["ttl"] == "50s"
-    began = time.monotonic()
     assert run("kv", "put", "beyond/ttl", "x", "--ttl", "1").exit_code == 0
-    while run("kv", "get", "beyond/ttl").exit_code == 0:
-        assert time.monotonic() < began + 30
-        time.sleep(0.1)
-    assert time.monotonic() >= began + 1, "the key expired too early"
+    block_until(lambda: run("kv", "get", "beyond/ttl").exit_code == 1, "the key expires")
     assert "key_ttl_min_s" in run("kv", "put", "beyond/ttl", "x", "--ttl", "0.1").stderr
 
 

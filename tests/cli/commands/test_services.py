@@ -9,7 +9,7 @@ import pytest
 
 from tests.cli.conftest import Run
 
-pytestmark = pytest.mark.integration
+pytestmark = pytest.mark.slow
 
 
 def test_service_is_listed_and_fails_during_maintenance(admin: Run) -> None:

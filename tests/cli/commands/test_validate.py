@@ -9,6 +9,8 @@ from typer.testing import CliRunner
 
 from kvnode.cli.app import app
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(
     ("name", "text", "code", "message"),
