@@ -148,6 +148,7 @@ def test_clusters_of_one_and_five_bootstrap(replicas: int, tmp_path: Path) -> No
         assert found == [200] * replicas
 
 
+@pytest.mark.soak
 def test_cluster_survives_restarts_new_addresses_and_a_lost_volume(
     chart: Cluster, tmp_path: Path
 ) -> None:

@@ -29,7 +29,7 @@ from tests.deployment.containers import (
 from tests.support.waiting import HANG_S, block_until
 
 pytestmark = [
-    pytest.mark.integration,
+    pytest.mark.soak,
     pytest.mark.timeout(1200),
     pytest.mark.skipif(bool(lacks_containers()), reason=lacks_containers() or "containers"),
 ]
