@@ -96,3 +96,5 @@ def test_package_tests_pass_on_the_compiled_build(compiled: Path, tmp_path: Path
 def test_chaos_tests_pass_on_compiled_nodes(compiled: Path, tmp_path: Path) -> None:
     names = ("kill", "srv", "locks_and_watchers", "nemesis")
     run_tests(compiled, tmp_path, "not soak", *(f"tests/chaos/test_{name}.py" for name in names))
+    logs = "".join(log.read_text() for log in tmp_path.glob("*/*/log"))
+    assert set(re.findall(r'"compiled": ?(\w+)', logs)) == {"true"}

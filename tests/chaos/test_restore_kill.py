@@ -146,7 +146,8 @@ async def test_restored_backup_survives_sigkill_of_all_nodes(tmp_path: Path) -> 
         assert backup
         for name in ("kept", "dropped"):
             await cluster.write(follower, name, "after")
-        assert await restore(follower, backup)
+        async with cluster.session.put(f"{follower.url}/v1/snapshot", data=backup) as response:
+            assert response.status == 200, await response.text()
         for node in cluster.nodes:
             node.kill()
         for node in cluster.nodes:
