@@ -102,7 +102,7 @@ def parse_options(raw: bytes) -> QueryOptions:
 
 
 def _failed(values: dict[str, list[str]], message: str) -> QueryOptions:
-    return NO_OPTIONS._replace(values=values, error=message, enterprise=_enterprise(values))
+    return NO_OPTIONS._replace(values=values, error=message, enterprise=namespace_error(values))
 
 
 def _parse(raw: bytes) -> QueryOptions:
@@ -144,14 +144,14 @@ def _parse(raw: bytes) -> QueryOptions:
         index,
         wait_s,
         "pretty" in values,
-        enterprise=_enterprise(values),
+        enterprise=namespace_error(values),
     )
 
 
-def _enterprise(values: dict[str, list[str]]) -> str:
-    """Return the error for a non-empty namespace or partition parameter, or an empty string."""
+def namespace_error(values: dict[str, list[str]], allowed: str = "") -> str:
+    """Return the error for a namespace or partition parameter other than ``allowed``, or an empty string."""
     for name, feature in (("ns", "Namespaces are"), ("partition", "Partitions are")):
-        if values.get(name, [""])[0]:
+        if values.get(name, [""])[0] not in ("", allowed):
             return (
                 f'Bad request: Invalid query parameter: "{name}" - '
                 f"{feature} a Consul Enterprise feature"
@@ -163,13 +163,13 @@ def reject_namespace(headers: Mapping[str, str]) -> None:
     """Reject a header that selects a namespace or a partition. ``QueryOptions.enterprise`` covers the query.
 
     Raises:
-        ApiError: A header names a namespace, or a partition other than the default.
+        ApiError: A header names a namespace or a partition other than the default.
     """
     if _NAMESPACE not in headers and _PARTITION not in headers:
         return
     for header, feature in ((_NAMESPACE, "Namespaces"), (_PARTITION, "Partitions")):
         value = headers.get(header)
-        if value and (header, value) != (_PARTITION, "default"):
+        if value and value != "default":
             reason = f"{feature} are a Consul Enterprise feature"
             raise ApiError(400, f'Bad request: Invalid header: "{header}" - {reason}')
 

@@ -41,7 +41,13 @@ from kvnode.http.operations import (
     caller_of,
 )
 from kvnode.http.parameters import DC, IDEMPOTENCY_KEY
-from kvnode.http.query_options import LOCAL, QueryOptions, parse_options, reject_namespace
+from kvnode.http.query_options import (
+    LOCAL,
+    QueryOptions,
+    namespace_error,
+    parse_options,
+    reject_namespace,
+)
 from kvnode.http.route_permissions import OPERATOR_WRITE, data_permissions_only, no_permission
 from kvnode.http.router import HandlerResult, Route
 from kvnode.net.api_error import ApiError
@@ -529,11 +535,12 @@ class Runner:
 
 
 def _check_namespace(route: Route, request: Request) -> None:
-    """Reject a request that selects a namespace or a partition."""
+    """Reject a request that selects a namespace or a partition other than the default."""
     if route.namespaced:
         reject_namespace(request.headers)
-        if parse_options(request.query).enterprise:
-            raise ApiError(400, request.options.enterprise)
+        options = parse_options(request.query)
+        if options.enterprise and (error := namespace_error(options.values, allowed="default")):
+            raise ApiError(400, error)
 
 
 def _respond_in_steps(steps: Steps[Response], v1: bool, respond: Respond) -> Steps[None]:

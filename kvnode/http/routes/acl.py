@@ -279,7 +279,7 @@ class AclRoutes:
         accessor, slash, verb = request.name.partition("/")
         fields = acl_requests.decode_body(request.body or b"{}", "Token")
         if verb == "clone":
-            return self._clone(accessor, acl_requests.read_clone_description(fields))
+            return self._clone(accessor, fields)
         if slash and verb:
             raise ApiError(400, "Bad request: only /clone may follow the AccessorID in the path")
         with acl_requests.decoding("Token"):
@@ -303,7 +303,7 @@ class AclRoutes:
 
         return self._rows.change(plan)
 
-    def _clone(self, accessor: str, description: str) -> Read:
+    def _clone(self, accessor: str, fields: JsonFields) -> Read:
         secret = str(uuid.uuid4())
         created = new_token(secret)
 
@@ -311,6 +311,7 @@ class AclRoutes:
             existing = self._find_token(engine, accessor)
             if existing is None:
                 raise PermissionDenied("ACL not found")
+            description = acl_requests.read_clone_description(fields, engine, existing)
             token = existing._replace(
                 row_id=created.row_id,
                 secret=created.secret,

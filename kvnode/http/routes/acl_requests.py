@@ -12,11 +12,12 @@ from typing import Any, Final, TypeVar
 from kvnode import limits
 from kvnode.acl import sizes
 from kvnode.acl.lookup import NameIndex, built_in_policies, find_named, read_rules
-from kvnode.acl.models import KINDS, Grants, Policy, Role, Token
+from kvnode.acl.models import HIDDEN, KINDS, Grants, Policy, Role, Token, hashed
 from kvnode.acl.templates import ALLOWED_CHARACTERS, is_identity_name, template_variable
 from kvnode.gocompat.go_json import JsonFields, load
 from kvnode.gocompat.go_text import INT64_MAX, format_duration, parse_duration_ns, quote
 from kvnode.http.operations import Request
+from kvnode.http.routes.acl_serializers import token_json
 from kvnode.net.api_error import ApiError
 from kvnode.store.commands.acl import read_acl_row
 from kvnode.store.engine import Engine
@@ -227,20 +228,26 @@ def check_expiry_unchanged(members: JsonFields, token: Token) -> None:
         raise ApiError(500, f"Cannot change expiration time of {token.row_id}")
 
 
-def read_clone_description(members: JsonFields) -> str:
-    """Return the description for a clone.
+def read_clone_description(members: JsonFields, engine: Engine, original: Token) -> str:
+    """Return the description for a clone. The body may repeat the other fields of the original.
 
     Raises:
-        ApiError: The body sets a field that a clone takes from the original.
+        ApiError: The body changes a field that a clone takes from the original.
     """
-    ttl_ns, at = _expiration(members)
-    given = {"ExpirationTTL": ttl_ns, "ExpirationTime": at}
-    given |= {name: members.get(name) for name in (*_GRANTS.split(), "Roles", "SecretID", "Local")}
+    changed = ["ExpirationTTL"] if _expiration(members)[0] else []
+    if names := [name for name in (*_GRANTS.split(), "Roles", "Local") if members.get(name)]:
+        requested = token_json(engine, read_token(members, engine, original))
+        actual = token_json(engine, original)
+        changed += [name for name in names if requested.get(name) != actual.get(name)]
     with decoding("Token"):
-        for name, value in given.items():
-            if value:
-                raise ValueError(f"{name} cannot be set when cloning; only Description can")
-        return description_of(members)
+        secret = members.text("SecretID")
+        if secret not in ("", HIDDEN) and hashed(secret) != original.secret:
+            changed.append("SecretID")
+        if changed:
+            raise ValueError(f"{changed[0]} cannot be set when cloning; only Description can")
+        description = description_of(members)
+    check_expiry_unchanged(members, original)
+    return description
 
 
 def _expiration(members: JsonFields) -> tuple[int, datetime | None]:

@@ -106,8 +106,8 @@ class RegistrationRoutes:
             self._long_list("services", agent_lists.services, SERVICE),
             self._long_list("checks", agent_lists.checks, CHECK),
             Route("GET", service, self.service, (PRETTY, _HASH, WAIT)),
-            self._list("health/service/id/", agent_lists.health_of_id, SERVICE, _FORMAT),
-            self._list("health/service/name/", agent_lists.health_of_name, SERVICE, _FORMAT),
+            self._list("health/service/id/", agent_lists.health_of_id, _FORMAT),
+            self._list("health/service/name/", agent_lists.health_of_name, _FORMAT),
         )
         by_id = partial(agent_lists.service_needs, self._node)
         with_body = (
@@ -153,18 +153,16 @@ class RegistrationRoutes:
             return Read(options.fresh(), partial(self._read_when_current, respond))
         return respond(store)
 
-    def _list(
-        self, path: str, document: DocumentBuilder, item: Field, parameter: Parameter
-    ) -> Route:
+    def _list(self, path: str, document: DocumentBuilder, parameter: Parameter) -> Route:
         """Declare a route that returns the result of ``document``, whose docstring is the route's
         summary.
         """
-        handler = partial(self._read_document, document, item)
+        handler = partial(self._read_document, document)
         summary = document.__doc__ or ""
         return Route("GET", f"/v1/agent/{path}", handler, (parameter, PRETTY), summary=summary)
 
-    def _read_document(self, document: DocumentBuilder, item: Field, request: Request) -> Read:
-        query = self._parse(item, request)
+    def _read_document(self, document: DocumentBuilder, request: Request) -> Read:
+        query = self._parse(request)
         return self._local(request.options, lambda store: document(query, store.catalog()))
 
     def _long_list(self, path: str, members: FieldSource, item: Field) -> Route:
@@ -174,7 +172,7 @@ class RegistrationRoutes:
         return Route("GET", f"/v1/agent/{path}", handler, (FILTER, PRETTY), summary=summary)
 
     def _read_fields(self, members: FieldSource, item: Field, request: Request) -> Read:
-        query, options = self._parse(item, request), request.options
+        query, options = self._parse(request, item), request.options
 
         def read(view: View) -> tuple[int, Items]:
             items = Items(members(query, view), named=True)
@@ -186,7 +184,8 @@ class RegistrationRoutes:
         )
         return self._local(options, lambda _store: listing)
 
-    def _parse(self, item: Field, request: Request) -> AgentQuery:
+    def _parse(self, request: Request, item: Field | None = None) -> AgentQuery:
+        """Parse a read. ``item`` is the schema for ``?filter``, which other routes ignore."""
         options = request.options
         expression = options.first("filter")
         return AgentQuery(
@@ -196,14 +195,14 @@ class RegistrationRoutes:
             options.first("format") == "text"
             or request.headers.get("Accept", "").startswith("text/plain"),
             options.pretty,
-            parse_filter(expression, item) if expression else None,
+            parse_filter(expression, item) if expression and item is not None else None,
             self._local_health,
             self._local_health.cache_key(),
         )
 
     def service(self, request: Request) -> Read:
         """Read one of this node's services."""
-        options, query = request.options, self._parse(SERVICE, request)
+        options, query = request.options, self._parse(request)
         client_hash = options.first("hash")
         watch = None
         if client_hash:
