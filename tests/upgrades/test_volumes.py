@@ -82,7 +82,8 @@ async def test_recovery_that_a_release_began_is_finished(name: str, tmp_path: Pa
         assert node.process is not None
         assert node.process.wait(HANG_S) == 1
         assert "was interrupted" in node.events("node_cannot_start")[0]["error"]
-        assert json.loads((node.data / "identity.json").read_text())["format"] == FORMAT_RECOVERING
+        stored = json.loads((node.data / "identity.json").read_text())
+        assert stored["identity"]["format"] == FORMAT_RECOVERING
         recover = ("operator", "recover", "--yes", f"--data-dir={node.data}")
         assert launch(recover, 2, os.environ).wait(HANG_S) == 0
         node.start()
