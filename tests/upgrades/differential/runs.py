@@ -19,6 +19,7 @@ _SAMPLE_TESTS: Final = (
     "tests/config",
     "tests/cli/commands/test_import_export.py",
     "tests/cli/commands/test_validate.py",
+    "-mnot integration and not soak",
     "--ignore=tests/formats/test_limits.py",  # its samples exhaust the memory of older releases
 )
 

@@ -7,6 +7,7 @@ import json
 import os
 import socket
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -106,7 +107,8 @@ class Server:
             probes = ("GET /health/ready", "GET /v1/operator/autopilot/health")
             is_healthy = all(self.send(probe)[0] == 200 for probe in probes)
             return is_healthy and bool(self.read("/v1/health/node/n"))
-        except ConnectionRefusedError:
+        except ConnectionError:  # a starting node may also reset a connection
+            self.disconnect()
             return False
 
     def send(
@@ -124,7 +126,9 @@ class Server:
         head = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
         self._stream.write(f"{request} HTTP/1.1\r\n{head}\r\n".encode() + content)
         self._stream.flush()
-        status = int(self._stream.readline().split()[1])
+        if not (status_line := self._stream.readline()):
+            raise ConnectionResetError(f"no response to {request}")
+        status = int(status_line.split()[1])
         lines = iter(self._stream.readline, b"\r\n")
         received = dict(line.lower()[:-2].split(b": ", 1) for line in lines)
         response = self._stream.read(int(received.get(b"content-length", 0)))
@@ -137,7 +141,8 @@ class Server:
 
     def disconnect(self) -> None:
         if self._stream is not None:
-            self._stream.close()
+            with suppress(ConnectionError):
+                self._stream.close()
             self._stream = None
 
     def read(self, target: str) -> Any:
