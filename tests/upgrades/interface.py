@@ -93,10 +93,11 @@ COMMANDS: Final = (
 """Commands whose exit codes are recorded. They run in this order against one cluster."""
 
 _RUN_EACH: Final = """
-import json, os, signal, sys
+import gc, json, os, signal, sys
 from importlib.util import find_spec
 __import__("kvnode.cli.app" if find_spec("kvnode.cli.app") else "kvnode.cli.commands")
 from kvnode.cli.main import main
+gc.freeze()
 for line in json.loads(sys.argv[1]):
     sys.stdout.flush()
     child = os.fork()

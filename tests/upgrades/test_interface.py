@@ -64,7 +64,13 @@ async def test_observed_interface_is_backward_compatible() -> None:
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("version", released.versions())
+@pytest.mark.parametrize(
+    "version",
+    [
+        released.FIRST,
+        *(pytest.param(each, marks=pytest.mark.soak) for each in released.versions()[1:]),
+    ],
+)
 @pytest.mark.parametrize("older", ["nodes", "commands"])
 async def test_cli_and_nodes_of_different_versions_work_together(version: str, older: str) -> None:
     """The CLI does not have to be upgraded at the same time as the cluster."""
