@@ -129,7 +129,7 @@ async def test_watcher_with_an_old_index_returns_only_if_the_tree_changed(tree) 
     response = await measure(counted, lambda: node.wire("GET", f"{path}{index - 1}"))
     assert len(json.loads(response.body)) == ROWS
     assert counted.most <= ROWS_MAX
-    node.replica.write(KvSet(b"other", b"again"), lambda *_: None)
+    node.replica.apply(KvSet(b"other", b"again"))
     counted.begin()
     waiting = asyncio.ensure_future(node.wire("GET", f"{path}{index}"))
     while counted.all < ROWS and not waiting.done():

@@ -144,31 +144,36 @@ class World:
 
 
 class LoopWorld(World):
-    """A world that takes its time from an asyncio loop, which also runs its events."""
+    """A world whose events the running asyncio loop runs when they are due.
 
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._loop = loop
-        super().__init__()
+    A test may also run them itself, to start a cluster or commit a write without awaiting anything.
+    """
 
-    @property
-    def now(self) -> float:
-        """The loop's time. A loop may run a timer slightly early, so the last event's time also counts."""
-        return max(self._loop.time(), self._reached)
-
-    @now.setter
-    def now(self, when: float) -> None:
-        self._reached = when
+    _reached = 0.0
+    """The time of the last event that the loop found due. New events come after it."""
 
     def _push(self, when: float, event: Event) -> None:
         # The queue stays here, because asyncio does not keep the order of timers with equal deadlines.
-        super()._push(when, event)
-        if when <= self.now:
-            self._loop.call_soon(self._run_due, when)
+        event.when = max(when, self._reached)
+        super()._push(event.when, event)
+        try:
+            loop = asyncio.get_running_loop()
+        except RuntimeError:
+            return
+        if when > self.now:
+            loop.call_later(event.when - self.now, self._run_through, event)
         else:
-            self._loop.call_at(when, self._run_due, when)
+            loop.call_soon(self._run_through, event)
 
-    def _run_due(self, when: float) -> None:
-        self.step(max(when, self.now))
+    def _run_through(self, event: Event) -> None:
+        when = event.when
+        self._reached = max(self._reached, when)
+        while (
+            event.callback is not None
+            and not (event.clock and event.clock.dead)
+            and self.step(when)
+        ):
+            pass
 
 
 class NodeClock:

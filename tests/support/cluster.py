@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from typing import Any
 
@@ -10,7 +9,7 @@ from kvnode.feature_levels import LEVEL
 from kvnode.ports import Done
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.store.commands.base import Command
-from tests.support.clock import LoopWorld, World, derive
+from tests.support.clock import World, derive
 from tests.support.machine import CLUSTER, Completion, Machine
 from tests.support.network import Network, NetworkConditions
 
@@ -18,10 +17,7 @@ __all__ = ["CLUSTER", "Cluster", "Completion", "Machine"]
 
 
 class Cluster:
-    """Machines ``n0``, ``n1`` … on one network.
-
-    With a ``scheduler``, that loop runs the nodes, and a test awaits instead of calling ``run`` or ``until``.
-    """
+    """Machines ``n0``, ``n1`` … on one network."""
 
     def __init__(
         self,
@@ -29,10 +25,10 @@ class Cluster:
         *,
         level: int = LEVEL,
         seed: int = 0,
-        scheduler: asyncio.AbstractEventLoop | None = None,
+        world: World | None = None,
         **settings: Any,
     ) -> None:
-        self.world = World() if scheduler is None else LoopWorld(scheduler)
+        self.world = world or World()
         self.seed = seed
         self.level = level
         """The feature level that new machines announce."""

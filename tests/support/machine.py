@@ -25,7 +25,7 @@ from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvSet
 from kvnode.transport.handshake import PROTOCOL
 from tests.support.builds import CURRENT
-from tests.support.clock import LoopWorld, NodeClock, derive
+from tests.support.clock import NodeClock, derive
 from tests.support.disk import DATA, SimDisk
 from tests.support.engines import SimEngines
 from tests.support.network import SimTransport
@@ -114,9 +114,7 @@ class Machine:
     def start(self) -> Replica:
         world = self.cluster.world
         self._incarnation += self.stored_identity.set_aside
-        self.clock = NodeClock(
-            world, self.name, start=world.now if isinstance(world, LoopWorld) else 0.0
-        )
+        self.clock = NodeClock(world, self.name)
         self._assemble(self.settings)
         self.replica.start()
         return self.replica

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -14,35 +12,13 @@ from kvnode.ports import Done
 from kvnode.raft.types import NodeId
 from kvnode.replica.facade import Consistency, ReadView, Status
 from kvnode.store.commands.base import Command
+from tests.support.clock import LoopWorld
 from tests.support.cluster import Cluster
 
 ME, OTHER, THIRD = IDS = [
     NodeId("11111111-1111-4111-8111-111111111111".replace("1", n)) for n in "123"
 ]
 """The IDs of the nodes ``kvnode-0``, ``kvnode-1`` and ``kvnode-2``."""
-
-
-def follow_running_loop(world: Any) -> None:
-    """Let the running asyncio loop, if there is one, run the world's events when they are due."""
-    plan, reached = world.plan, 0.0
-
-    def run_through(event: Any) -> None:
-        nonlocal reached
-        reached = max(reached, event.when)
-        while event.callback is not None and not (event.clock and event.clock.dead):
-            world.step()
-
-    def plan_on_both(when: float, *arguments: Any) -> Any:
-        event = plan(max(when, reached), *arguments)
-        with suppress(RuntimeError):
-            loop = asyncio.get_running_loop()
-            if when > world.now:
-                loop.call_later(event.when - world.now, run_through, event)
-            else:
-                loop.call_soon(run_through, event)
-        return event
-
-    world.plan = plan_on_both
 
 
 class ObservedReplica:
@@ -134,11 +110,12 @@ class ObservedReplica:
 
 
 def _start_cluster(ids: list[str], leader: int, level: int, settings: dict[str, Any]) -> Cluster:
-    cluster = Cluster(0, bootstrap_expect=len(ids), **{"finalize_after_s": 0, **settings})
-    follow_running_loop(cluster.world)
+    cluster = Cluster(
+        0, world=LoopWorld(), bootstrap_expect=len(ids), **{"finalize_after_s": 0, **settings}
+    )
     for number, node_id in enumerate(ids):
         machine = cluster.add(f"kvnode-{number}")
-        machine.level, machine.address = LEVEL, f"10.0.0.{number + 1}:8300"
+        machine.address = f"10.0.0.{number + 1}:8300"
         machine.record = machine.record._replace(node_id=node_id)
     members = tuple(machine.member() for machine in cluster.machines)
     for machine in cluster.machines:
