@@ -80,6 +80,12 @@ NAME: Final = Limit("catalog", "the name or ID of a node or service", 4 * KIB, "
 CATALOG_RECORD: Final = Limit(
     "catalog", "the total size of one node, service or check", 128 * KIB, "bytes"
 )
+# An encoded entry has at least 15 bytes, so this only rejects an oversized record before it is parsed.
+MAP_ENTRIES: Final = Limit(
+    "catalog",
+    "the number of metadata pairs, tagged addresses or headers",
+    CATALOG_RECORD.maximum // 15,
+)
 
 # -- Health checks --------------------------------------------------------------------------------
 

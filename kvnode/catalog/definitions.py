@@ -239,7 +239,7 @@ def _target_kinds(definition: CheckDefinition) -> list[str]:
 def _definition(members: JsonFields, *, is_local: bool = True) -> CheckDefinition:
     grpc, h2ping = members.text("GRPC"), members.text("H2PING")
     defaults_to_tls = is_local and members.get("H2PingUseTLS") is None
-    headers = members.typed("Header", dict, "map[string][]string") or {}
+    headers = _map(members, "Header", "map[string][]string")
     return CheckDefinition(
         members.text("HTTP"),
         members.text("Method"),
@@ -456,7 +456,7 @@ def _service(
 ) -> Service:
     weights = members.get("Weights")
     weight_fields = _object_fields(fields, weights, known.WEIGHTS, ".Weights")
-    tagged = members.typed("TaggedAddresses", dict, "map[string]structs.ServiceAddress") or {}
+    tagged = _map(members, "TaggedAddresses", "map[string]structs.ServiceAddress")
     addresses = []
     for kind, value in sorted(tagged.items()):
         address = _object_fields(fields, value, known.ADDRESS, ".TaggedAddresses")
@@ -477,8 +477,14 @@ def _service(
     )
 
 
+def _map(members: JsonFields, name: str, go_type: str) -> dict[str, Any]:
+    entries: dict[str, Any] = members.typed(name, dict, go_type) or {}
+    limits.MAP_ENTRIES.check(len(entries))
+    return entries
+
+
 def _pairs(members: JsonFields, name: str) -> Pairs:
-    given = members.typed(name, dict, "map[string]string") or {}
+    given = _map(members, name, "map[string]string")
     if all(isinstance(text, str) and text.isascii() for text in given.values()):
         return tuple(sorted(given.items()))
     inner = {key: JsonFields({key: text}, f".{name}", "").text(key) for key, text in given.items()}
