@@ -14,6 +14,7 @@ import pytest
 
 from tests.conformance.comparison import Side
 from tests.conformance.wire import Wire, WireResponse
+from tests.support.tiers import soak
 
 pytestmark = pytest.mark.integration
 
@@ -132,7 +133,7 @@ def requests(seed: int, count: int) -> Iterator[tuple[str, str, bytes]]:
                 yield (*rng.choice(odd), b"")
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", [0, 1, *soak(*range(2, 4))])
 async def test_random_requests_get_the_same_responses(consul: Wire, ours: Wire, seed: int) -> None:
     sides = [Side(Wire(consul.host, consul.port)), Side(ours)]
     for side in sides:

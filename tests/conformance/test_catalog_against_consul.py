@@ -17,6 +17,7 @@ import pytest
 
 from tests.conformance.comparison import COMPARED, INDEX, Side, synchronised
 from tests.conformance.wire import Wire, WireResponse
+from tests.support.tiers import soak
 
 pytestmark = pytest.mark.integration
 
@@ -333,7 +334,7 @@ async def compare(consul: Wire, ours: Wire, requests: Iterator[tuple[str, str, s
     return differences
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", [0, 1, *soak(*range(2, 4))])
 async def test_random_registrations_get_the_same_responses(
     consul: Wire, ours: Wire, seed: int
 ) -> None:
@@ -367,7 +368,7 @@ async def test_random_transactions_get_the_same_responses(
     assert not differences, f"{len(differences)} differences\n" + "\n".join(differences[:5])
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", [0, 1, *soak(*range(2, 4))])
 async def test_random_agent_requests_get_the_same_responses(
     consul: Wire, ours: Wire, seed: int
 ) -> None:

@@ -17,6 +17,7 @@ import pytest
 
 from tests.conformance.comparison import COMPARED, INDEX, Side
 from tests.conformance.wire import Wire, WireResponse
+from tests.support.tiers import soak
 
 pytestmark = pytest.mark.integration
 
@@ -169,7 +170,7 @@ def requests(seed: int, count: int) -> Iterator[tuple[str, str, str]]:
                 yield "GET", "/v1/kv/?recurse", ""
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", [0, 1, *soak(*range(2, 6))])
 async def test_random_locks_and_transactions_get_the_same_responses(
     consul: Wire, ours: Wire, seed: int
 ) -> None:

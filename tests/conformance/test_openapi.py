@@ -28,9 +28,7 @@ from tests.support.waiting import block_until
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(600)]
 
 EXAMPLES = int(os.environ.get("KVNODE_OPENAPI_EXAMPLES", "12"))
-"""Examples per operation. If the number is set explicitly, they vary with the source or
-``--hypothesis-seed``.
-"""
+"""Examples per operation. If the number is set explicitly, they vary with ``KVNODE_TEST_SEED``."""
 DERANDOMIZE = "KVNODE_OPENAPI_EXAMPLES" not in os.environ
 DOCUMENT = documentation.document()
 LEFT_OUT = {
