@@ -61,9 +61,11 @@ check: install-dev ## the linters and the quickest tests
 test: install-dev ## the linters and all tests that need nothing but .venv
 	@$(MAKE) --no-print-directory -j 2 lint venv-tests
 
+QUICK := $(addprefix tests/,raft store replica disk wire_formats conformance config test_conventions.py)
+
 .PHONY: lint quick-tests venv-tests
 quick-tests: install-dev
-	$(PYTEST) --dist worksteal -m "not slow and not integration and not soak" $(PYTEST_ARGS)
+	$(PYTEST) --dist worksteal -m "not slow and not integration and not soak" $(QUICK) $(PYTEST_ARGS)
 
 venv-tests: install-dev
 	$(PYTEST) --dist worksteal --hypothesis-profile whole $(PYTEST_ARGS)
