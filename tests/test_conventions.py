@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import ast
 import re
-import subprocess
 import tomllib
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -13,14 +13,17 @@ import pytest
 ROOT = Path(__file__).parent.parent
 PACKAGE = ROOT / "kvnode"
 
-TRACKED = [
-    ROOT / name
-    for name in subprocess.run(
-        ["git", "ls-files", "--cached", "--others", "--exclude-standard"],
-        cwd=ROOT, capture_output=True, text=True, check=False,
-    ).stdout.splitlines()
-] or sorted(path for path in ROOT.rglob("*") if ".venv" not in path.parts)  # fmt: skip
-FILES = [path for path in TRACKED if path.is_file()]
+IGNORED = [".git", *(ROOT / ".gitignore").read_text().split()]
+
+
+def project_files(folder: Path) -> Iterator[Path]:
+    """Yield the files that ``.gitignore`` does not name. This must also work without git."""
+    for path in sorted(folder.iterdir()):
+        if not any(map(Path("/", path.relative_to(ROOT)).match, IGNORED)):
+            yield from project_files(path) if path.is_dir() else [path]
+
+
+FILES = [path for path in project_files(ROOT) if path.is_file()]
 MODULES = sorted(path for path in FILES if path.suffix == ".py" and PACKAGE in path.parents)
 SOURCES = sorted(
     path for path in FILES if path.suffix in {".py", ".sh", ".toml", ".md", ".yaml", ".yml"}

@@ -57,6 +57,7 @@ def document(folder: Path) -> dict[str, Any]:
     return found
 
 
+@pytest.mark.integration
 def test_chart_tokens_have_only_the_permissions_they_need(url: str, tmp_path: Path) -> None:
     """A second apply, as Argo CD runs it, changes nothing."""
     access, file = document(tmp_path), tmp_path / "access.json"
@@ -94,6 +95,7 @@ def status(url: str, token: str) -> int:
         return error.code
 
 
+@pytest.mark.integration
 def test_a_narrower_binding_rule_replaces_the_wide_one(url: str, tmp_path: Path) -> None:
     """Otherwise the old rule would still allow logins."""
     access, file = document(tmp_path), tmp_path / "access.json"
@@ -108,6 +110,7 @@ def test_a_narrower_binding_rule_replaces_the_wide_one(url: str, tmp_path: Path)
         assert [rule["Selector"] for rule in json.load(response)] == ['serviceaccount.name=="shop"']
 
 
+@pytest.mark.integration
 def test_second_apply_keeps_a_token_with_a_ttl_and_updates_bind_variables(
     url: str, tmp_path: Path
 ) -> None:
@@ -185,6 +188,7 @@ def test_prune_deletes_only_the_objects_of_its_owner(url: str, tmp_path: Path) -
     assert codes == [2, 0, 0]
 
 
+@pytest.mark.integration
 def test_prune_deletes_an_auth_method_with_its_rules(url: str, tmp_path: Path) -> None:
     access = document(tmp_path)
     assert apply(url, tmp_path, access, "--owner=chart", "--prune").exit_code == 0
@@ -193,6 +197,7 @@ def test_prune_deletes_an_auth_method_with_its_rules(url: str, tmp_path: Path) -
     assert done.stderr.endswith("shop: deleted\nauth method kubernetes: deleted\n"), done.stderr
 
 
+@pytest.mark.integration
 def test_binding_rules_of_another_owner_are_never_deleted(url: str, tmp_path: Path) -> None:
     method = document(tmp_path)["AuthMethods"][0] | {"Name": "shared"}
     rule = {"AuthMethod": "shared", "BindType": "service", "BindName": "team"}
