@@ -304,7 +304,7 @@ metadata:
     cost: '7'
     helm.sh/chart: kvnode-0.1.0
     team: stores
-  name: kvnode-backup-77ff
+  name: kvnode-backup-a6ba
   namespace: default
 spec:
   backoffLimit: 3
@@ -410,24 +410,26 @@ spec:
           \"$S3_CA_CERT\" > \"$AWS_CA_BUNDLE\"\nfi\n# Convert file names to their sources: NAME.NAMESPACE, or only NAME for
           chart 0.2.0 and other programs.\nsources() { sed -En 's/-[0-9]{8}T[0-9]{6}Z(\\.[a-z0-9-]+)?\\.snap$/\\1/p; t; s/[-_.0-9:TZ]*\\.snap$//p';
           }\n# Print the newest snapshot of a directory, or of SOURCE in it. This fails if the snapshot could be another cluster's.\nnewest()
-          {\n    case ${SOURCE:-} in\n    \"\") pattern= ;;\n    *.*) pattern=\"^${SOURCE%%.*}-[0-9]{8}T[0-9]{6}Z(\\.${SOURCE#*.})?\"
-          ;;\n    *) pattern=\"^$SOURCE-[0-9]{8}T[0-9]{6}Z(\\.[a-z0-9-]+)?\" ;;\n    esac\n    files=$(ls -1 \"$1\" | grep
-          -E \"$pattern\\.snap\\$\" | sort -V)\n    [ -n \"$files\" ] || { echo \"$1 has no snapshot${SOURCE:+ of $SOURCE};
-          it contains:\" $(ls \"$1\") >&2; return 1; }\n    found=$(echo \"$files\" | tail -n 1)\n    last=$(echo \"$found\"
-          | sources)\n    writers=$(echo \"$files\" | sources | uniq)\n    if [ -n \"${SOURCE:-}\" ] && [ \"$last\" = \"${last%.*}\"
-          ] && [ \"$writers\" != \"$SOURCE\" ]; then\n        echo \"$1/$found has no namespace in its name, so it may be
-          from another cluster; set restore.file instead of restore.source\" >&2\n        return 1\n    fi\n    # Accept one
-          writer, one that was upgraded from chart 0.2.0, and one that SOURCE names in full.\n    if [ \"$writers\" != \"$last\"
-          ] && [ \"$writers\" != \"$(printf '%s\\n' \"${last%.*}\" \"$last\")\" ] && [ \"$last\" != \"${SOURCE:-}\" ]; then\n
-          \       echo \"$1 has snapshots of several clusters:\" $(echo \"$writers\" | sort -u)\"; set restore.source to one,
-          or restore.file to a file\" >&2\n        return 1\n    fi\n    echo \"$1/$found\"\n}\ncase $SNAPSHOT in\ns3://*)
-          set -- ${SOURCE:+--source \"$SOURCE\"} ;;\nesac\ntries=0\nattempts=0\nuntil [ \"$attempts\" -ge 5 ]; do\n    if
-          keys=$(kvnode kv list --count); then\n        if [ \"$keys\" != 0 ]; then\n            if [ \"$(kvnode kv list --count
-          kvnode/restored)\" = 0 ]; then\n                echo \"the cluster already has keys; to replace them, run: kvnode
-          snapshot restore\" >&2\n                exit 1\n            fi\n            echo \"already restored from $(kvnode
-          kv get kvnode/restored)\"\n            exit 0\n        fi\n        if [ -d \"$SNAPSHOT\" ]; then\n            SNAPSHOT=$(newest
-          \"$SNAPSHOT\")\n        fi\n        # In images before 0.3.0, inspect has no --timeout.\n        case $(kvnode snapshot
-          inspect --help) in\n        *--timeout*) kvnode snapshot inspect ${TIMEOUT:+--timeout \"$TIMEOUT\"} \"$@\" \"$SNAPSHOT\"
+          {\n    case ${SOURCE:-} in\n    \"\") # Manual snapshots, such as before.snap, count only if there is no scheduled
+          one.\n        pattern='.-[0-9]{8}T[0-9]{6}Z(\\.[a-z0-9-]+)?'\n        ls -1 \"$1\" | grep -E \"$pattern\\.snap\\$\"
+          > /dev/null || pattern= ;;\n    *.*) pattern=\"^${SOURCE%%.*}-[0-9]{8}T[0-9]{6}Z(\\.${SOURCE#*.})?\" ;;\n    *)
+          pattern=\"^$SOURCE-[0-9]{8}T[0-9]{6}Z(\\.[a-z0-9-]+)?\" ;;\n    esac\n    files=$(ls -1 \"$1\" | grep -E \"$pattern\\.snap\\$\"
+          | sort -V)\n    [ -n \"$files\" ] || { echo \"$1 has no snapshot${SOURCE:+ of $SOURCE}; it contains:\" $(ls \"$1\")
+          >&2; return 1; }\n    found=$(echo \"$files\" | tail -n 1)\n    last=$(echo \"$found\" | sources)\n    writers=$(echo
+          \"$files\" | sources | uniq)\n    if [ -n \"${SOURCE:-}\" ] && [ \"$last\" = \"${last%.*}\" ] && [ \"$writers\"
+          != \"$SOURCE\" ]; then\n        echo \"$1/$found has no namespace in its name, so it may be from another cluster;
+          set restore.file instead of restore.source\" >&2\n        return 1\n    fi\n    # Accept one writer, one that was
+          upgraded from chart 0.2.0, and one that SOURCE names in full.\n    if [ \"$writers\" != \"$last\" ] && [ \"$writers\"
+          != \"$(printf '%s\\n' \"${last%.*}\" \"$last\")\" ] && [ \"$last\" != \"${SOURCE:-}\" ]; then\n        echo \"$1
+          has snapshots of several clusters:\" $(echo \"$writers\" | sort -u)\"; set restore.source to one, or restore.file
+          to a file\" >&2\n        return 1\n    fi\n    echo \"$1/$found\"\n}\ncase $SNAPSHOT in\ns3://*) set -- ${SOURCE:+--source
+          \"$SOURCE\"} ;;\nesac\ntries=0\nattempts=0\nuntil [ \"$attempts\" -ge 5 ]; do\n    if keys=$(kvnode kv list --count);
+          then\n        if [ \"$keys\" != 0 ]; then\n            if [ \"$(kvnode kv list --count kvnode/restored)\" = 0 ];
+          then\n                echo \"the cluster already has keys; to replace them, run: kvnode snapshot restore\" >&2\n
+          \               exit 1\n            fi\n            echo \"already restored from $(kvnode kv get kvnode/restored)\"\n
+          \           exit 0\n        fi\n        if [ -d \"$SNAPSHOT\" ]; then\n            SNAPSHOT=$(newest \"$SNAPSHOT\")\n
+          \       fi\n        # In images before 0.3.0, inspect has no --timeout.\n        case $(kvnode snapshot inspect
+          --help) in\n        *--timeout*) kvnode snapshot inspect ${TIMEOUT:+--timeout \"$TIMEOUT\"} \"$@\" \"$SNAPSHOT\"
           ;;\n        *) kvnode snapshot inspect \"$@\" \"$SNAPSHOT\" ;;\n        esac || {\n            case $SNAPSHOT in\n
           \           s3://*/) echo \"in the chart, the address is restore.s3Url, and --source is restore.source\" >&2 ;;\n
           \           esac\n            exit 1\n        }\n        # --once writes the key kvnode/restored with the data,
