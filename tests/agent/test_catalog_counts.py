@@ -17,7 +17,7 @@ def values(counter: CatalogCounter) -> dict[str, float]:
 
 
 async def test_counts_follow_the_catalog(node: Node) -> None:  # noqa: F811
-    """The fake replica has registered its own node, with the consul service and a check."""
+    """The replica has registered its own node, with the consul service and a check."""
     counter = CatalogCounter(lambda: node.replica.store)
     for name, service, status in (
         ("a", "web", "passing"), ("b", "WEB", "critical"), ("b", "db", "critical")

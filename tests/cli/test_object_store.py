@@ -271,7 +271,7 @@ def test_private_ca_is_named_in_the_error_and_can_be_trusted(
 ) -> None:
     (tmp_path / "private.crt").write_bytes(private_ca)
     (tmp_path / "empty.crt").touch()
-    rejected = run("inspect", "--timeout", "1", "s3://backups/tls.snap")
+    rejected = run("inspect", "s3://backups/tls.snap")
     assert "TLS certificate was rejected (UnknownIssuer)" in rejected.stderr
     assert "AWS_CA_BUNDLE" in rejected.stderr
     for name, problem in (("missing.crt", "cannot read"), ("empty.crt", "no PEM certificate")):

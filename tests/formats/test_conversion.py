@@ -152,7 +152,7 @@ def test_key_round_trips_or_is_rejected_by_name(form: FileFormat) -> None:
         ("a.ini", "[a]\nsecret words\n", "line 2 is not name = value"),
         ("a.toml", "a = \n", "line 1"),
         ("a.toml", f"a = {'[' * 5000}", "nested too deeply"),
-        ("a.json", '{"a":' * 5000, "nested too deeply"),
+        ("a.json", '{"a":' * 200_000, "nested too deeply"),
         ("a.yaml", "[" * 5000 + "]" * 5000, "nesting depth|nested too deeply"),
         ("a.json", " \n", "the input is empty"),
         ("", "app:\n\tport: 80\n", "line 2: "),

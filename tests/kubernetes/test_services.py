@@ -19,6 +19,7 @@ from tests.store import memory
 from tests.support.ports import free_ports
 from tests.support.processes import Node, running
 from tests.support.replicas import ObservedReplica
+from tests.support.waiting import until
 from tests.support.work import ROWS, ROWS_MAX, Counted, measure
 
 SYNC = "consul.hashicorp.com/service-"
@@ -121,22 +122,22 @@ async def test_rejected_service_does_not_block_others(monkeypatch: pytest.Monkey
     good["metadata"]["annotations"] |= {SYNC + "name": "Good", SYNC + "meta-external-k8s-ns": "x"}
     api: Any = Lists(bad, good)
 
-    async def until(*names: str) -> None:
-        async with asyncio.timeout(10):
-            while [one.name for one in replica.store.catalog().services(NODE)] != [*names]:  # noqa: ASYNC110
-                await asyncio.sleep(0.005)
+    async def until_services_are(*names: str) -> None:
+        await until(
+            lambda: [one.name for one in replica.store.catalog().services(NODE)] == [*names]
+        )
 
     async with background(KubernetesServices(api, replica).run(), "copies"):
-        await until("Good")
+        await until_services_are("Good")
         written = len(replica.commands)
         api.services.append("of another shape")
         await asyncio.sleep(0.05)
         assert len(replica.commands) == written, "an unchanged service is not written again"
         api.services.pop()
         good["metadata"]["annotations"][SYNC + "name"] = "good"
-        await until("good")
+        await until_services_are("good")
         del api.services[1]
-        await until()
+        await until_services_are()
 
 
 @pytest.mark.integration

@@ -1,4 +1,4 @@
-"""Targets for probes, and a runner on a fake replica."""
+"""Targets for probes, and a runner on an in-process replica."""
 
 from __future__ import annotations
 
