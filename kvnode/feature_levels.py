@@ -28,9 +28,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple, TypeVar, get_args, get_type_hints
 
-LEVEL: Final = 2
+LEVEL: Final = 3
 """The highest level that this build supports. It also supports all lower levels."""
-RELEASES: Final = {0: "0.1.0", 1: "0.2.0", 2: "0.3.0"}
+RELEASES: Final = {0: "0.1.0", 1: "0.2.0", 2: "0.3.0", 3: "0.4.0"}
 """The first release that supports each level."""
 
 T = TypeVar("T", bound=type)
