@@ -9,11 +9,11 @@ import random
 import socket
 import time
 from collections.abc import Callable, Coroutine, Iterator, Sequence
-from contextlib import AsyncExitStack, contextmanager, suppress
+from contextlib import AsyncExitStack, closing, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import structlog
 
@@ -27,7 +27,7 @@ from kvnode.agent.change_times import ChangeTimes
 from kvnode.agent.checks.runner import CheckRunner
 from kvnode.agent.configured_services import ConfiguredServices
 from kvnode.agent.disk_space import DiskSpaceMonitor, reserve_bytes
-from kvnode.agent.file_limit import file_bounds, raise_file_limit
+from kvnode.agent.file_limit import FileBounds, file_bounds, raise_file_limit
 from kvnode.agent.heal_corruption import heal
 from kvnode.agent.kubernetes_services import KubernetesServices
 from kvnode.agent.leader_label import LeaderLabel
@@ -65,7 +65,7 @@ from kvnode.http.server.server import HttpServer
 from kvnode.kubernetes import ApiServer
 from kvnode.net.addresses import Address
 from kvnode.net.api_error import ApiError
-from kvnode.ports import Hello
+from kvnode.ports import Hello, Recovered
 from kvnode.process.build_info import is_compiled
 from kvnode.process.logs import Logs
 from kvnode.raft.types import NodeId
@@ -80,6 +80,27 @@ _LOG = structlog.get_logger("kvnode.agent")
 
 Observer = Callable[[Replica, int], Coroutine[Any, Any, None]]
 """A task that runs while the node serves. It is called with the replica and the HTTP port."""
+
+
+class _Disk(NamedTuple):
+    """The open data directory, and the threads that write to it."""
+
+    data_dir: DataDir
+    worker: ThreadWorker
+    journal: ThreadJournal
+    recovered: Recovered
+    snapshots: ReportingSnapshotStore
+
+
+class _Monitors(NamedTuple):
+    """The components that observe the node and its services. The HTTP server reports their results."""
+
+    space: DiskSpaceMonitor
+    stalls: LoopMonitor
+    times: ChangeTimes
+    acl_gaps: AclGaps
+    checks: CheckRunner
+    catalog: CatalogCounter
 
 
 class Agent:
@@ -105,6 +126,8 @@ class Agent:
         self._reload_config = read_again
         self._definitions = definitions
         self._observer = observer
+        self._stack = AsyncExitStack()
+        """Stops the components in reverse order."""
         self._services: ConfiguredServices | None = None
         self._process = process
         self._replica: Replica | None = None
@@ -117,222 +140,275 @@ class Agent:
         self._reloads: set[asyncio.Task[list[str]]] = set()
         """The running reload tasks. The event loop keeps only weak references to tasks."""
 
-    async def run(self) -> int:  # noqa: PLR0915  # linear wiring of the components
+    async def run(self) -> int:
         """Run the node until it is told to stop, and return the exit code.
 
         Raises:
             MustStop: The data directory cannot be used.
             OSError: A port cannot be bound.
         """
-        config, loop = self._config, asyncio.get_running_loop()
-        self._loop = loop
+        self._loop = loop = asyncio.get_running_loop()
         loop.set_exception_handler(self._process.callback_failed)
         self._process.take_signals(loop, self._begin_reload)
-        async with AsyncExitStack() as stack:
-            self._security = security = Security(config)
-            probes = StartupProbeServer(
-                config.node_name, config.client, config.http_port, security.http
-            )
-            stack.callback(probes.close)
-            probes.open()
-            await wait_for_free_space(config.data_dir, probes.report, self._process.stop)
-            if self._process.stop.is_set():
-                return 0
-            probes.report(f"opening {config.data_dir}")
-            self._data_dir = data_dir = DataDir.open(config.data_dir, config.node_name)
-            stack.callback(data_dir.close)
-            config = replace(config, node_name=data_dir.record.name)
-            self._config = config = fit_to_volume(config)
-            expect, ruled_out = self._decide_bootstrap(data_dir)
-
-            worker = ThreadWorker(loop)
-            stack.callback(worker.close)  # idempotent; covers a startup that fails halfway
-            if not data_dir.is_locked:
-                watch = watch_epoch(data_dir, self._process.fail)
-                await stack.enter_async_context(background(watch, "epoch"))
-            probes.report("reading the log")
-            core, recovered = data_dir.open_journal()
-            probes.report("opening the state")
-            snapshots = ReportingSnapshotStore(OsFileSystem(), data_dir.snapshots_path)
-            snapshots.report = probes.report
-            journal = ThreadJournal(core, loop)
-            stack.callback(journal.close)
-
-            record = data_dir.record
-            hello = Hello(
-                protocol=PROTOCOL,
-                cluster_id=record.cluster_id,
-                node_id=record.node_id,
-                name=record.name,
-                boot=record.boot,
-                address=str(peer_address(config)),
-                http_address=http_address(config, config.http_port),
-                expect=expect,
-                runs=record.runs,
-                term=recovered.hard_state.term,
-                last_index=recovered.base.last.index + len(recovered.entries),
-                level=LEVEL,
-                cluster_level=record.level,
-                version=__version__,
-                acl_mode=acl_mode(config),
-            )
-            files = file_bounds(raise_file_limit())
-            transport = TcpTransport(
-                hello,
-                bind_host=config.bind,
-                bind_port=config.peer_port,
-                resolve=resolver(config),
-                tls=security.peers,
-                secrets=security.secrets,
-                settings=TransportSettings(
-                    accepted_max=files.peers, handshakes_max=files.handshakes
-                ),
-            )
-            security.on_secrets = partial(setattr, transport, "secrets")
-            stack.push_async_callback(transport.close)
-
-            stack.push_async_callback(self._discovery.close)
-            api = ApiServer(config) if config.kubernetes_statefulset else None
-            if warning := kubernetes_warning(config):
-                _LOG.warning("kubernetes_settings_doubted", detail=warning)
-            if api is not None:
-                stack.push_async_callback(api.close)
-            replica = Replica(
-                settings=ReplicaSettings.of(
-                    config, bootstrap_expect=expect, no_bootstrap_reason=ruled_out
-                ),
-                identity=data_dir.identity_store(worker),
-                recovered=recovered,
-                journal=journal,
-                engines=RocksEngineFactory(Path(data_dir.state_path), config, self._on_corruption),
-                snapshots=snapshots,
-                worker=worker,
-                transport=transport,
-                scheduler=loop,
-                lease_clock=_lease_clock(),
-                wall_clock=time.time,
-                rng=random.Random(),
-                discover=self._discovery.discover,
-                tried=self._discovery.tried,
-                scale=api.request_scale if api is not None else None,
-                on_fatal=self._process.fail,
-                trace=ReplicaLog(loop.time).write,
-            )
-
-            def set_write_rejection(reason: str) -> None:
-                replica.write_refusal = reason
-
-            def set_volume_full(is_full: bool) -> None:
-                replica.is_volume_full = is_full
-
-            volume_size = volume_bytes(config.data_dir)
-            reserve = reserve_bytes(volume_size)
-            replica.restorer.volume = Volume(data_dir.free_bytes, reserve)
-            space = DiskSpaceMonitor(
-                free_bytes=data_dir.free_bytes,
-                reserve=reserve,
-                refuse=set_write_rejection,
-                pause=set_volume_full,
-                scheduler=loop,
-                worker=worker,
-                is_restoring=lambda: replica.store.staging() is not None,
-                rows=lambda: replica.store.count(),
-                reclaim=lambda free: _engine_of(replica).reclaim(free),
-            )
-            # A restore replaces the engine, so the one to close is looked up at the end. The worker may
-            # still be reading a snapshot of it, so it stops first.
-            stack.callback(lambda: replica.store.close())
-            stack.callback(replica.applier.abandon)
-            stack.callback(replica.restorer.close)
-            stack.callback(worker.close)
-            stack.callback(space.stop)
-            self._replica = replica
-            self._logs.name_of = partial(_name_of, replica)
-            stall_monitor = LoopMonitor()
-            stack.callback(stall_monitor.close)
-            times = ChangeTimes(replica)
-            gaps = AclGaps(config, lambda: security.secrets, lambda: replica.status().members)
-            checks = CheckRunner(replica, config.node_name, files.probes)
-            catalog_counter = CatalogCounter(lambda: replica.store)
-
-            self._http = http = HttpServer(
-                HttpContext(
-                    replica=replica,
-                    tls=security.http,
-                    tls_refused=security.http_handshake_failed,
-                    settings=HttpSettings.of(
-                        config,
-                        http_connections_max=min(config.http_connections_max, files.clients),
-                        handshakes_max=files.http_handshakes,
-                        spool_dir=data_dir.spool_path,
-                        spool_reserve_bytes=reserve + reserve // 8,
-                    ),
-                    pod_addresses=self._discovery.lookup,
-                    notes=lambda: self._notes() | gaps.notes(),
-                    dns_addresses=lambda: self._dns_addresses,
-                    reload=self._reload_or_raise,
-                    leave=self._leave,
-                    follow_log=self._logs.follow,
-                    changed_at=times.find,
-                    local_health=checks.local,
-                    collectors=(
-                        checks,
-                        catalog_counter,
-                        RaftCollector(replica),
-                        DiskCollector(
-                            journal, data_dir, space, lambda: _engine_of(replica).size_bytes()
-                        ),
-                        MemoryCollector(
-                            lambda: {"log": replica.raft.log.bytes, **_engine_of(replica).memory()}
-                        ),
-                        TransportCollector(transport.metrics),
-                        stall_monitor,
-                        security,
-                        gaps,
-                    ),
-                )
-            )
-            stack.push_async_callback(http.close)
-            replica.node.report = partial(report, replica, space, volume_size, http.recorder)
-
-            snapshots.report = None
-            probes.close()
-            space.start()
-            await stack.enter_async_context(background(security.watch(), "certificates"))
+        async with self._stack:
+            self._security = security = Security(self._config)
+            with self._startup_probes(security) as progress:
+                await wait_for_free_space(self._config.data_dir, progress, self._process.stop)
+                if self._process.stop.is_set():
+                    return 0
+                disk = await self._open_disk(progress)
+                expect, ruled_out = self._decide_bootstrap(disk.data_dir)
+                files = file_bounds(raise_file_limit())
+                transport = self._build_transport(disk, security, files, expect)
+                api = self._build_kubernetes_client()
+                replica = self._build_replica(disk, transport, api, expect, ruled_out)
+                monitors = self._build_monitors(disk, replica, security, files)
+                http = self._build_http(disk, replica, transport, security, files, monitors)
+            monitors.space.start()
+            await self._keep_running(security.watch(), "certificates")
             await self._start(replica, transport, http)
-            await self._start_dns(replica, http, stack)
-            stall_monitor.start()  # not earlier: startup may block the loop, but serves no client yet
-            await stack.enter_async_context(background(times.run(), "times of changes"))
-            await stack.enter_async_context(background(gaps.run(), "ACL gaps"))
-            await stack.enter_async_context(background(catalog_counter.run(), "catalog counts"))
-            stack.push_async_callback(checks.close)
-            checks.start()
-            self._services = services = ConfiguredServices(
-                replica, config.node_name, data_dir.path, self._definitions
-            )
-            await stack.enter_async_context(background(services.run(), "configured services"))
-            cleaner = QuarantineCleaner(
-                data_dir.path, config.old_data_keep_s, lambda: _is_caught_up(replica)
-            )
-            await stack.enter_async_context(background(cleaner.run(), "old data"))
-            if config.node_meta or config.node_id:
-                entry = CatalogEntry(replica, config.node_name, config.node_meta, config.node_id)
-                await stack.enter_async_context(background(entry.run(), "catalog entry"))
-            if api is not None and config.kubernetes_leader_label:
-                label = LeaderLabel(api, lambda: replica.is_leader)
-                await stack.enter_async_context(background(label.run(), "leader label"))
-            if api is not None and config.kubernetes_services:
-                service_sync = KubernetesServices(api, replica)
-                await stack.enter_async_context(
-                    background(service_sync.run(), "kubernetes services")
-                )
+            await self._start_dns(replica, http, self._stack)
+            await self._start_monitors(monitors)
+            await self._start_tasks(disk.data_dir, replica, api)
             if self._observer is not None:
-                observe = self._observer(replica, http.port)
-                await stack.enter_async_context(background(observe, "observer"))
+                await self._keep_running(self._observer(replica, http.port), "observer")
             await self._process.stop.wait()
             await self._shut_down(replica, http)
         _LOG.info("node_stopped")
         return 0
+
+    @contextmanager
+    def _startup_probes(self, security: Security) -> Iterator[Callable[[str], None]]:
+        """Serve probes on the HTTP port, and yield the function that reports the startup's progress."""
+        config = self._config
+        probes = StartupProbeServer(
+            config.node_name, config.client, config.http_port, security.http
+        )
+        with closing(probes):
+            probes.open()
+            yield probes.report
+
+    async def _open_disk(self, progress: Callable[[str], None]) -> _Disk:
+        """Open the data directory, and adapt the settings to its node name and volume."""
+        config, loop, stack = self._config, self._loop, self._stack
+        progress(f"opening {config.data_dir}")
+        self._data_dir = data_dir = DataDir.open(config.data_dir, config.node_name)
+        stack.callback(data_dir.close)
+        config = replace(config, node_name=data_dir.record.name)
+        self._config = config = fit_to_volume(config)
+        worker = ThreadWorker(loop)
+        stack.callback(worker.close)  # idempotent; covers a startup that fails halfway
+        if not data_dir.is_locked:
+            watch = watch_epoch(data_dir, self._process.fail)
+            await self._keep_running(watch, "epoch")
+        progress("reading the log")
+        core, recovered = data_dir.open_journal()
+        progress("opening the state")
+        snapshots = ReportingSnapshotStore(OsFileSystem(), data_dir.snapshots_path)
+        snapshots.report = progress
+        journal = ThreadJournal(core, loop)
+        stack.callback(journal.close)
+        return _Disk(data_dir, worker, journal, recovered, snapshots)
+
+    def _build_transport(
+        self, disk: _Disk, security: Security, files: FileBounds, expect: int
+    ) -> TcpTransport:
+        config, record, recovered = self._config, disk.data_dir.record, disk.recovered
+        hello = Hello(
+            protocol=PROTOCOL,
+            cluster_id=record.cluster_id,
+            node_id=record.node_id,
+            name=record.name,
+            boot=record.boot,
+            address=str(peer_address(config)),
+            http_address=http_address(config, config.http_port),
+            expect=expect,
+            runs=record.runs,
+            term=recovered.hard_state.term,
+            last_index=recovered.base.last.index + len(recovered.entries),
+            level=LEVEL,
+            cluster_level=record.level,
+            version=__version__,
+            acl_mode=acl_mode(config),
+        )
+        transport = TcpTransport(
+            hello,
+            bind_host=config.bind,
+            bind_port=config.peer_port,
+            resolve=resolver(config),
+            tls=security.peers,
+            secrets=security.secrets,
+            settings=TransportSettings(accepted_max=files.peers, handshakes_max=files.handshakes),
+        )
+        security.on_secrets = partial(setattr, transport, "secrets")
+        self._stack.push_async_callback(transport.close)
+        self._stack.push_async_callback(self._discovery.close)
+        return transport
+
+    def _build_kubernetes_client(self) -> ApiServer | None:
+        config = self._config
+        api = ApiServer(config) if config.kubernetes_statefulset else None
+        if warning := kubernetes_warning(config):
+            _LOG.warning("kubernetes_settings_doubted", detail=warning)
+        if api is not None:
+            self._stack.push_async_callback(api.close)
+        return api
+
+    def _build_replica(
+        self,
+        disk: _Disk,
+        transport: TcpTransport,
+        api: ApiServer | None,
+        expect: int,
+        ruled_out: str,
+    ) -> Replica:
+        config, loop, stack = self._config, self._loop, self._stack
+        data_dir, worker, journal, recovered, snapshots = disk
+        replica = Replica(
+            settings=ReplicaSettings.of(
+                config, bootstrap_expect=expect, no_bootstrap_reason=ruled_out
+            ),
+            identity=data_dir.identity_store(worker),
+            recovered=recovered,
+            journal=journal,
+            engines=RocksEngineFactory(Path(data_dir.state_path), config, self._on_corruption),
+            snapshots=snapshots,
+            worker=worker,
+            transport=transport,
+            scheduler=loop,
+            lease_clock=_lease_clock(),
+            wall_clock=time.time,
+            rng=random.Random(),
+            discover=self._discovery.discover,
+            tried=self._discovery.tried,
+            scale=api.request_scale if api is not None else None,
+            on_fatal=self._process.fail,
+            trace=ReplicaLog(loop.time).write,
+        )
+        snapshots.report = None
+        # A restore replaces the engine, so the one to close is looked up at the end. The worker may
+        # still be reading a snapshot of it, so it stops first.
+        stack.callback(lambda: replica.store.close())
+        stack.callback(replica.applier.abandon)
+        stack.callback(replica.restorer.close)
+        stack.callback(worker.close)
+        self._replica = replica
+        self._logs.name_of = partial(_name_of, replica)
+        return replica
+
+    def _build_monitors(
+        self, disk: _Disk, replica: Replica, security: Security, files: FileBounds
+    ) -> _Monitors:
+        config, data_dir = self._config, disk.data_dir
+        reserve = reserve_bytes(volume_bytes(config.data_dir))
+        replica.restorer.volume = Volume(data_dir.free_bytes, reserve)
+        space = DiskSpaceMonitor(
+            free_bytes=data_dir.free_bytes,
+            reserve=reserve,
+            refuse=partial(setattr, replica, "write_refusal"),
+            pause=partial(setattr, replica, "is_volume_full"),
+            scheduler=self._loop,
+            worker=disk.worker,
+            is_restoring=lambda: replica.store.staging() is not None,
+            rows=lambda: replica.store.count(),
+            reclaim=lambda free: _engine_of(replica).reclaim(free),
+        )
+        self._stack.callback(space.stop)
+        return _Monitors(
+            space,
+            self._stack.enter_context(closing(LoopMonitor())),
+            ChangeTimes(replica),
+            AclGaps(config, lambda: security.secrets, lambda: replica.status().members),
+            CheckRunner(replica, config.node_name, files.probes),
+            CatalogCounter(lambda: replica.store),
+        )
+
+    def _build_http(
+        self,
+        disk: _Disk,
+        replica: Replica,
+        transport: TcpTransport,
+        security: Security,
+        files: FileBounds,
+        monitors: _Monitors,
+    ) -> HttpServer:
+        config, data_dir, journal = self._config, disk.data_dir, disk.journal
+        space, stall_monitor, times, gaps, checks, catalog_counter = monitors
+        volume_size = volume_bytes(config.data_dir)
+        reserve = reserve_bytes(volume_size)
+        self._http = http = HttpServer(
+            HttpContext(
+                replica=replica,
+                tls=security.http,
+                tls_refused=security.http_handshake_failed,
+                settings=HttpSettings.of(
+                    config,
+                    http_connections_max=min(config.http_connections_max, files.clients),
+                    handshakes_max=files.http_handshakes,
+                    spool_dir=data_dir.spool_path,
+                    spool_reserve_bytes=reserve + reserve // 8,
+                ),
+                pod_addresses=self._discovery.lookup,
+                notes=lambda: self._notes() | gaps.notes(),
+                dns_addresses=lambda: self._dns_addresses,
+                reload=self._reload_or_raise,
+                leave=self._leave,
+                follow_log=self._logs.follow,
+                changed_at=times.find,
+                local_health=checks.local,
+                collectors=(
+                    checks,
+                    catalog_counter,
+                    RaftCollector(replica),
+                    DiskCollector(
+                        journal, data_dir, space, lambda: _engine_of(replica).size_bytes()
+                    ),
+                    MemoryCollector(
+                        lambda: {"log": replica.raft.log.bytes, **_engine_of(replica).memory()}
+                    ),
+                    TransportCollector(transport.metrics),
+                    stall_monitor,
+                    security,
+                    gaps,
+                ),
+            )
+        )
+        self._stack.push_async_callback(http.close)
+        replica.node.report = partial(report, replica, space, volume_size, http.recorder)
+        return http
+
+    async def _start_monitors(self, monitors: _Monitors) -> None:
+        monitors.stalls.start()  # not earlier: startup may block the loop, but serves no client yet
+        await self._keep_running(monitors.times.run(), "times of changes")
+        await self._keep_running(monitors.acl_gaps.run(), "ACL gaps")
+        await self._keep_running(monitors.catalog.run(), "catalog counts")
+        self._stack.push_async_callback(monitors.checks.close)
+        monitors.checks.start()
+
+    async def _start_tasks(
+        self, data_dir: DataDir, replica: Replica, api: ApiServer | None
+    ) -> None:
+        config = self._config
+        self._services = services = ConfiguredServices(
+            replica, config.node_name, data_dir.path, self._definitions
+        )
+        await self._keep_running(services.run(), "configured services")
+        cleaner = QuarantineCleaner(
+            data_dir.path, config.old_data_keep_s, lambda: _is_caught_up(replica)
+        )
+        await self._keep_running(cleaner.run(), "old data")
+        if config.node_meta or config.node_id:
+            entry = CatalogEntry(replica, config.node_name, config.node_meta, config.node_id)
+            await self._keep_running(entry.run(), "catalog entry")
+        if api is not None and config.kubernetes_leader_label:
+            label = LeaderLabel(api, lambda: replica.is_leader)
+            await self._keep_running(label.run(), "leader label")
+        if api is not None and config.kubernetes_services:
+            service_sync = KubernetesServices(api, replica)
+            await self._keep_running(service_sync.run(), "kubernetes services")
+
+    async def _keep_running(self, work: Coroutine[Any, Any, None], name: str) -> None:
+        await self._stack.enter_async_context(background(work, name))
 
     def _decide_bootstrap(self, data_dir: DataDir) -> tuple[int, str]:
         """Call ``decide_bootstrap``, and log its decision and the data directory's warnings."""

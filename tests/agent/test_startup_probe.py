@@ -107,6 +107,7 @@ def test_probe_server_uses_https_if_the_node_does(tmp_path: Path) -> None:
         with socket.create_connection(("127.0.0.1", port)) as plain:
             plain.sendall(b"GET / HTTP/1.1\r\n\r\n")
         client = ssl.create_default_context(cafile=str(ca))
+        client.verify_flags &= ~ssl.VERIFY_X509_STRICT  # this CA has no key usage extension
         assert get(f"https://127.0.0.1:{port}/health/live", client)[0] == 200
     finally:
         probes.close()
