@@ -8,6 +8,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
+from kvnode.cli.streams import one_line
 from kvnode.client.acl import AclKind
 
 Item = dict[str, Any]
@@ -68,7 +69,7 @@ def _fields(
             continue
         is_spaced = name in _SPACED or (kind, name) == ("token", "AuthMethod")
         label = re.sub(r"\B(?=[A-Z])", " ", name) if is_spaced else name
-        yield f"{label + ':':<{width}}{_value(name, item.get(name))}"
+        yield f"{label + ':':<{width}}{one_line(_value(name, item.get(name)))}"
 
 
 def _value(name: str, value: Any) -> str:
@@ -102,7 +103,7 @@ def _grants(item: Item) -> Iterator[str]:
     for heading, lines in sections.items():
         if lines:
             yield f"{heading}:"
-            yield from (f"   {line}" for line in lines)
+            yield from (f"   {one_line(line)}" for line in lines)
 
 
 def _template(link: Item) -> Iterator[str]:

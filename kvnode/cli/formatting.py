@@ -7,7 +7,7 @@ import json
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from kvnode.cli.streams import print_message
+from kvnode.cli.streams import one_line, print_message
 
 if TYPE_CHECKING:
     from kvnode.client.results import KVPair, Member
@@ -22,10 +22,15 @@ def as_json(document: Any) -> bytes:
 
 def table(headers: Sequence[str], rows: Iterable[Iterable[object]]) -> bytes:
     """Return aligned columns. Cells are never truncated, so they can be copied from a narrow terminal."""
-    lines = [list(headers), *([str(cell) for cell in row] for row in rows)]
+    lines = [list(headers), *([one_line(str(cell)) for cell in row] for row in rows)]
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
     shown = (map(str.ljust, line, widths) for line in lines)
     return "".join(_GAP.join(line).rstrip() + "\n" for line in shown).encode()
+
+
+def as_lines(lines: Iterable[str]) -> bytes:
+    """Return exactly one line for each string."""
+    return "".join(one_line(line) + "\n" for line in lines).encode(errors="surrogateescape")
 
 
 def document(pair: KVPair | None) -> Any:

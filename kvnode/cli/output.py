@@ -12,7 +12,7 @@ from typing import Annotated, Any, NoReturn
 
 import typer
 
-from kvnode.cli.formatting import as_json, table
+from kvnode.cli.formatting import as_json, as_lines, table
 from kvnode.cli.streams import print_message as print_message
 from kvnode.cli.streams import write
 
@@ -52,6 +52,11 @@ def emit(data: bytes, *, raw: bool = False) -> None:
 def emit_text(text: str) -> None:
     """Write text to stdout."""
     emit(text.encode(errors="backslashreplace"))
+
+
+def emit_lines(lines: Iterable[str]) -> None:
+    """Write exactly one line for each string."""
+    emit(as_lines(lines))
 
 
 def emit_json(document: Any) -> None:

@@ -13,6 +13,8 @@ _DEFAULT_ADDRESSES = ("http://127.0.0.1:8500", "http://localhost:8500")
 """The default address, which is also that of the first node of ``kvnode dev``."""
 _CONTROL = r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]"
 """Control characters except tab and line feed, and the characters that reorder text."""
+_LINE_BREAK = r"[\n-\r\x1c-\x1e\x85\u2028\u2029]"
+"""The characters at which ``str.splitlines`` splits."""
 
 
 def prepare_streams() -> None:
@@ -44,13 +46,18 @@ def stop_output() -> None:
         _silence(1)
 
 
-def _escape_controls(text: str) -> str:
+def one_line(text: str) -> str:
+    """Escape line breaks, so that a name or description cannot forge another row of the output."""
+    return text if text.isprintable() else _escape_controls(text, _LINE_BREAK)
+
+
+def _escape_controls(text: str, pattern: str = _CONTROL) -> str:
     """Escape the characters that a terminal would interpret. Valid JSON stays valid."""
 
     def escape(found: re.Match[str]) -> str:
         return repr(found[0])[1:-1] if found[0] < " " else f"\\u{ord(found[0]):04x}"
 
-    return re.sub(_CONTROL, escape, text)
+    return re.sub(pattern, escape, text)
 
 
 def write(data: bytes, *, raw: bool = False) -> int | None:

@@ -9,7 +9,14 @@ import typer
 
 from kvnode.cli.connection import Cluster, Stale
 from kvnode.cli.inputs import key_values
-from kvnode.cli.output import Output, OutputOption, emit_json, emit_table, emit_text, print_message
+from kvnode.cli.output import (
+    Output,
+    OutputOption,
+    emit_json,
+    emit_lines,
+    emit_table,
+    print_message,
+)
 from kvnode.client.routes import make_query, path_segment
 
 app = typer.Typer(help="List the services and nodes of the cluster.", no_args_is_help=True)
@@ -49,9 +56,9 @@ def services(
         print_message("No services match the query, or the token may not read them.")
     elif tags:
         width = max(map(len, listed)) + 6
-        emit_text("".join(f"{name:<{width}}{','.join(listed[name])}\n" for name in listed))
+        emit_lines(f"{name:<{width}}{','.join(listed[name])}" for name in listed)
     else:
-        emit_text("".join(f"{name}\n" for name in listed))
+        emit_lines(listed)
 
 
 @app.command("nodes")
@@ -100,7 +107,7 @@ def datacenters(cluster: Cluster, output: OutputOption = Output.text) -> None:
     if output is Output.json:
         emit_json(found)
     else:
-        emit_text("".join(f"{name}\n" for name in found))
+        emit_lines(found)
 
 
 def _get(

@@ -20,6 +20,7 @@ from kvnode.cli.output import (
     emit,
     emit_json,
     emit_line,
+    emit_lines,
     emit_table,
     fail,
     finish,
@@ -251,7 +252,7 @@ def _show(change: Change, output: Output) -> None:
     marked = f" flags {flags}" if flags not in {"0", "-"} else ""
     shown = f" = {value}" if change.new is not None else ""
     where = change.event_id or change.index
-    emit(f"{where} {sign} {change.key} ({change.by}){shown}{marked}{holder}\n".encode())
+    emit_lines([f"{where} {sign} {change.key} ({change.by}){shown}{marked}{holder}"])
 
 
 def _change_document(change: Change) -> dict[str, Any]:

@@ -14,7 +14,16 @@ from kvnode.cli.bulk import ImportPlan, plan, read_all, write_all
 from kvnode.cli.commands.kv import Stale, consistency
 from kvnode.cli.connection import Cluster
 from kvnode.cli.inputs import argument_bytes, file_bytes, path, reason
-from kvnode.cli.output import Output, OutputOption, emit, emit_json, fail, finish, print_message
+from kvnode.cli.output import (
+    Output,
+    OutputOption,
+    emit,
+    emit_json,
+    emit_lines,
+    fail,
+    finish,
+    print_message,
+)
 from kvnode.cli.prefixes import relative_items, resolve_prefix
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.client import Consistency
@@ -231,7 +240,7 @@ def _show(planned: ImportPlan, output: Output) -> None:
         return
     signs = (("+", planned.added), ("~", planned.changed), ("-", planned.removed))
     rows = sorted((each.key, sign) for sign, group in signs for each in group)
-    emit("".join(f"{sign} {key}\n" for key, sign in rows).encode(errors="surrogateescape"))
+    emit_lines(f"{sign} {key}" for key, sign in rows)
     print_message(
         f"would add {len(planned.added)} keys, change {len(planned.changed)}, "
         f"remove {len(planned.removed)}; {planned.same} unchanged"

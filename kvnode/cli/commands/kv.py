@@ -19,6 +19,7 @@ from kvnode.cli.output import (
     OutputOption,
     emit,
     emit_json,
+    emit_lines,
     emit_table,
     fail,
     finish,
@@ -115,7 +116,7 @@ def _print_tree(prefix: str, pairs: Sequence[KVPair], output: Output) -> None:
     if output is Output.json:
         emit_json([document(pair) for pair in pairs])
     elif pairs:
-        emit("".join(f"{line}\n" for line in draw(prefix, pairs)).encode())
+        emit_lines(draw(prefix, pairs))
     if not pairs:
         fail(f"no key begins with {prefix}")
 
@@ -199,7 +200,7 @@ def delete(
         if output is Output.json:
             emit_json({"remove": keys})
         else:
-            emit("".join(f"{name}\n" for name in keys).encode(errors="surrogateescape"))
+            emit_lines(keys)
             print_message(f"would delete {counted_keys(len(keys))}")
     elif recurse:
         count = cluster.call(lambda kv: count_keys(kv, key))
@@ -278,7 +279,7 @@ def list_(
     if output is Output.json:
         emit_json(found if only_keys else [document(pair) for pair in found])
     elif only_keys:
-        emit(b"".join(key.encode() + b"\n" for key in found))
+        emit_lines(found)
     else:
         rows = [(p.key, len(p.value), p.flags, p.modify_index, p.session or "") for p in found]
         emit_table(("key", "bytes", "flags", "modify_index", "session"), rows)

@@ -11,7 +11,7 @@ import typer
 from kvnode.cli.connection import Cluster, request_object
 from kvnode.cli.durations import duration_option, go_duration
 from kvnode.cli.inputs import key_values, path
-from kvnode.cli.output import Output, OutputOption, confirm, emit_json, emit_text, fail
+from kvnode.cli.output import Output, OutputOption, confirm, emit_json, emit_lines, emit_text, fail
 from kvnode.client import KvnodeClient
 from kvnode.client.routes import path_segment
 
@@ -168,9 +168,9 @@ def maint(
         emit_json(found)
         return
     for each in found:
-        node, instance = f"Node:\n  Name:   {each['node']}", each["service_id"]
-        heading = f"Service:\n  ID:     {instance}" if instance else node
-        emit_text(f"{heading}\n  Reason: {each['reason']}\n\n")
+        node, instance = ("Node:", f"  Name:   {each['node']}"), each["service_id"]
+        heading = ("Service:", f"  ID:     {instance}") if instance else node
+        emit_lines([*heading, f"  Reason: {each['reason']}", ""])
 
 
 def _validate_targets(address: str, check_http: str, check_tcp: str) -> None:

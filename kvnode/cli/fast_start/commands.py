@@ -19,7 +19,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from kvnode.cli.fast_start.request import Failure, FastRequest, FastResponse, Target
-from kvnode.cli.formatting import as_json, deleted, deleted_prefix, document, no_such_key
+from kvnode.cli.formatting import as_json, as_lines, deleted, deleted_prefix, document, no_such_key
 from kvnode.cli.streams import is_interactive, print_message, report, write
 from kvnode.client.environment import Environment
 from kvnode.errors import KvnodeError, RemoteProtocolError
@@ -94,7 +94,7 @@ def _list(target: Target, arguments: list[str], options: Mapping[str, str]) -> i
     elif _in_json(options):
         found = _pairs(target, prefix, [*_stale(options), ("recurse", "")])
         return _write_json([document(pair) for pair in found])
-    lines = _read(target, prefix, query, lambda keys: b"".join(k.encode() + b"\n" for k in keys))
+    lines = _read(target, prefix, query, as_lines)
     return write(lines or b"") or 0
 
 
