@@ -20,6 +20,7 @@ from kvnode.client import SyncKvnodeClient
 from kvnode.embedded.process import POLL_S, NodeProcess
 from kvnode.embedded.settings import node_settings
 from kvnode.errors import NodeFailed, NoLeader
+from kvnode.process.launcher import without_settings
 
 __all__ = ["Cluster", "ClusterNode"]
 
@@ -91,7 +92,7 @@ class Cluster:
         ``settings`` are those of ``kvnode agent``. The ``KVNODE_*`` variables are ignored, and TTLs have no
         minimum.
         """
-        environ = {k: v for k, v in os.environ.items() if not k.startswith(("KVNODE_", "CONSUL_"))}
+        environ = without_settings(os.environ)
         ports = _free_ports(2 * size)
         peers = [f"127.0.0.1:{port}" for port in ports[:size]]
         nodes = []

@@ -26,6 +26,7 @@ from kvnode.agent.process import Process
 from kvnode.config import Config, LoadedConfig, SettingError
 from kvnode.errors import BadRequest, CorruptLog, MustStop
 from kvnode.process.event_loop import loop_factory
+from kvnode.process.launcher import die_with_parent
 from kvnode.process.logs import Logs
 
 _LOG = structlog.get_logger("kvnode.agent")
@@ -38,7 +39,10 @@ _MAPPED_BYTES_MIN = 512 * 1024
 
 
 def run_agent(
-    loaded: LoadedConfig, read_again: Callable[[], LoadedConfig], observer: Observer | None = None
+    loaded: LoadedConfig,
+    read_again: Callable[[], LoadedConfig],
+    observer: Observer | None = None,
+    control: Callable[[Process], None] | None = None,
 ) -> int:
     """Run one node until it is told to stop.
 
@@ -46,10 +50,12 @@ def run_agent(
         loaded: The settings, and the notices to log once logging is set up.
         read_again: Reloads the settings on SIGHUP.
         observer: A task to run while the node serves.
+        control: Replaces the stop signals; see ``Process``.
 
     Returns:
         The exit code. After a fatal error the process exits without returning.
     """
+    die_with_parent()
     with _directory(loaded.config) as config:
         config = replace(config, node_name=config.node_name or socket.gethostname())
         logs = Logs(
@@ -66,7 +72,7 @@ def run_agent(
             _tune_interpreter()
             _tune_allocator()
             with _pid_file(config.pid_file), asyncio.Runner(loop_factory=loop_factory()) as runner:
-                process = Process(config, logs)
+                process = Process(config, logs, control)
                 agent = Agent(config, process, logs, read_again, loaded.definitions, observer)
                 try:
                     return runner.run(agent.run())

@@ -30,8 +30,15 @@ class Process:
             other nodes, so the node first waits for them to have a majority without it.
     """
 
-    def __init__(self, config: Config, logs: Logs) -> None:
-        """Create the process state. Signals are handled only after ``take_signals``."""
+    def __init__(
+        self, config: Config, logs: Logs, control: Callable[[Process], None] | None = None
+    ) -> None:
+        """Create the process state. Signals are handled only after ``take_signals``.
+
+        With ``control``, the stop signals are ignored. It is called once in the event loop, and arranges
+        for ``stop`` to be set.
+        """
+        self._control = control
         self._config = config
         self._logs = logs
         self.stop = asyncio.Event()
@@ -41,7 +48,12 @@ class Process:
     def take_signals(self, loop: asyncio.AbstractEventLoop, reload: Callable[[], None]) -> None:
         """Stop on SIGTERM and SIGINT; call ``reload`` on SIGHUP."""
         for number in signals.STOP_SIGNALS:
-            loop.add_signal_handler(number, self._signalled, number)
+            if self._control is None:
+                loop.add_signal_handler(number, self._signalled, number)
+            else:
+                signal.signal(number, signal.SIG_IGN)
+        if self._control is not None:
+            self._control(self)
         loop.add_signal_handler(signal.SIGHUP, reload)
         signals.take()
 

@@ -10,9 +10,9 @@ from types import TracebackType
 from typing import Any, Self
 
 from kvnode.client import KvnodeClient, SyncKvnodeClient
-from kvnode.embedded.process import POLL_S, NodeProcess
+from kvnode.embedded.process import FROZEN_AFTER_S, POLL_S, NodeProcess
 from kvnode.embedded.settings import client_options, node_settings
-from kvnode.errors import NodeFailed
+from kvnode.errors import NodeFailed, SettingError
 
 
 class _BaseNode:
@@ -25,6 +25,9 @@ class _BaseNode:
         address: str = "",
         peers: Sequence[str] = (),
         token: str | None = None,
+        restart: bool = False,
+        shared: bool = False,
+        frozen_after_s: float = FROZEN_AFTER_S,
         **settings: Any,
     ) -> None:
         """Validate the settings without starting the node.
@@ -36,6 +39,10 @@ class _BaseNode:
             peers: The addresses of all nodes. This node's may be omitted if ``address`` is given. Without
                 peers or ``join_srv``, the node forms a cluster of one.
             token: The ACL token of ``client``. Defaults to ``acl_initial_management``.
+            restart: Start the node again if it fails, up to five times in a row.
+            shared: Share the node with the other processes that use ``data_dir``. One of them runs it, and
+                only there can ``is_leader`` be true. When that process exits, another one takes over.
+            frozen_after_s: Transfer the leadership if no thread of this process has run for this long.
             **settings: Any settings of ``kvnode agent``, such as ``join_srv`` and ``bootstrap_expect``.
                 The ``KVNODE_*`` variables also apply. By default the HTTP port is a free one, and DNS is off.
 
@@ -43,7 +50,14 @@ class _BaseNode:
             SettingError: A setting is unknown or invalid.
         """
         settings["data_dir"] = data_dir
-        self._process = NodeProcess(node_settings(address, peers, settings, dict(os.environ)))
+        validated = node_settings(address, peers, settings, dict(os.environ))
+        if shared and not validated.loaded.config.data_dir:
+            raise SettingError("data_dir: a shared node needs a directory")
+        if not frozen_after_s > 0:
+            raise SettingError("frozen_after_s: it must be above 0; math.inf disables the transfer")
+        self._process = NodeProcess(
+            validated, restart=restart, shared=shared, frozen_after_s=frozen_after_s
+        )
         self._token = token
 
     @property
@@ -155,6 +169,14 @@ class SyncNode(_BaseNode):
 
     client: SyncKvnodeClient
     """A client of this node, for use within the block."""
+
+    def start(self) -> Self:
+        """Start the node without a ``with`` block. It runs until ``close`` or the end of the process."""
+        return self.__enter__()
+
+    def close(self) -> None:
+        """Stop the node, as the end of a ``with`` block does."""
+        self.__exit__(None, None, None)
 
     def __enter__(self) -> Self:
         """Start the node."""

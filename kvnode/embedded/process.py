@@ -1,7 +1,6 @@
 """Starts, observes and stops the child process of an embedded node.
 
-The child writes JSON lines to its standard error: log events, and the status reports of ``child``. A thread
-reads them, so the status stays current while the application's event loop is blocked.
+A thread reads the child's output, so the status stays current while the application's event loop is blocked.
 """
 
 from __future__ import annotations
@@ -9,21 +8,26 @@ from __future__ import annotations
 import atexit
 import json
 import logging
+import math
 import os
 import signal
+import socket
 import subprocess
-import sys
-import sysconfig
 import threading
 import time
-from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from collections.abc import Callable, Iterable
+from contextlib import closing, suppress
+from typing import Any, Final
 
+from kvnode.embedded.protocol import ALIVE, FLAGS_VARIABLE, STOP, STOP_AFTER_QUORUM, StatusReport
 from kvnode.embedded.settings import NodeSettings, client_url
+from kvnode.embedded.workers import WorkersFile
 from kvnode.errors import NodeFailed
+from kvnode.net.backoff import Backoff
+from kvnode.process.launcher import launch
 
-FLAGS_VARIABLE: Final = "_KVNODE_EMBEDDED_FLAGS"
-"""Holds the child's flags. They may contain secrets, and every user can read a command line."""
+FROZEN_AFTER_S: Final = 30.0
+"""The default silence of an application after which its node transfers the leadership."""
 POLL_S: Final = 0.02
 """The interval at which a waiting caller checks the status."""
 
@@ -31,24 +35,25 @@ _LOG: Final = logging.getLogger("kvnode.embedded")
 _LEVELS: Final = logging.getLevelNamesMapping()
 _FATAL_EVENTS: Final = frozenset({"node_must_stop", "node_cannot_start", "settings_refused"})
 _STOP_MARGIN_S: Final = 5.0
-
-
-class StatusReport(NamedTuple):
-    """The child's view of the cluster."""
-
-    http_port: int = 0
-    leader_address: str = ""
-    """The peer address of the leader, or empty."""
-    is_leader: bool = False
-    valid_until: float = 0.0
-    """The ``time.monotonic()`` after which the report is outdated. Both processes share this clock."""
+_TAKEOVER_POLL_S: Final = 0.1
+_RESTARTS_MAX: Final = 5
+"""Consecutive restarts, unless the node runs for ``_STABLE_S`` in between."""
+_STABLE_S: Final = 60.0
 
 
 class NodeProcess:
     """The child process of one node. It can be started again after it has exited."""
 
-    def __init__(self, settings: NodeSettings) -> None:
-        """Prepare the process without starting it."""
+    def __init__(
+        self,
+        settings: NodeSettings,
+        *,
+        restart: bool = False,
+        shared: bool = False,
+        frozen_after_s: float = math.inf,
+    ) -> None:
+        """Prepare the process without starting it. The options are those of ``Node``."""
+        self._restart, self._is_shared, self._frozen_after_s = restart, shared, frozen_after_s
         self.settings = settings
         self.on_failure: Callable[[], object] = lambda: None
         """Called in the supervising thread when the node exits without being stopped."""
@@ -59,8 +64,10 @@ class NodeProcess:
         self._status = StatusReport()
         self._child: subprocess.Popen[bytes] | None = None
         self._thread: threading.Thread | None = None
-        self._spawned = threading.Event()
-        self._is_stopping = False
+        self._control: socket.socket | None = None
+        self._spawning = threading.Lock()
+        """Ensures that no child starts after ``stop`` has signalled the previous one."""
+        self._stopping = threading.Event()
         self._owner = os.getpid()
 
     @property
@@ -82,7 +89,7 @@ class NodeProcess:
     def status(self) -> StatusReport:
         """The latest report, or an empty one if that is outdated or the node is stopping."""
         status = self._status
-        is_valid = time.monotonic() < status.valid_until and not self._is_stopping
+        is_valid = time.monotonic() < status.valid_until and not self._stopping.is_set()
         return status if is_valid and self.is_running else StatusReport()
 
     def check(self) -> None:
@@ -91,7 +98,10 @@ class NodeProcess:
         if self.failure:
             raise NodeFailed(self.failure)
         if self._owner != os.getpid():
-            raise NodeFailed("the node belongs to the parent of this forked process")
+            raise NodeFailed(
+                "the node belongs to the parent of this forked process; "
+                "start it in each worker instead, with shared=True"
+            )
         if not is_running:
             raise NodeFailed("the node is not running")
 
@@ -99,10 +109,9 @@ class NodeProcess:
         """Start the process without waiting for it."""
         if self.is_running:
             raise RuntimeError("the node is already running")
-        self._status, self.failure, self._is_stopping = StatusReport(), "", False
+        self._status, self.failure = StatusReport(), ""
         self._owner, self._child = os.getpid(), None
-        self._spawned.clear()
-        # Linux kills the child when the thread that started it ends, so this thread outlives the child.
+        self._stopping.clear()
         self._thread = threading.Thread(target=self._supervise, name="kvnode node", daemon=True)
         self._thread.start()
         atexit.register(self.stop)
@@ -127,24 +136,21 @@ class NodeProcess:
     def send_signal(self, number: signal.Signals) -> None:
         """Send a signal to the process if it is running."""
         if self.is_running:
-            self._spawned.wait()
-            if self._child is not None:
-                self._child.send_signal(number)
+            with self._spawning:
+                if self._child is not None:
+                    self._child.send_signal(number)
 
     def stop(self, *, graceful: bool = True) -> None:
         """Stop the node and wait for it. A graceful shutdown transfers the leadership first. Idempotent."""
         atexit.unregister(self.stop)
         if self._thread is None or not self.is_running:
             return
-        was_stopping, self._is_stopping = self._is_stopping, True
+        self._stopping.set()
         loaded = self.settings.loaded
         try:
             if graceful and self.is_listening:
-                if not was_stopping:  # a second signal would cut the shutdown short
-                    # After SIGTERM, the node first waits for the others to have a quorum without it.
-                    waits = "majority_wait_s" in loaded.given
-                    self.send_signal(signal.SIGTERM if waits else signal.SIGINT)
                 self.send_signal(signal.SIGCONT)
+                self._send(STOP_AFTER_QUORUM if "majority_wait_s" in loaded.given else STOP)
                 config = loaded.config
                 delay_s = max(config.majority_wait_s, config.removal_timeout_s)
                 self._thread.join(config.shutdown_s + delay_s + _STOP_MARGIN_S)
@@ -152,64 +158,100 @@ class NodeProcess:
             self.send_signal(signal.SIGKILL)
             self._thread.join()
 
+    def _send(self, message: bytes) -> None:
+        if self._control is not None:
+            with suppress(OSError):  # the child has exited
+                self._control.send(message)
+
     def _supervise(self) -> None:
         try:
-            reason = self._run()
+            if self._is_shared:
+                with closing(WorkersFile(self.settings.loaded.config.data_dir)) as workers:
+                    self._wait_for_ownership(workers)
+                    reason = self._run_with_restarts(workers.write)
+            else:
+                reason = self._run_with_restarts(lambda _report: None)
         except OSError as error:
-            reason = f"cannot start {sys.executable}: {error}"
-        finally:
-            self._spawned.set()
-        if not self._is_stopping:
+            reason = f"it cannot be started: {error}"
+        if not self._stopping.is_set():
             self.failure = f"the embedded node stopped: {reason}"
             _LOG.error("%s", self.failure)
             self.on_failure()
 
-    def _run(self) -> str:
-        """Run the child until it exits, and return the reason."""
+    def _wait_for_ownership(self, workers: WorkersFile) -> None:
+        """Follow the reports of the worker that runs the node, until that worker exits."""
+        while not self._stopping.is_set():
+            is_owner = workers.try_own()
+            if (report := workers.read()) is not None and report.http_port:
+                self.http_port, self._status = report.http_port, report
+            if is_owner:
+                return
+            self._stopping.wait(_TAKEOVER_POLL_S)
+
+    def _run_with_restarts(self, publish: Callable[[StatusReport], None]) -> str:
+        """Return the reason of the last exit. A node that never started or exited with 0 stays stopped."""
+        restarts, backoff = 0, Backoff(0.2, 5.0)
+        while True:
+            began = time.monotonic()
+            code, reason = self._run(publish)
+            self._status = StatusReport(self._status.http_port)
+            if time.monotonic() - began > _STABLE_S:
+                restarts = 0
+                backoff.reset()
+            may_restart = self._restart and self.is_listening and restarts < _RESTARTS_MAX
+            if not code or not may_restart or self._stopping.wait(backoff.next()):
+                return reason
+            restarts += 1
+            _LOG.error("restarting the embedded node, which stopped: %s", reason)
+
+    def _run(self, publish: Callable[[StatusReport], None]) -> tuple[int, str]:
+        """Run the child until it exits, and return its exit code and the reason."""
         port = [f"--http-port={self.http_port}"] if self.http_port else []
-        environ = {
-            **self.settings.environ,
-            FLAGS_VARIABLE: json.dumps(self.settings.flags + port),
-            "PYTHONPATH": os.pathsep.join(_module_path()),
-        }
-        environ.pop("PYTHONOPTIMIZE", None)  # the node relies on its assertions
+        self._control, stdin = socket.socketpair()
+        with self._control, stdin:  # both ends stay open, so sending cannot raise SIGPIPE
+            self._control.setblocking(False)
+            with self._spawning:
+                if self._stopping.is_set():
+                    return 0, ""
+                self._child = child = launch(
+                    ["kvnode.embedded.child", str(self._frozen_after_s)],
+                    {
+                        **self.settings.environ,
+                        FLAGS_VARIABLE: json.dumps(self.settings.flags + port),
+                    },
+                    orphan_signal=signal.SIGKILL,
+                    stdin=stdin.fileno(),
+                    stdout=subprocess.DEVNULL,
+                    stderr=subprocess.PIPE,
+                )
+            with child:
+                assert child.stderr is not None
+                error, last_output = self._read(child.stderr, publish)
+        code = child.returncode
+        return code, error or (f"signal {-code}" if code < 0 else f"exit code {code}") + last_output
+
+    def _read(
+        self, output: Iterable[bytes], publish: Callable[[StatusReport], None]
+    ) -> tuple[str, str]:
+        """Handle all of the child's output. Return its fatal error, and its last line of plain text."""
         error = last_output = ""
-        with subprocess.Popen(
-            [sys.executable, "-P", "-m", "kvnode.embedded.child", str(os.getpid())],
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.PIPE,
-            env=environ,
-            start_new_session=True,  # Ctrl-C reaches only the application
-        ) as self._child:
-            self._spawned.set()
-            assert self._child.stderr is not None
-            for line in self._child.stderr:
-                event = _parse(line)
-                if "status_report" in event:
-                    status = StatusReport(*event["status_report"])
-                    self.http_port = status.http_port
-                    self._status = status
-                    continue
-                name = event.get("event")
-                if name in _FATAL_EVENTS:
-                    error = str(event.get("error"))
-                elif name == "node_started":  # the node has recovered from any earlier error
-                    error = last_output = ""
-                elif "timestamp" not in event:
-                    last_output = f": {name}"
-                _log(event)
-        code = self._child.returncode
-        return error or (f"signal {-code}" if code < 0 else f"exit code {code}") + last_output
-
-
-def _module_path() -> list[str]:
-    """Return the application's ``sys.path`` with the standard library first.
-
-    The node imports more of it than the application does, so a ``secrets.py`` or ``calendar.py`` next to
-    the application's script would otherwise break only the node.
-    """
-    return [sysconfig.get_path("stdlib"), *map(os.path.abspath, sys.path)]
+        for event in map(_parse, output):
+            if "status_report" in event:
+                report = StatusReport(*event["status_report"])
+                self.http_port, self._status = report.http_port, report
+                publish(report)
+                if time.monotonic() < report.valid_until:  # a backlog would fill the socket
+                    self._send(ALIVE)
+                continue
+            name = event.get("event")
+            if name in _FATAL_EVENTS:
+                error = str(event.get("error"))
+            elif name == "node_started":  # the node has recovered from any earlier error
+                error = last_output = ""
+            elif "timestamp" not in event:
+                last_output = f": {name}"
+            _log(event)
+        return error, last_output
 
 
 def _parse(line: bytes) -> dict[str, Any]:

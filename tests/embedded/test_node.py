@@ -16,6 +16,7 @@ import pytest
 from kvnode.embedded import Node, SyncNode
 from kvnode.errors import NodeFailed
 from kvnode.tls.authority import make_ca, make_certificate
+from tests.support.waiting import block_until
 
 pytestmark = pytest.mark.integration
 
@@ -71,3 +72,21 @@ def test_client_of_a_synchronous_node_has_its_tls_settings_and_token(tmp_path: P
         assert node.http_address.startswith("https://127.0.0.1:")
     with pytest.raises(NodeFailed, match="not running"):
         node.wait_until_leader()
+
+
+def test_node_ignores_stop_signals_and_restarts_after_a_failure(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.INFO, "kvnode.embedded")
+    with SyncNode(tmp_path / "data", pid_file=tmp_path / "pid", restart=True) as node:
+        pid = int((tmp_path / "pid").read_text())
+        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+            os.kill(pid, number)
+        block_until(lambda: "settings_reloaded" in caplog.text)
+        assert node.client.put("checkpoint", "1")
+        os.kill(pid, signal.SIGKILL)
+        block_until(lambda: "restarting the embedded node, which stopped: signal 9" in caplog.text)
+        node.wait_until_leader()
+        assert node.client.get("checkpoint").value == b"1"
+        assert "node_stopping" not in caplog.text
+    assert "node_stopped" in caplog.text

@@ -13,21 +13,22 @@ writes its exit status into the file.
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import fcntl
 import json
 import os
 import signal
-import sys
+import subprocess
+import time
 import uuid
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import asdict, dataclass
 from functools import partial
 from pathlib import Path
 from typing import IO
 
 from kvnode.errors import KvnodeError
+from kvnode.process.launcher import launch
 
 TOKEN_FILE = "management-token"  # a file name
 _LOOPBACK = "127.0.0.1"
@@ -269,21 +270,26 @@ async def supervise(
         changed.set()
 
     loop = asyncio.get_running_loop()
-    handlers = {signal.SIGINT: end, signal.SIGTERM: end, _WAKE: changed.set}
+    handlers = {
+        signal.SIGINT: end,
+        signal.SIGTERM: end,
+        _WAKE: changed.set,
+        signal.SIGCHLD: changed.set,
+    }
     for number, handler in handlers.items():
         loop.add_signal_handler(number, handler)
     nodes: list[_Node] = []
     try:
         for ordinal in range(plan.nodes):
-            node = _Node(plan, ordinal, changed, report, to_files=to_files)
+            node = _Node(plan, ordinal, report, to_files=to_files)
             node.down_file.unlink(missing_ok=True)
-            await node.start()
+            node.start()
             nodes.append(node)  # immediately, so that it is stopped if a later start fails
         ready()
         await _watch(nodes, stop, changed, report)
     finally:
         # Stop the nodes even if a start failed or this task was cancelled.
-        clean = await _stop_all(nodes, report)
+        clean = _stop_all(nodes, report)
         for number in handlers:
             loop.remove_signal_handler(number)
     return 0 if clean and not any(node.failed for node in nodes) else 1
@@ -299,35 +305,13 @@ def wake(state: DevClusterState) -> None:
     os.kill(state.pid, _WAKE)
 
 
-async def _start(
-    plan: DevClusterPlan, ordinal: int, *, to_files: bool
-) -> asyncio.subprocess.Process:
-    command = [sys.executable, "-m", "kvnode", "agent", *agent_argv(plan, ordinal)]
-    log = (plan.data_dir / f"kvnode-{ordinal}.log").open("ab") if to_files else None
-    # The token is passed in the environment, because other users can read a process's flags.
+def _start(plan: DevClusterPlan, ordinal: int, *, to_files: bool) -> subprocess.Popen[bytes]:
     token = {"KVNODE_ACL_INITIAL_MANAGEMENT": read_token(plan.token_file)} if plan.acls else {}
-    try:
-        return await asyncio.create_subprocess_exec(
-            *command,
-            env=os.environ | token,
-            stdin=asyncio.subprocess.DEVNULL,
-            stdout=log,
-            stderr=log,
-            # Ctrl-C must reach only the supervisor, because a second signal makes a node exit
-            # immediately.
-            start_new_session=True,
-            preexec_fn=die_with_parent,
+    with (plan.data_dir / f"kvnode-{ordinal}.log").open("ab") if to_files else nullcontext() as log:
+        command = ["kvnode", "agent", *agent_argv(plan, ordinal)]
+        return launch(
+            command, os.environ | token, orphan_signal=signal.SIGTERM, stdout=log, stderr=log
         )
-    finally:
-        if log is not None:
-            log.close()
-
-
-def die_with_parent() -> None:
-    """Request a SIGTERM when the parent process dies. Does nothing outside Linux."""
-    if sys.platform == "linux":
-        pr_set_pdeathsig = 1
-        ctypes.CDLL(None).prctl(pr_set_pdeathsig, signal.SIGTERM)
 
 
 class _Node:
@@ -337,30 +321,25 @@ class _Node:
         self,
         plan: DevClusterPlan,
         ordinal: int,
-        changed: asyncio.Event,
         report: Callable[[str], None],
         *,
         to_files: bool,
     ) -> None:
-        """Prepare the node without starting it. ``changed`` is set whenever its process exits."""
+        """Prepare the node without starting it."""
         self.name = f"kvnode-{ordinal}"
         self.down_file = down_file(plan.data_dir, self.name)
-        self.process: asyncio.subprocess.Process
+        self.process: subprocess.Popen[bytes]
         self.has_ended = False
         self.failed = False
         """Whether the process exited unexpectedly."""
         self.is_stopping = False
         self._run = partial(_start, plan, ordinal, to_files=to_files)
-        self._changed = changed
         self._report = report
-        self._waiting: asyncio.Task[int]
 
-    async def start(self) -> None:
+    def start(self) -> None:
         """Start the node's process."""
-        self.process = await self._run()
+        self.process = self._run()
         self.has_ended = self.failed = self.is_stopping = False
-        self._waiting = asyncio.create_task(self.process.wait(), name=self.name)
-        self._waiting.add_done_callback(lambda _ended: self._changed.set())
 
     def stop(self) -> None:
         """Send SIGTERM, but only once, because a second signal would skip the graceful shutdown."""
@@ -368,10 +347,10 @@ class _Node:
             self.is_stopping = True
             self.process.terminate()
 
-    async def reconcile(self) -> None:
+    def reconcile(self) -> None:
         """Record an exit, and start or stop the process according to its ``.down`` file."""
         is_wanted = not self.down_file.exists()
-        if self.process.returncode is None:
+        if self.process.poll() is None:
             if not is_wanted:
                 self.stop()
         elif not self.has_ended:
@@ -382,7 +361,7 @@ class _Node:
             )
             self.down_file.write_text(how)
         elif is_wanted:
-            await self.start()
+            self.start()
             self._report(f"{self.name} was restarted")
 
 
@@ -399,25 +378,24 @@ async def _watch(
         if stop.is_set():
             return
         for node in nodes:
-            await node.reconcile()
+            node.reconcile()
     report("no node is running")
 
 
-async def _stop_all(nodes: Sequence[_Node], report: Callable[[str], None]) -> bool:
+def _stop_all(nodes: Sequence[_Node], report: Callable[[str], None]) -> bool:
     """Stop the running nodes, and return whether all of them exited with 0."""
     alive = [node for node in nodes if node.process.returncode is None]
     for node in alive:
         node.stop()
-    waits = [asyncio.create_task(node.process.wait()) for node in alive]
-    if waits:
-        await asyncio.wait(waits, timeout=_STOP_S)
-    clean = True
+    clean, deadline = True, time.monotonic() + _STOP_S
     for node in alive:
         process = node.process
-        if process.returncode is None:
+        try:
+            process.wait(deadline - time.monotonic())
+        except subprocess.TimeoutExpired:
             report(f"{node.name} did not stop within {_STOP_S:.0f} s and is killed")
             process.kill()
-            await process.wait()
+            process.wait()
         if process.returncode != 0:
             report(f"{node.name} did not stop cleanly: {_describe_exit(process.returncode)}")
             clean = False

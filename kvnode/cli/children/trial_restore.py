@@ -3,12 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import os
-import subprocess
-import sys
 import tempfile
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from hashlib import blake2b
@@ -19,12 +15,13 @@ from uuid import uuid4
 from kvnode.backup.archive import open_container
 from kvnode.backup.archive import state as records
 from kvnode.backup.archive.state import Reader
-from kvnode.cli.children.dev_cluster import die_with_parent
 from kvnode.client import KvnodeClient
+from kvnode.embedded.process import NodeProcess
+from kvnode.embedded.settings import node_settings
 from kvnode.errors import KvnodeError
+from kvnode.process.launcher import without_settings
 
 _START_S: Final = 60.0
-_STOP_S: Final = 30.0
 _BYTES_MAX: Final = 1 << 40
 """The size limit of an archive, packed or unpacked. It is generous because the user trusts the file."""
 
@@ -96,49 +93,25 @@ def temporary_cluster(folder: Path) -> Iterator[tuple[str, str]]:
 
     Other users of this machine can connect to it, but ACLs deny them everything.
     """
-    log, secret = folder / "log", str(uuid4())
-    environment = {
-        name: value
-        for name, value in os.environ.items()
-        if not name.startswith(("KVNODE_", "CONSUL_"))
+    secret = str(uuid4())
+    settings = {
+        "dev": True,
+        "data_dir": folder / "data",
+        "peer_port": 0,
+        "peer_secret": uuid4(),
+        "upload_bytes_max": _BYTES_MAX,
+        "acl_enabled": True,
+        "acl_default_policy": "deny",
+        "acl_initial_management": secret,
+        "log_level": "error",
     }
-    environment |= {"KVNODE_ACL_INITIAL_MANAGEMENT": secret, "KVNODE_PEER_SECRET": str(uuid4())}
-    with log.open("wb") as sink:
-        node = subprocess.Popen(
-            [
-                sys.executable, "-m", "kvnode", "agent", "--dev", "--data-dir", str(folder / "data"),
-                "--http-port=0", "--peer-port=0", "--dns-port=-1", "--log-format=json",
-                f"--upload-bytes-max={_BYTES_MAX}", "--acl-enabled", "--acl-default-policy=deny",
-            ],
-            stdin=subprocess.DEVNULL, stdout=sink, stderr=sink, cwd=folder,
-            # preexec_fn is safe here, because it makes only one system call.
-            env=environment, preexec_fn=die_with_parent,
-        )  # fmt: skip
+    node = NodeProcess(node_settings("", (), settings, without_settings(os.environ)))
+    node.start()
     try:
-        yield _address(node, log), secret
-    finally:
-        node.terminate()
         try:
-            node.wait(_STOP_S)
-        except subprocess.TimeoutExpired:
-            node.kill()
-            node.wait()
-
-
-def _address(node: subprocess.Popen[bytes], log: Path) -> str:
-    """Wait until the node is the leader, and return its HTTP address."""
-    deadline = time.monotonic() + _START_S
-    while time.monotonic() < deadline:
-        ended = node.poll() is not None
-        events = {}
-        for line in log.read_text(errors="replace").splitlines():
-            if line.endswith("}"):
-                event = json.loads(line)
-                events[event["event"]] = event
-        if "leader_known" in events and "node_started" in events:
-            return f"http://{events['node_started']['http_address']}"
-        if ended:
-            break
-        time.sleep(0.05)
-    last = log.read_text(errors="replace").splitlines()[-1:]
-    raise KvnodeError(f"the temporary cluster did not start: {''.join(last) or 'no output'}")
+            node.wait_until(lambda: node.status.is_leader, _START_S)
+        except TimeoutError as error:
+            raise KvnodeError(f"the temporary cluster did not start in {_START_S:g} s") from error
+        yield node.url, secret
+    finally:
+        node.stop(graceful=False)
