@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, Generic, TypeVar
 
 from kvnode.client import KvnodeClient, KVPair
+from kvnode.client.modify import modify_key
 from kvnode.errors import LockLost, NotNow
 
 T = TypeVar("T")
@@ -47,12 +48,12 @@ class Replicated(Generic[T]):
 
         After a concurrent change the function is called again, so it should have no side effects.
         """
-        while True:
-            pair = await self._client.get(self._name)
+
+        def compute(pair: KVPair | None) -> tuple[str, T]:
             value = function(self._read(pair))
-            index = 0 if pair is None else pair.modify_index
-            if await self._client.put(self._name, _to_json(value), cas=index):
-                return value
+            return _to_json(value), value
+
+        return await modify_key(self._client, self._name, compute)
 
     def _read(self, pair: KVPair | None) -> T:
         # Copy the default too, because the caller may modify it.

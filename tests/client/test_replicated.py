@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from unittest.mock import AsyncMock
 
 import pytest
 
 from kvnode.client import KvnodeClient
+from kvnode.errors import Timeout
 from kvnode.replicated import Replicated, ReplicatedDict, ReplicatedList, take_part
 
 
@@ -18,10 +20,37 @@ async def test_value_is_shared_between_instances(kv: KvnodeClient) -> None:
     assert await yours.get() == {"limit": 20, "name": "ä"}
 
 
-async def test_concurrent_changes_are_not_lost(kv: KvnodeClient) -> None:
-    count = Replicated(kv, "count", 0)
-    await asyncio.gather(*(count.change(lambda n: n + 1) for _ in range(10)))
-    assert await count.get() == 10
+async def test_concurrent_changes_of_one_client_need_one_attempt_each(kv: KvnodeClient) -> None:
+    attempts = []
+
+    def increment(number: int) -> int:
+        attempts.append(number)
+        return number + 1
+
+    await asyncio.gather(*(Replicated(kv, "count", 0).change(increment) for _ in range(50)))
+    assert attempts == list(range(50))
+    assert await Replicated(kv, "count", 0).get() == 50
+
+
+async def test_concurrent_changes_of_two_clients_are_not_lost(kv: KvnodeClient) -> None:
+    async with KvnodeClient([str(base) for base in kv.requester.bases]) as other:
+        counts = [Replicated(client, "count", 0) for client in (kv, other)]
+        await asyncio.gather(*(count.change(lambda n: n + 1) for count in counts * 5))
+    assert await counts[0].get() == 10
+
+
+async def test_outage_also_fails_the_waiting_changes(
+    kv: KvnodeClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    jobs = ReplicatedList(kv, "jobs")
+    with monkeypatch.context() as patch:
+        patch.setattr(
+            KvnodeClient, "put", AsyncMock(side_effect=Timeout("timed out", took_effect="unknown"))
+        )
+        errors = await asyncio.gather(*map(jobs.append, range(3)), return_exceptions=True)
+    assert [error.took_effect for error in errors] == ["unknown", "no", "no"]
+    await jobs.append(3)
+    assert await jobs.get() == [3]
 
 
 async def test_concurrent_pops_return_each_item_once(kv: KvnodeClient) -> None:

@@ -5,22 +5,50 @@ from __future__ import annotations
 import asyncio
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 from kvnode import raftos
-from kvnode.errors import SettingError
+from kvnode.client import KvnodeClient
+from kvnode.errors import PermissionDenied, SettingError
 from tests.support.ports import free_ports
 
 
-def test_unknown_setting_is_rejected() -> None:
+@pytest.fixture(autouse=True)
+def default_settings():
+    with patch.dict(vars(raftos.config)):
+        yield
+
+
+def test_other_imports_of_a_program_need_no_change() -> None:
+    import raftos.serializers
+    from raftos.replicator import Replicated
+
+    assert Replicated is raftos.Replicated
+    assert raftos.config.serializer is raftos.serializers.MessagePackSerializer
+    assert raftos.state.NotALeaderException is raftos.exceptions.NotALeaderException
+
+
+def test_unknown_setting_logs_a_warning(caplog: pytest.LogCaptureFixture) -> None:
+    raftos.configure({"loop": object(), "election_timeout_min": 300})
+    assert caplog.messages == ["election_timeout_min: not a setting of raftos or kvnode"]
+
+
+def test_published_http_port_stays_open_with_a_warning(caplog: pytest.LogCaptureFixture) -> None:
+    raftos.configure({"secret_key": b"secret", "http_port": 8500})
+    assert not raftos.conf.settings_of("127.0.0.1:1", []).loaded.config.acl_enabled
+    assert "does not protect the HTTP port" in caplog.text
+
+
+def test_misspelled_callback_is_rejected() -> None:
     with pytest.raises(SettingError, match="on_leadr: not a setting"):
         raftos.configure({"on_leadr": print, "step_down_missed_heartbeats": 3})
 
 
 def test_stop_leaves_no_task_in_a_loop_that_is_not_running(monkeypatch: pytest.MonkeyPatch) -> None:
-    member = raftos._Member("127.0.0.1:1", [])
-    monkeypatch.setattr(raftos, "_members", [member])
+    member = raftos.server.Node("127.0.0.1:1", [])
+    monkeypatch.setattr(raftos.server.Node, "nodes", [member])
     with closing(asyncio.new_event_loop()) as loop:
         member._task = loop.create_task(asyncio.Event().wait())
         raftos.stop()
@@ -35,6 +63,7 @@ async def test_replicated_objects_and_callbacks(
     monkeypatch.setattr(raftos.config, "log_path", tmp_path)
     monkeypatch.setattr(raftos.config, "on_leader", lambda: roles.put("leader"))  # a coroutine
     monkeypatch.setattr(raftos.config, "on_follower", lambda: roles.put_nowait("follower"))
+    raftos.configure({"secret_key": b"secret"})
     address = f"127.0.0.1:{free_ports(1)[0]}"
     registering = asyncio.create_task(raftos.register(address, cluster=[]))
     try:
@@ -43,6 +72,14 @@ async def test_replicated_objects_and_callbacks(
         await value.set({1: b"\xff"})
         assert await value.get() == {1: b"\xff"}
         await raftos.wait_until_leader(address)
+        await raftos.State.wait_for_election_success()
+        assert await raftos.State.get_value("a//b") == value.value
+        with pytest.raises(KeyError):
+            await raftos.State.get_value("missing")
+        async with KvnodeClient(raftos.server.Node.nodes[0].process.url) as stranger:
+            for path in ("/v1/kv/raftos/ages", "/v1/acl/bootstrap", "/v1/agent/leave"):
+                with pytest.raises(PermissionDenied):
+                    await stranger.request("PUT", path)
 
         ages = raftos.ReplicatedDict(name="ages")
         await asyncio.gather(*(ages.update({name: 1}) for name in "abc"))

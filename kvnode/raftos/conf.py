@@ -1,0 +1,98 @@
+"""The settings of raftos, and their translation to those of a node."""
+
+from __future__ import annotations
+
+import difflib
+import hashlib
+import hmac
+import os
+import uuid
+from collections.abc import Mapping
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, Final
+
+from kvnode.config import SETTINGS, Config
+from kvnode.embedded.process import FROZEN_AFTER_S
+from kvnode.embedded.settings import NodeSettings, node_settings
+from kvnode.errors import SettingError
+from kvnode.net.addresses import parse_address
+from kvnode.raftos.cryptors import DummyCryptor
+from kvnode.raftos.log import logger
+from kvnode.raftos.serializers import MessagePackSerializer
+
+config: Final = SimpleNamespace(
+    log_path="/var/log/raftos/",
+    serializer=MessagePackSerializer,
+    heartbeat_interval=0.3,
+    step_down_missed_heartbeats=5,
+    election_interval_spread=3,
+    loop=None,
+    cryptor=None,
+    frozen_after_s=FROZEN_AFTER_S,
+    restart=False,
+    secret_key=None,
+    salt=b"",
+    on_leader=lambda: None,
+    on_follower=lambda: None,
+)
+"""The current settings, as attributes."""
+
+_KNOWN: Final = frozenset({*vars(config), *SETTINGS})
+_ESSENTIAL: Final = sorted(
+    name
+    for name in _KNOWN
+    if name.startswith(("on_", "log_path", "secret", "peer_secret", "acl", "tls"))
+)
+"""Ignoring a misspelling of these names would lose a callback or data, or widen access."""
+
+
+def configure(kwargs: Mapping[str, Any]) -> None:
+    """Change settings before ``register``. Besides those of raftos, all settings of ``kvnode agent`` work.
+
+    raftos accepts any name, so an unknown one only logs a warning.
+
+    Raises:
+        SettingError: A name is a misspelling of a callback, of ``log_path`` or of a security setting.
+    """
+    settings = {name.lower(): value for name, value in kwargs.items()}
+    for name in sorted(settings.keys() - _KNOWN):
+        message = f"{name}: not a setting of raftos or kvnode"
+        if similar := difflib.get_close_matches(name, _ESSENTIAL, 1, 0.85):
+            raise SettingError(f"{message}; did you mean {similar[0]}?")
+        logger.warning("%s", message)
+    vars(config).update(settings)
+
+
+def settings_of(address: str, cluster: list[str]) -> NodeSettings:
+    """Return the settings of the node with this address."""
+    own = parse_address(address)
+    settings = {name: value for name, value in vars(config).items() if name in SETTINGS}
+    settings.setdefault("data_dir", Path(config.log_path, f"{own.host}_{own.port}.kvnode"))
+    found = node_settings(address, cluster, settings, dict(os.environ))
+    if config.secret_key:
+        secure = _secure_settings(found.loaded.config) | settings
+        found = node_settings(address, cluster, secure, found.environ)
+    wants_encryption = (config.secret_key or config.cryptor) and config.cryptor is not DummyCryptor
+    if wants_encryption and not found.loaded.config.tls_cert_file:
+        logger.warning("traffic between nodes is not encrypted; configure tls_cert_file")
+    return found
+
+
+def _secure_settings(given: Config) -> dict[str, Any]:
+    """Return the settings that close both ports to anyone without ``secret_key``."""
+    secret = hashlib.sha256(os.fsencode(config.salt) + os.fsencode(config.secret_key))
+    settings = {"peer_secret": secret.hexdigest()}
+    if given.acl_enabled:
+        return settings
+    if (
+        given.http_port or given.dns_port >= 0
+    ):  # the application has published a port for other clients
+        logger.warning("secret_key does not protect the HTTP port; configure acl_enabled")
+        return settings
+    token = uuid.UUID(bytes=hmac.digest(secret.digest(), b"management token", "sha256")[:16])
+    return settings | {
+        "acl_enabled": True,
+        "acl_default_policy": "deny",
+        "acl_initial_management": token,
+    }

@@ -1,0 +1,9 @@
+"""The exception that raftos programs catch."""
+
+from __future__ import annotations
+
+from kvnode.errors import KvnodeError
+
+
+class NotALeaderException(KvnodeError):
+    """Never raised, because every node accepts reads and writes."""
