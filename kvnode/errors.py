@@ -20,6 +20,7 @@
     │   └── PeerUnreachable         the connection to a peer failed
     │       └── ConnectionRefused   nothing is listening at the address
     ├── LockLost                    the client no longer holds a lock or session
+    ├── ClientClosed                the client was closed while a call or an iterator was using it
     ├── NodeFailed                  an embedded node could not start, or has stopped
     ├── SettingError                a flag, environment variable or config field is invalid
     ├── MembershipRefused           a safety check rejected the change; nothing was appended
@@ -56,6 +57,14 @@ TookEffect = Literal["no", "unknown"]
 
 class KvnodeError(Exception):
     """Base class of all errors that kvnode raises deliberately."""
+
+    def __reduce__(self) -> tuple[object, ...]:
+        # The default passes the message to __init__, whose parameters differ between subclasses.
+        return _unpickle, (type(self), self.args), vars(self)
+
+
+def _unpickle(kind: type[KvnodeError], args: tuple[object, ...]) -> KvnodeError:
+    return kind.__new__(kind, *args)
 
 
 class BadRequest(KvnodeError):
@@ -206,6 +215,10 @@ class ConnectionRefused(PeerUnreachable):
 
 class LockLost(KvnodeError):
     """The client has lost a lock or session, so another may hold it. The message gives the reason."""
+
+
+class ClientClosed(KvnodeError, RuntimeError):
+    """The client was closed while it was in use. An interrupted write may have taken effect."""
 
 
 class NodeFailed(KvnodeError):

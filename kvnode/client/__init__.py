@@ -27,9 +27,10 @@ Guarantees:
 ``client.changes(prefix)`` follows a change feed (``feed``, ``events``). Whenever a stream ends, it
 resumes from its position at the next address, without gaps or duplicates.
 
-``client.lock(…)``, ``election`` and ``session`` are context managers that renew their session in the
-background (``holding``), and ``service`` sends heartbeats (``registration``). ``SyncKvnodeClient`` runs a
-``KvnodeClient`` on an event loop in another thread (``sync``, ``loop_thread``).
+The logic exists once, as coroutines that wait only through ``runtime`` and a ``transport``. Under asyncio
+they use aiohttp (``connections``). ``SyncKvnodeClient`` runs them in the calling thread (``scope``), where
+they use ``blocking`` and never suspend. Both clients run renewals (``holding``) and heartbeats
+(``registration``) in that way, in threads of their own (``background``). ``handles`` starts and ends them.
 
 The client does not cache; ``live_config`` keeps a local copy. It does not depend on the
 server's code: it imports only ``kvnode.errors``, TLS helpers, and utilities for strings, backoff and
@@ -46,6 +47,7 @@ if TYPE_CHECKING:
     from kvnode.client.catalog_results import CatalogNode, HealthCheck, ServiceInstance, SessionInfo
     from kvnode.client.client import KvnodeClient
     from kvnode.client.feed import ChangeFeed
+    from kvnode.client.handles import LiveConfigHandle, LockHandle, ServiceHandle, SessionHandle
     from kvnode.client.holding import Lock, Session
     from kvnode.client.live_config import LiveConfig
     from kvnode.client.registration import Registration
@@ -63,6 +65,12 @@ if TYPE_CHECKING:
     )
     from kvnode.client.routes import Reply
     from kvnode.client.sync import SyncChangeFeed, SyncIterator, SyncKvnodeClient
+    from kvnode.client.sync_handles import (
+        SyncLiveConfigHandle,
+        SyncLockHandle,
+        SyncServiceHandle,
+        SyncSessionHandle,
+    )
     from kvnode.client.tls import ClientTls
     from kvnode.client.transactions import Transaction
 
@@ -78,7 +86,9 @@ __all__ = [
     "KVPair",
     "KvnodeClient",
     "LiveConfig",
+    "LiveConfigHandle",
     "Lock",
+    "LockHandle",
     "Member",
     "Page",
     "RaftPeer",
@@ -86,13 +96,19 @@ __all__ = [
     "Reply",
     "RestoreReport",
     "Revision",
+    "ServiceHandle",
     "ServiceInstance",
     "Session",
+    "SessionHandle",
     "SessionInfo",
     "Skipped",
     "SyncChangeFeed",
     "SyncIterator",
     "SyncKvnodeClient",
+    "SyncLiveConfigHandle",
+    "SyncLockHandle",
+    "SyncServiceHandle",
+    "SyncSessionHandle",
     "Transaction",
 ]
 
@@ -104,15 +120,23 @@ _MODULES = {
     "HealthCheck": "catalog_results",
     "KvnodeClient": "client",
     "LiveConfig": "live_config",
+    "LiveConfigHandle": "handles",
     "Lock": "holding",
+    "LockHandle": "handles",
     "Registration": "registration",
     "Reply": "routes",
+    "ServiceHandle": "handles",
     "ServiceInstance": "catalog_results",
     "Session": "holding",
+    "SessionHandle": "handles",
     "SessionInfo": "catalog_results",
     "SyncChangeFeed": "sync",
     "SyncIterator": "sync",
     "SyncKvnodeClient": "sync",
+    "SyncLiveConfigHandle": "sync_handles",
+    "SyncLockHandle": "sync_handles",
+    "SyncServiceHandle": "sync_handles",
+    "SyncSessionHandle": "sync_handles",
     "Transaction": "transactions",
 }
 """The module of each public name that is not in ``results``. Modules are imported on first use."""

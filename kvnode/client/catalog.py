@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import json
+import socket
 from collections.abc import AsyncGenerator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager
 from typing import Any, Literal
 
 from kvnode.client import catalog_results
 from kvnode.client.catalog_results import CatalogNode, CheckStatus, HealthCheck, ServiceInstance
+from kvnode.client.durations import Duration
+from kvnode.client.handles import Cleanups, ServiceHandle
 from kvnode.client.origin import with_metadata
-from kvnode.client.registration import Registration, hold_registration, service_definition
+from kvnode.client.registration import keep_registered, service_definition
 from kvnode.client.requester import Requester
 from kvnode.client.results import Answer
 from kvnode.client.routes import (
@@ -29,6 +31,7 @@ class Catalog:
     """The base class of ``KvnodeClient`` with its methods for services, health checks and nodes."""
 
     requester: Requester
+    _cleanups: Cleanups
 
     async def services(self, *, consistency: Consistency = "default") -> dict[str, tuple[str, ...]]:
         """Return the name of each service with the tags of its instances."""
@@ -72,7 +75,7 @@ class Catalog:
         where: str = "",
         consistency: Consistency = "default",
         index: int | None = None,
-        wait_s: float = 0,
+        wait_s: Duration = 0,
     ) -> Answer[tuple[ServiceInstance, ...]]:
         """Return ``instances`` with the response's index, optionally as a blocking query like ``read``."""
         blocking, wait_s = blocking_query(index, wait_s)
@@ -133,16 +136,17 @@ class Catalog:
         service_id: str = "",
         tags: str | Sequence[str] = (),
         meta: Mapping[str, str] | None = None,
-        ttl: str | float = "10s",
-        deregister_after: str | float = "10m",
-    ) -> AbstractAsyncContextManager[Registration]:
-        """Register a service instance and send its heartbeats for the duration of a block.
+        ttl: Duration = "10s",
+        deregister_after: Duration = "10m",
+    ) -> ServiceHandle:
+        """Register a service instance and send its heartbeats, in a block or from ``start`` to ``close``.
 
             async with client.service("web", port=80):
                 ...  # other clients find it with instances("web")
 
         If its node fails or the registration disappears, the instance is registered again at the next
-        heartbeat. An outage of the cluster is logged, and does not interrupt the block.
+        heartbeat. An outage of the cluster is logged, and does not interrupt the block. Processes of one
+        host can share an instance, which the last of them deregisters.
 
         Args:
             name: The service's name.
@@ -151,12 +155,17 @@ class Catalog:
             service_id: A unique ID of the instance. Defaults to ``<name>-<host name>-<port>``.
             tags: The instance's tags.
             meta: The instance's metadata.
-            ttl: The time without a heartbeat after which the instance is critical, as seconds or a
-                duration such as ``10s``.
+            ttl: The time without a heartbeat after which the instance is critical.
             deregister_after: The time after which a critical instance is removed; at least one minute.
         """
+        service_id = service_id or f"{name}-{socket.gethostname()}-{port}"
         definition = service_definition(name, service_id, address, port, tags, meta)
-        return hold_registration(self.requester, definition, ttl, deregister_after)
+        return ServiceHandle(service_id)._bind(
+            self._cleanups,
+            lambda handle: keep_registered(
+                handle, self.requester, definition, ttl, deregister_after
+            ),
+        )
 
     async def register_service(
         self,

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import json as json_module
+import time
 from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager
 from types import TracebackType
 from typing import IO, Any, Self
 from urllib.parse import parse_qsl, quote
@@ -14,17 +14,26 @@ from kvnode.client.acl import Acl
 from kvnode.client.catalog import Catalog
 from kvnode.client.catalog_results import SessionInfo, parse_sessions
 from kvnode.client.destination import Credentials, DefaultDestination
+from kvnode.client.durations import Duration, limit_seconds, seconds
 from kvnode.client.environment import Environment
-from kvnode.client.holding import Lock, Session, follow_holder, hold_lock, hold_session
+from kvnode.client.handles import LiveConfigHandle, LockHandle, SessionHandle
+from kvnode.client.holding import (
+    CLEAN_UP_S,
+    best_effort,
+    follow_holder,
+    hold_lock,
+    hold_session,
+    make_lease,
+)
 from kvnode.client.keys import Keys
-from kvnode.client.live_config import LiveConfig, hold_live_config
-from kvnode.client.locks import Lease
+from kvnode.client.live_config import LiveConfig, follow_config
 from kvnode.client.requester import Requester
 from kvnode.client.results import KVPair, Member, RaftPeer, RestoreReport
 from kvnode.client.routes import (
     DEFAULT_WAIT_S,
     Consistency,
     Reply,
+    address_list,
     make_query,
     milliseconds,
     path_segment,
@@ -39,14 +48,16 @@ __all__ = ["Consistency", "KvnodeClient"]
 
 
 class KvnodeClient(Keys, Catalog, Acl):
-    """An asynchronous client for one cluster. Use it as an async context manager, from one event loop.
+    """An asynchronous client for one cluster. Use it as an async context manager, or call ``close``.
+
+    Every duration is a number of seconds, a ``timedelta``, or a string such as ``10s``.
 
     Args:
-        addresses: The addresses of one or more nodes, as ``http://host:port`` or ``host:port``. The
-            client uses the first until it fails, then fails over to the next. Defaults to
-            ``KVNODE_HTTP_ADDR``, or else ``http://127.0.0.1:8500``. Only then do ``tls`` and ``token``
-            default to the environment, whose credentials may not be meant for another address.
-        timeout_s: The timeout of one call in seconds, including retries. Must be positive.
+        addresses: The addresses of one or more nodes, as ``http://host:port`` or ``host:port``, in a list
+            or separated by commas. The client uses the first until it fails, then fails over to the next.
+            Defaults to ``KVNODE_HTTP_ADDR``, or else ``http://127.0.0.1:8500``. Only then do ``tls`` and
+            ``token`` default to the environment, whose credentials may not be meant for another address.
+        timeout_s: The timeout of one call, including retries. Must be positive.
         connect_timeout_s: The timeout of one connection attempt.
         patient: Whether to keep retrying until ``timeout_s`` if no address is reachable. If False, each
             address is tried once.
@@ -72,8 +83,8 @@ class KvnodeClient(Keys, Catalog, Acl):
         self,
         addresses: str | Sequence[str] | None = None,
         *,
-        timeout_s: float = 30.0,
-        connect_timeout_s: float = 3.0,
+        timeout_s: Duration = 30.0,
+        connect_timeout_s: Duration = 3.0,
         patient: bool = True,
         tls: ClientTls | None = None,
         idempotent: bool = True,
@@ -87,14 +98,15 @@ class KvnodeClient(Keys, Catalog, Acl):
             BadRequest: An address or the token is malformed, or a TLS file cannot be used.
         """
         credentials = Credentials(tls, token, auth_method, auth_token_file)
-        addresses = [addresses] if isinstance(addresses, str) else addresses
+        self._cleanups = {}
+        addresses = address_list(addresses) if isinstance(addresses, str) else addresses
         super().__init__(
             Requester(
                 DefaultDestination(credentials)
                 if addresses is None
                 else credentials.destination(list(addresses), Environment()),
-                timeout_s=timeout_s,
-                connect_timeout_s=connect_timeout_s,
+                timeout_s=seconds("timeout_s", timeout_s),
+                connect_timeout_s=limit_seconds("connect_timeout_s", connect_timeout_s),
                 patient=patient,
                 idempotent=idempotent,
             )
@@ -115,8 +127,17 @@ class KvnodeClient(Keys, Catalog, Acl):
         await self.close()
 
     async def close(self) -> None:
-        """Close every connection. Idempotent; a later call opens new ones."""
-        await self.requester.close()
+        """End everything that ``start`` or ``acquire`` began, and close every connection.
+
+        Idempotent; a later call opens new connections.
+        """
+        deadline = time.monotonic() + 2 * CLEAN_UP_S
+        try:
+            for key in reversed(self._cleanups.copy()):
+                if (cleanup := self._cleanups.pop(key, None)) is not None:
+                    await best_effort(cleanup(), deadline - time.monotonic())
+        finally:
+            await self.requester.close()
 
     async def request(
         self,
@@ -161,8 +182,8 @@ class KvnodeClient(Keys, Catalog, Acl):
 
     def live_config(
         self, prefix: str, *, on_change: Callable[[LiveConfig], object] | None = None
-    ) -> AbstractAsyncContextManager[LiveConfig]:
-        """Keep a local copy of the keys under a prefix for the duration of a block.
+    ) -> LiveConfigHandle:
+        """Keep a local copy of the keys under a prefix, in a block or from ``start`` to ``close``.
 
             async with client.live_config("shop/") as config:
                 ...  # config["workers"] is the current value of shop/workers
@@ -174,7 +195,9 @@ class KvnodeClient(Keys, Catalog, Acl):
             on_change: A function or coroutine function, called with the mapping after each later change.
                 Its exceptions are logged. Changes in quick succession may be combined.
         """
-        return hold_live_config(self.requester, prefix, on_change)
+        return LiveConfigHandle(self.requester, prefix)._bind(
+            self._cleanups, lambda handle: follow_config(handle, self.requester, on_change)
+        )
 
     # -- coordination ---------------------------------------------------------------------------------
 
@@ -183,18 +206,18 @@ class KvnodeClient(Keys, Catalog, Acl):
         name: str,
         *,
         limit: int = 1,
-        wait_s: float | None = None,
+        wait_s: Duration | None = None,
         value: bytes | str = b"",
-        ttl_s: float = 15.0,
-        lock_delay_s: float = 15.0,
+        ttl_s: Duration = 15.0,
+        lock_delay_s: Duration = 15.0,
         on_lost: Callable[[], None] | None = None,
-    ) -> AbstractAsyncContextManager[Lock]:
-        """Hold a distributed lock for the duration of a block. It is compatible with ``consul lock``.
+    ) -> LockHandle:
+        """Hold a distributed lock, in a block or from ``acquire`` to ``release``.
 
             async with client.lock("deploy") as lock:
                 ...  # exclusive; lock.index is a fencing token
 
-        If the lock is lost, the block is cancelled and raises ``LockLost``.
+        It is compatible with ``consul lock``. If it is lost, the block is cancelled and raises ``LockLost``.
 
         Args:
             name: The prefix of the lock's keys.
@@ -207,17 +230,22 @@ class KvnodeClient(Keys, Catalog, Acl):
                 threads.
 
         Entering the block raises ``Timeout`` after ``wait_s``, ``BadRequest`` if the keys are used for
-        something else, and ``LockLost`` if the cluster is unreachable for ``ttl_s`` during the wait.
+        something else, and ``NotNow`` if no session can be created within the client's timeout. A later
+        outage does not end the wait.
         """
-        return hold_lock(
-            self,
-            name,
-            value=raw_value(value),
-            limit=limit,
-            wait_s=wait_s,
-            ttl_s=ttl_s,
-            lock_delay_s=lock_delay_s,
-            on_lost=on_lost,
+        content = raw_value(value)
+        return LockHandle(
+            self._cleanups,
+            lambda limit_s: hold_lock(
+                self,
+                name,
+                value=content,
+                limit=limit,
+                wait_s=wait_s if limit_s is None else limit_s,
+                ttl_s=ttl_s,
+                lock_delay_s=lock_delay_s,
+                on_lost=on_lost,
+            ),
         )
 
     def election(
@@ -225,11 +253,11 @@ class KvnodeClient(Keys, Catalog, Acl):
         name: str,
         candidate: str,
         *,
-        wait_s: float | None = None,
-        ttl_s: float = 15.0,
-        lock_delay_s: float = 15.0,
+        wait_s: Duration | None = None,
+        ttl_s: Duration = 15.0,
+        lock_delay_s: Duration = 15.0,
         on_lost: Callable[[], None] | None = None,
-    ) -> AbstractAsyncContextManager[Lock]:
+    ) -> LockHandle:
         """Campaign in a leader election, and be the leader for the duration of a block.
 
             async with client.election("scheduler", "host-1"):
@@ -256,11 +284,11 @@ class KvnodeClient(Keys, Catalog, Acl):
         self,
         name: str = "",
         *,
-        ttl_s: float = 15.0,
+        ttl_s: Duration = 15.0,
         delete: bool = False,
-        lock_delay_s: float = 15.0,
+        lock_delay_s: Duration = 15.0,
         on_lost: Callable[[], None] | None = None,
-    ) -> AbstractAsyncContextManager[Session]:
+    ) -> SessionHandle:
         """Hold a session for the duration of a block. The keys that it locks are released when it ends.
 
             async with client.session(delete=True) as session:  # the key exists while this program runs
@@ -274,8 +302,12 @@ class KvnodeClient(Keys, Catalog, Acl):
             on_lost: Called when the session is lost. The block is also cancelled, and raises
                 ``LockLost``.
         """
-        lease = Lease(self, name=name, ttl_s=ttl_s, delete=delete, lock_delay_s=lock_delay_s)
-        return hold_session(lease, on_lost)
+        return SessionHandle(
+            self._cleanups,
+            lambda _limit_s: hold_session(
+                make_lease(self, name, ttl_s, lock_delay_s, delete=delete), on_lost
+            ),
+        )
 
     async def sessions(
         self, *, node: str = "", consistency: Consistency = "default"
@@ -325,7 +357,7 @@ class KvnodeClient(Keys, Catalog, Acl):
         await self.requester.request("POST", "/v1/operator/raft/transfer-leader", query)
 
     async def remove_peer(
-        self, *, node_id: str = "", address: str = "", readmit_s: float = 0
+        self, *, node_id: str = "", address: str = "", readmit_s: Duration = 0
     ) -> None:
         """Permanently remove a member. Pass exactly one of ``node_id`` and ``address``.
 
@@ -334,7 +366,7 @@ class KvnodeClient(Keys, Catalog, Acl):
         query = make_query(
             id=node_id or None,
             address=address or None,
-            **{"readmit-after": milliseconds(readmit_s or None)},
+            **{"readmit-after": milliseconds(readmit_s or None, "readmit_s")},
         )
         await self.requester.request("DELETE", "/v1/operator/raft/peer", query)
 
@@ -346,7 +378,7 @@ class KvnodeClient(Keys, Catalog, Acl):
         *,
         stale: bool = False,
         unconfirmed: bool = False,
-        timeout_s: float = 600.0,
+        timeout_s: Duration = 600.0,
     ) -> int:
         """Download the cluster's state as a Consul snapshot archive, and return its index.
 
@@ -361,7 +393,11 @@ class KvnodeClient(Keys, Catalog, Acl):
         from kvnode.client import snapshots
 
         return await snapshots.save(
-            connections, sink, stale=stale, unconfirmed=unconfirmed, timeout_s=timeout_s
+            connections,
+            sink,
+            stale=stale,
+            unconfirmed=unconfirmed,
+            timeout_s=limit_seconds("timeout_s", timeout_s),
         )
 
     async def confirm_snapshot(self) -> None:
@@ -379,7 +415,7 @@ class KvnodeClient(Keys, Catalog, Acl):
         *,
         progress: Callable[[int], None] = lambda _size: None,
         once: str | None = None,
-        timeout_s: float = 600.0,
+        timeout_s: Duration = 600.0,
         replace_acls: bool = False,
         bump_index: int = 0,
         on_report: Callable[[RestoreReport], None] | None = None,
@@ -406,7 +442,7 @@ class KvnodeClient(Keys, Catalog, Acl):
             size,
             progress,
             once=once,
-            timeout_s=timeout_s,
+            timeout_s=limit_seconds("timeout_s", timeout_s),
             replace_acls=replace_acls,
             bump_index=bump_index,
             on_report=on_report,

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import math
 import socket
-from collections.abc import Mapping, Sequence
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncIterable, AsyncIterator, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 from ssl import SSLContext
 from types import SimpleNamespace
 from typing import Any
@@ -13,15 +15,23 @@ from typing import Any
 import aiohttp
 from yarl import URL
 
-from kvnode.client.failures import not_connected
+from kvnode.client.failures import InvalidHttp, not_connected
+from kvnode.client.login import Login
 from kvnode.client.routes import Outgoing, Reply
-from kvnode.errors import BadRequest, KvnodeError, PeerUnreachable, RemoteProtocolError, Timeout
+from kvnode.client.transport import PIECE_BYTES, UNKNOWN_TOKEN, Stream
+from kvnode.errors import (
+    BadRequest,
+    ClientClosed,
+    KvnodeError,
+    PeerUnreachable,
+    Timeout,
+)
 from kvnode.net.keepalive import enable_keepalive
 
 
 @dataclass(frozen=True, slots=True)
 class Connections:
-    """A pool of connections to the cluster's nodes.
+    """The ``Transport`` of one event loop.
 
     - The number of connections is unlimited. Blocking queries, feeds and lock waits hold theirs for
       minutes, and with aiohttp's limit of 100 even a session renewal would have to queue.
@@ -42,33 +52,25 @@ class Connections:
     """The name to verify certificates against. None means the host in the address."""
     connect_timeout_s: float
 
-    def request(
+    def _request(
         self,
-        method: str,
-        url: URL,
-        *,
-        timeout_s: float | None,
-        silence_s: float | None = None,
-        body: Any = None,
-        headers: Mapping[str, str] | None = None,
+        request: Outgoing,
+        timeout_s: float,
+        silence_s: float = math.inf,
+        upload: AsyncIterable[bytes] | None = None,
     ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
-        """Send one request. Read the response inside ``async with``.
-
-        Args:
-            method: The HTTP method.
-            url: A URL under one of ``bases``.
-            timeout_s: The timeout of the whole request, or None for no limit.
-            silence_s: The timeout of each read, or None for no limit.
-            body: The ``data`` argument for aiohttp.
-            headers: Additional headers.
-        """
+        if self.pool.closed:
+            raise ClientClosed("the client was closed; start the operation again")
+        method, url, body, headers = request
         return self.pool.request(
             method,
             url,
-            data=body,
+            data=body if upload is None else upload,
             headers=headers,
             timeout=aiohttp.ClientTimeout(
-                total=timeout_s, sock_connect=self.connect_timeout_s, sock_read=silence_s
+                total=_finite(timeout_s),
+                sock_connect=_finite(self.connect_timeout_s),
+                sock_read=_finite(silence_s),
             ),
             allow_redirects=False,
             ssl=self.ssl,
@@ -77,36 +79,73 @@ class Connections:
 
     async def send(self, request: Outgoing, timeout_s: float) -> Reply:
         """Send a request once, and return the response regardless of its status."""
-        method, url, body, headers = request
         try:
-            async with self.request(
-                method, url, timeout_s=timeout_s, body=body, headers=headers
-            ) as response:
+            async with self._request(request, timeout_s) as response:
                 return Reply(response.status, response.headers, await response.read())
         except (aiohttp.ClientError, TimeoutError) as error:
-            raise from_exception(error, str(url.origin())) from error
+            raise from_exception(error, str(request.url.origin())) from error
+
+    @asynccontextmanager
+    async def stream(
+        self,
+        request: Outgoing,
+        timeout_s: float = math.inf,
+        *,
+        silence_s: float = math.inf,
+        upload: AsyncIterable[bytes] | None = None,
+    ) -> AsyncIterator[Stream]:
+        """See ``Transport.stream``."""
+        try:
+            async with self._request(request, timeout_s, silence_s, upload) as response:
+                # The login may have consumed the body of a denial, which only ``read`` returns again.
+                denial = [await response.read()] if response.status == 403 else []
+
+                async def read() -> bytes:
+                    return denial.pop() if denial else await response.content.read(PIECE_BYTES)
+
+                yield Stream(response.status, response.headers, read)
+        except (aiohttp.ClientError, TimeoutError) as error:
+            raise from_exception(error, str(request.url.origin())) from error
 
     async def close(self) -> None:
         """Close every connection."""
         await self.pool.close()
 
 
-def open_pool(
-    token: str = "", login: aiohttp.ClientMiddlewareType | None = None
-) -> aiohttp.ClientSession:
+def open_pool(token: str = "", login: Login | None = None) -> aiohttp.ClientSession:
     """Open an aiohttp session with the behaviour that ``Connections`` describes.
 
-    Every request carries ``token``, or the token that the ``login`` middleware adds.
+    Every request carries ``token``, or the token of ``login``.
     """
     trace = aiohttp.TraceConfig()
     trace.on_request_headers_sent.append(_note_sent)
     trace.on_request_exception.append(_mark_unsent)
     return aiohttp.ClientSession(
         connector=aiohttp.TCPConnector(limit=0, socket_factory=_socket),
-        middlewares=(_prevent_retry,) if login is None else (login, _prevent_retry),
+        middlewares=(_prevent_retry,)
+        if login is None
+        else (partial(_add_token, login), _prevent_retry),
         trace_configs=[trace],
         headers={"X-Consul-Token": token} if token else None,
     )
+
+
+async def _add_token(
+    login: Login, request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
+) -> aiohttp.ClientResponse:
+    secret = request.headers["X-Consul-Token"] = await login.token(request.url)
+    response = await send(request)
+    if response.status != 403 or await response.read() != UNKNOWN_TOKEN:
+        return response
+    login.forget(secret)
+    if isinstance(request.body, aiohttp.AsyncIterablePayload):
+        return response  # a streamed body cannot be sent again
+    request.headers["X-Consul-Token"] = await login.token(request.url)
+    return await send(request)
+
+
+def _finite(limit_s: float) -> float | None:
+    return None if limit_s == math.inf else limit_s
 
 
 def _socket(address: tuple[Any, ...]) -> socket.socket:
@@ -138,7 +177,7 @@ def from_exception(error: Exception, url: str) -> KvnodeError:
         ):
             return PeerUnreachable(f"{url}: the connection broke: {error}", took_effect="unknown")
         case _:
-            return RemoteProtocolError(f"{url}: {error}")
+            return InvalidHttp(f"{url}: {error}")
 
 
 _UNSENT = "kvnode_unsent"

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, ClassVar, Final, NamedTuple
+from typing import ClassVar, Final, NamedTuple
 
 from kvnode.client.environment import Environment
+from kvnode.client.login import SERVICE_ACCOUNT
 from kvnode.client.tls import ClientTls
 from kvnode.errors import BadRequest, KvnodeError
 from kvnode.text.decoding import trim
-
-if TYPE_CHECKING:  # slow to import
-    from kvnode.client.login import Login
 
 _LOG: Final = logging.getLogger("kvnode.client")
 
@@ -23,7 +21,8 @@ class Destination(NamedTuple):
     addresses: Sequence[str]
     tls: ClientTls | None = None
     token: str = ""
-    login: Login | None = None
+    login: tuple[str, str] | None = None
+    """The auth method, and the file with the bearer token."""
 
 
 class Credentials(NamedTuple):
@@ -48,11 +47,9 @@ class Credentials(NamedTuple):
             method = environment.text("auth_method")
         if token or not method:
             return Destination(addresses, tls, token)
-        from kvnode.client.login import SERVICE_ACCOUNT, Login
-
         if token_file is None:
             token_file = environment.path("auth_token_file") or SERVICE_ACCOUNT
-        return Destination(addresses, tls, login=Login(method, token_file))
+        return Destination(addresses, tls, login=(method, token_file))
 
 
 class DefaultDestination:

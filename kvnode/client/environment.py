@@ -66,7 +66,7 @@ class Environment:
     def addresses(self) -> list[str]:
         """Return the addresses of the nodes. ``KVNODE_HTTP_SSL`` forces HTTPS."""
         listed = self._options.get("http_addr", self.text("http_addr") or DEFAULT_ADDRESS)
-        addresses = [trim(part) for part in listed.replace(",", " ").split() if trim(part)]
+        addresses = split_addresses(listed)
         if not self._boolean("ssl", default=False):
             return addresses
         return ["https://" + address.rpartition("://")[2] for address in addresses]
@@ -102,6 +102,11 @@ class Environment:
     def _boolean(self, setting: str, *, default: bool) -> bool:
         value = self.text(setting)
         return value.lower() not in _FALSE if value else default
+
+
+def split_addresses(listed: str) -> list[str]:
+    """Split addresses that are separated by commas or whitespace."""
+    return [trim(part) for part in listed.replace(",", " ").split() if trim(part)]
 
 
 def _read_token(source: str, path: str) -> str:

@@ -26,6 +26,7 @@ from kvnode.errors import (
     Overloaded,
     PeerUnreachable,
     PermissionDenied,
+    RemoteProtocolError,
     TookEffect,
     ValueTooLarge,
 )
@@ -42,6 +43,10 @@ class OutcomeUnknown(NotNow):
     """An earlier attempt may have been applied, and a retry cannot reveal its result."""
 
     took_effect: TookEffect = "unknown"
+
+
+class InvalidHttp(RemoteProtocolError):
+    """The HTTP framing of a response is malformed, as opposed to its content."""
 
 
 def not_connected(error: Exception, url: str) -> PeerUnreachable:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, nullcontext
 from ssl import SSLContext
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self
@@ -19,18 +19,24 @@ from urllib.parse import quote
 
 from yarl import URL
 
+from kvnode.client import runtime
 from kvnode.client.events import Event, EventParser
-from kvnode.client.failures import error_from_response
+from kvnode.client.failures import InvalidHttp, error_from_response
 from kvnode.client.origin import is_success
 from kvnode.client.results import Change, parse_change, parse_compacted, parse_entry
-from kvnode.client.routes import display_url, route_url
-from kvnode.errors import NoLeader, NotNow, PeerUnreachable, RemoteProtocolError
+from kvnode.client.routes import Outgoing, display_url, route_url
+from kvnode.client.transport import Transport
+from kvnode.errors import (
+    BadRequest,
+    KvnodeError,
+    NoLeader,
+    NotNow,
+    PeerUnreachable,
+)
 from kvnode.net.backoff import Backoff
 
 if TYPE_CHECKING:  # slow to import
     import aiohttp
-
-    from kvnode.client.connections import Connections
 
 _LOG: Final = logging.getLogger("kvnode.client")
 SILENCE_S: Final = 50.0
@@ -53,7 +59,7 @@ class ChangeFeed:
 
     def __init__(
         self,
-        session: aiohttp.ClientSession | Callable[[], Awaitable[aiohttp.ClientSession]],
+        session: aiohttp.ClientSession | Callable[[], Awaitable[aiohttp.ClientSession | Transport]],
         ssl: SSLContext | bool,
         bases: Sequence[URL],
         prefix: str,
@@ -71,8 +77,10 @@ class ChangeFeed:
         ``session`` can be a coroutine function that opens one. It is called when iteration starts.
         """
 
-        async def connect() -> Connections:
+        async def connect() -> Transport:
             pool = await session() if callable(session) else session
+            if isinstance(pool, Transport):
+                return pool
             from kvnode.client.connections import Connections
 
             return Connections(pool, bases, ssl, server_name, connect_timeout_s)
@@ -88,6 +96,9 @@ class ChangeFeed:
         self._addresses = len(bases)
         self._backoff = Backoff(_PAUSE_S, _PAUSE_MAX_S)
         self._changes = self._run()
+        self._is_closed = False
+        self._reading: asyncio.Timeout | None = None
+        """Interrupts the task that is waiting for a change."""
         self.position = "" if since is None else str(since)
         self.ready = False
         self.reconnects = 0
@@ -128,12 +139,27 @@ class ChangeFeed:
 
     async def _next(self) -> Change | None:
         """Return the next change, or None when a connection has caught up."""
+        if self._reading is not None:
+            raise BadRequest("another task is already reading this feed")
+        if self._is_closed:
+            raise StopAsyncIteration
+        reading = self._reading = None if runtime.is_blocking() else asyncio.timeout(None)
         try:
-            return await anext(self._changes)
-        except asyncio.CancelledError:
+            async with reading or nullcontext():
+                return await anext(self._changes)
+        except KvnodeError:
+            self._is_closed = True
+            raise
+        except BaseException as error:
+            if reading is not None and reading.expired() and isinstance(error, TimeoutError):
+                raise StopAsyncIteration from None
             self.reconnects += 1  # the interrupted stream has ended
             self._changes = self._run()
+            if isinstance(error, StopAsyncIteration):  # an earlier event loop has closed it
+                return None
             raise
+        finally:
+            self._reading = None
 
     async def __aenter__(self) -> Self:
         """Return the feed."""
@@ -149,7 +175,11 @@ class ChangeFeed:
         await self.aclose()
 
     async def aclose(self) -> None:
-        """Close the feed. Idempotent."""
+        """Close the feed. Idempotent; it ends the iteration of another task."""
+        self._is_closed = True
+        if self._reading is not None and not self._reading.expired():
+            self._reading.reschedule(0)
+        await runtime.poll(lambda: self._reading is None)
         await self._changes.aclose()
 
     # -- the loop -----------------------------------------------------------------------------------
@@ -164,29 +194,25 @@ class ChangeFeed:
                     async for change in changes:
                         yield change
             except NotNow as error:
-                self._on_status(error)  # reading changes nothing, so every failure is retried
+                self._report(error)  # reading changes nothing, so every failure is retried
             self.reconnects += 1
-            await asyncio.sleep(self._backoff.next())
+            await runtime.sleep(self._backoff.next())
 
     async def _follow(
-        self, connections: Connections, base: URL
+        self, connections: Transport, base: URL
     ) -> AsyncGenerator[Change | None, None]:
         """Yield the changes of one connection, and raise ``NotNow`` with the reason when it ends."""
-        import aiohttp
-
-        from kvnode.client.connections import from_exception
-
         url = route_url(base, self._path, self._query)
-        headers = {"Last-Event-ID": self.position} if self.position else {}
+        request = Outgoing(
+            "GET", url, None, {"Last-Event-ID": self.position} if self.position else {}
+        )
         try:
-            async with connections.request(
-                "GET", url, timeout_s=None, silence_s=self._silence_s, headers=headers
-            ) as response:
+            async with connections.stream(request, silence_s=self._silence_s) as response:
                 if not is_success(response.status, response.headers):
-                    body = await response.read()
-                    raise error_from_response(response.url, response.status, response.headers, body)
+                    body = await response.read_all()
+                    raise error_from_response(url, response.status, response.headers, body)
                 parser = EventParser()
-                async for data in response.content.iter_any():
+                while data := await response.read():
                     for event in parser.feed(data):
                         change = self._take(event)
                         if change is not None or event.name == "ready":
@@ -196,11 +222,12 @@ class ChangeFeed:
                                 f"{display_url(base)}: the node is cut off from the leader"
                             )
                 raise PeerUnreachable(f"{display_url(base)}: the node closed the change feed")
-        except (aiohttp.ClientError, TimeoutError) as error:
-            failure = from_exception(error, display_url(base))
-            if isinstance(failure, RemoteProtocolError):
-                raise PeerUnreachable(str(failure)) from error
-            raise failure from error
+        except InvalidHttp as error:
+            raise PeerUnreachable(str(error)) from error
+
+    def _report(self, error: NotNow | None) -> None:
+        with runtime.application_code():
+            self._on_status(error)
 
     def _log_status(self, error: NotNow | None) -> None:
         """Log an outage once, after every address has failed."""
@@ -219,7 +246,7 @@ class ChangeFeed:
             raise parse_compacted(event.data)
         elif event.name == "ready":
             self.ready = True
-            self._on_status(None)
+            self._report(None)
         if change is not None or event.comment == "up to date":
             self._backoff.reset()
         self.position = event.id or self.position

@@ -1,29 +1,50 @@
-"""Context managers for sessions and locks.
+"""Acquires, keeps and releases sessions and locks.
 
-While the block runs, a background task renews and watches the session. If the session or lock is lost,
-the block is cancelled immediately, as by ``asyncio.timeout``, and raises ``LockLost``. A block that has
-just finished raises it too, because its last steps may have run unprotected.
+While one is held, a thread renews its session and another watches it, so that the application's code cannot
+delay either. The threads may still be late, as in a paused process, so whether it is held follows from the
+lease's deadline. A waiter needs no thread: it renews between its attempts, and replaces an expired session.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
+import math
 import os
 import socket
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine
-from contextlib import asynccontextmanager, suppress
+import time
+import weakref
+from collections.abc import AsyncGenerator, Callable, Coroutine
+from contextlib import suppress
+from contextvars import copy_context
 from dataclasses import replace
-from typing import Any, Final
+from functools import partial
+from typing import Any, Final, Generic, TypeVar
 
+from kvnode.client import background, runtime
+from kvnode.client.durations import Duration, limit_seconds, positive_seconds, seconds
 from kvnode.client.keys import Keys
-from kvnode.client.locks import WAIT_S, Lease, first_loss, lock_key, make_lock
+from kvnode.client.locks import (
+    LOCK_DELAY_PAUSE_S,
+    WAIT_S,
+    Held,
+    Lease,
+    lock_key,
+    make_lock,
+)
 from kvnode.client.results import Answer
 from kvnode.client.watching import watch
-from kvnode.errors import KvnodeError, LockLost, Timeout
+from kvnode.errors import BadRequest, KvnodeError, LockLost, NotNow, Timeout, TookEffect
 
 CLEAN_UP_S: Final = 5.0
 """The timeout for releasing a lock or destroying a session. After it, the session's TTL cleans up."""
-_ENDED: Final = "its block has ended"
+_LOG: Final = logging.getLogger("kvnode.client")
+
+
+class LockBusy(Timeout):
+    """Another session held the lock for the whole wait time."""
+
+    took_effect: TookEffect = "no"
 
 
 class Session:
@@ -33,9 +54,23 @@ class Session:
         """Wrap a session that has just been created."""
         self.session_id = session_id
         """The ID to pass as ``acquire`` or ``release`` to ``put``, and to transactions."""
-        self.lost = ""
-        """The reason why the session or lock is no longer held. Empty while it is held."""
+        self._lost = ""
+        self._valid_until = math.inf
         self._process = os.getpid()
+
+    @property
+    def lost(self) -> str:
+        """The reason why the session or lock is no longer held. Empty while it is held."""
+        if not self._lost:
+            if self._process != os.getpid():
+                return "a forked process cannot know whether its parent still holds it"
+            if time.monotonic() >= self._valid_until:
+                self._lost = "the session could not be renewed within its TTL"
+        return self._lost
+
+    @lost.setter
+    def lost(self, reason: str) -> None:
+        self._lost = reason
 
     def check(self) -> None:
         """Check that the session or lock is still held.
@@ -45,8 +80,6 @@ class Session:
         """
         if self.lost:
             raise LockLost(self.lost)
-        if self._process != os.getpid():
-            raise LockLost("a forked process cannot know whether its parent still holds it")
 
 
 class Lock(Session):
@@ -65,50 +98,182 @@ class Lock(Session):
         """
 
 
-@asynccontextmanager
-async def hold_session(lease: Lease, on_lost: Callable[[], None] | None) -> AsyncIterator[Session]:
-    """Hold a session for the duration of a block."""
-    async with _open_session(lease):
-        session = Session(lease.session_id)
+S = TypeVar("S", bound=Session)
+
+
+class Holding(Generic[S]):
+    """Keeps a session or lock from its acquisition to its release, and reports its loss."""
+
+    def __init__(
+        self, value: S, lease: Lease, held: Held | None, on_lost: Callable[[], None] | None
+    ) -> None:
+        """Start renewing and watching. ``held`` is None for a session without a lock."""
+        self.value = value
+        self.block: asyncio.Timeout | None = None
+        """Cancels the ``async with`` block after a loss."""
+        self.finalizer: weakref.finalize[Any, Any] | None = None
+        """Ends a block that was entered and then garbage-collected. None without a block."""
+        self._lease, self._held = lease, held
+        self._on_lost = [] if on_lost is None else [on_lost]
+        """Emptied by the thread that calls it."""
+        self._loop, self._context = runtime.running_loop(), copy_context()
+        self._is_ended = False
+        value._valid_until = lease.valid_until
+        lease.on_renewed = self._extend
+        self._jobs: list[background.Job] = []
         try:
-            async with _watched(session, first_loss(lease.lost, lease.ended), on_lost):
-                yield session
-        finally:
-            session.lost = session.lost or _ENDED
+            for loss in (lease.lost, lease.ended if held is None else held.lost):
+                self._jobs.append(background.start_isolated(partial(self._watch, loss)))
+        except RuntimeError as error:  # as at interpreter exit, where one TTL may be enough
+            self._cancel_jobs()
+            _LOG.warning("kvnode: the session will not be renewed: %s", error)
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether it belongs to the parent of a fork."""
+        return self.value._process != os.getpid()
+
+    async def end(self, cause: str = "it was released") -> str:
+        """Release the lock and destroy the session. Return the reason if it was lost before."""
+        if self.finalizer is not None:
+            self.finalizer.detach()
+        if self.is_inherited:
+            return ""
+        reason = self.value.lost
+        if not self._is_ended:
+            self._is_ended = True
+            self.value.lost = reason or cause
+            self._cancel_jobs()
+            if reason:
+                self._call_on_lost()
+            await _clean_up(self._lease, None if reason else self._held)
+        return reason
+
+    async def abandon(self) -> None:
+        """End it on behalf of an owner that has not released it."""
+        await self.end("the client was closed while it was held")
+
+    def _extend(self, valid_until: float) -> None:
+        if self.value.lost:  # a late renewal does not undo a loss
+            self._lose(self.value.lost)
+        self.value._valid_until = valid_until
+
+    def _cancel_jobs(self) -> None:
+        for job in self._jobs:
+            job.cancel()
+
+    async def _watch(self, loss: Callable[[], Coroutine[Any, Any, str]]) -> None:
+        try:
+            reason = await loss()
+        except Exception as error:  # noqa: BLE001 - a lock that is not watched counts as lost
+            reason = str(error) or repr(error)
+        self._lose(reason)
+
+    def _lose(self, reason: str) -> None:
+        self._cancel_jobs()
+        self.value.lost = self.value._lost or reason
+        if self._loop is not None:
+            with suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(self._notify, context=self._context)
+                return
+        self._context.copy().run(self._notify)
+
+    def _notify(self) -> None:
+        if not self._is_ended:
+            if self.block is not None:
+                with suppress(RuntimeError, AssertionError):  # the block is already ending
+                    self.block.reschedule(0)
+            self._call_on_lost()
+
+    def _call_on_lost(self) -> None:
+        with suppress(IndexError), runtime.application_code():
+            callback = self._on_lost.pop()
+            try:
+                callback()
+            except Exception:  # noqa: BLE001 - logged
+                _LOG.exception("on_lost of the session %s failed", self.value.session_id)
 
 
-@asynccontextmanager
+def make_lease(
+    client: Keys, name: str, ttl_s: Duration, lock_delay_s: Duration, *, delete: bool
+) -> Lease:
+    """Prepare a session from the arguments of ``KvnodeClient.session``."""
+    return Lease(
+        client,
+        name=name,
+        ttl_s=positive_seconds("ttl_s", ttl_s),
+        delete=delete,
+        lock_delay_s=seconds("lock_delay_s", lock_delay_s),
+    )
+
+
+async def hold_session(lease: Lease, on_lost: Callable[[], None] | None) -> Holding[Session]:
+    """Create a session, and start renewing it."""
+    await lease.begin()
+    return Holding(Session(lease.session_id), lease, None, on_lost)
+
+
 async def hold_lock(
     client: Keys,
     name: str,
     *,
     value: bytes,
     limit: int,
-    wait_s: float | None,
-    ttl_s: float,
-    lock_delay_s: float,
+    wait_s: Duration | None,
+    ttl_s: Duration,
+    lock_delay_s: Duration,
     on_lost: Callable[[], None] | None,
-) -> AsyncIterator[Lock]:
-    """Acquire a lock and hold it for the duration of a block. See ``KvnodeClient.lock``."""
+) -> Holding[Lock]:
+    """Acquire a lock, and start renewing its session. See ``KvnodeClient.lock``."""
+    wait_s = max(0.0, limit_seconds("wait_s", wait_s))
     label = f"lock {name} at {socket.gethostname()}"
-    lease = Lease(client, name=label, ttl_s=ttl_s, delete=limit > 1, lock_delay_s=lock_delay_s)
+    lease = make_lease(client, label, ttl_s, lock_delay_s, delete=limit > 1)
     held = make_lock(name, lease, limit, value)
-    async with _open_session(lease):
+    await lease.begin()
+    deadline = time.monotonic() + wait_s
+    try:
+        async with runtime.timeout(wait_s + max(lease.ttl_s, CLEAN_UP_S)):
+            is_acquired = await _wait_for_lock(lease, held, deadline)
+    except GeneratorExit:  # the task was destroyed, and cannot send requests
+        raise
+    except BaseException as error:
+        is_late = isinstance(error, TimeoutError) and time.monotonic() > deadline
+        # The lock may have just been acquired. Without a release, its lock-delay would apply.
+        await _clean_up(lease, None if isinstance(error, BadRequest) else held)
+        if is_late:
+            raise Timeout(f"the lock {name} was not acquired: the cluster is unavailable") from None
+        raise
+    if not is_acquired:
+        await _clean_up(lease, None)
+        raise LockBusy(f"the lock {name} is held by another session")
+    return Holding(Lock(lease.session_id, held.key, held.index), lease, held, on_lost)
+
+
+async def _wait_for_lock(lease: Lease, held: Held, deadline: float) -> bool:
+    """Try to acquire a lock until the deadline, through outages and with new sessions if necessary."""
+    while True:
         try:
-            async with _watched(Session(lease.session_id), lease.lost(), None):
-                if not await held.acquire(wait_s):
-                    raise Timeout(f"the lock {name} is held by another session", took_effect="no")
-        except asyncio.CancelledError:
-            await best_effort(held.release())  # it may have just been acquired
-            raise
-        lock = Lock(lease.session_id, held.key, held.index)
-        try:
-            async with _watched(lock, first_loss(lease.lost, held.lost), on_lost):
-                yield lock
-        finally:
-            if not lock.lost:
-                lock.lost = _ENDED
-                await best_effort(held.release())
+            try:
+                is_acquired = await held.acquire(min(lease.ttl_s / 3, deadline - time.monotonic()))
+            except BadRequest:
+                if await lease.refresh(force=True):
+                    raise
+            else:
+                if await lease.refresh():
+                    if is_acquired or time.monotonic() >= deadline:
+                        return is_acquired
+                    continue
+            await lease.begin()
+        except NotNow:
+            if time.monotonic() >= deadline:
+                raise
+            await runtime.sleep(min(LOCK_DELAY_PAUSE_S, deadline - time.monotonic()))
+
+
+async def _clean_up(lease: Lease, held: Held | None) -> None:
+    if held is not None:
+        await best_effort(held.release())
+    await best_effort(lease.end())
 
 
 def follow_holder(client: Keys, name: str) -> AsyncGenerator[str, None]:
@@ -123,49 +288,8 @@ def follow_holder(client: Keys, name: str) -> AsyncGenerator[str, None]:
     return watch(read_holder)
 
 
-@asynccontextmanager
-async def _open_session(lease: Lease) -> AsyncIterator[None]:
-    """Create a session on entry and destroy it on exit. The caller must renew it."""
-    try:
-        await lease.begin()
-        yield
-    finally:
-        await best_effort(lease.end())
-
-
-@asynccontextmanager
-async def _watched(
-    session: Session, loss: Coroutine[Any, Any, str], on_lost: Callable[[], None] | None
-) -> AsyncIterator[None]:
-    """Cancel the block as soon as ``loss`` returns a reason."""
-
-    def on_loss(watching: asyncio.Task[str]) -> None:
-        if not watching.cancelled():
-            error = watching.exception()
-            session.lost = watching.result() if error is None else str(error) or repr(error)
-            with suppress(RuntimeError):  # the block has just finished
-                block.reschedule(asyncio.get_running_loop().time())
-            if on_lost is not None:
-                on_lost()
-
-    block = asyncio.timeout(None)
-    watching = asyncio.create_task(loss)
-    try:
-        async with block:
-            watching.add_done_callback(on_loss)
-            yield
-    except TimeoutError:
-        if not block.expired():
-            raise  # raised by the block itself
-    finally:
-        watching.remove_done_callback(on_loss)
-        watching.cancel()
-        await asyncio.gather(watching, return_exceptions=True)
-    session.check()
-
-
-async def best_effort(cleanup: Coroutine[Any, Any, None]) -> None:
-    """Run a cleanup for at most ``CLEAN_UP_S``, and ignore its failure."""
+async def best_effort(cleanup: Coroutine[Any, Any, None], limit_s: float = CLEAN_UP_S) -> None:
+    """Run a cleanup for at most ``limit_s``, and ignore its failure."""
     with suppress(KvnodeError, TimeoutError):
-        async with asyncio.timeout(CLEAN_UP_S):
+        async with runtime.timeout(limit_s):
             await cleanup

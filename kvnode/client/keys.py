@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote_to_bytes
 
 from kvnode.client import results
+from kvnode.client.durations import Duration
 from kvnode.client.origin import number_in, with_metadata
 from kvnode.client.requester import Requester
 from kvnode.client.results import Answer, History, KVPair, Page
@@ -52,7 +53,7 @@ class Keys:
         *,
         consistency: Consistency = "default",
         index: int | None = None,
-        wait_s: float = 0,
+        wait_s: Duration = 0,
         ttl: bool = False,
     ) -> Answer[KVPair | None]:
         """Read a key with the response's index and metadata, optionally as a blocking query.
@@ -182,7 +183,7 @@ class Keys:
 
         requester = self.requester
         return ChangeFeed(
-            requester.pool,
+            requester.open,
             requester.ssl,
             requester.bases,
             prefix,
@@ -249,7 +250,7 @@ class Keys:
         *,
         flags: int = 0,
         cas: int | None = None,
-        ttl_s: float | None = None,
+        ttl_s: Duration | None = None,
         acquire: str | None = None,
         release: str | None = None,
     ) -> bool:
@@ -261,7 +262,7 @@ class Keys:
             flags: An unsigned 64-bit integer to store with the value. Every write replaces it.
             cas: Write only if the pair has this ``modify_index``. 0 writes only if the key does not
                 exist.
-            ttl_s: Delete the key after this many seconds. Requires kvnode.
+            ttl_s: Delete the key after this time. Requires kvnode.
             acquire: A session ID. Lock the key for this session, and write only if that succeeds.
             release: A session ID. Unlock the key, and write only if this session holds it.
 
@@ -273,7 +274,7 @@ class Keys:
         query = make_query(
             flags=flags or None,
             cas=cas,
-            ttl=milliseconds(ttl_s),
+            ttl=milliseconds(ttl_s, "ttl_s"),
             acquire=acquire,
             release=release,
         )
@@ -287,7 +288,7 @@ class Keys:
         *,
         flags: int = 0,
         cas: int | None = None,
-        ttl_s: float | None = None,
+        ttl_s: Duration | None = None,
     ) -> bool:
         """Store a value as JSON, which ``KVPair.json`` reads. The other arguments are those of ``put``."""
         text = json.dumps(value, ensure_ascii=False, allow_nan=False)
@@ -298,7 +299,7 @@ class Keys:
         return reply.body
 
     async def add(
-        self, key: str, delta: int = 1, *, cas: int | None = None, ttl_s: float | None = None
+        self, key: str, delta: int = 1, *, cas: int | None = None, ttl_s: Duration | None = None
     ) -> int | None:
         """Atomically add to the decimal integer in a key. A missing key counts as 0. Requires kvnode.
 
@@ -306,7 +307,7 @@ class Keys:
             key: The key. It must not be empty or begin with a slash.
             delta: The amount to add. It and the result must fit a signed 64-bit integer.
             cas: Add only if the pair has this ``modify_index``. 0 adds only if the key does not exist.
-            ttl_s: A new TTL in seconds. None leaves the current one running.
+            ttl_s: A new TTL. None leaves the current one running.
 
         Returns:
             The new value, or None if the compare-and-set failed.
@@ -316,7 +317,9 @@ class Keys:
         """
         await self.requester.require_kvnode("a counter")
         body = await self._write(
-            "PUT", require_key(key), make_query(add=delta, cas=cas, ttl=milliseconds(ttl_s))
+            "PUT",
+            require_key(key),
+            make_query(add=delta, cas=cas, ttl=milliseconds(ttl_s, "ttl_s")),
         )
         return None if body.strip() == b"false" else results.parse_number(body)
 

@@ -10,21 +10,35 @@ import asyncio
 import inspect
 import logging
 import os
-from collections.abc import AsyncIterator, Callable, ItemsView, Iterator, Mapping, ValuesView
-from contextlib import asynccontextmanager
+from collections.abc import (
+    Callable,
+    ItemsView,
+    Iterator,
+    Mapping,
+    ValuesView,
+)
+from contextvars import copy_context
 from types import MappingProxyType
 from typing import Final
 
+from kvnode.client import runtime
+from kvnode.client.background import Job, TaskJob, ThreadJob, Work
+from kvnode.client.holding import best_effort
 from kvnode.client.origin import number_in
 from kvnode.client.requester import Requester
-from kvnode.client.results import parse_pairs
+from kvnode.client.results import KVPair, parse_pairs
 from kvnode.client.routes import blocking_query, kv_path
 from kvnode.client.watching import RETRY_S, WAIT_S
-from kvnode.errors import KvnodeError
+from kvnode.errors import BadRequest, KvnodeError
 
 _LOG: Final = logging.getLogger("kvnode.client")
 _RESPONSE_S: Final = 10.0
 """The time after the end of a blocking query's wait at which the node counts as unreachable."""
+_AFTER_FORK_S: Final = 0.1
+"""A forked child opens no connection for this long, because it may first close all descriptors, or exec."""
+_THREADED: Final[set[_Follower]] = set()
+
+OnChange = Callable[["LiveConfig"], object]
 
 
 class LiveConfig(Mapping[str, str]):
@@ -38,12 +52,26 @@ class LiveConfig(Mapping[str, str]):
         """Create an empty mapping. Only ``KvnodeClient.live_config`` calls this."""
         self._requester = requester
         self._prefix = prefix.rstrip("/") + "/" if prefix else ""
-        self._values: dict[str, str] = {}
-        """Replaced as a whole and never modified, so that readers need no lock."""
+        self._state: tuple[dict[str, str], tuple[KVPair, ...]] | None = None
+        """The values and their pairs. Replaced as a whole and never modified, so readers need no lock."""
+        self._follower: _Follower | None = None
         self._process: int | None = None
         """The ID of the process in which the mapping is being updated."""
         self.error: KvnodeError | None = None
         """The reason why the mapping cannot be updated at the moment, or None."""
+
+    def _read(self) -> tuple[dict[str, str], tuple[KVPair, ...]]:
+        if self._state is None:
+            raise BadRequest(
+                "the configuration is not loaded; call start(), or use it in a with block"
+            )
+        if (follower := self._follower) is not None:
+            follower.resume_after_fork()  # uWSGI forks without running Python's fork handlers
+        return self._state
+
+    @property
+    def _values(self) -> dict[str, str]:
+        return self._read()[0]
 
     def __getitem__(self, name: str) -> str:
         return self._values[name]
@@ -68,7 +96,7 @@ class LiveConfig(Mapping[str, str]):
 
     @property
     def is_current(self) -> bool:
-        """False during an outage, after the end of the block, and in a forked child."""
+        """False during an outage, after it is closed, and in a forked child until that has caught up."""
         return self.error is None and self._process == os.getpid()
 
     async def _update(self, index: int | None) -> int:
@@ -78,12 +106,13 @@ class LiveConfig(Mapping[str, str]):
             safe=True, wait_s=wait_s, allow_missing=True, try_s=wait_s + _RESPONSE_S,
             retry=index is None,  # a retry would block again, and hide the outage
         )  # fmt: skip
-        self._values = {
+        pairs = parse_pairs(reply.items)
+        values = {
             pair.key.removeprefix(self._prefix): pair.value.decode(errors="surrogateescape")
-            for pair in parse_pairs(reply.items)
+            for pair in pairs
             if pair.value or not pair.key.endswith("/")  # skip the markers of folders
         }
-        self.error = None
+        self._state, self._process, self.error = (values, pairs), os.getpid(), None
         return max(1, number_in(reply.headers, "X-Consul-Index"))
 
     def _failed(self, error: KvnodeError) -> None:
@@ -91,35 +120,92 @@ class LiveConfig(Mapping[str, str]):
             _LOG.warning("the configuration under %r may be out of date: %s", self._prefix, error)
         self.error = error
 
-    async def _follow(self, index: int, on_change: Callable[[LiveConfig], object] | None) -> None:
-        while True:
-            before = self._values
-            try:
-                # After a failure, read without blocking to clear the error promptly.
-                index = await self._update(None if self.error else index)
-            except KvnodeError as error:
-                self._failed(error)
-                await asyncio.sleep(RETRY_S)
-            if on_change is not None and self._values != before:
+
+class _Follower:
+    """Updates a mapping and calls ``on_change``, on the caller's event loop or else in a thread."""
+
+    def __init__(self, config: LiveConfig, on_change: OnChange | None, index: int) -> None:
+        self._config, self._on_change = config, on_change
+        self._context = copy_context()
+        self._is_blocking = runtime.is_blocking()
+        self._reported = config._values
+        self._claims: dict[int, object] = {os.getpid(): self}
+        """Marks the processes in which a job was started."""
+        self._jobs: dict[int, Job] = {}
+        config._follower = self
+        start = ThreadJob if self._is_blocking else TaskJob
+        self._jobs[os.getpid()] = start(lambda: self._follow(index))
+        if self._is_blocking:
+            _THREADED.add(self)
+
+    def resume_after_fork(self) -> None:
+        """Start following in this process, unless that has been done."""
+        process, claim = os.getpid(), object()
+        if self._claims.setdefault(process, claim) is not claim:
+            return
+        if self._is_blocking:
+            self._jobs[process] = ThreadJob(self._follow_in_child)
+        else:
+            _LOG.warning(
+                "the configuration under %r is not updated in a forked process; start it after the fork, "
+                "or use SyncKvnodeClient", self._config._prefix,
+            )  # fmt: skip
+
+    async def end(self) -> None:
+        _THREADED.discard(self)
+        self._config._follower = self._config._process = None
+        if (job := self._jobs.get(os.getpid())) is not None:
+            await best_effort(job.stop())
+
+    async def _follow_in_child(self) -> None:
+        await runtime.sleep(_AFTER_FORK_S)
+        await self._follow(None)
+
+    async def _follow(self, index: int | None) -> None:
+        config, process = self._config, os.getpid()
+        try:
+            while config._follower is self:
                 try:
-                    if inspect.isawaitable(result := on_change(self)):
-                        await result
-                except Exception:  # noqa: BLE001 - logged
-                    _LOG.exception("on_change of the configuration under %r failed", self._prefix)
+                    # After a failure, read without blocking to clear the error promptly.
+                    index = await config._update(None if config.error else index)
+                except KvnodeError as error:
+                    config._failed(error)
+                    await runtime.sleep(RETRY_S)
+                if self._on_change is not None and (values := config._values) != self._reported:
+                    await self._call(self._on_change)
+                    self._reported = values  # a child that is forked during the call repeats it
+        finally:
+            if config._process == process and config._follower in (self, None):
+                config._process = None
+
+    async def _call(self, on_change: OnChange) -> None:
+        try:
+            if self._is_blocking:
+                self._context.copy().run(_call_in_thread, on_change, self._config)
+            elif inspect.isawaitable(result := on_change(self._config)):
+                await result
+        except Exception:  # noqa: BLE001 - logged
+            _LOG.exception("on_change of the configuration under %r failed", self._config._prefix)
 
 
-@asynccontextmanager
-async def hold_live_config(
-    requester: Requester, prefix: str, on_change: Callable[[LiveConfig], object] | None
-) -> AsyncIterator[LiveConfig]:
-    """Load a prefix, and keep it current for the duration of a block."""
-    config = LiveConfig(requester, prefix)
-    index = await config._update(None)
-    config._process = os.getpid()
-    task = asyncio.create_task(config._follow(index, on_change))
-    try:
-        yield config
-    finally:
-        config._process = None
-        task.cancel()
-        await asyncio.wait([task])
+def _call_in_thread(on_change: OnChange, config: LiveConfig) -> None:
+    with runtime.application_code():
+        if inspect.isawaitable(result := on_change(config)):
+            asyncio.run(asyncio.wait_for(result, None))
+
+
+async def follow_config(
+    config: LiveConfig, requester: Requester, on_change: OnChange | None
+) -> Work:
+    """Load a mapping and keep it current. Return the function that stops the updates."""
+    config._requester = requester
+    return _Follower(config, on_change, await config._update(None)).end
+
+
+def _resume_all() -> None:
+    for follower in _THREADED.copy():
+        follower.resume_after_fork()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_resume_all)

@@ -14,10 +14,13 @@ from __future__ import annotations
 import asyncio
 import json
 import math
+import re
+import time
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from typing import Any, Final, Protocol
 
+from kvnode.client import runtime
 from kvnode.client.keys import Keys
 from kvnode.client.origin import number_in
 from kvnode.client.results import KVPair, parse_boolean, parse_pairs, parse_session
@@ -33,6 +36,7 @@ SHORTEST_WAIT_S: Final = 0.01
 """A wait of 0 would mean the default to the server, and no limit to aiohttp."""
 LOCK_DELAY_PAUSE_S: Final = 1.0
 """The retry interval while a key is free but cannot be acquired because of its lock-delay."""
+_TTL_LIMITS: Final = re.compile(r"Invalid Session TTL .* between \[(.+)=(.+)\]")
 
 
 class Lease:
@@ -58,53 +62,65 @@ class Lease:
             "LockDelay": f"{round(lock_delay_s * 1000)}ms",
             "NodeChecks": [],
         }
-        self._ttl_s = ttl_s
+        self.ttl_s = ttl_s
         self.valid_until = 0.0
-        """Until this time of the event loop's clock, the session cannot have expired."""
+        """Until this time of the monotonic clock, the session cannot have expired."""
         self.on_renewed: Callable[[float], None] | None = None
         """Called with ``valid_until`` after each renewal."""
         self.session_id = ""
 
     async def begin(self) -> None:
         """Create the session."""
-        loop = asyncio.get_running_loop()
-        began = loop.time()
+        began = time.monotonic()
         body = json.dumps(self._document).encode()
-        # A retry may create a second session, which holds nothing and expires.
-        reply = await self.client.requester.request(
-            "PUT", "/v1/session/create", body=body, safe=True
-        )
+        try:
+            # A retry may create a second session, which holds nothing and expires.
+            reply = await self.client.requester.request(
+                "PUT", "/v1/session/create", body=body, safe=True
+            )
+        except BadRequest as error:
+            if (limits := _TTL_LIMITS.search(str(error))) is None:
+                raise
+            raise BadRequest(
+                f"Invalid Session TTL: {self.ttl_s:g}s is not between {limits[1]} and {limits[2]}; "
+                "the servers' session_ttl_min_s sets the minimum"
+            ) from None
         self.session_id = parse_session(reply.body)
-        self.valid_until = began + self._ttl_s
-        if loop.time() > began + self._ttl_s / 3:  # retries used up much of the TTL
-            with suppress(KvnodeError):
-                await self._renew(loop.time() + self._ttl_s)
+        self.valid_until = began + self.ttl_s
+        with suppress(KvnodeError):
+            await self.refresh()  # retries may have used up much of the TTL
+
+    async def refresh(self, *, force: bool = False) -> bool:
+        """Renew the session if a quarter of its TTL has passed. Return False if it no longer exists."""
+        now = time.monotonic()
+        if not force and self.valid_until - now > self.ttl_s * 3 / 4:
+            return True
+        return await self._renew(now + self.ttl_s)
 
     async def _renew(self, deadline: float) -> bool:
         """Renew the session for another TTL. Return False if it no longer exists."""
-        sent_at = asyncio.get_running_loop().time()
+        sent_at = time.monotonic()
         reply = await self.client.requester.request(
             "PUT",
             f"/v1/session/renew/{self.session_id}",
             safe=True,
             allow_missing=True,
             deadline=deadline,
-            try_s=self._ttl_s / 4,
+            try_s=self.ttl_s / 4,
         )
         if reply.status == 404:
             return False
-        self.valid_until = sent_at + self._ttl_s
+        self.valid_until = sent_at + self.ttl_s
         if self.on_renewed is not None:
             self.on_renewed(self.valid_until)
         return True
 
     async def lost(self) -> str:
         """Keep renewing the session. Return the reason once it has ended or may have expired."""
-        loop = asyncio.get_running_loop()
         while True:
-            await asyncio.sleep(min(self._ttl_s / 3, max(0.0, self.valid_until - loop.time())))
-            if loop.time() > self.valid_until - SHORTEST_WAIT_S:
-                return f"the session could not be renewed for {self._ttl_s:g} s"
+            await runtime.sleep(min(self.ttl_s / 3, max(0.0, self.valid_until - time.monotonic())))
+            if time.monotonic() > self.valid_until - SHORTEST_WAIT_S:
+                return f"the session could not be renewed for {self.ttl_s:g} s"
             with suppress(KvnodeError):  # a failed request does not mean that the session has ended
                 if not await self._renew(self.valid_until):
                     return "the session has ended"
@@ -131,7 +147,7 @@ class Lease:
                 reply = await self._watch(path, index, query)
                 reason = why_lost(reply)
             except KvnodeError:
-                await asyncio.sleep(LOCK_DELAY_PAUSE_S)
+                await runtime.sleep(LOCK_DELAY_PAUSE_S)
                 continue
             if reason:
                 return reason
@@ -143,12 +159,12 @@ class Lease:
         The deadline is short enough to fail over from a hung node and learn of a loss before another
         client can acquire the lock.
         """
-        wait_s = 0.0 if index is None else min(WAIT_S, self._ttl_s / 2)
+        wait_s = 0.0 if index is None else min(WAIT_S, self.ttl_s / 2)
         if index is not None:
             query = [*query, ("index", str(index)), ("wait", f"{round(wait_s * 1000)}ms")]
         return await self.client.requester.request(
             "GET", path, query, safe=True, wait_s=wait_s, allow_missing=True,
-            deadline=asyncio.get_running_loop().time() + wait_s * 17 / 16 + self._ttl_s / 4,
+            deadline=time.monotonic() + wait_s * 17 / 16 + self.ttl_s / 4,
         )  # fmt: skip
 
     async def end(self) -> None:
@@ -192,19 +208,18 @@ class _Deadline:
 
     def __init__(self, wait_s: float | None) -> None:
         """Start the clock. None means no deadline."""
-        self._loop = asyncio.get_running_loop()
-        self._end = math.inf if wait_s is None else self._loop.time() + wait_s
+        self._end = math.inf if wait_s is None else time.monotonic() + wait_s
 
     @property
     def left_s(self) -> float:
-        return self._end - self._loop.time()
+        return self._end - time.monotonic()
 
     async def pause(self) -> bool:
         """Sleep before a retry. Return False if the deadline has passed."""
         left_s = self.left_s
         if left_s <= 0:
             return False
-        await asyncio.sleep(min(LOCK_DELAY_PAUSE_S, left_s))
+        await runtime.sleep(min(LOCK_DELAY_PAUSE_S, left_s))
         return True
 
 
@@ -299,16 +314,6 @@ class Semaphore:
 
     async def acquire(self, wait_s: float | None = None) -> bool:
         """Wait until this session is listed as a holder. See ``Held.acquire``."""
-        if not await _put(
-            self._client,
-            self.key,
-            self._value,
-            acquire=self._lease.session_id,
-            flags=SEMAPHORE_FLAGS,
-        ):
-            raise RemoteProtocolError(
-                f"{self.key} cannot be locked, although only this session uses it"
-            )
         wait_limit = _Deadline(wait_s)
         index: int | None = None
         while True:
@@ -316,6 +321,9 @@ class Semaphore:
                 pairs, found = await self._list(index, wait_limit.left_s)
                 index = None
                 lock, holders = self._read(pairs)
+                if not any(pair.key == self.key and pair.session for pair in pairs):
+                    await self._contend()
+                    continue
                 if self._lease.session_id in holders:
                     self.index = next(pair.modify_index for pair in pairs if pair.key == self.key)
                     return True
@@ -329,6 +337,15 @@ class Semaphore:
                 index = None
                 if not await wait_limit.pause():
                     raise
+
+    async def _contend(self) -> None:
+        session_id = self._lease.session_id
+        if not await _put(
+            self._client, self.key, self._value, acquire=session_id, flags=SEMAPHORE_FLAGS
+        ):
+            raise RemoteProtocolError(
+                f"{self.key} cannot be locked, although only this session uses it"
+            )
 
     async def lost(self) -> str:
         """Wait until this session is no longer listed as a holder, and return the reason."""

@@ -26,7 +26,7 @@ _HEAD_BYTES_MAX: Final = 1 << 20
 
 
 class PlainSender:
-    """A ``Sender`` that closes its connection after each request."""
+    """Sends requests under asyncio, and closes the connection after each."""
 
     def __init__(
         self, ssl: SSLContext | bool, server_name: str | None, connect_timeout_s: float, token: str
@@ -44,7 +44,7 @@ class PlainSender:
         try:
             async with asyncio.timeout(timeout_s):
                 reader, writer = await self._connect(request.url, where)
-                writer.write(self._serialize(request))
+                writer.write(serialize(request, self._token))
                 return await _read(reader)
         except TimeoutError as error:
             if writer is None:
@@ -60,9 +60,6 @@ class PlainSender:
         finally:
             if writer is not None:
                 writer.transport.abort()  # the response was read completely, or is no longer needed
-
-    async def close(self) -> None:
-        """Do nothing, because no connection stays open."""
 
     async def _connect(self, url: URL, where: str) -> tuple[StreamReader, StreamWriter]:
         """Try each of the host's addresses."""
@@ -100,21 +97,26 @@ class PlainSender:
             sock=sock, limit=_HEAD_BYTES_MAX, ssl=self._ssl, server_hostname=name
         )
 
-    def _serialize(self, request: Outgoing) -> bytes:
-        method, url, body, headers = request
-        lines = {
-            "Host": url.host_port_subcomponent or "",
-            "User-Agent": f"kvnode/{__version__}",
-            "Accept": "*/*",
-            "Connection": "close",
-            **headers,
-        }
-        if self._token:
-            lines["X-Consul-Token"] = self._token
-        if method != "GET":
-            lines["Content-Length"] = str(len(body or b""))
-        text = "".join(f"{name}: {value}\r\n" for name, value in lines.items())
-        return f"{method} {url.raw_path_qs} HTTP/1.1\r\n{text}\r\n".encode() + (body or b"")
+
+def serialize(request: Outgoing, token: str, *, keep_alive: bool = False) -> bytes:
+    """Return the bytes of an HTTP/1.1 request."""
+    method, url, body, headers = request
+    if not method.replace("-", "").isalpha():
+        raise ValueError(f"{method!r} is not an HTTP method")
+    body = bytes(body or b"")
+    lines = {
+        "Host": url.host_port_subcomponent or "",
+        "User-Agent": f"kvnode/{__version__}",
+        "Accept": "*/*",
+        "Connection": "keep-alive" if keep_alive else "close",
+        **headers,
+    }
+    if token:
+        lines["X-Consul-Token"] = token
+    if body or method != "GET":
+        lines.setdefault("Content-Length", str(len(body)))
+    text = "".join(f"{name}: {value}\r\n" for name, value in lines.items())
+    return f"{method} {url.raw_path_qs} HTTP/1.1\r\n{text}\r\n".encode() + body
 
 
 async def _read(reader: StreamReader) -> Reply:

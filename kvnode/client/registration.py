@@ -1,4 +1,4 @@
-"""Keeps a service instance registered and healthy for the duration of a block.
+"""Keeps a service instance registered and healthy.
 
 A registration belongs to the node that received it. After a failover, or behind a load balancer, a heartbeat
 can reach a node that does not know the check. The instance is then registered on that node, and removed from
@@ -7,24 +7,28 @@ the previous one.
 
 from __future__ import annotations
 
-import asyncio
 import ipaddress
 import json
 import logging
-import math
+import os
 import socket
-from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+import time
+import uuid
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 from yarl import URL
 
+from kvnode.client import background, runtime
 from kvnode.client.catalog_results import CheckStatus
+from kvnode.client.durations import Duration, positive_seconds
 from kvnode.client.holding import best_effort
 from kvnode.client.requester import Requester
+from kvnode.client.resolver import resolve
 from kvnode.client.routes import milliseconds, path_segment, string_list
+from kvnode.client.shared_instance import Heartbeat, SharedInstance
 from kvnode.errors import BadRequest, KvnodeError
-from kvnode.text.decoding import parse_duration_s
 
 _LOG: Final = logging.getLogger("kvnode.client")
 _RETRY_S: Final = 1.0
@@ -64,48 +68,95 @@ def service_definition(
     }
 
 
-@asynccontextmanager
-async def hold_registration(
+async def keep_registered(
+    registration: Registration,
     requester: Requester,
     definition: dict[str, Any],
-    ttl: str | float,
-    deregister_after: str | float,
-) -> AsyncIterator[Registration]:
-    """Register an instance, send its heartbeats, and deregister it. See ``KvnodeClient.service``."""
-    ttl_s = _seconds("ttl", ttl)
-    if not definition["ID"]:
-        definition["ID"] = f"{definition['Name']}-{socket.gethostname()}-{definition['Port']}"
-    definition["Check"] = {
+    ttl: Duration,
+    deregister_after: Duration,
+) -> background.Work:
+    """Register an instance and start its heartbeats. Return the function that deregisters it."""
+    ttl_s = positive_seconds("ttl", ttl)
+    check = {
         "TTL": milliseconds(ttl_s),
         "DeregisterCriticalServiceAfter": milliseconds(
-            _seconds("deregister_after", deregister_after)
+            positive_seconds("deregister_after", deregister_after)
         ),
     }
-    heartbeats = _Heartbeats(requester, definition, ttl_s)
-    task = None
+    heartbeats = _Heartbeats(registration, requester, definition | {"Check": check}, ttl_s)
     try:
-        await heartbeats.register()
-        task = asyncio.create_task(heartbeats.run())
-        yield heartbeats.registration
-    finally:
-        if task is not None:
-            task.cancel()
-            await asyncio.wait([task])
-        await best_effort(heartbeats.deregister())
+        await heartbeats.begin()
+    except BaseException:
+        await heartbeats.end()
+        raise
+    return heartbeats.end
 
 
 class _Heartbeats:
     """The requests of one registration."""
 
-    def __init__(self, requester: Requester, definition: dict[str, Any], ttl_s: float) -> None:
+    def __init__(
+        self,
+        registration: Registration,
+        requester: Requester,
+        definition: dict[str, Any],
+        ttl_s: float,
+    ) -> None:
         self._requester = requester
         self._definition = definition
         self._ttl_s = ttl_s
         self._try_s = max(ttl_s / 4, _RETRY_S)
-        self.registration = Registration(definition["ID"])
+        self.registration = registration
+        self._process, self._sender = os.getpid(), uuid.uuid4().hex
+        self._shared = SharedInstance()
+        self._job: background.Job | None = None
         self._id = path_segment(definition["ID"], "service ID")
         self._nodes: set[str] = set()
         """The names of the nodes that hold a registration. Consul's agents have an empty name here."""
+
+    async def begin(self) -> None:
+        """Register the instance, and start the heartbeats."""
+        await self._shared.join([self._id, *sorted(map(str, self._requester.bases))])
+        self._adopt(self._shared.latest())
+        sent_at = time.monotonic()
+        await self.register()
+        self._publish(sent_at)
+        self._job = background.start_isolated(self.run)
+
+    async def end(self) -> None:
+        """Stop the heartbeats, and deregister the instance unless another process still serves it."""
+        if self._process != os.getpid():
+            return
+        is_last = False
+        try:
+            if self._job is not None:
+                await self._job.stop()
+            if is_last := self._shared.leave():
+                self._adopt(self._shared.latest())
+                await best_effort(self.deregister())
+        finally:
+            self._shared.close(remove=is_last)
+
+    def _adopt(self, latest: Heartbeat | None) -> None:
+        if latest is not None:
+            self._nodes.update(latest.nodes)
+
+    def _publish(self, sent_at: float) -> None:
+        self._shared.record(
+            Heartbeat(self._sender, sent_at, self.registration.status, list(self._nodes))
+        )
+
+    async def _stand_by(self) -> None:
+        """Wait for as long as another process sends the same status on time."""
+        while (
+            (latest := self._shared.latest()) is not None
+            and latest.sender != self._sender
+            and latest.status == self.registration.status
+            and 0 <= time.monotonic() - latest.sent_at < self._ttl_s * 0.45
+        ):
+            self.registration.error = None
+            await runtime.sleep(self._ttl_s / 10)
+        self._adopt(latest)
 
     async def register(self) -> None:
         """Register the instance on the current node, and remove it from the previous ones."""
@@ -113,7 +164,7 @@ class _Heartbeats:
         if definition["Address"] is None:
             # Wait for the cluster first, because its name may not resolve yet.
             await self._requester.request("GET", "/v1/status/leader", safe=True, try_s=self._try_s)
-            address = await asyncio.to_thread(_local_address, self._requester.bases)
+            address = await _local_address(self._requester.bases)
             definition = definition | {"Address": address}
         check = definition["Check"] | {"Status": self.registration.status}
         node = await self._put("/v1/agent/service/register", definition | {"Check": check})
@@ -124,10 +175,12 @@ class _Heartbeats:
         await self._remove_except(node)
 
     async def run(self) -> None:
-        """Send three heartbeats per TTL, until the task is cancelled."""
+        """Send three heartbeats per TTL, until the job is cancelled."""
         registration, interval_s = self.registration, self._ttl_s / 3
         while True:
-            await asyncio.sleep(min(interval_s, _RETRY_S) if registration.error else interval_s)
+            await runtime.sleep(min(interval_s, _RETRY_S) if registration.error else interval_s)
+            await self._stand_by()
+            sent_at = time.monotonic()
             try:
                 try:
                     await self._remove_except(await self._report())
@@ -141,6 +194,7 @@ class _Heartbeats:
                 registration.error = error
             else:
                 registration.error = None
+                self._publish(sent_at)
 
     async def deregister(self) -> None:
         """Remove the instance from every node that holds it."""
@@ -169,20 +223,7 @@ class _Heartbeats:
         return reply.headers.get("X-Kvnode-Node", "")
 
 
-def _seconds(name: str, duration: str | float) -> float:
-    try:
-        seconds = float(duration)
-    except ValueError:
-        try:
-            seconds = parse_duration_s(str(duration))
-        except ValueError:
-            seconds = math.nan
-    if not 0.001 <= seconds < math.inf:
-        raise BadRequest(f"{name}: {duration!r} is not a positive duration, such as 10s")
-    return seconds
-
-
-def _local_address(bases: Sequence[URL]) -> str:
+async def _local_address(bases: Sequence[URL]) -> str:
     """Return this host's address on the route to the cluster. No packet is sent.
 
     For a node on loopback the result is empty, which selects the address that the node advertises.
@@ -192,9 +233,7 @@ def _local_address(bases: Sequence[URL]) -> str:
     """
     for base in bases:
         with suppress(OSError):
-            for family, kind, _, _, target in socket.getaddrinfo(
-                base.host, base.port, type=socket.SOCK_DGRAM
-            ):
+            for family, kind, _, _, target in await resolve(base, socket.SOCK_DGRAM):
                 with suppress(OSError), socket.socket(family, kind) as probe:
                     probe.connect(target)
                     address = ipaddress.ip_address(probe.getsockname()[0])

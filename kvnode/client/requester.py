@@ -2,25 +2,26 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import math
-import sys
+import time
 import uuid
 from collections.abc import Sequence
 from functools import partial
-from importlib import import_module
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 from yarl import URL
 
+from kvnode.client import runtime
 from kvnode.client.destination import DefaultDestination, Destination
 from kvnode.client.failures import OutcomeUnknown, error_from_response
 from kvnode.client.origin import is_denied_list, is_from_consul, is_not_found, is_success
 from kvnode.client.plain import PlainSender
+from kvnode.client.pools import Pools, load_aiohttp
 from kvnode.client.routes import Outgoing, Reply, base_url, route_url
 from kvnode.client.stalls import StallDetector
 from kvnode.client.tls import ClientTls
+from kvnode.client.transport import Transport
 from kvnode.errors import (
     BadRequest,
     KvnodeError,
@@ -34,33 +35,13 @@ from kvnode.net.backoff import Backoff
 if TYPE_CHECKING:  # aiohttp is slow to import
     import aiohttp
 
-    from kvnode.client.connections import Connections
-    from kvnode.client.login import Login
-
 _LOG = logging.getLogger("kvnode.client")
 _LOG_AFTER_S = 1.0
 """Retries are logged only after this time, because a failover normally takes less."""
-_CONNECTIONS = "kvnode.client.connections"
 _PAUSE_S = 0.1
 _PAUSE_MAX_S = 2.0
 _APPLIED_STATUSES = (409, 422)
 """Status codes that result from applying a write, and therefore hold for all of its attempts."""
-
-
-class Sender(Protocol):
-    """Sends one request, once."""
-
-    async def send(self, request: Outgoing, timeout_s: float) -> Reply:
-        """Return the response, regardless of its status.
-
-        Raises:
-            KvnodeError: No response was received.
-        """
-        ...
-
-    async def close(self) -> None:
-        """Close any open connections."""
-        ...
 
 
 class Requester:
@@ -84,11 +65,11 @@ class Requester:
         self.connect_timeout_s = connect_timeout_s
         self._patient = patient
         self._idempotent = idempotent
-        self._detecting = asyncio.Lock()
+        self._detecting = runtime.OneAtATime()
         self._logs_retries = True
         self._is_outage_logged = False
         self.bases: list[URL] = []
-        self._retired: list[tuple[Connections, Login | None]] = []
+        self._retired: list[Pools] = []
         """Pools of earlier destinations, which open streams may still use."""
         self._default: DefaultDestination | None = None
         if isinstance(destination, DefaultDestination):
@@ -97,7 +78,7 @@ class Requester:
 
     def _use(self, destination: Destination) -> None:
         self._destination = destination
-        addresses, tls, self._token, self._login = destination
+        addresses, tls = destination.addresses, destination.tls
         if not addresses:
             raise BadRequest("no address given")
         self.bases[:] = map(base_url, addresses)  # in place, because feeds share the list
@@ -114,7 +95,9 @@ class Requester:
             if len(self.bases) > 1
         ]
         """One for each address, or none if there is no other address to fail over to."""
-        self._connections: Connections | None = None
+        self._pools = Pools(
+            destination, self.bases, self.ssl, self.server_name, self.connect_timeout_s
+        )
         self._plain: PlainSender | None = None
 
     async def _update_destination(self, deadline: float | None = None) -> None:
@@ -122,10 +105,9 @@ class Requester:
             return
         await self._default.update(partial(self._identify, deadline))
         if self._default.current is not self._destination:
-            if self._connections is not None:
-                self._retired.append((self._connections, self._login))
+            self._retired.append(self._pools)
             self._use(self._default.current)
-        if deadline is not None and asyncio.get_running_loop().time() >= deadline:
+        if deadline is not None and time.monotonic() >= deadline:
             # aiohttp would treat a timeout of 0 or less as no limit
             raise Timeout("no time was left to send the request", took_effect="no")
 
@@ -143,7 +125,7 @@ class Requester:
         try:
             await probe.request(
                 "GET", "/v1/status/leader", [("stale", "")], safe=True, retry=retry,
-                deadline=deadline if retry else asyncio.get_running_loop().time() + self.connect_timeout_s,
+                deadline=deadline if retry else time.monotonic() + self.connect_timeout_s,
             )  # fmt: skip
         finally:
             await probe.close()
@@ -155,9 +137,9 @@ class Requester:
         This suits the command line, which sends few requests and reports failures itself.
         """
         self._logs_retries = False
-        if self._login is None and not any(base.user for base in self.bases):
+        if self._pools.login is None and not any(base.user for base in self.bases):
             self._plain = PlainSender(
-                self.ssl, self.server_name, self.connect_timeout_s, self._token
+                self.ssl, self.server_name, self.connect_timeout_s, self._destination.token
             )
 
     def use_pool(self) -> None:
@@ -165,43 +147,25 @@ class Requester:
         self._plain = None
 
     async def load(self) -> None:
-        """Import aiohttp in another thread, because the first import would stall the event loop."""
-        if self._plain is None and _CONNECTIONS not in sys.modules:
-            await asyncio.to_thread(import_module, _CONNECTIONS)
+        """Import aiohttp ahead of the first request, if that will need it."""
+        if self._plain is None:
+            await load_aiohttp()
 
-    async def open(self) -> Connections:
-        """Return the connection pool, creating it if necessary."""
+    async def open(self) -> Transport:
+        """Return the connection pool for the running coroutine, creating it if necessary."""
         await self._update_destination()
-        if self._connections is None:
-            await self.load()
-        if self._connections is None:  # another task may have created it meanwhile
-            from kvnode.client.connections import Connections, open_pool
-
-            self._connections = Connections(
-                open_pool(self._token, self._login),
-                self.bases,
-                self.ssl,
-                self.server_name,
-                self.connect_timeout_s,
-            )
-        return self._connections
+        return await self._pools.current()
 
     async def pool(self) -> aiohttp.ClientSession:
-        """Return the pool's aiohttp session."""
-        return (await self.open()).pool
+        """Return the aiohttp session of the running event loop."""
+        await self._update_destination()
+        return (await self._pools.of_loop()).pool
 
     async def close(self) -> None:
         """Close every connection. Idempotent; a later request opens new ones."""
-        if self._connections is not None:
-            self._retired.append((self._connections, self._login))
-            self._connections = None
-        while self._retired:
-            connections, login = self._retired.pop()
-            try:
-                if login is not None:
-                    await login.log_out()
-            finally:
-                await connections.close()
+        retired, self._retired = self._retired, []
+        for pools in (self._pools, *retired):
+            await pools.close()
 
     async def request(
         self,
@@ -230,21 +194,20 @@ class Requester:
                 kvnode.
             wait_s: The wait time of a blocking query. The server may add up to 1/16 of it (RC-65).
             allow_missing: Return a 404 from kvnode or Consul as a response instead of raising it.
-            deadline: The event-loop time at which to give up. Defaults to the client's timeout.
+            deadline: The monotonic time at which to give up. Defaults to the client's timeout.
             try_s: The timeout of one attempt if there are several addresses.
             retry: If False, raise the first failure. The next request still goes to the next address.
         """
-        loop = asyncio.get_running_loop()
         if deadline is None:
-            deadline = loop.time() + self._timeout_s + wait_s * 17 / 16
+            deadline = time.monotonic() + self._timeout_s + wait_s * 17 / 16
         await self._update_destination(deadline)
         once = once and self._idempotent
         headers = {"Idempotency-Key": uuid.uuid4().hex} if once else {}
         backoff = Backoff(_PAUSE_S, _PAUSE_MAX_S)
         unreachable, outcome_unknown, reason = 0, False, ""
-        first_query, started = query, loop.time()
+        first_query, started = query, time.monotonic()
         while True:
-            number, left_s = self._preferred, deadline - loop.time()
+            number, left_s = self._preferred, deadline - time.monotonic()
             url = route_url(self.bases[number], path, query)
             request = Outgoing(method, url, body, headers)
             attempt = self._once(request, min(left_s, try_s) if self._stalls else left_s)
@@ -274,16 +237,18 @@ class Requester:
                 if outcome_unknown:
                     error.took_effect = "unknown"  # regardless of the outcome of this last attempt
                 may_retry = safe or not outcome_unknown or (once and self._is_kvnode is not False)
-                if not may_retry or loop.time() + pause_s >= deadline:
+                if not may_retry or time.monotonic() + pause_s >= deadline:
                     raise
                 if outcome_unknown and not safe and not await self._supports_idempotency(deadline):
                     raise
-                self._log_outage(error, loop.time() + pause_s - started, deadline - loop.time())
-                await asyncio.sleep(pause_s)
+                self._log_outage(
+                    error, time.monotonic() + pause_s - started, deadline - time.monotonic()
+                )
+                await runtime.sleep(pause_s)
                 # aiohttp would treat a timeout of 0 or less as no limit
-                if loop.time() >= deadline:
+                if time.monotonic() >= deadline:
                     raise
-                query = _shorten_wait(first_query, wait_s, loop.time() - started)
+                query = _shorten_wait(first_query, wait_s, time.monotonic() - started)
 
     async def ask(self, *args: Any, missing_is_an_answer: bool = False, **options: Any) -> Reply:
         """Call ``request`` under its name in version 0.2.0, which had no ``KvnodeClient.request``."""
@@ -335,14 +300,13 @@ class Requester:
         """Send a request to which a running node responds immediately, even without a leader."""
         url = route_url(base, "/v1/status/leader", [("stale", "")])
         request = Outgoing("GET", url, None, {})
-        if self._login is None:
+        if self._pools.login is None:
             await self._once(request, timeout_s)
         else:  # the pool would wait for the login, which may be the slow request
-            sender = PlainSender(self.ssl, self.server_name, self.connect_timeout_s, "")
-            await sender.send(request, timeout_s)
+            await self._pools.send_unpooled(request, timeout_s)
 
     async def _once(self, request: Outgoing, timeout_s: float) -> Reply:
-        sender: Sender = self._plain or await self.open()
+        sender = await self.open() if self._plain is None or runtime.is_blocking() else self._plain
         reply = await sender.send(request, timeout_s)
         if "X-Kvnode-Node" in reply.headers:
             self._is_kvnode = True

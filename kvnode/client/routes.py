@@ -5,11 +5,14 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Literal, NamedTuple
 from urllib.parse import quote, urlencode
 
 from yarl import URL
 
+from kvnode.client.durations import Duration, seconds
+from kvnode.client.environment import split_addresses
 from kvnode.errors import BadRequest
 from kvnode.text.decoding import trim
 
@@ -86,6 +89,17 @@ def base_url(address: str) -> URL:
     return url.with_path(_ROUTE_SUFFIX.sub("", url.raw_path.rstrip("/")), encoded=True)
 
 
+def address_list(listed: str) -> list[str]:
+    """Split a string with several addresses. A comma in the password or path of a single one stays."""
+    parts = split_addresses(trim(listed))
+    with suppress(BadRequest):
+        url = base_url(listed)
+        if listed.count("://") <= 1 and "," not in (url.host or "") and ":" not in url.path:
+            return [listed]
+    is_list = "," in listed or all(":" in part for part in parts)
+    return parts if parts and is_list else [listed]
+
+
 def route_url(base: URL, path: str, query: Query = ()) -> URL:
     """Return the URL of a route. ``path`` is already encoded; non-UTF-8 bytes in ``query`` are
     preserved.
@@ -141,15 +155,16 @@ def make_query(
     return query
 
 
-def milliseconds(seconds: float | None) -> str | None:
-    """Format a duration for a query parameter."""
-    return None if seconds is None else f"{round(seconds * 1000)}ms"
+def milliseconds(duration: Duration | None, name: str = "duration") -> str | None:
+    """Format a duration for a query parameter. An error calls it ``name``."""
+    return None if duration is None else f"{round(seconds(name, duration) * 1000)}ms"
 
 
-def blocking_query(index: int | None, wait_s: float) -> tuple[list[tuple[str, str]], float]:
+def blocking_query(index: int | None, wait_s: Duration) -> tuple[list[tuple[str, str]], float]:
     """Return the parameters of a read that blocks if ``index`` is given, and its maximum wait time."""
     if index is None:
         return [], 0.0
+    wait_s = seconds("wait_s", wait_s or 0)
     return make_query(index=index, wait=milliseconds(wait_s or None)), wait_s or DEFAULT_WAIT_S
 
 

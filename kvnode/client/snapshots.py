@@ -2,27 +2,25 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import logging
-from collections.abc import AsyncGenerator, Callable
+import math
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import IO, Any, Final
 
-import aiohttp
-
-from kvnode.client.connections import Connections, from_exception
+from kvnode.client import runtime
 from kvnode.client.failures import error_from_response
 from kvnode.client.origin import is_success, number_in
 from kvnode.client.results import RestoreReport, Skipped
-from kvnode.client.routes import display_url, route_url
+from kvnode.client.routes import Outgoing, route_url
+from kvnode.client.transport import PIECE_BYTES, Stream, Transport
 from kvnode.errors import KvnodeError, PeerUnreachable, RemoteProtocolError
 
-PIECE_BYTES: Final = 256 << 10
 PATH: Final = "/v1/snapshot"
 
 
 async def save(
-    connections: Connections,
+    connections: Transport,
     sink: Callable[[bytes], None],
     *,
     stale: bool,
@@ -34,8 +32,8 @@ async def save(
         name: "" for name, is_set in (("stale", stale), ("unconfirmed", unconfirmed)) if is_set
     }
 
-    async def receive(response: aiohttp.ClientResponse) -> int:
-        async for piece in response.content.iter_chunked(PIECE_BYTES):
+    async def receive(response: Stream) -> int:
+        while piece := await response.read():
             sink(piece)
         return number_in(response.headers, "X-Consul-Index")
 
@@ -43,7 +41,7 @@ async def save(
 
 
 async def restore(
-    connections: Connections,
+    connections: Transport,
     archive: IO[bytes],
     size: int,
     progress: Callable[[int], None],
@@ -61,12 +59,12 @@ async def restore(
 
     async def pieces() -> AsyncGenerator[bytes, None]:
         archive.seek(0)
-        while data := await asyncio.to_thread(archive.read, PIECE_BYTES):
+        while data := await runtime.read_file(lambda: archive.read(PIECE_BYTES)):
             yield data
             progress(len(data))
 
-    async def receive(response: aiohttp.ClientResponse) -> int:
-        body = await response.read()
+    async def receive(response: Stream) -> int:
+        body = await response.read_all()
         index = number_in(response.headers, "X-Kvnode-Index")
         report = _read_report(body) if body else _without_report(index, tuple(options))
         (on_report or _warn_if_incomplete)(report)
@@ -107,32 +105,30 @@ def _warn_if_incomplete(report: RestoreReport) -> None:
 
 
 async def _send_to_any(
-    connections: Connections,
+    connections: Transport,
     method: str,
     query: dict[str, str],
     body: Callable[[], Any],
-    receive: Callable[[aiohttp.ClientResponse], Any],
+    receive: Callable[[Stream], Awaitable[int]],
     timeout_s: float,
     headers: dict[str, str] | None = None,
 ) -> int:
     """Send the request once, to the first node that accepts a connection."""
     failure: KvnodeError = PeerUnreachable("no address given", took_effect="no")
     for base in connections.bases:
+        request = Outgoing(method, route_url(base, PATH, list(query.items())), None, headers or {})
+        is_sent = False
         try:
-            async with connections.request(
-                method,
-                route_url(base, PATH, list(query.items())),
-                timeout_s=timeout_s,
-                body=body(),
-                headers=headers,
+            async with connections.stream(
+                request, timeout_s or math.inf, upload=body()
             ) as response:
+                is_sent = True
                 if not is_success(response.status, response.headers):
-                    text = await response.read()
-                    raise error_from_response(response.url, response.status, response.headers, text)
-                index: int = await receive(response)
-                return index
-        except (aiohttp.ClientError, TimeoutError) as error:
-            failure = from_exception(error, display_url(base))
-            if not isinstance(failure, PeerUnreachable) or failure.took_effect != "no":
-                raise failure from error
+                    text = await response.read_all()
+                    raise error_from_response(request.url, response.status, response.headers, text)
+                return await receive(response)
+        except PeerUnreachable as error:
+            if is_sent or error.took_effect != "no":
+                raise
+            failure = error
     raise failure

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
 from kvnode.client.routes import Reply
+from kvnode.client.scope import CURRENT, Scope
 from kvnode.errors import KvnodeError, Timeout
 
 OVERDUE_S: Final = 3.0
@@ -20,14 +22,16 @@ PROBE_S: Final = 2.0
 
 
 class StallDetector:
-    """Watches the requests to one node. All overdue requests share one probe."""
+    """Watches the requests to one node. The overdue requests of an event loop share one probe."""
 
     def __init__(self, origin: str, probe: Callable[[float], Awaitable[object]]) -> None:
         """``probe`` sends a trivial request to the node at ``origin``, with the given timeout."""
         self._origin = origin
         self._probe = probe
-        self._overdue: set[asyncio.Timeout] = set()
-        self._task: asyncio.Task[None] | None = None
+        self._overdue: dict[
+            asyncio.AbstractEventLoop, tuple[set[asyncio.Timeout], asyncio.Task[None]]
+        ] = {}
+        """The overdue requests of each event loop, and the task that probes for them."""
 
     async def watch(self, request: Awaitable[Reply], wait_s: float) -> Reply:
         """Return the response to a request, which the server may hold for ``wait_s``.
@@ -35,34 +39,52 @@ class StallDetector:
         Raises:
             Timeout: The node has stalled. The request may still take effect.
         """
-        limit = asyncio.timeout(None)
-        timer = asyncio.get_running_loop().call_later(wait_s + OVERDUE_S, self._suspect, limit)
+        if (scope := CURRENT.get()) is not None:
+            with scope.alarm(wait_s + OVERDUE_S, partial(self._probe_in, scope)):
+                return await request
+        loop, limit = asyncio.get_running_loop(), asyncio.timeout(None)
+        timer = loop.call_later(wait_s + OVERDUE_S, self._suspect, loop, limit)
         try:
             async with limit:
                 return await request
         except TimeoutError:
             if not limit.expired():
                 raise
-            raise Timeout(f"{self._origin}: no response in time", took_effect="unknown") from None
+            raise self._failure() from None
         finally:
             timer.cancel()
-            self._overdue.discard(limit)
-            if self._task is not None and not self._overdue:
-                self._task.cancel()
-                self._task = None
+            if loop in self._overdue:
+                limits, task = self._overdue[loop]
+                limits.discard(limit)
+                if not limits:
+                    task.cancel()
+                    del self._overdue[loop]
 
-    def _suspect(self, limit: asyncio.Timeout) -> None:
-        self._overdue.add(limit)
-        if self._task is None:
-            self._task = asyncio.create_task(self._keep_probing())
+    def _probe_in(self, scope: Scope) -> float:
+        if scope.run(self._has_stalled()):
+            raise self._failure()
+        return OVERDUE_S
 
-    async def _keep_probing(self) -> None:
+    def _suspect(self, loop: asyncio.AbstractEventLoop, limit: asyncio.Timeout) -> None:
+        if loop not in self._overdue:
+            limits: set[asyncio.Timeout] = set()
+            self._overdue[loop] = limits, loop.create_task(self._keep_probing(limits))
+        self._overdue[loop][0].add(limit)
+
+    async def _keep_probing(self, limits: set[asyncio.Timeout]) -> None:
         while True:
-            try:
-                await self._probe(PROBE_S)
-            except Timeout:
-                while self._overdue:
-                    self._overdue.pop().reschedule(0)
-            except KvnodeError:
-                pass  # a node that is shutting down rejects connections, but completes its requests
+            if await self._has_stalled():
+                while limits:
+                    limits.pop().reschedule(0)
             await asyncio.sleep(OVERDUE_S)
+
+    async def _has_stalled(self) -> bool:
+        try:
+            await self._probe(PROBE_S)
+        except KvnodeError as error:
+            # A node that is shutting down rejects connections, but completes its requests.
+            return isinstance(error, Timeout)
+        return False
+
+    def _failure(self) -> Timeout:
+        return Timeout(f"{self._origin}: no response in time", took_effect="unknown")

@@ -1,36 +1,49 @@
 """``SyncKvnodeClient``, the client for programs without an event loop.
 
-It has no logic of its own. Every method runs the ``KvnodeClient`` method of the same name on an event
-loop in another thread, and waits for the result.
+It has no logic of its own. Every method runs the ``KvnodeClient`` method of the same name in the calling
+thread, where it uses the blocking transport.
 """
 
 from __future__ import annotations
 
 import os
+import threading
 import weakref
-from collections.abc import Callable, Coroutine, Iterator
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
+from collections.abc import Callable, Coroutine
 from functools import partial, wraps
 from types import TracebackType
 from typing import (
     Any,
     Concatenate,
     Generic,
-    NamedTuple,
     ParamSpec,
     Protocol,
     Self,
     TypeVar,
 )
 
+import kvnode.client.blocking  # noqa: F401  (a fork must not interrupt its import in another thread)
+from kvnode.client import runtime
+from kvnode.client.background import Work
 from kvnode.client.catalog_results import ServiceInstance
 from kvnode.client.client import KvnodeClient
 from kvnode.client.feed import ChangeFeed
-from kvnode.client.loop_thread import LoopThread
+from kvnode.client.handles import Cleanups
+from kvnode.client.holding import best_effort
 from kvnode.client.results import Change, KVPair
+from kvnode.client.scope import Scope
+from kvnode.client.sync_calls import Calls
+from kvnode.client.sync_handles import (
+    SyncLiveConfigHandle,
+    SyncLockHandle,
+    SyncServiceHandle,
+    SyncSessionHandle,
+)
 from kvnode.client.transactions import Transaction
+from kvnode.errors import ClientClosed
 
 P = ParamSpec("P")
+R = TypeVar("R")
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
@@ -53,39 +66,20 @@ def _blocking(
 
     @wraps(method)
     def call(self: SyncKvnodeClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        client, thread = self._running()
-        return thread.run(method(client, *args, **kwargs))
+        return self._calls().run(method(self._client, *args, **kwargs))
 
     return call
 
 
-def _blocking_context(
-    method: Callable[Concatenate[Any, P], AbstractAsyncContextManager[T]],
-) -> Callable[Concatenate[SyncKvnodeClient, P], AbstractContextManager[T]]:
-    """Return a method for ``with`` from one for ``async with``."""
-
-    @wraps(method)
-    @contextmanager
-    def call(self: SyncKvnodeClient, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[T]:
-        client, thread = self._running()
-        with thread.hold(method(client, *args, **kwargs)) as value:
-            yield value
-
-    return call
-
-
-class _Running(NamedTuple):
-    """The client and its thread in one process."""
-
-    client: KvnodeClient
-    thread: LoopThread
-
-
-def _stop(processes: dict[int, _Running]) -> None:
-    """Stop this process's client and thread."""
-    running = processes.pop(os.getpid(), None)
-    if running is not None:
-        running.thread.stop()
+def _close(client: KvnodeClient, processes: dict[int, Calls]) -> None:
+    """End this process's calls and background work, and close its connections."""
+    calls = processes.get(os.getpid())
+    try:
+        if calls is not None:
+            Scope().run(best_effort(calls.interrupt()))
+        Scope().run(client.close())
+    finally:
+        processes.pop(os.getpid(), None)
 
 
 class _Items(Protocol[T_co]):
@@ -96,14 +90,35 @@ class _Items(Protocol[T_co]):
     def aclose(self) -> Coroutine[Any, Any, None]: ...
 
 
-class SyncIterator(Generic[T]):
-    """A blocking iterator. Close it with ``close``, or use it as a context manager."""
+async def _close_items(items: _Items[object], busy: threading.Lock) -> None:
+    if busy.acquire(blocking=False):  # otherwise the reader closes them
+        try:
+            await items.aclose()
+        finally:
+            busy.release()
 
-    def __init__(self, client: SyncKvnodeClient, thread: LoopThread, items: _Items[T]) -> None:
+
+def _discard(cleanups: Cleanups, cleanup: Work) -> None:
+    cleanups.pop(cleanup, None)
+    Scope().run(cleanup())
+
+
+class SyncIterator(Generic[T]):
+    """A blocking iterator. Use it as a context manager, or call ``close`` from any thread."""
+
+    def __init__(self, client: SyncKvnodeClient, thread: Calls, items: _Items[T]) -> None:
         """Wrap an asynchronous iterator. Only ``SyncKvnodeClient`` calls this."""
         self._client = client  # keeps the client from being garbage-collected and closed
-        self._thread = thread
+        self._calls = thread
         self._items = items
+        self._is_closed = False
+        self._readers: set[Scope] = set()
+        self._busy = threading.Lock()
+        """Held while ``_items`` runs."""
+        self._cleanup = partial(_close_items, items, self._busy)
+        cleanups = client._client._cleanups
+        cleanups[self._cleanup] = self._cleanup
+        weakref.finalize(self, _discard, cleanups, self._cleanup).atexit = False
 
     def __iter__(self) -> Self:
         """Return the iterator."""
@@ -112,7 +127,7 @@ class SyncIterator(Generic[T]):
     def __next__(self) -> T:
         """Wait for the next item."""
         try:
-            return self._thread.run(self._items.__anext__())
+            return self._read(self._items.__anext__)
         except StopAsyncIteration:
             raise StopIteration from None
 
@@ -130,10 +145,33 @@ class SyncIterator(Generic[T]):
         self.close()
 
     def close(self) -> None:
-        """Close the iterator. Idempotent."""
-        # If the thread is gone, the iterator was closed with it or belongs to the parent process.
-        if not self._thread.is_gone:
-            self._thread.run(self._items.aclose())
+        """Close the iterator. Idempotent; it ends the iteration of another thread."""
+        self._is_closed = True
+        for scope in self._readers.copy():
+            scope.cancel()
+        Scope().run(self._cleanup())
+
+    def _read(self, read: Callable[[], Coroutine[Any, Any, R]]) -> R:
+        async def read_alone() -> R:
+            await runtime.poll(lambda: self._busy.acquire(blocking=False))
+            try:
+                if self._is_closed:
+                    raise StopAsyncIteration
+                return await read()
+            finally:
+                self._busy.release()
+
+        self._readers.add(scope := Scope())
+        try:
+            return self._calls.run(read_alone(), scope)
+        except ClientClosed:
+            if self._is_closed and not self._calls.is_gone:
+                raise StopAsyncIteration from None
+            raise
+        finally:
+            self._readers.discard(scope)
+            if self._is_closed or self._calls.is_gone:
+                self.close()
 
 
 class SyncChangeFeed(SyncIterator[Change]):
@@ -143,7 +181,10 @@ class SyncChangeFeed(SyncIterator[Change]):
 
     def catch_up(self) -> tuple[Change, ...]:
         """Wait until the feed is ``ready``, and return the changes up to that point."""
-        return self._thread.run(self._items.catch_up())
+        try:
+            return self._read(self._items.catch_up)
+        except StopAsyncIteration:
+            raise ClientClosed("the feed was closed before it had caught up") from None
 
     @property
     def position(self) -> str:  # noqa: D102
@@ -166,21 +207,20 @@ class SyncKvnodeClient:
         with kv.lock("deploy"):
             ...
 
-    It is thread-safe, and also works in a thread that runs an event loop, as in a notebook. It connects
-    on first use and again after a fork, so one client can serve a whole program. It is closed
-    automatically on exit.
+    It is thread-safe and has no event loop, so it also works under gevent and in a notebook. It connects on
+    first use and again after a fork, so one client can serve a whole program. It is closed on exit.
 
     If a lock is lost, the ``with`` block is not interrupted, but raises ``LockLost`` when it ends. To
-    react sooner, call ``lock.check()`` or pass ``on_lost``. Callbacks run in the client's background
-    thread.
+    react sooner, call ``lock.check()`` or pass ``on_lost``. ``on_lost`` and ``on_change`` run in background
+    threads, and may call the client.
     """
 
     @_same_signature(KvnodeClient.__init__)
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         self._make = partial(KvnodeClient, *args, **kwargs)
-        self._make()  # validates the arguments immediately
-        self._processes: dict[int, _Running] = {}
-        weakref.finalize(self, _stop, self._processes)  # also runs when the interpreter exits
+        self._client = self._make()  # validates the arguments immediately
+        self._processes: dict[int, Calls] = {}
+        weakref.finalize(self, _close, self._client, self._processes)  # also runs at exit
 
     def __enter__(self) -> Self:
         """Return the client."""
@@ -196,24 +236,23 @@ class SyncKvnodeClient:
         self.close()
 
     def close(self) -> None:
-        """Release all locks and sessions, and close every connection. Idempotent; a later call
-        reconnects.
-        """
-        _stop(self._processes)
+        """End all locks, sessions, registrations and live configurations, and close every connection.
 
-    def _running(self) -> _Running:
-        """Return this process's client and thread. The first thread to call this starts them."""
+        Pending calls of other threads raise ``ClientClosed``. Idempotent; a later call reconnects.
+        """
+        _close(self._client, self._processes)
+
+    def _calls(self) -> Calls:
+        """Return this process's calls. The first use reads the environment and the TLS files again."""
         process = os.getpid()
-        running = self._processes.get(process)
-        if running is None:
-            client = self._make()
-            created = _Running(client, LoopThread(client.close))
-            running = self._processes.setdefault(process, created)
-            if running is created:
-                created.thread.start()
-            else:
-                created.thread.discard()
-        return running
+        calls = self._processes.get(process)
+        if calls is None:
+            calls = self._processes.setdefault(process, Calls(self._make().requester))
+        self._client.requester = calls.requester
+        return calls
+
+    def _run(self, work: Coroutine[Any, Any, T], *, is_cleanup: bool = False) -> T:
+        return self._calls().run(work, is_cleanup=is_cleanup)
 
     get = _blocking(KvnodeClient.get)
     read = _blocking(KvnodeClient.read)
@@ -235,14 +274,9 @@ class SyncKvnodeClient:
     roll_back = _blocking(KvnodeClient.roll_back)
     purge_history = _blocking(KvnodeClient.purge_history)
 
-    lock = _blocking_context(KvnodeClient.lock)
-    election = _blocking_context(KvnodeClient.election)
-    session = _blocking_context(KvnodeClient.session)
     sessions = _blocking(KvnodeClient.sessions)
     destroy_session = _blocking(KvnodeClient.destroy_session)
-    live_config = _blocking_context(KvnodeClient.live_config)
 
-    service = _blocking_context(KvnodeClient.service)
     services = _blocking(KvnodeClient.services)
     nodes = _blocking(KvnodeClient.nodes)
     instances = _blocking(KvnodeClient.instances)
@@ -276,26 +310,52 @@ class SyncKvnodeClient:
     confirm_snapshot = _blocking(KvnodeClient.confirm_snapshot)
     restore_snapshot = _blocking(KvnodeClient.restore_snapshot)
 
+    @_same_signature(KvnodeClient.lock)
+    def lock(self, *args: Any, **kwargs: Any) -> SyncLockHandle:  # noqa: D102
+        handle = self._client.lock(*args, **kwargs)
+        return SyncLockHandle(handle._cleanups, handle._begin)._run_with(self._run)
+
+    @_same_signature(KvnodeClient.election)
+    def election(self, *args: Any, **kwargs: Any) -> SyncLockHandle:  # noqa: D102
+        handle = self._client.election(*args, **kwargs)
+        return SyncLockHandle(handle._cleanups, handle._begin)._run_with(self._run)
+
+    @_same_signature(KvnodeClient.session)
+    def session(self, *args: Any, **kwargs: Any) -> SyncSessionHandle:  # noqa: D102
+        handle = self._client.session(*args, **kwargs)
+        return SyncSessionHandle(handle._cleanups, handle._begin)._run_with(self._run)
+
+    @_same_signature(KvnodeClient.service)
+    def service(self, *args: Any, **kwargs: Any) -> SyncServiceHandle:  # noqa: D102
+        handle = self._client.service(*args, **kwargs)
+        return (
+            SyncServiceHandle(handle.service_id)
+            ._bind(handle._cleanups, handle._begin)
+            ._run_with(self._run)
+        )
+
+    @_same_signature(KvnodeClient.live_config)
+    def live_config(self, *args: Any, **kwargs: Any) -> SyncLiveConfigHandle:  # noqa: D102
+        handle = self._client.live_config(*args, **kwargs)
+        return (
+            SyncLiveConfigHandle(handle._requester, handle._prefix)
+            ._bind(handle._cleanups, handle._begin)
+            ._run_with(self._run)
+        )
+
     @_same_signature(KvnodeClient.changes)
     def changes(self, *args: Any, **kwargs: Any) -> SyncChangeFeed:  # noqa: D102
-        client, thread = self._running()
-
-        async def create_feed() -> ChangeFeed:
-            return client.changes(*args, **kwargs)
-
-        return SyncChangeFeed(self, thread, thread.run(create_feed()))
+        return SyncChangeFeed(self, self._calls(), self._client.changes(*args, **kwargs))
 
     @_same_signature(KvnodeClient.watch_election)
     def watch_election(self, *args: Any, **kwargs: Any) -> SyncIterator[str]:  # noqa: D102
-        client, thread = self._running()
-        return SyncIterator(self, thread, client.watch_election(*args, **kwargs))
+        return SyncIterator(self, self._calls(), self._client.watch_election(*args, **kwargs))
 
     @_same_signature(KvnodeClient.watch_instances)
     def watch_instances(  # noqa: D102
         self, *args: Any, **kwargs: Any
     ) -> SyncIterator[tuple[ServiceInstance, ...]]:
-        client, thread = self._running()
-        return SyncIterator(self, thread, client.watch_instances(*args, **kwargs))
+        return SyncIterator(self, self._calls(), self._client.watch_instances(*args, **kwargs))
 
     @_same_signature(KvnodeClient.transaction)
     def transaction(self) -> Transaction[tuple[KVPair, ...]]:  # noqa: D102

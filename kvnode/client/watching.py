@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Final, TypeVar
 
+from kvnode.client import runtime
 from kvnode.client.results import Answer
 from kvnode.errors import NotNow
 
@@ -28,7 +28,7 @@ async def watch(read: Callable[[int | None], Awaitable[Answer[T]]]) -> AsyncGene
             current = await read(index)
         except NotNow:
             index = None
-            await asyncio.sleep(RETRY_S)
+            await runtime.sleep(RETRY_S)
             continue
         index = max(1, current.index)  # 0 would not block
         if last is None or current.value != last.value:

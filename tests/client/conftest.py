@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
+import threading
 from collections.abc import AsyncIterator, Iterator
 from urllib.request import Request, urlopen
 
 import pytest
 
 from kvnode.client import KvnodeClient
-from kvnode.client.loop_thread import LoopThread
 from kvnode.http import HttpContext, HttpServer, HttpSettings
 from tests.support.replicas import ObservedReplica
 
@@ -32,19 +33,15 @@ async def kv(virtual_time: None) -> AsyncIterator[KvnodeClient]:
 @pytest.fixture(scope="session")
 def shared_server() -> Iterator[str]:
     """The address of an HTTP server that runs in another thread."""
-    servers: list[HttpServer] = []
-
-    async def start() -> int:
-        servers.append(await serve())
-        return servers[0].port
-
-    async def close() -> None:
-        await servers[0].close()
-
-    thread = LoopThread(close)
+    loop = asyncio.new_event_loop()
+    thread = threading.Thread(target=loop.run_forever, daemon=True)
     thread.start()
-    yield f"127.0.0.1:{thread.run(start())}"
-    thread.stop()
+    server = asyncio.run_coroutine_threadsafe(serve(), loop).result()
+    yield f"127.0.0.1:{server.port}"
+    asyncio.run_coroutine_threadsafe(server.close(), loop).result()
+    loop.call_soon_threadsafe(loop.stop)
+    thread.join()
+    loop.close()
 
 
 @pytest.fixture

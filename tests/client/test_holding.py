@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import AsyncIterator
+from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -12,7 +14,8 @@ from kvnode.client import KvnodeClient
 from kvnode.client.locks import Lease, Mutex
 from kvnode.client.requester import Reply
 from kvnode.client.routes import Query
-from kvnode.errors import BadRequest, LockLost, Timeout, TransactionFailed
+from kvnode.errors import BadRequest, LockLost, NoLeader, Timeout, TransactionFailed
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 
@@ -104,6 +107,70 @@ async def test_lost_lock_cancels_the_block_immediately(kv: KvnodeClient) -> None
     assert events == ["lost"]
 
 
+async def test_lock_is_lost_at_its_deadline_without_any_background_work(
+    kv: KvnodeClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After a pause of the process, the application may run before the renewals do."""
+    events: list[str] = []
+
+    async def hold() -> None:
+        async with kv.lock("deploy", on_lost=lambda: events.append("lost")) as lock:
+            later = time.monotonic() + 15
+            with monkeypatch.context() as patch:
+                patch.setattr(time, "monotonic", lambda: later)
+                with pytest.raises(LockLost):
+                    lock.check()
+
+    with pytest.raises(LockLost, match="within its TTL"):
+        await hold()
+    assert events == ["lost"]
+
+
+@pytest.mark.parametrize("limit", [1, 2])
+async def test_waiter_outlasts_an_outage_and_the_loss_of_its_session(
+    kv: KvnodeClient, monkeypatch: pytest.MonkeyPatch, limit: int
+) -> None:
+    async def fail(*_arguments: object) -> Reply:
+        raise NoLeader
+
+    async def waiting_sessions() -> set[str]:
+        return {each.session_id for each in await kv.sessions()} - {
+            each.session_id for each in holders
+        }
+
+    holders = [kv.lock("job", limit=limit, ttl_s="1h") for _ in range(limit)]
+    for holder in holders:
+        assert await holder.acquire()
+    async with KvnodeClient(str(kv.requester.bases[0]), timeout_s=1) as other:
+        lock = other.lock("job", limit=limit, ttl_s=2)
+        waiting = asyncio.create_task(lock.acquire())
+        (first,) = await until(waiting_sessions)
+        with monkeypatch.context() as patch:
+            patch.setattr(other.requester, "_once", fail)
+            await asyncio.sleep(6)
+            await kv.destroy_session(first)
+            await holders[0].release()
+        assert await waiting
+        assert (await kv.get(lock.key)).session == lock.session_id != first
+
+
+async def test_lock_object_is_reusable_and_shared_by_tasks(kv: KvnodeClient) -> None:
+    lock, tokens = kv.lock("deploy", ttl_s=timedelta(minutes=1), lock_delay_s="1s"), []
+
+    async def work() -> None:
+        async with lock as held:
+            with pytest.raises(BadRequest, match="not reentrant"):
+                await lock.acquire()
+            assert not await kv.lock("deploy").acquire(timeout="50ms")
+            tokens.append(held.index)
+
+    await asyncio.gather(work(), work())
+    assert tokens[0] < tokens[1]
+    assert len(await lock(kv.sessions)()) == 1  # as a decorator
+    with pytest.raises(LockLost, match="not been acquired"):
+        await lock.release()
+
+
 async def test_error_in_the_block_propagates_and_releases_the_lock(kv: KvnodeClient) -> None:
     with pytest.raises(ZeroDivisionError):
         async with kv.lock("deploy"):
@@ -118,8 +185,10 @@ async def test_invalid_arguments_raise_bad_request(kv: KvnodeClient) -> None:
     with pytest.raises(BadRequest, match="at least 1"):
         async with kv.lock("deploy", limit=0):
             raise AssertionError
-    with pytest.raises(BadRequest, match="Invalid Session TTL"):
-        async with kv.lock("deploy", ttl_s=1e6):
+    with pytest.raises(
+        BadRequest, match="Invalid Session TTL: 90000s is not between 100ms and 24h"
+    ):
+        async with kv.lock("deploy", ttl_s="25h"):
             raise AssertionError
     with pytest.raises(BadRequest, match="UTF-8"):
         kv.transaction().put("\udcff", "1")  # it would write a different key

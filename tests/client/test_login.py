@@ -66,7 +66,7 @@ async def test_token_is_renewed_at_half_its_lifetime(
         await kv.put("shop/a", "1")
         first = await tokens(acl_client)
         loop = asyncio.get_running_loop()
-        login = kv.requester._login
+        login = kv.requester._pools.login
         assert 25 < login._renew_s - loop.time() < 31
         login._renew_s = loop.time()
         await kv.put("shop/a", "2")

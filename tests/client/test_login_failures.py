@@ -50,8 +50,8 @@ async def test_slow_renewal_does_not_delay_other_requests(proof: str) -> None:
         assert await kv.leader() == "s3cret"
         received.clear()
         released.clear()
-        assert kv.requester._login is not None
-        kv.requester._login._renew_s = 0
+        assert kv.requester._pools.login is not None
+        kv.requester._pools.login._renew_s = 0
         renewing = asyncio.create_task(kv.leader())
         await received.wait()
         assert await kv.leader() == "s3cret"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import aclosing
 
 import pytest
@@ -28,6 +29,17 @@ async def test_heartbeats_report_the_status_and_restore_the_registration(kv: Kvn
         async for instances in watch:
             if [each.status for each in instances] == ["warning"]:
                 break
+
+
+@pytest.mark.parametrize("first", [0, 1])
+async def test_last_worker_deregisters_a_shared_instance(kv: KvnodeClient, first: int) -> None:
+    workers = [await kv.service("web", port=80, ttl=1).start() for _ in range(2)]
+    await workers.pop(first).close()
+    for _ in range(10):
+        assert len(await kv.instances("web")) == 1
+        await asyncio.sleep(0.2)
+    await kv.close()
+    assert await kv.instances("web", passing=False) == ()
 
 
 @pytest.mark.parametrize("ttl", ["soon", 0, "-1s", float("inf")])

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gc
 import inspect
 import io
 import subprocess
@@ -17,6 +16,7 @@ from wsgiref.types import StartResponse, WSGIEnvironment
 import pytest
 
 from kvnode.client import KvnodeClient, SyncKvnodeClient
+from kvnode.client.background import ThreadJob
 from kvnode.errors import BadRequest, LockLost, Timeout, TransactionFailed
 
 
@@ -93,10 +93,9 @@ def test_a_lost_lock_ends_its_block_with_an_error(kv: SyncKvnodeClient) -> None:
         raise AssertionError
 
 
-def test_callback_cannot_call_the_client(kv: SyncKvnodeClient) -> None:
-    """The call would deadlock."""
-    with pytest.raises(RuntimeError, match="another thread"):
-        kv.save_snapshot(lambda _piece: kv.put("a", "1") and None)
+def test_callback_can_call_the_client(kv: SyncKvnodeClient) -> None:
+    kv.save_snapshot(lambda _piece: kv.put("a", "1") and None)
+    assert kv.keys() == ("a",)
 
 
 @pytest.mark.slow
@@ -139,48 +138,31 @@ def test_a_feed_ends_with_its_client(kv: SyncKvnodeClient) -> None:
             next(feed)
 
 
-def test_a_forgotten_lock_is_released_from_the_clients_own_thread(kv: SyncKvnodeClient) -> None:
-    """The garbage collector may run there."""
-    forgotten = [kv.lock("deploy")]
-    forgotten[0].__enter__()
-
-    async def collect() -> None:
-        forgotten.clear()
-
-    kv._running().thread.run(collect())
-    with kv.lock("deploy", wait_s=5):
+def test_forgotten_block_releases_its_lock(kv: SyncKvnodeClient) -> None:
+    kv.lock("deploy").__enter__()
+    with kv.lock("deploy"):
         pass
 
 
-def test_closed_client_releases_its_thread(kv: SyncKvnodeClient) -> None:
+def test_closed_client_releases_its_resources(kv: SyncKvnodeClient) -> None:
     """A web application may open and close a client for every request."""
     kv.get("a")
-    thread = weakref.ref(kv._running().thread)
+    calls = weakref.ref(kv._calls())
     kv.close()
-    gc.collect()
-    assert thread() is None
+    assert calls() is None
 
 
-AT_THE_END = """
-import asyncio, atexit, threading
-from kvnode.client.loop_thread import LoopThread
+def test_lock_works_when_no_thread_can_start(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """That is the case at interpreter exit, where a release may need a DNS lookup."""
 
-async def look_up():
-    print(len(await asyncio.get_running_loop().getaddrinfo("localhost", 80)) > 0)
+    def fail(*_arguments: object) -> None:
+        raise RuntimeError("can't create new thread at interpreter shutdown")
 
-thread = LoopThread(look_up)
-thread.start()
-thread.run(look_up())
-atexit.register(thread.stop)
-"""
-
-
-def test_dns_lookups_work_at_interpreter_exit() -> None:
-    """Releasing a lock at exit may need a new connection."""
-    done = subprocess.run(
-        [sys.executable, "-c", AT_THE_END], capture_output=True, text=True, check=False
-    )
-    assert (done.stdout, done.stderr) == ("True\nTrue\n", "")
+    monkeypatch.setattr(ThreadJob, "__init__", fail)
+    with SyncKvnodeClient(address.replace("127.0.0.1", "localhost")) as kv:
+        with kv.lock("deploy", ttl_s=600):
+            pass
+        assert kv.keys() == ()
 
 
 FORKED = """

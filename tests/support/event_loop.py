@@ -9,6 +9,8 @@ from typing import Any, Final
 
 import pytest
 
+from kvnode.client import background
+
 _SPEED: Final = 50
 """Virtual seconds per real second of idling. The kernel needs some real time, as for a delayed ACK."""
 _POLL_S: Final = 0.001
@@ -35,6 +37,7 @@ class VirtualTime:
         patch.setattr(time, "monotonic", self._time)
         patch.setattr(loop._selector, "select", self._select)
         patch.setattr(loop, "run_in_executor", self._submit)
+        patch.setattr(background, "start_isolated", background.TaskJob)  # renewals need this clock
 
     def _time(self) -> float:
         if threading.get_ident() != self._thread:

@@ -1,0 +1,49 @@
+"""Converts the durations that the client's methods accept."""
+
+from __future__ import annotations
+
+import math
+from contextlib import suppress
+from datetime import timedelta
+from typing import TypeAlias
+
+from kvnode.errors import BadRequest
+from kvnode.text.decoding import parse_duration_s
+
+Duration: TypeAlias = float | timedelta | str
+"""A number of seconds, a ``timedelta``, or a string such as ``10s`` or ``1m30s``."""
+
+
+def seconds(name: str, duration: Duration) -> float:
+    """Return a duration in seconds.
+
+    Raises:
+        BadRequest: The argument ``name`` is not a duration.
+    """
+    if math.isnan(result := _parse(duration)):
+        raise BadRequest(
+            f"{name}: {duration!r} is not a duration; pass seconds, a timedelta or a string such as '10s'"
+        )
+    return result
+
+
+def positive_seconds(name: str, duration: Duration) -> float:
+    """Return a finite duration of at least a millisecond in seconds, or raise ``BadRequest``."""
+    if not 0.001 <= (result := _parse(duration)) < math.inf:
+        raise BadRequest(f"{name}: {duration!r} is not a positive duration, such as 10s")
+    return result
+
+
+def limit_seconds(name: str, duration: Duration | None) -> float:
+    """Return a time limit in seconds. None is infinite."""
+    return math.inf if duration is None else seconds(name, duration)
+
+
+def _parse(duration: Duration) -> float:
+    if isinstance(duration, timedelta):
+        return duration.total_seconds()
+    with suppress(ValueError, TypeError):
+        return float(duration)
+    with suppress(ValueError):
+        return parse_duration_s(str(duration))
+    return math.nan

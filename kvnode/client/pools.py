@@ -1,0 +1,115 @@
+"""The connection pools of one destination: one for each event loop, and one for blocking calls."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import AsyncGenerator, Sequence
+from importlib import import_module
+from ssl import SSLContext
+from typing import TYPE_CHECKING, Final
+
+from yarl import URL
+
+from kvnode.client import runtime
+from kvnode.client.destination import Destination
+from kvnode.client.login import Login
+from kvnode.client.plain import PlainSender
+from kvnode.client.routes import Outgoing, Reply
+from kvnode.client.transport import Transport
+
+if TYPE_CHECKING:  # slow to import
+    from kvnode.client.blocking import BlockingPool
+    from kvnode.client.connections import Connections
+
+_CONNECTIONS: Final = "kvnode.client.connections"
+
+
+async def load_aiohttp() -> None:
+    """Import aiohttp in another thread, because the first import would stall the event loop."""
+    if _CONNECTIONS not in sys.modules:
+        await asyncio.to_thread(import_module, _CONNECTIONS)
+
+
+class Pools:
+    """Opens each pool on first use. All of them share one login."""
+
+    def __init__(
+        self,
+        destination: Destination,
+        bases: Sequence[URL],
+        ssl: SSLContext | bool,
+        server_name: str | None,
+        connect_timeout_s: float,
+    ) -> None:
+        self._bases = bases
+        self._settings = (ssl, server_name, connect_timeout_s)
+        self._token = destination.token
+        self.login = Login(*destination.login, self.send_unpooled) if destination.login else None
+        self._blocking: BlockingPool | None = None
+        self._by_loop: dict[
+            asyncio.AbstractEventLoop, tuple[Connections, AsyncGenerator[None, None]]
+        ] = {}
+
+    async def current(self) -> Transport:
+        """Return the pool that the running coroutine can use."""
+        if not runtime.is_blocking():
+            return await self.of_loop()
+        if (pool := self._blocking) is None:
+            pool = self._blocking = self._blocking_pool(self._token, self.login)
+        return pool
+
+    async def of_loop(self) -> Connections:
+        """Return the pool of the running event loop."""
+        await load_aiohttp()
+        loop = asyncio.get_running_loop()
+        if loop not in self._by_loop:
+            from kvnode.client.connections import Connections, open_pool
+
+            pool = Connections(open_pool(self._token, self.login), self._bases, *self._settings)
+            closer = _close_with_loop(pool)
+            self._by_loop[loop] = pool, closer
+            await anext(closer)
+            await self._close_pools(None)
+            return pool
+        return self._by_loop[loop][0]
+
+    async def send_unpooled(self, request: Outgoing, timeout_s: float) -> Reply:
+        """Send a request on a connection of its own, without the client's token."""
+        if not runtime.is_blocking():
+            return await PlainSender(*self._settings, "").send(request, timeout_s)
+        pool = self._blocking_pool("", None)
+        try:
+            return await pool.send(request, timeout_s)
+        finally:
+            await pool.close()
+
+    async def close(self) -> None:
+        """Log out and close the pools. The pool of another event loop is closed when that loop ends."""
+        blocking, self._blocking = self._blocking, None
+        try:
+            if self.login is not None:
+                await self.login.log_out()
+        finally:
+            if blocking is not None:
+                await blocking.close()
+            await self._close_pools(runtime.running_loop())
+
+    async def _close_pools(self, running: asyncio.AbstractEventLoop | None) -> None:
+        """Close the pool of the given loop, and those of closed loops."""
+        for loop in self._by_loop.copy():
+            if (loop is running or loop.is_closed()) and (entry := self._by_loop.pop(loop, None)):
+                await entry[1].aclose()
+
+    def _blocking_pool(self, token: str, login: Login | None) -> BlockingPool:
+        from kvnode.client.blocking import BlockingPool
+
+        return BlockingPool(self._bases, *self._settings, token, login)
+
+
+async def _close_with_loop(pool: Connections) -> AsyncGenerator[None, None]:
+    """Close a pool at the end of ``asyncio.run``, whose only hook is that it closes generators."""
+    try:
+        yield
+    finally:
+        await pool.close()

@@ -1,0 +1,68 @@
+"""Tracks the calls of a ``SyncKvnodeClient``, so that another thread or a signal handler can end them."""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import os
+import threading
+from collections.abc import Coroutine
+from typing import Any, TypeVar
+
+from kvnode.client import runtime
+from kvnode.client.requester import Requester
+from kvnode.client.scope import Scope
+from kvnode.errors import ClientClosed
+
+T = TypeVar("T")
+
+
+class _Interrupted(ClientClosed, concurrent.futures.CancelledError):
+    """Ends a pending call. Programs written for 0.3.0 catch the second base class."""
+
+
+class Calls:
+    """The calls of a client in one process, from its first use until it is closed."""
+
+    def __init__(self, requester: Requester) -> None:
+        self.requester = requester
+        self._process = os.getpid()
+        self._is_closed = False
+        self._pending: dict[Scope, tuple[int, bool]] = {}
+        """The thread of each call, and whether the call is a cleanup."""
+
+    @property
+    def is_gone(self) -> bool:
+        """Whether the client was closed, or these are the calls of the parent of a fork."""
+        return self._is_closed or self._process != os.getpid()
+
+    def run(
+        self, work: Coroutine[Any, Any, T], scope: Scope | None = None, *, is_cleanup: bool = False
+    ) -> T:
+        """Run a coroutine in this thread. Closing the client interrupts it, unless it is a cleanup."""
+        scope = scope or Scope()
+        self._pending[scope] = threading.get_ident(), is_cleanup
+        try:
+            if self.is_gone and not is_cleanup:
+                work.close()
+                raise ClientClosed(
+                    "the client was closed or the process has forked; start the operation again"
+                )
+            return scope.run(work)
+        except asyncio.CancelledError:
+            raise _Interrupted(
+                "the client was closed during the call, which may have taken effect"
+            ) from None
+        finally:
+            del self._pending[scope]
+
+    async def interrupt(self) -> None:
+        """Reject new calls, cancel the pending ones, and wait for those of other threads."""
+        self._is_closed = True
+        others = set()
+        for scope, (thread, is_cleanup) in self._pending.copy().items():
+            if not is_cleanup:
+                scope.cancel()
+            if thread != threading.get_ident():
+                others.add(scope)
+        await runtime.poll(lambda: others.isdisjoint(self._pending.copy()))

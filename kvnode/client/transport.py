@@ -1,0 +1,61 @@
+"""The interface between the client's logic and its two transports, ``connections`` and ``blocking``."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import AsyncIterable, Awaitable, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
+from typing import Final, NamedTuple, Protocol, runtime_checkable
+
+from yarl import URL
+
+from kvnode.client.routes import Outgoing, Reply
+
+PIECE_BYTES: Final = 256 << 10
+UNKNOWN_TOKEN: Final = b"ACL not found"
+"""The body of the response with status 403 to a token that has expired or was revoked."""
+
+
+class Stream(NamedTuple):
+    """A response whose body has not been read yet."""
+
+    status: int
+    headers: Mapping[str, str]
+    read: Callable[[], Awaitable[bytes]]
+    """Returns the next piece of the body, or no bytes at its end."""
+
+    async def read_all(self) -> bytes:
+        """Return the rest of the body."""
+        pieces = []
+        while piece := await self.read():
+            pieces.append(piece)
+        return b"".join(pieces)
+
+
+@runtime_checkable
+class Transport(Protocol):
+    """A connection pool. It sends each request once, and raises a ``KvnodeError`` if no response arrives."""
+
+    @property
+    def bases(self) -> Sequence[URL]:
+        """The base addresses of the nodes."""
+
+    async def send(self, request: Outgoing, timeout_s: float) -> Reply:
+        """Return the complete response, regardless of its status."""
+
+    def stream(
+        self,
+        request: Outgoing,
+        timeout_s: float = math.inf,
+        *,
+        silence_s: float = math.inf,
+        upload: AsyncIterable[bytes] | None = None,
+    ) -> AbstractAsyncContextManager[Stream]:
+        """Send a request whose response is read inside ``async with``.
+
+        Args:
+            request: The request.
+            timeout_s: The timeout of the whole exchange.
+            silence_s: The timeout of each read.
+            upload: The body in pieces. The request must have a ``Content-Length``.
+        """
