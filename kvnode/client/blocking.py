@@ -11,7 +11,7 @@ from base64 import b64encode
 from collections import deque
 from collections.abc import AsyncIterable, AsyncIterator, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
-from http.client import HTTPException, HTTPResponse, IncompleteRead
+from http.client import HTTPException, HTTPResponse
 from typing import TYPE_CHECKING, Final, cast
 
 from multidict import CIMultiDict
@@ -170,6 +170,7 @@ class _Exchange:
                     break
         with self._translating_errors():
             self._response.begin()
+        self._channel.may_end = self._response.length is None and not self._response.chunked
         return Stream(self._response.status, CIMultiDict(self._response.getheaders()), self._read)
 
     def _send(self, data: bytes) -> bool:
@@ -183,8 +184,6 @@ class _Exchange:
         data, self.unread = self.unread, b""
         with self._translating_errors():
             data = data or self._response.read1(PIECE_BYTES)
-            if not data and self._response.length:
-                raise IncompleteRead(b"", self._response.length)
         self.is_reusable = not data and not self._response.will_close
         return data
 
@@ -195,12 +194,11 @@ class _Exchange:
             yield
         except Expired:
             raise Timeout(f"{origin}: no response in time", took_effect="unknown") from None
-        except (OSError, IncompleteRead) as error:
+        except OSError as error:
             if _is_from_signal_handler(error):
                 raise
-            why = "the server closed it" if isinstance(error, HTTPException) else error
             raise PeerUnreachable(
-                f"{origin}: the connection broke: {why}", took_effect="unknown"
+                f"{origin}: the connection broke: {error}", took_effect="unknown"
             ) from error
         except HTTPException as error:
             raise InvalidHttp(f"{origin}: invalid HTTP response: {error!r:.200}") from error

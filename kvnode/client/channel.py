@@ -40,6 +40,8 @@ class Channel:
         """The monotonic time at which every wait expires."""
         self.silence_s = math.inf
         """The limit of a single wait."""
+        self.may_end = False
+        """Whether the end of the stream is expected. ``http.client`` would accept a truncated response."""
 
     def connect(self, address: Any) -> None:
         """Establish the TCP connection."""
@@ -140,5 +142,7 @@ class _Reader(io.RawIOBase):
 
     def readinto(self, buffer: Any) -> int:
         data = self._channel.receive(min(len(buffer), _BLOCK_BYTES))
+        if not data and not self._channel.may_end:
+            raise ConnectionError("the server closed it")
         buffer[: len(data)] = data
         return len(data)

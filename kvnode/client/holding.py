@@ -34,7 +34,15 @@ from kvnode.client.locks import (
 )
 from kvnode.client.results import Answer
 from kvnode.client.watching import watch
-from kvnode.errors import BadRequest, KvnodeError, LockLost, NotNow, Timeout, TookEffect
+from kvnode.errors import (
+    BadRequest,
+    KvnodeError,
+    LockLost,
+    NotNow,
+    RemoteProtocolError,
+    Timeout,
+    TookEffect,
+)
 
 CLEAN_UP_S: Final = 5.0
 """The timeout for releasing a lock or destroying a session. After it, the session's TTL cleans up."""
@@ -255,7 +263,7 @@ async def _wait_for_lock(lease: Lease, held: Held, deadline: float) -> bool:
         try:
             try:
                 is_acquired = await held.acquire(min(lease.ttl_s / 3, deadline - time.monotonic()))
-            except BadRequest:
+            except (BadRequest, RemoteProtocolError):  # also the result of a session that has ended
                 if await lease.refresh(force=True):
                     raise
             else:

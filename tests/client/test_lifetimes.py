@@ -124,7 +124,8 @@ async def test_another_task_can_close_a_feed(kv: KvnodeClient) -> None:
 
 
 def test_closing_the_client_ends_a_waiter(sync: SyncKvnodeClient, sent: Counter[str]) -> None:
-    assert (lock := sync.lock("awaited", ttl_s=600)).acquire()
+    lock = sync.lock("awaited", ttl_s=600)
+    assert lock.acquire()
     with ThreadPoolExecutor() as pool, sync:
         waiting = pool.submit(lock.acquire)
         block_until(lambda: sent["create"] == 2)
