@@ -68,7 +68,7 @@ def describe_class(name: str, cls: type) -> Iterator[str]:
     title = call(name, cls) if CONSTRUCTED.fullmatch(name) else f"`{name}`"
     listed = ", ".join(f"`{attribute}`" for attribute in attributes)
     yield f"- **{title}**: {summary(cls)}" + (f" Attributes: {listed}." if listed else "")
-    if rows and name != "SyncKvnodeClient":  # it has the methods of KvnodeClient
+    if rows and not re.fullmatch(r"Sync(KvnodeClient|\w+Handle)", name):  # as without "Sync"
         yield from rows.values()
 
 
