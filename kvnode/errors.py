@@ -165,6 +165,7 @@ class NotLeader(NotNow):
         self.leader_id = leader_id
 
 
+AWAITING_DATA = "No cluster leader has finished copying its data to this node; use another node"
 STOPPING = "this node is stopping"
 """The message of ``NoLeader`` on a node that no longer accepts requests."""
 

@@ -327,6 +327,7 @@ class AclFilteredStore(ReadableStore):
 
     def view(self) -> View:
         """Open a filtered point-in-time view. The caller must close it."""
+        self._whole.require_data()
         return _FilteredView(self.engine.snapshot(), self._meta, self.restored_index)
 
     def history(self, key: bytes, *, limit: int, bytes_max: int) -> Revisions:

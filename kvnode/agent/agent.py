@@ -35,6 +35,7 @@ from kvnode.agent.loop_monitor import LoopMonitor
 from kvnode.agent.metrics import DiskCollector, MemoryCollector, RaftCollector, TransportCollector
 from kvnode.agent.process import Process
 from kvnode.agent.quarantine_cleanup import QuarantineCleaner
+from kvnode.agent.reclaimer import Reclaimer, Usage
 from kvnode.agent.replica_log import ReplicaLog
 from kvnode.agent.report import report
 from kvnode.agent.security import Security
@@ -71,7 +72,7 @@ from kvnode.process.logs import Logs
 from kvnode.raft.types import NodeId
 from kvnode.replica.replica import Replica
 from kvnode.replica.settings import ReplicaSettings
-from kvnode.replica.state.restoring import Volume
+from kvnode.replica.volume import Volume
 from kvnode.transport.handshake import PROTOCOL
 from kvnode.transport.settings import TransportSettings
 from kvnode.transport.tcp import TcpTransport
@@ -291,6 +292,7 @@ class Agent:
         stack.callback(lambda: replica.store.close())
         stack.callback(replica.applier.abandon)
         stack.callback(replica.restorer.close)
+        stack.callback(replica.receiver.close)
         stack.callback(worker.close)
         self._replica = replica
         self._logs.name_of = partial(_name_of, replica)
@@ -301,7 +303,14 @@ class Agent:
     ) -> _Monitors:
         config, data_dir = self._config, disk.data_dir
         reserve = reserve_bytes(volume_bytes(config.data_dir))
-        replica.restorer.volume = Volume(data_dir.free_bytes, reserve)
+        replica.node.volume = Volume(data_dir.free_bytes, reserve)
+        reclaimer = Reclaimer(
+            usage=partial(_usage_of, replica),
+            step=lambda after: _engine_of(replica).reclaim(after, data_dir.free_bytes()),
+            reserve=reserve,
+            scheduler=self._loop,
+            worker=self._stack.enter_context(closing(ThreadWorker(self._loop))),
+        )
         space = DiskSpaceMonitor(
             free_bytes=data_dir.free_bytes,
             reserve=reserve,
@@ -309,9 +318,7 @@ class Agent:
             pause=partial(setattr, replica, "is_volume_full"),
             scheduler=self._loop,
             worker=disk.worker,
-            is_restoring=lambda: replica.store.staging() is not None,
-            rows=lambda: replica.store.count(),
-            reclaim=lambda free: _engine_of(replica).reclaim(free),
+            measured=reclaimer.poll,
         )
         self._stack.callback(space.stop)
         return _Monitors(
@@ -394,7 +401,10 @@ class Agent:
         )
         await self._keep_running(services.run(), "configured services")
         cleaner = QuarantineCleaner(
-            data_dir.path, config.old_data_keep_s, lambda: _is_caught_up(replica)
+            data_dir.path,
+            config.old_data_keep_s,
+            lambda: _is_caught_up(replica),
+            lambda: replica.cluster_id if replica.snapshot_space.shortage else "",
         )
         await self._keep_running(cleaner.run(), "old data")
         if config.node_meta or config.node_id:
@@ -582,6 +592,15 @@ def _engine_of(replica: Replica) -> RocksEngine:
     engine = replica.store.engine
     assert isinstance(engine, RocksEngine)
     return engine
+
+
+def _usage_of(replica: Replica) -> Usage | None:
+    store = replica.store
+    if replica.stopped or replica.applier.is_replacing_store or replica.sender.busy_with:
+        return None
+    if not replica.write_refusal and store.staging() is not None:
+        return None
+    return Usage(store.applied_index, store.count(), store.engine.size_bytes())
 
 
 def _name_of(replica: Replica, node_id: str) -> str:

@@ -116,6 +116,11 @@ def open_survivor(path: str, fs: FileSystem | None = None) -> Iterator[Survivor]
                 found.hard_state.term,
             )
             stack.callback(store.close)
+            if store.is_discarded:
+                raise BadRequest(
+                    f"the node of {path} discarded its outdated data to make space for the leader's: "
+                    "recover another node, or restore a backup"
+                )
             snapshots.discard()
         if not base.last.index and not entries:
             raise BadRequest(f"the node of {path} has not received any data from its cluster yet")

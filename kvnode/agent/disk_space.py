@@ -10,8 +10,7 @@ accepting entries of any kind, because the first failed write would terminate it
 vote and to serve reads, and catches up once there is space. ``wait_for_space`` handles a write that
 fails anyway.
 
-While writes are rejected, deletes still work. Their space is reclaimed immediately if a compacted copy
-of the remaining data fits on the volume. Otherwise the engine reclaims it gradually, and at a restart.
+While writes are rejected, deletes still work, and ``reclaimer`` frees their space.
 """
 
 from __future__ import annotations
@@ -32,8 +31,6 @@ _LOW_SPACE_RESERVES = 4
 """Below this multiple of the reserve, checks are more frequent, so that the writes between two checks
 fit into the reserve.
 """
-_RECLAIM_INTERVAL_S = 1.0
-"""The minimum interval between attempts to reclaim the space of deleted data."""
 _RESERVE_BYTES_MAX = 256 << 20
 _RESERVE_DIVISOR = 4
 _FULL_DIVISOR = 8
@@ -42,6 +39,8 @@ covers the log's next segment and one write buffer.
 """
 _HYSTERESIS = 1.25
 """A threshold is cleared only above this multiple of it, so that the state does not flap."""
+SETTLE_S = 1.0
+"""Writes also resume once the reserve has been free for this long, because no more may ever become free."""
 
 
 def reserve_bytes(volume_bytes: int) -> int:
@@ -73,9 +72,7 @@ class DiskSpaceMonitor:
         pause: Callable[[bool], None],
         scheduler: Scheduler,
         worker: Worker,
-        rows: Callable[[], int],
-        reclaim: Callable[[int], None],
-        is_restoring: Callable[[], bool] = lambda: False,
+        measured: Callable[[int], None],
     ) -> None:
         """Create the monitor. Polling begins with ``start``.
 
@@ -86,14 +83,9 @@ class DiskSpaceMonitor:
                 resume.
             pause: Called with True when the volume becomes full, and with False when it no longer is.
             scheduler: Schedules the next check.
-            worker: Runs ``free_bytes`` and ``reclaim``.
-            rows: Returns the number of keys. A lower number than before indicates deletions.
-            reclaim: Reclaims the space of deleted rows. It is called with the number of free bytes.
-            is_restoring: Returns whether a restore is in progress. A restore uses the reserve briefly and
-                often, so a shortage that overlaps with it ends as soon as the reserve is free again.
+            worker: Runs ``free_bytes``.
+            measured: Called with the number of free bytes after each check.
         """
-        self._is_restoring = is_restoring
-        self._overlaps_restore = False
         self._free_bytes = free_bytes
         self._reserve = reserve
         self._refuse = refuse
@@ -101,11 +93,9 @@ class DiskSpaceMonitor:
         self._scheduler = scheduler
         self._worker = worker
         self._stopped = False
-        self._rows = rows
-        self._reclaim = reclaim
-        self._rows_then = 0
-        """Number of keys at the last attempt to reclaim space."""
-        self._tried_at = 0.0
+        self._measured = measured
+        self._short_at = 0.0
+        """The time of the latest check that found less than the reserve."""
         self.free: int | None = None
         """The free bytes at the last poll, or None before the first."""
         self.is_rejecting = False
@@ -136,30 +126,18 @@ class DiskSpaceMonitor:
             log, event = (_LOG.error, "volume_full") if full else (_LOG.info, "volume_not_full")
             log(event, free_bytes=free)
             self._pause(full)
-        should_reject = _is_below(
-            free, self._reserve, self.is_rejecting and not self._overlaps_restore
-        )
-        self._overlaps_restore = should_reject and (self._overlaps_restore or self._is_restoring())
+        now = self._scheduler.time()
+        if free < self._reserve:
+            self._short_at = now
+        is_settling = self.is_rejecting and now - self._short_at < SETTLE_S
+        should_reject = _is_below(free, self._reserve, is_settling)
         if should_reject and not self.is_rejecting:
             self.is_rejecting = True
             reason = f"the volume is nearly full, {self._reserve >> 10} KiB of it must stay free"
             _LOG.error("volume_nearly_full", free_bytes=free, reserve_bytes=self._reserve)
-            self._rows_then = self._rows()
             self._refuse(reason)
         elif self.is_rejecting and not should_reject:
             self.is_rejecting = False
             _LOG.info("volume_has_space_again", free_bytes=free)
             self._refuse("")
-        elif self.is_rejecting:
-            self._reclaim_deleted(free)
-
-    def _reclaim_deleted(self, free: int) -> None:
-        now, rows = self._scheduler.time(), self._rows()
-        if rows >= self._rows_then or now - self._tried_at < _RECLAIM_INTERVAL_S:
-            return
-        self._rows_then, self._tried_at = rows, now
-        self._worker.submit(lambda: self._reclaim(free), self._reclaimed)
-
-    def _reclaimed(self, _: None, error: KvnodeError | None) -> None:
-        if error is not None:  # if the disk has failed, the next sync stops the node
-            _LOG.warning("space_not_reclaimed", error=str(error))
+        self._measured(free)

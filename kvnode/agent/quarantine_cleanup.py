@@ -2,7 +2,8 @@
 
 Each time a removed node returns, its old data moves to a new ``set-aside-*`` directory. That data is
 not needed once the node has caught up, but the newest copy is kept for ``old_data_keep_s`` so that an
-operator can inspect it. Corrupt data (decision 0008) is never deleted automatically, because it is
+operator can inspect it, unless the same cluster's current data needs the space.
+Corrupt data (decision 0008) is never deleted automatically, because it is
 evidence of a failing disk.
 
 One directory always remains, even if empty. It shows that the volume belonged to a cluster, so the node
@@ -15,11 +16,15 @@ import asyncio
 import shutil
 import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import structlog
 
+from kvnode.disk.files import OsFileSystem
+from kvnode.disk.identity import read_identity
 from kvnode.disk.quarantine import QUARANTINE_PREFIX, TARGET_NAME
+from kvnode.errors import KvnodeError
 
 _LOG = structlog.get_logger("kvnode.agent")
 
@@ -30,17 +35,25 @@ CATCH_UP_POLL_S = 5.0
 class QuarantineCleaner:
     """Periodically deletes old quarantine directories."""
 
-    def __init__(self, path: str, keep_s: float, is_complete: Callable[[], bool]) -> None:
+    def __init__(
+        self,
+        path: str,
+        keep_s: float,
+        is_complete: Callable[[], bool],
+        lacks_space_for: Callable[[], str] = str,
+    ) -> None:
         """Create the cleanup task.
 
         Args:
             path: The data directory.
             keep_s: How long the newest quarantined data is kept. Older copies are deleted immediately.
             is_complete: Returns whether this node is a member and has caught up.
+            lacks_space_for: Returns the cluster ID if the leader's snapshot does not fit; otherwise "".
         """
         self._path = Path(path)
         self._keep_s = keep_s
         self._is_complete = is_complete
+        self._lacks_space_for = lacks_space_for
 
     async def run(self) -> None:
         """Clean up as soon as the node has caught up, and then every ``INTERVAL_S`` until cancelled.
@@ -48,17 +61,36 @@ class QuarantineCleaner:
         Waiting for the interval first would let repeated scaling fill the volume with copies.
         """
         while True:
-            if not self._is_complete():
-                await asyncio.sleep(CATCH_UP_POLL_S)
+            if self._is_complete():
+                await self._run_removal(partial(self.remove, time.time()))
+                await asyncio.sleep(INTERVAL_S)
                 continue
-            try:
-                removed = await asyncio.to_thread(self.remove, time.time())
-            except OSError as error:
-                _LOG.warning("old_data_not_removed", error=str(error))
-            else:
-                if removed:
-                    _LOG.info("old_data_removed", paths=removed)
-            await asyncio.sleep(INTERVAL_S)
+            if cluster_id := self._lacks_space_for():
+                await self._run_removal(partial(self.remove_copies_of, cluster_id))
+            await asyncio.sleep(CATCH_UP_POLL_S)
+
+    async def _run_removal(self, remove: Callable[[], list[str]]) -> None:
+        try:
+            removed = await asyncio.to_thread(remove)
+        except (OSError, KvnodeError) as error:
+            _LOG.warning("old_data_not_removed", error=str(error))
+        else:
+            if removed:
+                _LOG.info("old_data_removed", paths=removed)
+
+    def _directories(self) -> list[Path]:
+        entries = self._path.glob(f"{QUARANTINE_PREFIX}*")
+        return [entry for entry in entries if entry.is_dir() and entry.name != TARGET_NAME]
+
+    def remove_copies_of(self, cluster_id: str) -> list[str]:
+        """Delete the outdated copies of a cluster's data, and return their paths. This call blocks."""
+        removed = []
+        for entry in self._directories():
+            identity = read_identity(OsFileSystem(), str(entry))
+            if identity is not None and identity.record.cluster_id == cluster_id:
+                _empty(entry)
+                removed.append(str(entry))
+        return removed
 
     def remove(self, now: float) -> list[str]:
         """Delete the data that is no longer kept, and return its paths. This call blocks.
@@ -66,11 +98,7 @@ class QuarantineCleaner:
         Raises:
             OSError: A file cannot be deleted.
         """
-        found = [
-            entry
-            for entry in self._path.glob(f"{QUARANTINE_PREFIX}*")
-            if entry.is_dir() and entry.name != TARGET_NAME
-        ]
+        found = self._directories()
         # A directory's modification time is the time at which the last file was moved into it.
         found.sort(key=lambda entry: entry.stat().st_mtime_ns)
         removed = []
@@ -78,9 +106,12 @@ class QuarantineCleaner:
             shutil.rmtree(entry)
             removed.append(str(entry))
         for newest in found[-1:]:
-            content = list(newest.iterdir())
-            if content and now - newest.stat().st_mtime >= self._keep_s:
-                for part in content:
-                    shutil.rmtree(part) if part.is_dir() else part.unlink()
+            if any(newest.iterdir()) and now - newest.stat().st_mtime >= self._keep_s:
+                _empty(newest)
                 removed.append(str(newest))
         return removed
+
+
+def _empty(directory: Path) -> None:
+    for part in sorted(directory.iterdir(), key=Path.is_file):  # the identity goes last
+        shutil.rmtree(part) if part.is_dir() else part.unlink()

@@ -18,6 +18,7 @@ _WARNINGS: Final = frozenset({
     "disk_slow", "disk_stalled", "loop_stalled", "lost_quorum", "member_lost", "member_stuck",
     "member_unreachable", "removal_not_reached", "removed_from_cluster", "restore_given_up",
     "scale_unknown", "snapshot_send_failed", "transfer_abandoned", "volume_handed_over",
+    "state_discarded",
 })  # fmt: skip
 _RETRIED: Final = frozenset({
     "became_candidate", "became_pre_candidate", "cluster_awaited", "snapshot_needed",

@@ -131,7 +131,8 @@ class AccessControl:
         token = find_by_secret(store.engine, key)
         if token is None:
             token = next((each for each in self.built_in() if each.secret == key), None)
-        if token is None:
+        # A discarded store has lost the rules that restrict the anonymous token.
+        if token is None or (store.is_discarded and key != self._management):
             raise PermissionDenied("ACL not found")
         warns = self._default_policy == "warn"
         authorizer = Authorizer(

@@ -91,6 +91,8 @@ class Revocations:
 
     def _check(self, secret: str, watched: _WatchedToken) -> None:
         """Bring a token up to date, and notify its subscribers if its permissions may have changed."""
+        if self._replica.store.is_discarded:
+            return
         engine, token = self._replica.store.engine, watched.token
         as_of = read_acl_index(engine.get)
         has_changed = as_of != watched.as_of and (

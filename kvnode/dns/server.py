@@ -231,6 +231,7 @@ class DnsServer:
     def _lookup(
         self, question: Question, known: ExternalRecords | None, *, is_tcp: bool
     ) -> DnsReply | None:
+        self._replica.store.require_data()
         if self._zone.owns(question.text):
             return self._zone.answer(question, self._visible(), known, is_tcp=is_tcp)
         return self._zone.reverse(question, self._visible())

@@ -382,6 +382,12 @@ class RawNode:
             read_index.broadcast_heartbeat(self._core)
         election.suspect_leader(self._core, node)
 
+    def require_snapshot(self, node: NodeId, committed: LogId) -> None:
+        """Report that a member can use only a snapshot; see ``replication.require_snapshot``."""
+        if self.role is Role.LEADER:
+            replication.require_snapshot(self._core, node, committed)
+            self._after_progress()
+
     def report_snapshot(self, node: NodeId, reached: Index | None) -> None:
         """Report the end of a snapshot stream to a member; see ``replication.report_snapshot``."""
         replication.report_snapshot(self._core, node, reached)

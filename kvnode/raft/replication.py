@@ -121,6 +121,20 @@ def _send_snapshot(core: Core, node: NodeId, progress: Progress, index: Index) -
     core.send(InstallSnapshot(core.id, node, core.term, meta))
 
 
+def require_snapshot(core: Core, node: NodeId, committed: LogId) -> None:
+    """Send a snapshot to a follower that has discarded its state for one at ``committed`` (RC-79).
+
+    A new leader may not know yet that the entry is committed, and may need this follower to commit any.
+    """
+    progress = core.progress.get(node)
+    if progress is None or progress.match_index >= committed.index:
+        return
+    if core.log.matches(committed) and core.log.commit_to(committed.index):
+        core.uncommitted_bytes = core.log.bytes_after(committed.index)
+    if progress.state is not ProgressState.SNAPSHOT and core.log.applied_index >= committed.index:
+        _send_snapshot(core, node, progress, core.log.applied_index)
+
+
 def report_snapshot(core: Core, node: NodeId, reached: Index | None) -> None:
     """Handle the end of a snapshot stream. ``reached`` is the snapshot's index, or None if it failed."""
     progress = core.progress.get(node)

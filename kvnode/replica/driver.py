@@ -39,7 +39,8 @@ from kvnode.replica.requests.pending import PendingRequests
 from kvnode.replica.requests.precomputer import Precomputer
 from kvnode.replica.state.applier import Applier
 from kvnode.replica.state.restoring import Restorer
-from kvnode.replica.state.snapshots import SnapshotReceiver, SnapshotSender
+from kvnode.replica.state.snapshot_receiver import SnapshotReceiver
+from kvnode.replica.state.snapshot_sender import SnapshotSender
 from kvnode.replica.statistics import RaftStatistics
 
 

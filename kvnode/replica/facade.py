@@ -261,9 +261,9 @@ class ReplicaFacade(Protocol):
         ...
 
     def await_restore_prepared(self, wait_s: float, done: Done[None]) -> None:
-        """Wait up to ``wait_s`` until every reachable voter has prepared the staged pieces of a restore.
+        """Wait up to ``wait_s`` until every reachable member has prepared the staged pieces of a restore.
 
-        Errors: ``DiskNearlyFull`` if a voter has no space for the restored state.
+        Errors: ``DiskNearlyFull`` if a member has no space for the restored state.
         """
         ...
 

@@ -14,7 +14,7 @@ from kvnode.replica.membership.removal import Removal
 from kvnode.replica.membership.rollback import RollbackDetector
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.service import PeerService
-from kvnode.replica.state.snapshots import SnapshotReceiver
+from kvnode.replica.state.snapshot_receiver import SnapshotReceiver
 
 
 class TransportListener:
@@ -51,9 +51,9 @@ class TransportListener:
         if node.stopped or not node.cluster_id:
             return
         # The core receives a snapshot only once it is complete and durable, never from this message.
-        # When the volume is full, entries are dropped as if lost in transit, and the leader resends
-        # them.
-        ignored = (InstallSnapshot, AppendEntries) if node.is_volume_full else InstallSnapshot
+        # Without space (RC-70) or without a state (RC-79), entries are dropped as if lost in transit.
+        drops_entries = node.is_volume_full or node.store.is_discarded
+        ignored = (InstallSnapshot, AppendEntries) if drops_entries else InstallSnapshot
         try:
             for message in messages:
                 if not isinstance(message, ignored):

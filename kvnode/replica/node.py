@@ -15,6 +15,7 @@ from kvnode.ports import IdentityStore, Journal, LogBase, Scheduler, Transport, 
 from kvnode.raft import RaftConfig, RawNode
 from kvnode.raft.types import Entry, HardState, Index, Member, NodeId, Role
 from kvnode.replica.settings import ReplicaSettings
+from kvnode.replica.volume import UNLIMITED, Volume
 from kvnode.scheduling import budget_table
 from kvnode.scheduling.budget import TimeBudget
 from kvnode.scheduling.steps import Job, Steps, run_slice
@@ -63,10 +64,13 @@ class NodeContext:
         self.trace = trace
         self._on_fatal = on_fatal
         self.store = store
-        self.raft: RawNode = self.make_raft(hard_state, base, entries, Index(store.applied_index))
+        applied = base.last.index if store.is_discarded else Index(store.applied_index)
+        self.raft: RawNode = self.make_raft(hard_state, base, entries, applied)
         """Replaced when this node bootstraps a cluster, so components must not cache it."""
         self.state, self.reason = "starting", ""
         self.stopped = False
+        self.volume: Volume = UNLIMITED
+        """Set by the agent."""
         self.write_refusal = ""
         """Why writes that add data are rejected (RC-70); empty if they are accepted. Set by the agent."""
         self.is_volume_full = False

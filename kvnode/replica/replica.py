@@ -82,8 +82,10 @@ from kvnode.replica.state.digest_check import DigestChecker
 from kvnode.replica.state.history import HistoryTrimmer
 from kvnode.replica.state.housekeeping import Housekeeper
 from kvnode.replica.state.recovery import recover
-from kvnode.replica.state.restoring import Restorer, await_staged
-from kvnode.replica.state.snapshots import SnapshotReceiver, SnapshotSender
+from kvnode.replica.state.restoring import Restorer, await_staged, serve_fits
+from kvnode.replica.state.snapshot_receiver import SnapshotReceiver
+from kvnode.replica.state.snapshot_sender import SnapshotSender
+from kvnode.replica.state.snapshot_space import SnapshotSpace
 from kvnode.replica.status import describe
 from kvnode.replica.watches import Watches
 from kvnode.scheduling.budget import WorkQueue
@@ -158,6 +160,7 @@ class Replica:
         self._build_watches(node)
         self._build_state(node, engines, snapshots)
         self.applier.loading = recovery.pending_snapshot
+        self.snapshot_space.awaited = recovery.awaited
         self._build_intake(node, lease_clock or scheduler.time)
         self._build_discovery(node, discover, tried)
         self._build_membership(node, scale)
@@ -166,8 +169,8 @@ class Replica:
         self._build_health_checks(node)
         self._build_driver(node)
         self._connect_store(node)
-        self._connect_transport(node)
         self._bind_facade(node)
+        self._connect_transport(node)
         self._ticks = 0
         self._ticked_at = scheduler.time()
 
@@ -208,9 +211,14 @@ class Replica:
         )
         self.digest_checker = DigestChecker(node, self.applier)
         self.sender = SnapshotSender(node, self.applier)
+        self.snapshot_space = SnapshotSpace(
+            node, self.applier, self.restorer, engines, snapshots, lambda at: self.upgrade.mark(at)
+        )
         self.receiver = SnapshotReceiver(
             node,
             self.applier,
+            self.restorer,
+            self.snapshot_space,
             engines,
             snapshots,
             step=self.step_snapshot,
@@ -425,6 +433,9 @@ class Replica:
             "report": self._serve_report,
             "digest": self.digest_checker.serve_digest,
             "diverged": self.digest_checker.serve_diverged,
+            "offer_snapshot": self.snapshot_space.serve_offer,
+            "request_snapshot": self.sender.serve_request,
+            "restore_fits": partial(serve_fits, self.await_restore_prepared),
             "has_room": self.step_down_monitor.serve_has_space,
             "prepare": self.precomputer.serve_prepare,
             "prepare_command": self.precomputer.serve_prepare_command,
@@ -517,7 +528,7 @@ class Replica:
     @property
     def reserve_bytes(self) -> int:
         """The disk space that must stay free (RC-70)."""
-        return self.restorer.volume.reserve
+        return self.node.volume.reserve
 
     def wake(self) -> None:
         """Schedule a driver cycle."""
@@ -602,6 +613,7 @@ class Replica:
             self.commits.sweep(now)
             self.deletions.measure(now)
             self.peers.poll(now)
+            self.receiver.drop_outdated_stream()
             self.lag.learn_start()
             stalled_s = self.driver.save_wait_s(now)
             self.lag.tick(SWEEP_TICKS, stalled_s)
@@ -612,9 +624,12 @@ class Replica:
                 self.upgrade.run()
                 self.membership_manager.run(now)
                 self.autopilot.run(now)
-                self.step_down_monitor.run(now)
+                # A stream can cause a shortage of space, and the next leader would start it over.
+                if self.sender.busy_with is None or not node.write_refusal:
+                    self.step_down_monitor.run(now)
         if self._ticks % (4 * SWEEP_TICKS) == 0 and node.cluster_id:
             self.housekeeper.run(now)
+            self.snapshot_space.request_snapshot()
             self.sessions.reap()
             self.digest_checker.run(now)
             self.scaling.run(now)
@@ -650,7 +665,8 @@ class Replica:
         # A leader's data is never behind an acknowledged write.
         behind_s = 0.0 if self.node.is_leader else max(hung_s, self.lag.own_stuck_s)
         self.contact.stalled_ms = int(behind_s * 1000)
-        self.isolation.update(behind_s > 0 or self.contact.lost_ms() >= LEADERLESS_MS)
+        is_behind = behind_s > 0 or self.node.store.is_discarded
+        self.isolation.update(is_behind or self.contact.lost_ms() >= LEADERLESS_MS)
 
     # -- callbacks that involve several components --------------------------------------------------
 
@@ -673,7 +689,8 @@ class Replica:
     def _serve_value(self, _sender: Hello, payload: Any, done: Done[Any]) -> None:
         key = payload if type(payload) is bytes else b""
         self.read(
-            Consistency.STALE, lambda _view, _error: done(pods.value_of(self.node, key), None)
+            Consistency.STALE,
+            lambda _view, error: done(None if error else pods.value_of(self.node, key), error),
         )
 
     def _session_changed(self, index: int, session_id: str, session: Session | None) -> None:

@@ -35,9 +35,9 @@ class ReplicaSettings(Config):
     command_bytes_max: int = ENTRY_BYTES_MAX
     """Maximum size of an encoded command, from a client or a peer."""
     snapshot_hold_s: float = 60.0
-    """How long a snapshot stream may delay log compaction (RC-39)."""
+    """How long after its latest chunk a snapshot may delay log compaction (RC-39)."""
     snapshot_pause_s: float = 1.0
-    """The delay before a failed snapshot stream to a follower is retried."""
+    """The initial delay before a failed snapshot stream to a follower is retried."""
     apply_steps_max: int = 200
     """Maximum number of apply steps, of a few microseconds each, per event-loop iteration."""
     reads_budget_s: float = budget_table.READS_S

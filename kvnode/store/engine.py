@@ -87,6 +87,22 @@ class StagedBatch(Protocol):
         ...
 
 
+class BulkWriter(Protocol):
+    """Fills an empty engine with rows in ascending order, without temporary space. Its methods block."""
+
+    def add(self, rows: Sequence[Row]) -> None:
+        """Add rows that sort after all earlier ones."""
+        ...
+
+    def finish(self) -> None:
+        """Make all rows visible. Other writes may follow."""
+        ...
+
+    def close(self) -> None:
+        """Release an unfinished file. Idempotent."""
+        ...
+
+
 class ReadableEngine(Protocol):
     """The read-only part of ``Engine``."""
 
@@ -138,6 +154,14 @@ class Engine(ReadableEngine, Protocol):
 
         Each step consumes a few rows, and staged rows use little memory.
         """
+        ...
+
+    def bulk_writer(self) -> BulkWriter:
+        """Start to fill this engine, which must be empty and have no readers."""
+        ...
+
+    def size_bytes(self) -> int:
+        """Return the approximate size on disk, including deleted rows that are not compacted yet."""
         ...
 
     def delete_range(self, start: bytes, stop: bytes) -> None:
@@ -192,6 +216,10 @@ class EngineFactory(Protocol):
         The old generation's files are removed when its engine is closed, or at the latest by the next
         ``open_current``.
         """
+        ...
+
+    def adopt_next(self) -> None:
+        """Before ``open_current``: switch to the next generation, if an earlier process has left one."""
         ...
 
     def retain_previous(self, is_retained: bool) -> None:

@@ -205,11 +205,10 @@ class BatchedWriter:
         self._batch_bytes = 0
 
 
-class _Loader:
-    """Verifies the rows of a snapshot and writes them to an engine."""
+class _Verifier:
+    """Verifies the rows of a snapshot."""
 
-    def __init__(self, engine: Engine) -> None:
-        self.batches = BatchedWriter(engine)
+    def __init__(self) -> None:
         self._last = b""
         self._tables = dict.fromkeys(sorted(TABLES), 0)
         self._digest = 0
@@ -252,7 +251,6 @@ class _Loader:
         elif table == STAMPS:
             decode_stamp_row(key, value)
         self._tables[table] += 1
-        self.batches.put(key, value)
 
     def verify(self, total: int, meta: Meta) -> None:
         tables = self._tables
@@ -299,36 +297,56 @@ def check_empty(engine: Engine) -> None:
             raise InvariantBroken("a snapshot can only be loaded into an empty engine")
 
 
-def load(engine: Engine, chunks: Iterable[bytes]) -> Meta:
-    """Load a snapshot into an empty engine, in small batches. This runs in a worker thread.
+class Loader:
+    """Loads a snapshot into an empty engine, chunk by chunk. Its methods block.
 
-    The meta record is written last, after everything has been verified. The caller must flush the
-    engine before making it current. After an error the engine has no meta record and must be discarded.
-
-    Returns:
-        The meta record of the loaded state.
+    After an error the engine has no meta record and must be discarded.
 
     Raises:
         CorruptLog: The snapshot is corrupt or truncated.
         DiskFailed: The engine failed to write.
         InvariantBroken: The engine is not empty.
     """
-    check_empty(engine)
-    loader = _Loader(engine)
-    meta: Meta | None = None
-    for chunk in chunks:
-        if meta is not None:
+
+    def __init__(self, engine: Engine) -> None:
+        check_empty(engine)
+        self.engine = engine
+        self._writer = engine.bulk_writer()
+        self._verifier = _Verifier()
+        self._meta: Meta | None = None
+
+    def add(self, chunk: bytes) -> None:
+        """Verify and write the next chunk."""
+        if self._meta is not None:
             raise CorruptLog("the snapshot has data after its last chunk")
-        last, rows = read_chunk(chunk)
-        if not last:
+        is_last, rows = read_chunk(chunk)
+        if not is_last:
             for key, value in rows:
-                loader.add(key, value)
-            continue
+                self._verifier.add(key, value)
+            self._writer.add(rows)
+            return
         if len(rows) != 1 or len(rows[0][0]) != _TOTAL.size:
             raise CorruptLog("the snapshot's last chunk has an unknown format")
         meta = decode_meta(rows[0][1])
-        loader.verify(_TOTAL.unpack(rows[0][0])[0], meta)
-    if meta is None:
-        raise CorruptLog("the snapshot is truncated: its last chunk is missing")
-    loader.batches.finish(meta)
-    return meta
+        self._verifier.verify(_TOTAL.unpack(rows[0][0])[0], meta)
+        self._meta = meta
+
+    def finish(self) -> Meta:
+        """Write and return the meta record. The caller must flush the engine before making it current."""
+        if self._meta is None:
+            raise CorruptLog("the snapshot is truncated: its last chunk is missing")
+        self._writer.finish()
+        self.engine.write([(META_KEY, encode_meta(self._meta))])
+        return self._meta
+
+    def close(self) -> None:
+        """Release everything except the engine. Idempotent."""
+        self._writer.close()
+
+
+def load(engine: Engine, chunks: Iterable[bytes]) -> Meta:
+    """Load a whole snapshot with a ``Loader``, and return its meta record."""
+    with closing(Loader(engine)) as loader:
+        for chunk in chunks:
+            loader.add(chunk)
+        return loader.finish()

@@ -9,7 +9,7 @@ from contextlib import closing
 from itertools import islice
 from typing import Final
 
-from kvnode.errors import CorruptLog
+from kvnode.errors import AWAITING_DATA, CorruptLog, NoLeader
 from kvnode.feature_levels import LEVEL
 from kvnode.scheduling.steps import Steps, finish, free
 from kvnode.store import revisions
@@ -82,6 +82,7 @@ class Store(ReadableStore):
 
     Attributes:
         engine: Holds the data. Only the store writes to it.
+        is_discarded: Whether the data was given up for a snapshot. No request may be served then.
         listeners: Maps each class in ``changes`` to a callback that takes its fields. Callbacks run in
             entry order after the whole batch has been written, and once after ``replace``. They must
             not raise or call ``apply_batch``.
@@ -99,6 +100,7 @@ class Store(ReadableStore):
         "_ring_first",
         "_ring_last",
         "engine",
+        "is_discarded",
         "leftovers",
         "listeners",
         "restored_index",
@@ -132,6 +134,7 @@ class Store(ReadableStore):
         last_restore = restore.read_restore_record(engine.get, restore.DONE_KEY)
         self.restored_index = last_restore.number if last_restore is not None else 0
         self._level = 0
+        self.is_discarded = False
         history.finish_trim(engine, self._meta)
         self.engine = engine
 
@@ -367,6 +370,19 @@ class Store(ReadableStore):
         finish(self._notify(changes))
         return old
 
+    def discard(self, empty: Engine) -> Engine:
+        """Switch to an empty engine until ``replace``, and return the old one. No listener is notified."""
+        old = self.engine
+        self.discard_precomputed()
+        self._open(empty)
+        self.is_discarded = True
+        return old
+
+    def require_data(self) -> None:
+        """Raise ``NoLeader`` if the data was discarded, for a read that runs later than it was permitted."""
+        if self.is_discarded:
+            raise NoLeader(AWAITING_DATA)
+
     def is_restore_due(self, command: RestoreFinish) -> bool:
         """Whether the command must be applied by ``restore.Rebuild`` and ``replace``, not
         ``apply_batch``.
@@ -435,6 +451,7 @@ class Store(ReadableStore):
 
     def view(self) -> View:
         """Open a point-in-time view for a long read. The caller must close it."""
+        self.require_data()
         return View(self.engine.snapshot(), self._meta, self.restored_index)
 
     def dump(self) -> Dump:

@@ -11,11 +11,15 @@
 Each chunk carries its CRC-32, and END carries the chunk count and total size (RC-36). A chunk that a
 bug loses or duplicates is therefore detected before it reaches the store. Any error aborts the stream
 at both ends. A retry starts again from the first chunk.
+
+If chunks queue up in front of the network, the sender compresses them (DEFLATED instead of CHUNK). On a fast
+network, compressing would take longer than sending.
 """
 
 from __future__ import annotations
 
 import asyncio
+import zlib
 from collections import deque
 from collections.abc import Callable
 from typing import Any, Final
@@ -34,6 +38,9 @@ CHUNK_SLACK_BYTES = 1024
 WIDE_WINDOW_LEVEL: Final = 2
 NARROW_WINDOW: Final = 4
 """A receiver below ``WIDE_WINDOW_LEVEL`` closes the stream when more chunks than this are unacknowledged."""
+BACKLOG_BYTES = 1 << 20
+_BACKLOG_CHUNKS: Final = 32
+"""The network counts as slow once this many consecutive chunks found ``BACKLOG_BYTES`` of unsent data."""
 
 
 class SnapshotStreamSender:
@@ -56,6 +63,8 @@ class SnapshotStreamSender:
         peer = connection.peer
         is_wide = peer is not None and peer.level >= WIDE_WINDOW_LEVEL
         self._window = self._settings.snapshot_window if is_wide else NARROW_WINDOW
+        self._may_compress = peer is not None and peer.level >= framing.LEVELS["SNAPSHOT_DEFLATED"]
+        self._backlogged = 0
         connection.snapshot = self
 
     async def run(
@@ -77,10 +86,11 @@ class SnapshotStreamSender:
                 raise KvnodeError(f"a snapshot chunk of {len(chunk)} bytes does not fit a frame")
             await self._until(self._is_window_open, stall_s)
             self._check(self._finished)
+            kind, data = await self._encode(chunk)
             self._sent += 1
             self._bytes += len(chunk)
             self._unacknowledged.append(len(chunk))
-            self._send((framing.SNAPSHOT_CHUNK, self._sent, crc32(chunk), chunk))
+            self._send((kind, self._sent, crc32(chunk), data))
         self._end_sent = True
         self._send((framing.SNAPSHOT_END, self._sent, self._bytes))
         await self._until(lambda: self._finished is not None, self._settings.snapshot_commit_s)
@@ -113,6 +123,18 @@ class SnapshotStreamSender:
 
     def _send(self, frame: tuple[Any, ...]) -> None:
         self._connection.send(pack_frame(frame, self._settings.frame_bytes_max))
+
+    async def _encode(self, chunk: bytes) -> tuple[int, bytes]:
+        """Return a chunk's frame kind and data. Once begun, compression lasts for as long as it helps."""
+        if self._backlogged < _BACKLOG_CHUNKS:
+            has_backlog = self._connection.write_buffer_size() >= BACKLOG_BYTES
+            self._backlogged = self._backlogged + 1 if has_backlog and self._may_compress else 0
+            return framing.SNAPSHOT_CHUNK, chunk
+        deflated = await asyncio.to_thread(zlib.compress, chunk, 1)
+        if len(deflated) < len(chunk) * 3 // 4:
+            return framing.SNAPSHOT_DEFLATED, deflated
+        self._backlogged = 0
+        return framing.SNAPSHOT_CHUNK, chunk
 
     async def _next(self, next_chunk: Callable[[Done[bytes]], None]) -> bytes:
         """Get the next chunk from the driver. Fails early if the peer aborts or the connection is lost."""
@@ -208,6 +230,9 @@ class SnapshotStreamReceiver:
         match frame:
             case (framing.SNAPSHOT_CHUNK, int(number), int(crc), bytes(chunk)):
                 self._on_chunk(number, crc, chunk)
+            case (framing.SNAPSHOT_DEFLATED, int(number), int(crc), bytes(data)):
+                bytes_max = self.connection.owner.settings.frame_bytes_max
+                self._on_chunk(number, crc, _inflate(data, bytes_max))
             case (framing.SNAPSHOT_END, int(count), int(length)):
                 if count != self._received or length != self._bytes:
                     raise RemoteProtocolError("the snapshot stream is not complete")
@@ -280,6 +305,14 @@ class SnapshotStreamReceiver:
 
     def _send(self, frame: tuple[Any, ...]) -> None:
         self.connection.send(pack_frame(frame))
+
+
+def _inflate(data: bytes, bytes_max: int) -> bytes:
+    """Decompress a chunk. One that exceeds ``bytes_max`` is truncated, and so fails its checksum."""
+    try:
+        return zlib.decompressobj().decompress(data, bytes_max)
+    except zlib.error as error:
+        raise RemoteProtocolError(f"a snapshot chunk could not be decompressed: {error}") from error
 
 
 def _ignore(_: KvnodeError | None) -> None:

@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from kvnode.agent.disk_space import DiskSpaceMonitor, reserve_bytes
+from kvnode.agent.disk_space import SETTLE_S, DiskSpaceMonitor, reserve_bytes
+from kvnode.agent.reclaimer import PAUSE_S, Reclaimer, Usage
 from kvnode.errors import DiskFailed, KvnodeError
 
 
@@ -45,12 +46,7 @@ class Volume:
 
     def __init__(self, free: int) -> None:
         self.free: int | KvnodeError = free
-        self.rows = 10
-        self.reclaimed: list[int] = []
         self.paused: list[bool] = []
-
-    def reclaim(self, free: int) -> None:
-        self.reclaimed.append(free)
 
     def free_bytes(self) -> int:
         if isinstance(self.free, KvnodeError):
@@ -64,7 +60,7 @@ def world() -> tuple[Loop, Volume, list[str], DiskSpaceMonitor]:
     watch = DiskSpaceMonitor(
         free_bytes=volume.free_bytes, reserve=100, refuse=messages.append, pause=volume.paused.append,
         scheduler=loop, worker=loop,
-        rows=lambda: volume.rows, reclaim=volume.reclaim,
+        measured=lambda _free: None,
     )  # fmt: skip
     watch.start()
     return loop, volume, messages, watch
@@ -150,40 +146,41 @@ def test_the_reserve_is_a_quarter_of_a_small_volume_and_bounded_on_a_large_one(
     assert reserve_bytes(volume) == reserve
 
 
-def test_space_is_reclaimed_after_deletes_while_writes_are_rejected(
+def test_writes_resume_if_little_more_than_the_reserve_stays_free(
     world: tuple[Loop, Volume, list[str], DiskSpaceMonitor],
 ) -> None:
-    """It is reclaimed once per batch of deletes, not at every check."""
-    loop, volume, messages, watch = world
-    volume.rows = 5
-    watch.start()
-    assert volume.reclaimed == [], "there is space"
-    volume.free = 50
-    watch.start()
-    assert messages[-1]
-    watch.start()
-    assert volume.reclaimed == [], "nothing was deleted since"
-    volume.rows = 3
-    for _ in range(3):
-        watch.start()
-    assert volume.reclaimed == [50]
-    volume.rows = 2
-    watch.start()
-    assert volume.reclaimed == [50], "a moment ago"
-    loop.now += 2.0
-    watch.start()
-    assert volume.reclaimed == [50, 50]
-
-
-@pytest.mark.parametrize("is_restoring", [False, True])
-def test_shortage_during_a_restore_ends_as_soon_as_the_reserve_is_free(is_restoring: bool) -> None:
-    loop, volume, restoring = Loop(), Volume(99), [is_restoring]
-    monitor = DiskSpaceMonitor(
-        free_bytes=volume.free_bytes, reserve=100, refuse=lambda _reason: None, pause=volume.paused.append,
-        scheduler=loop, worker=loop,
-        rows=lambda: volume.rows, reclaim=volume.reclaim, is_restoring=lambda: restoring[0],
-    )  # fmt: skip
-    monitor.start()
-    restoring[0], volume.free = False, 101
+    loop, volume, _, monitor = world
+    for volume.free in (99, 101):
+        run_next_check(loop)
+        assert monitor.is_rejecting
+    loop.now += SETTLE_S
     run_next_check(loop)
-    assert monitor.is_rejecting != is_restoring
+    assert not monitor.is_rejecting
+
+
+@pytest.mark.parametrize(
+    ("free", "usage", "is_swept"),
+    [
+        pytest.param(99, Usage(1, 100, 600), False, id="nearly full and unchanged"),
+        pytest.param(99, Usage(2, 100, 600), True, id="nearly full and overwritten"),
+        pytest.param(150, Usage(2, 100, 605), False, id="low and grown a little"),
+        pytest.param(150, Usage(2, 100, 620), True, id="low and grown"),
+        pytest.param(150, Usage(2, 95, 600), True, id="low and some keys deleted"),
+        pytest.param(900, Usage(2, 95, 900), False, id="plenty and some keys deleted"),
+        pytest.param(900, Usage(2, 50, 600), True, id="plenty and many keys deleted"),
+        pytest.param(99, None, False, id="snapshot in progress"),
+    ],
+)
+def test_space_is_reclaimed_when_that_may_help(
+    free: int, usage: Usage | None, is_swept: bool
+) -> None:
+    loop, usages, steps = Loop(), [Usage(1, 100, 600)], list[bytes]()
+    reclaimer = Reclaimer(
+        usage=lambda: usages[-1], step=steps.append, reserve=100, scheduler=loop, worker=loop
+    )
+    reclaimer.poll(99)
+    usages.append(usage)
+    for _ in range(3):
+        loop.now += PAUSE_S
+        reclaimer.poll(free)
+    assert len(steps) == 1 + is_swept

@@ -11,6 +11,10 @@ import pytest
 from kvnode.agent import quarantine_cleanup
 from kvnode.agent.background import background
 from kvnode.agent.quarantine_cleanup import QuarantineCleaner
+from kvnode.disk.files import OsFileSystem
+from kvnode.disk.identity import StoredIdentity, write_identity
+from kvnode.ports import IdentityRecord
+from tests.support.waiting import until
 
 NOW = 1_000_000.0
 
@@ -67,3 +71,20 @@ async def test_data_is_deleted_as_soon_as_the_node_has_caught_up(
             for _ in iter((old / "identity.json").exists, False):
                 await asyncio.sleep(0.001)
     assert request_count > 20
+
+
+async def test_only_an_intact_copy_of_the_same_cluster_gives_way_to_a_snapshot(
+    tmp_path: Path,
+) -> None:
+    for name, cluster_id in (("same", "ours"), ("other", "theirs"), ("damaged", "ours")):
+        identity = StoredIdentity(IdentityRecord(name, "n", cluster_id, "", 1), True, True)
+        write_identity(
+            OsFileSystem(), str(make_quarantine(tmp_path, f"set-aside-{name}", 0)), identity
+        )
+    cleaner = QuarantineCleaner(str(tmp_path), 1e9, lambda: False, lambda: "ours")
+    async with background(cleaner.run(), "old data"):
+        await until(lambda: not os.listdir(tmp_path / "set-aside-same"), "the copy is deleted")
+    assert cleaner.remove_copies_of("ours") == []
+    assert all(
+        (tmp_path / f"set-aside-{name}/state/file").exists() for name in ("other", "damaged")
+    )

@@ -224,13 +224,13 @@ class Machine:
 class Volume:
     """An ext4 image that is mounted on one machine at ``path``."""
 
-    def __init__(self, machine: Machine, size_mib: int) -> None:
-        """Create, format and mount the image."""
+    def __init__(self, machine: Machine, size_mib: int, name: str = "volume") -> None:
+        """Create, format and mount the image. The volumes of one machine need different names."""
         self.machine = machine
         self.size = size_mib << 20
-        self.path = machine.directory / "volume"
+        self.path = machine.directory / name
         self.path.mkdir()
-        self._image = machine.directory / "volume.ext4"
+        self._image = machine.directory / f"{name}.ext4"
         self._mounted = False
         self._format()
         self.mount()
@@ -274,6 +274,11 @@ class Volume:
         self.unmount()
         self._format()
         self.mount()
+
+    def delete(self) -> None:
+        """Unmount the volume, and free the space of its image."""
+        self.unmount()
+        self._image.unlink()
 
     def free_bytes(self) -> int:
         """Return the free space in bytes."""

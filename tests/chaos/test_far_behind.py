@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.guarantees import digests_equal
+from tests.chaos.guarantees import digests_equal, healthy
 from tests.support.ports import free_ports
 from tests.support.processes import (
     LONG_TIMEOUTS,
@@ -63,6 +63,27 @@ async def test_node_paused_for_12000_small_writes_catches_up(
 
         assert await cluster.get(stopped, "k11999") == "v"
         await cluster.ready()
+        await digests_equal(cluster)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("released", [0, 1], ids=["old leader", "old follower"])
+async def test_wiped_node_gets_a_snapshot_in_a_cluster_with_0_3_0(
+    tmp_path: Path, released: int
+) -> None:
+    nodes = cluster_nodes(tmp_path, flags=[*LONG_TIMEOUTS, "--log-entries-max=20"])
+    nodes[released].environment = environment("0.3.0")
+    leader, wiped, _ = nodes
+    async with running(nodes) as cluster:
+        await cluster.ready()
+        await cluster.make_leader(leader)
+        wiped.kill()
+        wiped.wipe()
+        await write_short_keys(cluster, leader, "k", 200)
+        await cluster.until(lambda: leader.events("log_compacted"), "the log is compacted")
+        wiped.start()
+        await healthy(cluster)
+        assert wiped.events("snapshot_loaded")
         await digests_equal(cluster)
 
 

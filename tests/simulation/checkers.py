@@ -334,6 +334,11 @@ class Invariants:
             leader = self.leaders[newest]
             raise Violation(f"{node} has a lease in term {term}, and {leader} leads term {newest}")
 
+    def check_state_is_dispensable(self, raw: RawNode) -> None:
+        """Check that a node without a state lacks a committed entry, so no quorum relies on it (RC-79)."""
+        if raw.log.matches(self.committed[-1].id):
+            raise Violation(f"{raw.id} holds every committed entry, but has discarded its state")
+
     def _check_active_membership(self, node: NodeId, raw: RawNode) -> None:
         """Check that the active membership matches its log entry, whether or not that is committed."""
         log, index = raw.log, raw.log.membership_index
@@ -422,7 +427,7 @@ class NoInvariants(Invariants):
         """Do nothing."""
 
     disk_hard_state = disk_entries = disk_writing = sending = observe = applied = recovered
-    began = check_lease_is_exclusive = recovered
+    began = check_state_is_dispensable = check_lease_is_exclusive = recovered
 
     def disk_base(self, *_: object, **__: object) -> None:
         """Do nothing."""

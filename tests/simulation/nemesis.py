@@ -233,9 +233,34 @@ class Nemesis:
             self.sim.note("volume full" if node.replica.is_volume_full else "volume nearly full")
         self.sim.world.after(self.rng.choice((0.3, 3.0, 8.0)), self.free_volumes, filled)
 
+    def _fault_nearly_full(self) -> None:
+        """Leave a node behind, and disturb it as soon as it discards its state for a snapshot (RC-79).
+
+        With this fault, no volume has space for two copies of the state (``SimNode._free_bytes``).
+        """
+        node = self.rng.choice(self.sim.machines)
+        if not node.is_up or self._membership() is None:
+            return
+        node.kill(False)
+        node.on_state_discarded = lambda: self.sim.world.after(
+            self.sim.swarm.disk_latency_s * self.rng.uniform(0, 20), self._disturb_snapshot, node
+        )
+        self.sim.world.after(self.rng.uniform(0.5, 2.5), self.sim.start, node)
+
+    def _disturb_snapshot(self, node: SimNode) -> None:
+        if not self.sim.faults_on:
+            return
+        victim = self.rng.choice((node, self.sim.leader(), None))
+        if victim is not None:
+            self._down_for(victim, power_lost=True)
+        else:
+            node.ballast_bytes = 1 << 30
+            self.sim.world.after(self.rng.uniform(0.1, 2.0), self.free_volumes, [node])
+
     def free_volumes(self, nodes: list[SimNode]) -> None:
         """Clear the low-space condition on the given nodes."""
         for node in nodes:
+            node.ballast_bytes = 0
             if node.replica is not None and node.build.is_current:
                 node.replica.write_refusal, node.replica.is_volume_full = "", False
 

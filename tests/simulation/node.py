@@ -21,7 +21,7 @@ from kvnode.raft.messages import Message
 from kvnode.raft.types import NodeId
 from kvnode.replica.replica import Replica
 from kvnode.replica.settings import ReplicaSettings
-from kvnode.replica.state.restoring import Volume
+from kvnode.replica.volume import Volume
 from tests.simulation.checkers import NoInvariants, Violation
 from tests.support.builds import CURRENT, Build
 from tests.support.clock import NodeClock, derive
@@ -61,6 +61,10 @@ class SimNode(Machine):
             # Only the initial nodes may bootstrap. Otherwise, enough empty nodes could bootstrap a
             # second cluster while the first one is down.
             self.settings = replace(self.settings, bootstrap_expect=0)
+        self.on_state_discarded = lambda: None
+        self._state_capacity = 0
+        self.ballast_bytes = 0
+        """The space that other files take away from snapshots."""
         self.expects_fatal = False
         """Whether a fault was injected that may stop the node."""
         self.decayed = False
@@ -176,13 +180,24 @@ class SimNode(Machine):
 
     def _start_replica(self) -> None:
         replica, raft = self.replica, self.replica.raft
-        if self.build.is_current and (self.ordinal + self.life) % 2:
-            # Too little space for a second copy, so this node defers the keys of a restore.
-            replica.restorer.volume = Volume(lambda: 1, reserve=1)
+        if self.build.is_current:
+            replica.node.volume = Volume(self._free_bytes, reserve=1)
         self.invariants.began(raft.id, raft.log.base, raft.log.last_index)
         self.cluster.trace(f"{self.name} is {raft.id} boot {self.record.boot} {raft.describe()}")
         self.notify("started", self)
         replica.start()
+
+    def _free_bytes(self) -> int:
+        """Return the space for further generations of the state."""
+        if not self.replica.applier.loading:
+            # Every other process has too little space for a second copy, and defers the keys of a restore.
+            return 1 if (self.ordinal + self.life) % 2 else 1 << 60
+        if "nearly_full" not in self.cluster.swarm.faults:
+            return 1 << 60
+        # The largest state so far fills 70% of the volume, even after the faults have ended.
+        largest = max(node.replica.store.engine.size_bytes() for node in self.cluster.up())
+        self._state_capacity = max(self._state_capacity, largest * 10 // 7)
+        return self._state_capacity - self.ballast_bytes - self.engines.used_bytes()
 
     def _settings(self) -> ReplicaSettings:
         """Return the settings for this process. With leases, election timeouts vary by a factor of 2."""
@@ -220,6 +235,8 @@ class SimNode(Machine):
         self.cluster.trace(f"{self.name} {event} {fields}")
         self.cluster.note(f"event {event}")
         self.notify("event", self, event, fields)
+        if event == "state_discarded":
+            self.on_state_discarded()
         if event == "completion_failed":
             raise Violation(f"{self.name}: a completion raised {fields}")
 
@@ -296,7 +313,10 @@ class SimNode(Machine):
             if lease is not None and lease.holds():
                 invariants.check_lease_is_exclusive(raft.id, raft.term)
         applied = replica.store.applied_index
-        if applied != self.applied:
+        if getattr(replica.store, "is_discarded", False):
+            if replica.snapshot_space.awaited is not None:
+                invariants.check_state_is_dispensable(raft)
+        elif applied != self.applied:
             if applied < self.applied:
                 raise Violation(f"{self.name}: applied fell from {self.applied} to {applied}")
             for index in range(self.applied + 1, applied + 1):

@@ -128,6 +128,8 @@ def draw(seed: int, *, mixed: bool | None = None, by_lease: bool | None = None) 
     workloads = {kind.name: weight for kind in WORKLOADS if (weight := kind.draw(seed))}
     if not mixed and size > 2 and derive(seed, "swarm/absence").random() < 0.05:
         extra[ABSENCE] = 5.0
+    if derive(seed, "swarm/nearly full").random() < 0.3:
+        extra["nearly_full"] = 3.0
     if mixed:
         extra["version"] = 4.0
         workloads[Upgrades.name] = 1.0

@@ -35,6 +35,7 @@ FAULT_EFFECTS = {
     "disk_error": "stopped by DiskFailed",
     "full_volume": "volume full",
     "grow": "node added",
+    "nearly_full": "event state_discarded",
     "remove": "removed",
     "roll_back": "volume rolled back",
     "scale": "event left_cluster",
@@ -80,6 +81,8 @@ def test_invariants_hold_under_each_fault(fault: str) -> None:
     faults, changes = [fault], {"by_lease": fault in USURPERS}
     if fault in {"clone", "roll_back"}:  # A copy becomes outdated only through a restart.
         faults, changes = [fault, "crash"], {"seconds": 15.0}
+    elif fault == "nearly_full":
+        changes = {"log_entries_max": 4}
     elif fault.startswith("dns"):  # Members use discovery only to find nodes that have moved.
         faults.append("move")
     cover(

@@ -94,6 +94,18 @@ def taken(batch: Iterable[Write]) -> Steps[list[Write]]:
     return rows
 
 
+class MemoryBulkWriter:
+    """Writes each group of rows as a batch, see ``BulkWriter``."""
+
+    def __init__(self, engine: MemoryEngine) -> None:
+        self.add = engine.write
+
+    def finish(self) -> None:
+        """Do nothing, because no row is buffered."""
+
+    close = finish
+
+
 class MemoryEngine:
     """An ordered map in memory, see ``Engine``."""
 
@@ -133,6 +145,13 @@ class MemoryEngine:
         rows = yield from taken(batch)
         yield lambda: None
         return StagedRows(rows)
+
+    def bulk_writer(self) -> MemoryBulkWriter:
+        return MemoryBulkWriter(self)
+
+    def size_bytes(self) -> int:
+        """Return the size of the rows, or 0 if the engine is closed."""
+        return 0 if self._closed else sum(len(k) + len(v) for k, v in dict.items(self._rows))
 
     def delete_range(self, start: bytes, stop: bytes) -> None:
         """Delete a range as a batch of its own, which a crash can lose."""
@@ -200,6 +219,11 @@ class MemoryEngineFactory:
         self._next.previous, self._current.previous = self._current, None
         self._current, self._next = self._next, None
 
+    def adopt_next(self) -> None:
+        """Make a remaining next generation current."""
+        if self._next is not None:
+            self.switch_to_next()
+
     def retain_previous(self, is_retained: bool) -> None:
         """Do nothing, because closing an engine never deletes its disk."""
 
@@ -210,4 +234,5 @@ class MemoryEngineFactory:
     def crash(self, keep: int = 0) -> None:
         """Lose all unflushed batches except the first ``keep``. Open engines must not be used again."""
         self._current.crash(keep)
-        self._next = None
+        if self._next is not None:
+            self._next.crash(0)

@@ -15,7 +15,7 @@ from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.commands.sessions import KvLock, SessionCreate, SessionDestroy
 from kvnode.store.encoding.records import META_KEY, RELEASE
 from kvnode.store.engine import Engine, Write
-from kvnode.store.snapshot import CHUNK_BYTES, LOAD_ROWS_MAX, Dump, load, read_chunk
+from kvnode.store.snapshot import CHUNK_BYTES, Dump, load, read_chunk
 from kvnode.store.store import Store
 from tests.store.checks import check
 from tests.store.memory import MemoryEngine
@@ -107,8 +107,8 @@ def test_chunks_respect_the_size_limit_and_a_large_row_gets_its_own() -> None:
     assert len(chunks) >= 5
 
 
-def test_loading_writes_small_batches_and_the_applied_index_in_the_last() -> None:
-    """Large batches would hold the GIL, and an unfinished load must not look like a store."""
+def test_loading_writes_the_applied_index_last() -> None:
+    """An unfinished load must not look like a store."""
 
     class Recording(MemoryEngine):
         def __init__(self) -> None:
@@ -121,7 +121,6 @@ def test_loading_writes_small_batches_and_the_applied_index_in_the_last() -> Non
 
     target = Recording()
     load(target, chunks_of(filled(MemoryEngine(), 1000)))
-    assert all(len(batch) <= LOAD_ROWS_MAX + 1 for batch in target.batches)
     assert [META_KEY in dict(batch) for batch in target.batches].index(True) == len(
         target.batches
     ) - 1

@@ -71,19 +71,27 @@ class _SlowEngine(_Engine):
 class SimEngines(MemoryEngineFactory):
     """``EngineFactory`` whose flushes and switches are operations of the simulated disk."""
 
-    __slots__ = ("_sim_disk", "_worked")
+    __slots__ = ("_opened", "_sim_disk", "_worked")
 
     def __init__(self, sim_disk: SimDisk, worked: Worked | None = None) -> None:
         super().__init__()
         self._sim_disk = sim_disk
         self._worked = worked
+        self._opened: list[MemoryEngine] = []
 
     def _engine(self, engine_disk: Any) -> MemoryEngine:
         if self._worked is None:
-            return _Engine(engine_disk, self._sim_disk)
-        return _SlowEngine(engine_disk, self._sim_disk, self._worked)
+            self._opened.append(_Engine(engine_disk, self._sim_disk))
+        else:
+            self._opened.append(_SlowEngine(engine_disk, self._sim_disk, self._worked))
+        return self._opened[-1]
+
+    def used_bytes(self) -> int:
+        """Return the size of all generations that the current process has not closed."""
+        return sum(engine.size_bytes() for engine in self._opened)
 
     def open_current(self) -> MemoryEngine:
+        self._opened.clear()
         super().open_current()
         return self._engine(self._current)
 
@@ -98,9 +106,8 @@ class SimEngines(MemoryEngineFactory):
 
     def copy_disk(self) -> Any:
         """Return a copy of the engine's data for clones and rollbacks."""
-        return copy.deepcopy(self._current)
+        return copy.deepcopy((self._current, self._next))
 
     def restore(self, disk: Any) -> None:
         """Replace the engine's data with a copy from ``copy_disk``."""
-        self._current = copy.deepcopy(disk)
-        self._next = None
+        self._current, self._next = copy.deepcopy(disk)

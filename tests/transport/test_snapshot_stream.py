@@ -1,5 +1,6 @@
 import asyncio
 import contextlib
+import random
 from zlib import crc32
 
 import pytest
@@ -7,7 +8,7 @@ import pytest
 from kvnode.errors import CorruptLog, DiskFailed, Overloaded, PeerUnreachable
 from kvnode.raft.messages import Heartbeat
 from kvnode.raft.types import LogId, Member, Membership, SnapshotMeta
-from kvnode.transport import framing
+from kvnode.transport import framing, snapshot_stream
 from kvnode.transport.codec import encode_meta
 from kvnode.transport.framing import HEADER_BYTES, pack_frame, unpack_frame
 from kvnode.transport.handshake import Lane, hello_frame
@@ -51,6 +52,25 @@ async def test_all_chunks_arrive_in_order_and_done_means_durable(net):
     assert b.recorder.chunks == chunks
     assert b.recorder.snapshot_ended == [True]
     assert (a.metrics.snapshots_sent, b.metrics.snapshots_received) == (1, 1)
+
+
+@pytest.mark.parametrize(
+    ("level", "is_slow", "deflated"), [(3, True, 8), (3, False, 0), (2, True, 0)]
+)
+async def test_chunks_are_compressed_only_on_a_slow_network(
+    net, monkeypatch, level, is_slow, deflated
+):
+    inflate, calls = snapshot_stream._inflate, []
+    monkeypatch.setattr(
+        snapshot_stream, "_inflate", lambda *args: calls.append(1) or inflate(*args)
+    )
+    if is_slow:
+        monkeypatch.setattr(snapshot_stream, "BACKLOG_BYTES", 0)
+    a, b = await net.pair()
+    b.hello = b.hello._replace(level=level)
+    chunks = [*(bytes([n]) * 1000 for n in range(40)), random.Random(0).randbytes(1000)]
+    assert await stream(a, "b", Source(chunks)) is None
+    assert (b.recorder.chunks, len(calls)) == (chunks, deflated)
 
 
 async def test_empty_snapshot_is_transferred(net):

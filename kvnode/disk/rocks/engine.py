@@ -26,6 +26,7 @@ from functools import partial
 from itertools import islice
 from operator import itemgetter
 from pathlib import Path
+from threading import Lock
 from time import perf_counter
 from typing import Any, Final
 
@@ -43,12 +44,14 @@ from rocksdict import (
 
 from kvnode.config import Config
 from kvnode.disk.rocks.batches import PART_ROWS, WRITE_OVERHEAD, add_rows
+from kvnode.disk.rocks.bulk import SstBulkWriter
 from kvnode.disk.rocks.deleted_ranges import DeletedRanges
 from kvnode.disk.rocks.file_check import check_records
 from kvnode.disk.rocks.lock import open_anywhere
 from kvnode.disk.rocks.memory import spare_bytes
 from kvnode.disk.rocks.milestones import INTERNAL_PREFIX, Milestones
 from kvnode.disk.rocks.priority import lower_compaction, yield_gil
+from kvnode.disk.rocks.reclaim import COMPACTION_FILES, next_step
 from kvnode.disk.rocks.row_cache import RowCache
 from kvnode.disk.rocks.table import SstFile
 from kvnode.errors import (
@@ -69,9 +72,6 @@ _MEMORY: Final = {
 }
 """The RocksDB property that reports each kind of memory use."""
 
-RECLAIM_BYTES_MAX: Final = 128 * 1024 * 1024
-"""``reclaim`` does nothing if the SST files are larger than this; ordinary compaction handles them."""
-RECLAIM_SPARE_BYTES: Final = 1024 * 1024
 WRITE_BUFFER_BYTES_MIN: Final = 64 * 1024
 """RocksDB raises any smaller write buffer size to this."""
 
@@ -88,6 +88,10 @@ TABLE_NAME: Final = "batch"
 """The name prefix of SST files that are being written. RocksDB ignores these files."""
 
 
+def _file_bytes(config: Config) -> int:
+    return max(config.write_buffer_bytes, 256 * 1024)
+
+
 def _options(config: Config, *, create: bool) -> Options:
     buffer = max(config.write_buffer_bytes, WRITE_BUFFER_BYTES_MIN)
     options = Options(raw_mode=True)
@@ -100,8 +104,10 @@ def _options(config: Config, *, create: bool) -> Options:
     # Stop the replay at the first corrupt record, because continuing would leave a gap. The replica
     # checks whether the resulting state is older than the Raft log's base (RC-10).
     options.set_wal_recovery_mode(DBRecoveryMode.point_in_time())
-    options.set_target_file_size_base(max(buffer, 256 * 1024))
-    options.set_max_bytes_for_level_base(4 * max(buffer, 256 * 1024))
+    options.set_target_file_size_base(_file_bytes(config))
+    options.set_max_bytes_for_level_base(4 * _file_bytes(config))
+    # The default of 25 files would not fit into the volume's reserve.
+    options.set_max_compaction_bytes(COMPACTION_FILES * _file_bytes(config))
     # A RocksDB write stall would block the event loop while holding the GIL, so stall as late as
     # possible.
     options.set_level_zero_file_num_compaction_trigger(4)
@@ -258,12 +264,14 @@ class RocksEngine:
 
     __slots__ = (
         "_closed",
+        "_config",
         "_db",
         "_gaps",
         "_milestones",
         "_on_close",
         "_on_corrupt",
         "_recent",
+        "_reclaiming",
         "_tables",
         "path",
         "snapshots",
@@ -298,6 +306,8 @@ class RocksEngine:
         self._on_close = on_close
         self._on_corrupt = on_corrupt
         self._closed = False
+        self._config = config
+        self._reclaiming = Lock()
         self._tables = 0
         self.writes = 0
         self.snapshots: set[RocksSnapshot] = set()
@@ -462,15 +472,28 @@ class RocksEngine:
         """
         with closing(self._new_table()) as table:
             yield from table.add(batch)
+            # An overlapping write keeps the file in level 0. In a lower level, it could be compacted with
+            # the whole engine in one step.
+            self._commit(WriteBatch(raw_mode=True), WRITE_OVERHEAD)
             self._milestones.mark_table(table.rows)
             yield partial(self._complete, table)
-            options = IngestExternalFileOptions()
-            options.set_move_files(True)
-            self.writes += 1
-            self._db.ingest_external_file([str(each.path) for each in (*below, table)], options)
-            self._gaps.forget()
-            self._recent.forget()
+            self._ingest([each.path for each in (*below, table)])
             self._milestones.table_ingested()
+
+    def _ingest(self, paths: list[Path]) -> None:
+        options = IngestExternalFileOptions()
+        options.set_move_files(True)
+        self.writes += 1
+        self._db.ingest_external_file([str(path) for path in paths], options)
+        self._gaps.forget()
+        self._recent.forget()
+
+    def bulk_writer(self) -> SstBulkWriter:
+        """Start to fill this empty engine; see ``Engine``."""
+        options, file_bytes = _options(self._config, create=False), _file_bytes(self._config)
+        return SstBulkWriter(
+            self.path / TABLE_NAME, options, file_bytes, self._milestones, self._ingest, self.failed
+        )
 
     def _new_table(self) -> SstFile:
         self._tables += 1
@@ -502,37 +525,55 @@ class RocksEngine:
         if failed:
             raise DiskFailed(f"the state engine reports {failed} failed background writes")
 
-    def reclaim(self, free: int) -> None:
-        """Compact the engine to free the space of deleted rows, unless that could fill the volume.
+    def reclaim(self, after: bytes, free: int) -> bytes | None:
+        """Run one step of a sweep (``kvnode.disk.rocks.reclaim``). May run on any thread.
 
-        New SST files are written before the old ones are removed, so the live data must fit into
-        ``free`` bytes with a margin. Live data is measured with a full scan, which limits this to small
-        engines. On a large volume the deleted rows matter less, and ordinary compaction handles them.
-        May run on any thread.
+        Args:
+            after: The result of the previous step, or empty to begin a sweep.
+            free: The number of bytes that the step may use temporarily.
+
+        Returns:
+            The position of the next step, or None if the sweep is complete. The position is unchanged if
+            the step has to wait for space.
 
         Raises:
             MustStop: The disk failed, or corruption was found.
         """
-        try:
-            if (
-                self._db.property_int_value("rocksdb.total-sst-files-size") or 0
-            ) > RECLAIM_BYTES_MAX:
-                return
-            live_bytes = 0
-            with closing(self.scan(b"", None)) as rows:
-                for key, row in rows:
-                    live_bytes += len(key) + len(row)
-                    yield_gil()
-            if live_bytes + live_bytes // 4 + RECLAIM_SPARE_BYTES > free:
-                return
+        with self._reclaiming:
+            try:
+                return None if self._closed else self._reclaim(after, free)
+            except MustStop:
+                raise
+            except Exception as error:
+                raise self.failed(error, "the state engine could not be compacted") from error
+
+    def _reclaim(self, after: bytes, free: int) -> bytes | None:
+        measure, file_bytes = self._db.property_int_value, _file_bytes(self._config)
+        retained = measure("rocksdb.total-sst-files-size") - measure("rocksdb.live-sst-files-size")
+        if self.snapshots and retained > file_bytes:
+            return (
+                after  # a long read retains the replaced files, so compacting would only use space
+            )
+        if measure("rocksdb.cur-size-all-mem-tables") > free:
+            return after
+        if not after:
             self._db.flush()
-            self._db.compact_range(None, None)
-        except DbClosedError:
-            return  # a restore has just replaced this engine
-        except MustStop:
-            raise
-        except Exception as error:
-            raise self.failed(error, "the state engine could not be compacted") from error
+        step = next_step(self._db, after, file_bytes)
+        if step is None:
+            return None
+        if step.needed_bytes > free and not self._live_rows_fit(free * 3 // 4):
+            return after
+        self._db.compact_range(step.key, step.key)
+        return step.key
+
+    def _live_rows_fit(self, free: int) -> bool:
+        with closing(self.scan(b"", None)) as rows:
+            for key, row in rows:
+                free -= len(key) + len(row)
+                if free < 0:
+                    return False
+                yield_gil()
+        return True
 
     def compact(self, start: bytes, stop: bytes) -> None:
         """Free the disk space of deleted rows in a range; see ``Engine``."""
@@ -583,7 +624,8 @@ class RocksEngine:
         """
         if self._closed:
             return
-        self._closed = True
+        with self._reclaiming:
+            self._closed = True
         for snapshot in list(self.snapshots):
             snapshot.close()
         self._recent.close()

@@ -77,6 +77,8 @@ class RocksEngineFactory:
         try:
             self._remove_leftovers()
             self._next = self._current + 1
+            self._path(self._next).mkdir()
+            sync_path(self._directory)  # for ``adopt_next``
             return self._open(self._next, create=True)
         except OSError as error:
             raise DiskFailed(f"cannot create a new state in {self._directory}: {error}") from error
@@ -89,6 +91,16 @@ class RocksEngineFactory:
         except OSError as error:
             raise DiskFailed(f"{self._directory} could not switch its state: {error}") from error
         self._current, self._next = self._next, 0
+
+    def adopt_next(self) -> None:
+        """Switch to the next generation if an earlier process has left one; see ``EngineFactory``."""
+        try:
+            following = self._read_current() + 1
+            if self._path(following).is_dir():
+                self._write_current(following)
+            sync_path(self._directory)  # that process may have died during its own switch
+        except OSError as error:
+            raise DiskFailed(f"{self._directory} could not switch its state: {error}") from error
 
     def retain_previous(self, is_retained: bool) -> None:
         """Set whether the previous generation survives the closing of its engine; see ``EngineFactory``."""

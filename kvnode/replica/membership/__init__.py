@@ -10,6 +10,7 @@ Joining:
 Normal operation:
 
 - ``manager``: the leader adds, promotes, replaces and removes members, one change at a time.
+  ``promotion`` decides when a learner is ready.
   ``commits`` waits until a change is committed.
 - ``autopilot``: tracks member health and removes dead servers. ``parameters`` holds its configuration.
 - ``scaling``: removes members after their StatefulSet was scaled down.

@@ -17,6 +17,7 @@ from kvnode.raft.types import LogId, Member, Membership, NodeId, Role
 from kvnode.replica.membership.commits import CommitWaiters
 from kvnode.replica.membership.leadership import Leadership
 from kvnode.replica.membership.parameters import NS, autopilot_configuration
+from kvnode.replica.membership.promotion import LearnerProgress
 from kvnode.replica.node import NodeContext
 
 CHANGE_TIMEOUT_S = 5.0
@@ -30,7 +31,7 @@ class MembershipManager:
         self._node = node
         self._leadership = leadership
         self._commits = commits
-        self._caught_up_since: dict[NodeId, float] = {}
+        self._learners = LearnerProgress(node)
         self._rejections: dict[NodeId, str] = {}
         self._banned_since: dict[str, float] = {}
         """For each banned name, when this node learned of the ban."""
@@ -43,29 +44,14 @@ class MembershipManager:
         names = [name for name, _ in raft.membership.kept_out]
         self._banned_since = {name: self._banned_since.get(name, now) for name in names}
         if raft.role is not Role.LEADER or not raft.has_term_commit:
-            self._caught_up_since.clear()
+            self._learners.clear()
             return
-        self._watch_learners(now)
+        self._learners.poll(now)
         if raft.log.membership_index > raft.log.commit_index or raft.is_transferring:
             return
         for event, node_id, membership in self._changes(now):
             if self._try(event, node_id, membership):
                 return
-
-    def _watch_learners(self, now: float) -> None:
-        """Track since when each learner has continuously kept up (RC-44, thesis §4.2.1)."""
-        membership = self._node.raft.membership
-        self._caught_up_since = {
-            learner: self._caught_up_since.get(learner, now)
-            for learner in membership.learners - membership.read_replicas
-            if self._keeps_up(learner)
-        }
-
-    def _keeps_up(self, learner: NodeId) -> bool:
-        raft, settings = self._node.raft, self._node.settings
-        lag = raft.log.last_index - raft.match_index(learner)
-        near = lag <= settings.promote_lag_entries and raft.progress_state(learner) == "replicate"
-        return near and raft.is_reachable(learner)
 
     def _changes(self, now: float) -> list[tuple[str, NodeId, Membership]]:
         """Return the pending changes, most urgent first. A safety check may reject one and allow the
@@ -84,8 +70,7 @@ class MembershipManager:
         stable_s = autopilot_configuration(self._node).server_stabilization_ns / NS
         changes += [
             ("learner_promoted", learner, membership.with_voter(learner))
-            for learner, since in sorted(self._caught_up_since.items())
-            if now - since >= stable_s
+            for learner in self._learners.promotable(now, stable_s)
         ]
         changes += [
             ("read_replica_removed", read_replica, membership.without(read_replica))

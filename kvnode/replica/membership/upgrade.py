@@ -78,7 +78,7 @@ class Upgrade:
 
     def _follow(self, level: int) -> None:
         """Record the cluster's level in the data directory and announce it to peers."""
-        self._mark(level)
+        self.mark(level)
         transport = self._node.transport
         if self._marked != transport.hello.cluster_level:
             transport.hello = transport.hello._replace(cluster_level=self._marked)
@@ -90,9 +90,9 @@ class Upgrade:
         node = self._node
         is_ours = bool(hello.cluster_id) and hello.cluster_id == node.cluster_id
         if is_ours and node.raft.membership.member(hello.node_id) is not None:
-            self._mark(min(hello.cluster_level, node.transport.hello.level))
+            self.mark(min(hello.cluster_level, node.transport.hello.level))
 
-    def _mark(self, level: int) -> None:
+    def mark(self, level: int) -> None:
         """Record ``level`` in the data directory, so that older versions refuse to open it.
 
         The worker thread writes the marker before it loads a snapshot from a peer at that level, and

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from kvnode.errors import (
+    AWAITING_DATA,
     STOPPING,
     DiskNearlyFull,
     KvnodeError,
@@ -108,7 +109,9 @@ class Intake:
         node = self._node
         if consistency is _STALE:
             self._apply_soon()  # the cycle runs before the callback
-            node.scheduler.call_soon(self._stale.begin, _completing_read(done, self._stale_view()))
+            node.scheduler.call_soon(
+                self._stale.begin, _completing_read(node, done, self._stale_view())
+            )
         else:
             deadline = node.scheduler.time() + node.stall_timeout_s
             by_lease = consistency is _DEFAULT
@@ -117,7 +120,7 @@ class Intake:
     def read_now(self, consistency: Consistency) -> ReadView | None:
         """Return a view if the store can be read without waiting; see ``ReplicaFacade.read_now``."""
         node = self._node
-        if consistency is _STALE:
+        if consistency is _STALE and not node.store.is_discarded:
             view = self._stale_view()
         elif consistency is _DEFAULT and self._lease.holds() and not (node.stopped or self.closing):
             view = LINEARIZABLE
@@ -155,6 +158,8 @@ class Intake:
         error: KvnodeError
         if self._node.stopped or self.closing:
             error = NoLeader(STOPPING)
+        elif self._node.store.is_discarded:
+            error = NoLeader(AWAITING_DATA)
         else:
             try:
                 self._pending.admit(request)
@@ -166,9 +171,12 @@ class Intake:
         self._node.scheduler.call_soon(request.done, None, error)
 
 
-def _completing_read(done: Done[ReadView], view: ReadView) -> Steps[None]:
+def _completing_read(node: NodeContext, done: Done[ReadView], view: ReadView) -> Steps[None]:
     yield  # wait for an iteration with time budget left
-    done(view, None)
+    if node.store.is_discarded:
+        done(None, NoLeader(AWAITING_DATA))
+    else:
+        done(view, None)
 
 
 def _needs_space(node: NodeContext, command: Command) -> bool:

@@ -37,6 +37,9 @@ FOR_MEMBERS = frozenset(
         "prepare",
         "prepare_command",
         "restore_prepared",
+        "restore_fits",
+        "offer_snapshot",
+        "request_snapshot",
     }
 )
 """Methods that only a node of the same cluster may call."""
@@ -52,6 +55,9 @@ LEVELS: Final = {
     "restore_prepared": 1,
     "write of a large deletion": 1,
     "report": 2,
+    "restore_fits": 3,
+    "offer_snapshot": 3,
+    "request_snapshot": 3,
 }
 """The feature level of each method or behaviour that version 0.1.0 lacks. Use one only with peers whose
 ``Hello.level`` is high enough. "write of a large deletion" means that the peer allows extra time for a

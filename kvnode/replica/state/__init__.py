@@ -4,7 +4,8 @@
 - ``restoring``: schedules the work of a restore alongside the current store.
 - ``restored_state``: builds the engine of a restore and switches to it.
 - ``recovery``: rebuilds a consistent node from disk at startup, or refuses to start.
-- ``snapshots``: sends the whole state to a follower that is too far behind, and receives it.
+- ``snapshot_sender``, ``snapshot_receiver``: copy the whole state to a follower that is too far behind.
+  ``snapshot_space`` makes space for it, and ``incoming_snapshot`` writes it.
 - ``housekeeping``: compacts the log, and reaps old tombstones and idempotency keys.
 - ``history``: trims the change history.
 - ``digest_check``: verifies that all members have the same data.

@@ -98,7 +98,7 @@ class Applier:
         self._due = 0
         """Entries up to this index are applied as soon as possible instead of being deferred."""
         self.loading = False
-        """Whether a snapshot from the leader is replacing the store; see ``snapshots``."""
+        """Whether a snapshot from the leader is replacing the store; see ``snapshot_receiver``."""
         self.rebuilding = False
         """Whether a restore is replacing the store."""
 
@@ -107,7 +107,7 @@ class Applier:
         """Whether a snapshot or a restore is replacing the store, so that nothing may be applied
         (RC-38).
         """
-        return self.loading or self.rebuilding
+        return self.loading or self.rebuilding or self._node.store.is_discarded
 
     @property
     def is_busy(self) -> bool:
@@ -117,7 +117,7 @@ class Applier:
     @property
     def wants_entries(self) -> bool:
         """Whether committed entries can be applied now, and should not be deferred."""
-        if self._work is not None or self.loading or self.rebuilding:
+        if self._work is not None or self.is_replacing_store:
             return False
         raft = self._node.raft
         log = raft.log

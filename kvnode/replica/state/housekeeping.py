@@ -11,7 +11,7 @@ from kvnode.raft.types import Index, Role
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.intake import Intake
 from kvnode.replica.state.applier import Applier
-from kvnode.replica.state.snapshots import SnapshotSender
+from kvnode.replica.state.snapshot_sender import SnapshotSender
 from kvnode.store.commands.idempotency import ReapIdempotencyKeys
 from kvnode.store.commands.kv import ReapTombstones
 from kvnode.store.commands.restore import RestoreDrop, RestoreRecord
@@ -128,6 +128,8 @@ class Housekeeper:
         bytes_max = settings.log_bytes_max
         if node.write_refusal and node.store.staging() is not None:
             bytes_max //= _SHORT_LOG_DIVISOR
+        elif node.write_refusal:  # on a small volume, the log alone can keep writes rejected
+            bytes_max = min(bytes_max, node.volume.reserve // 8)
         if count <= settings.log_entries_max and log.bytes <= bytes_max:
             return
         if self._flushing or self._applier.is_replacing_store:

@@ -1,8 +1,7 @@
 """Reconciles the log, the store and a received snapshot at startup, before the node contacts its peers.
 
 The store may lag behind the log, but is never ahead of it (RC-10). A received snapshot that was
-complete on disk when the node stopped is loaded again from the beginning, because its file is the
-commit point (RC-37).
+complete on disk when the node stopped is installed, because its file is the commit point (RC-37).
 """
 
 from __future__ import annotations
@@ -11,9 +10,9 @@ from typing import NamedTuple
 
 from kvnode.errors import CorruptLog
 from kvnode.ports import Journal, LogBase, Recovered, SnapshotStore
-from kvnode.raft.types import Entry, HardState
-from kvnode.store.engine import Engine, EngineFactory
-from kvnode.store.snapshot import load
+from kvnode.raft.types import Entry, HardState, SnapshotMeta
+from kvnode.replica.state.incoming_snapshot import DISCARDED, LOADED, load_snapshot
+from kvnode.store.engine import EngineFactory
 from kvnode.store.store import Store
 
 
@@ -26,6 +25,8 @@ class Recovery(NamedTuple):
     store: Store
     pending_snapshot: bool
     """Whether a complete snapshot file must be deleted once all queued journal writes are durable."""
+    awaited: SnapshotMeta | None = None
+    """The snapshot for which the state was discarded, if the store is still empty (RC-79)."""
 
 
 def recover(
@@ -37,11 +38,23 @@ def recover(
         CorruptLog: The store and the log do not match, because synced data was lost.
     """
     hard_state, base, entries = recovered
-    engine = engines.open_current()
     complete = snapshots.complete()
+    marker = None if complete is None else next(snapshots.read(complete[1]), None)
+    if marker == LOADED:
+        engines.adopt_next()
+    engine = engines.open_current()
+    if complete is not None and marker == DISCARDED:
+        if not (store := Store(engine)).applied_index:
+            store.is_discarded = True
+            return Recovery(hard_state, base, entries, store, False, complete[0])
+        snapshots.discard()  # before any entry is accepted, which the marker rules out
+        complete = None
     if complete is not None:
         meta, handle = complete
         if meta.last.index > Store(engine).applied_index:
+            if marker == LOADED:
+                engine.close()
+                raise CorruptLog(f"the state of the snapshot at index {meta.last.index} is missing")
             old, engine = engine, load_snapshot(engines, snapshots, handle)
             old.close()
         if hard_state.term < meta.last.term:
@@ -55,18 +68,6 @@ def recover(
     store = Store(engine)
     _check(store, base, entries)
     return Recovery(hard_state, base, entries, store, complete is not None)
-
-
-def load_snapshot(engines: EngineFactory, snapshots: SnapshotStore, handle: str) -> Engine:
-    """Load a received snapshot into the next generation of the engine and make it current.
-
-    The caller closes the previous engine once it has no readers.
-    """
-    fresh = engines.create_next()
-    load(fresh, snapshots.read(handle))
-    fresh.flush()
-    engines.switch_to_next()
-    return fresh
 
 
 def _check(store: Store, base: LogBase, entries: list[Entry]) -> None:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from kvnode.errors import DiskFull, DiskNearlyFull, KvnodeError, MustStop
 from kvnode.ports import Done, Hello
@@ -28,18 +28,10 @@ UNPREPARED_PIECES_MAX: Final = 16
 """Maximum number of pieces (8 MiB) that a node may build in its reserved disk space."""
 _RESERVE_BYTES_PER_PIECE: Final = 4 << 20
 """On a small volume, each of those pieces needs this much of the reserve."""
+_RELAY_S_MAX: Final = 300.0
 _SPACE_RETRY_S: Final = 0.1
 _SPACE_RETRIES: Final = 600
 """Maximum number of pauses for free space while the deferred keys of one restore are moved."""
-
-
-class Volume(NamedTuple):
-    """The disk space of a node."""
-
-    free_bytes: Callable[[], int]
-    """Measures the free space. It may block, so only the worker thread calls it."""
-    reserve: int
-    """The number of bytes that must stay free (RC-70)."""
 
 
 class Restorer:
@@ -50,8 +42,6 @@ class Restorer:
         self._node = node
         self._state = RestoredState(engines, self._has_space_for_copy)
         """Only the worker thread builds it."""
-        self.volume = Volume(lambda: 1 << 60, 1 << 30)
-        """Unlimited until the agent sets it."""
         self._is_preparing = False
         self._is_behind = False
         """Whether pieces were staged after the last job began."""
@@ -113,12 +103,15 @@ class Restorer:
 
     def _has_space_for_copy(self) -> bool:
         # With twice the reserve, the second copy does not cause writes to be rejected.
-        return self.volume.free_bytes() - self._state.unsettled_bytes >= 2 * self.volume.reserve
+        return (
+            self._node.volume.free_bytes() - self._state.unsettled_bytes
+            >= 2 * self._node.volume.reserve
+        )
 
     def _fits(self, pieces: int) -> bool:
         """Return whether the rows that the final entry writes fit. A small restore may use the reserve."""
-        free = self.volume.free_bytes()
-        margin = self.volume.reserve
+        free = self._node.volume.free_bytes()
+        margin = self._node.volume.reserve
         if pieces <= min(UNPREPARED_PIECES_MAX, max(1, margin // _RESERVE_BYTES_PER_PIECE)):
             margin = min(margin, free // 2)
         return free - self._state.unsettled_bytes >= margin
@@ -191,7 +184,7 @@ class Restorer:
         less than half of the reserve is free. If the volume fills up nevertheless, the node stops, and its
         next start completes the move.
         """
-        node, volume = self._node, self.volume
+        node, volume = self._node, self._node.volume
         if node.stopped:
             return
 
@@ -228,26 +221,44 @@ def await_staged(
 
     ``here`` calls back once this node has prepared its own pieces.
     """
-    raft = node.raft
+    raft, membership = node.raft, node.raft.membership
     peers = [
         peer
-        for peer in sorted(raft.membership.voters - {raft.id})
+        for peer in sorted(set(membership.nodes()) - {raft.id})
         if (hello := hello_of(peer)) is not None and hello.level >= LEVELS["restore_prepared"]
     ]
     missing = {raft.id, *peers}
 
-    def on_response(voter: NodeId, full: object = None, _error: KvnodeError | None = None) -> None:
-        if voter not in missing:
+    def on_response(member: NodeId, full: object = None, error: KvnodeError | None = None) -> None:
+        if member not in missing:
             return
-        missing.remove(voter)
+        missing.remove(member)
         if isinstance(full, str):
-            missing.clear()
             # The final entry would stop that node, which can neither apply it nor skip it.
-            done(None, DiskNearlyFull(f"{full} has no disk space for the restored state"))
+            error = DiskNearlyFull(f"{full} has no disk space for the restored state")
+        if isinstance(error, DiskNearlyFull):
+            missing.clear()
+            done(None, error)
         elif not missing:
             done(None, None)
 
     node.scheduler.call_later(wait_s, partial(on_response, raft.id))
     here(partial(on_response, raft.id))
+    # Read replicas are not connected to each other, so the leader queries them on this node's behalf.
+    relays = raft.id in membership.read_replicas and node.store.level() >= LEVELS["restore_fits"]
     for peer in peers:
-        node.transport.request(peer, "restore_prepared", None, wait_s, partial(on_response, peer))
+        respond = partial(on_response, peer)
+        if relays and peer == raft.leader_id:
+            node.transport.request(peer, "restore_fits", round(1000 * wait_s), wait_s, respond)
+        else:
+            node.transport.request(peer, "restore_prepared", None, wait_s, respond)
+
+
+def serve_fits(
+    await_members: Callable[[float, Done[None]], None],
+    _sender: Hello,
+    payload: Any,
+    done: Done[Any],
+) -> None:
+    """Run ``await_staged`` for a read replica. The payload is the timeout in milliseconds."""
+    await_members(min(payload / 1000, _RELAY_S_MAX) if type(payload) is int else 0.0, done)

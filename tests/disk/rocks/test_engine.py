@@ -14,13 +14,14 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 from rocksdict import ReadOptions
 
 from kvnode.config import Config
-from kvnode.disk.rocks import RocksEngineFactory
+from kvnode.disk.rocks import RocksEngine, RocksEngineFactory
 from kvnode.disk.rocks import engine as rocks_engine
 from kvnode.errors import (
     CorruptLog,
@@ -365,6 +366,7 @@ def test_another_process_is_kept_out(tmp_path: Path) -> None:
 WRITER = """
 import pathlib, sys
 from kvnode.config import Config
+from kvnode.disk.rocks import RocksEngine
 from kvnode.disk.rocks import RocksEngineFactory
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.store import Store
@@ -702,25 +704,49 @@ def table_bytes(path: Path) -> int:
     return sum(stat.st_size for stat in stats(path, "*.sst"))
 
 
-def test_reclaim_frees_the_space_of_deleted_rows(tmp_path: Path) -> None:
-    """RC-70: a nearly full volume must recover by itself after keys are deleted."""
-    factory = RocksEngineFactory(tmp_path, Config(write_buffer_bytes=1 << 20))
-    engine = factory.open_current()
+def test_next_generation_of_a_killed_process_can_be_adopted(tmp_path: Path) -> None:
+    engines = RocksEngineFactory(tmp_path / "running")
+    with closing(engines.open_current()), closing(engines.create_next()) as following:
+        writer = following.bulk_writer()
+        writer.add([(b"k", b"v")])
+        writer.finish()
+        following.flush()
+        shutil.copytree(tmp_path / "running", tmp_path / "killed")
+    for _ in range(2):
+        engines = RocksEngineFactory(tmp_path / "killed")
+        engines.adopt_next()
+        with closing(engines.open_current()) as engine:
+            assert engine.get(b"k") == b"v"
+
+
+def sweep(engine: RocksEngine, free: int) -> bool:
+    """Run the steps of ``reclaim``, and return whether all of them had space."""
+    position = b""
+    while (following := engine.reclaim(position, free)) not in (None, position):
+        position = following
+    return following is None
+
+
+@pytest.mark.parametrize("replacement", [None, b"short"])
+def test_reclaim_needs_less_space_than_the_remaining_rows(
+    tmp_path: Path, replacement: bytes | None
+) -> None:
+    """RC-70: a nearly full volume must recover by itself after keys are deleted or overwritten."""
+    engine = RocksEngineFactory(tmp_path, Config(write_buffer_bytes=256 << 10)).open_current()
     keys = [b"k%04d" % number for number in range(200)]
+    writer = engine.bulk_writer()
     for key in keys:
-        engine.write([(key, os.urandom(50_000))])
-    engine.reclaim(100 << 20)
-    full = table_bytes(tmp_path)
-    assert full > 9_000_000
-    engine.write([(key, None) for key in keys[20:]])
-    engine.reclaim(1 << 20)
-    assert table_bytes(tmp_path) >= full, "there is no space to rewrite the live rows"
-    engine.reclaim(5 << 20)
-    block_until(lambda: table_bytes(tmp_path) < 2_000_000, "RocksDB to delete the replaced files")
-    assert engine.get(keys[0]) is not None
-    assert engine.get(keys[-1]) is None
+        writer.add([(key, os.urandom(50_000))])
+    writer.finish()
+    engine.write([(key, replacement) for key in keys[::2]])
+    assert not sweep(engine, 500_000)
+    assert table_bytes(tmp_path) > 10_000_000
+    assert sweep(engine, 2_000_000)
+    block_until(lambda: table_bytes(tmp_path) < 5_500_000, "RocksDB to delete the replaced files")
+    assert engine.get(keys[0]) == replacement
+    assert len(engine.get(keys[1])) == 50_000
     engine.close()
-    engine.reclaim(5 << 20)  # as after a restore has replaced the engine
+    assert sweep(engine, 2_000_000), "a restore may have replaced the engine"
 
 
 def test_only_compaction_threads_get_a_lower_priority(tmp_path: Path) -> None:

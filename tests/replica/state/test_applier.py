@@ -5,14 +5,13 @@ from __future__ import annotations
 import pytest
 
 from kvnode.errors import KvnodeError, Overloaded, Timeout
-from kvnode.raft.messages import InstallSnapshot
 from kvnode.raft.types import Index, SnapshotMeta
 from kvnode.replica.facade import Consistency
 from kvnode.store import store as store_module
 from kvnode.store.commands.kv import KvDeleteTree
 from kvnode.store.commands.kv_extra import KvCopy
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
-from tests.replica.state.followers import assert_identical, store_snapshot
+from tests.replica.state.followers import assert_identical
 from tests.store.memory import MemoryEngine
 from tests.store.reads import list_keys
 from tests.support.cluster import Cluster, Completion, Machine
@@ -143,9 +142,15 @@ def test_snapshot_abandons_the_entries_in_progress() -> None:
     raft, store = leader.replica.raft, leader.replica.store
     meta = SnapshotMeta(raft.log.last, raft.membership)
     assert meta.last.index == store.applied_index
-    store_snapshot(victim, meta, list(store.dump()))
-    victim.replica.applier.loading = True
-    victim.replica.step_snapshot(InstallSnapshot(raft.id, victim.replica.raft.id, raft.term, meta))
+    receiver, hello = victim.replica.receiver, leader.transport.hello
+    in_progress, victim.worker.held, victim.worker.hold = victim.worker.held, [], False
+    assert receiver.begin(hello, raft.term, meta)
+    for chunk in store.dump():
+        receiver.chunk(hello, chunk, lambda _error: None)
+    receiver.end(hello, True, lambda _error: None)
+    assert victim.replica.applier.is_busy
+    cluster.until(lambda: not victim.replica.applier.loading)
+    victim.worker.held = in_progress
     cluster.network.heal()
     release(cluster)
     cluster.until(lambda: not victim.replica.applier.loading)

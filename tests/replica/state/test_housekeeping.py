@@ -99,8 +99,7 @@ def test_snapshot_stream_delays_compaction_up_to_a_size_limit() -> None:
     sender = node.replica.sender
     fill(cluster, node, 5)
     held = Index(node.replica.store.applied_index)
-    sender.busy_with, sender._held_index = node.record.node_id, held
-    sender._held_since = cluster.world.now
+    sender._holds["follower"] = (held, cluster.world.now)
     fill(cluster, node, 40)
     cluster.run(3.0)
     assert 0 < node.replica.raft.log.base.index <= held
@@ -114,8 +113,7 @@ def test_slow_snapshot_stream_stops_delaying_compaction() -> None:
     sender = node.replica.sender
     fill(cluster, node, 5)
     held = Index(node.replica.store.applied_index)
-    sender.busy_with, sender._held_index = node.record.node_id, held
-    sender._held_since = cluster.world.now
+    sender._holds["follower"] = (held, cluster.world.now)
     fill(cluster, node, 40)
     cluster.run(6.0)
     assert node.replica.raft.log.base.index > held

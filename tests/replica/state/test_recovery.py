@@ -25,7 +25,8 @@ from kvnode.raft.types import (
     Term,
 )
 from kvnode.replica.codec import encode
-from kvnode.replica.state.recovery import Recovery, load_snapshot, recover
+from kvnode.replica.state.incoming_snapshot import load_snapshot
+from kvnode.replica.state.recovery import Recovery, recover
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.store import Store
 from tests.replica.state.followers import behind, caught_up

@@ -58,11 +58,14 @@ def until_loading(cluster: Cluster, late: Machine) -> None:
     cluster.run(0.2)
 
 
-def test_follower_behind_the_log_catches_up_by_snapshot(steps: SnapshotSteps) -> None:
-    cluster, leader, late = behind()
+@pytest.mark.parametrize(("level", "writes"), [(2, 2), (3, 1)], ids=["whole stream", "marker"])
+def test_follower_behind_the_log_catches_up_by_snapshot(
+    steps: SnapshotSteps, level: int, writes: int
+) -> None:
+    cluster, leader, late = behind(level=level)
     cluster.network.heal()
     cluster.until(lambda: caught_up(leader, late))
-    assert steps.log == ["begin", "write", "write", "commit", "discard"]
+    assert steps.log == ["begin", *["write"] * writes, "commit", "discard"]
     completion = late.write(b"after")
     cluster.until(lambda: completion.calls)
     assert completion.error is None
@@ -139,7 +142,7 @@ def test_snapshot_that_does_not_fit_is_dropped_without_stopping_the_node(
     steps: SnapshotSteps, step: str
 ) -> None:
     """RC-70: there is no crash loop. The leader retries after a pause."""
-    cluster, leader, late = behind()
+    cluster, leader, late = behind(level=2)
     steps.fail[step] = DiskFull("no space left")
     cluster.network.heal()
     began, requested = cluster.world.now, len(leader.events("snapshot_needed"))
@@ -175,8 +178,8 @@ def test_rejected_worker_job_ends_only_the_stream() -> None:
     cluster.until(lambda: caught_up(leader, late))
 
 
-def test_nearly_full_node_rejects_a_snapshot(steps: SnapshotSteps) -> None:
-    cluster, leader, late = behind()
+def test_nearly_full_node_rejects_a_snapshot_of_unknown_size(steps: SnapshotSteps) -> None:
+    cluster, leader, late = behind(level=2)
     late.replica.write_refusal = "1 MiB free"
     cluster.network.heal()
     cluster.until(lambda: leader.events("snapshot_send_failed"))
@@ -245,12 +248,12 @@ def test_a_dump_is_closed_exactly_once_however_the_stream_ends(
     """An open dump keeps the engine's directory locked."""
     cluster, leader, late = behind(snapshot_pause_s=100.0)
     dumps = Dumps(leader)
-    if trouble == "refused":
-        late.replica.applier.loading = True
     if trouble == "no_space":
         steps.fail["write"] = DiskFull("no space")
     cluster.network.heal()
     cluster.until(lambda: dumps.open)
+    if trouble == "refused":
+        late.replica.applier.loading = True
     if trouble == "cut":
         cluster.isolate(late)
     cluster.until(lambda: dumps.closed)
@@ -278,6 +281,7 @@ def test_a_deposed_leader_ends_its_stream() -> None:
     meta = SnapshotMeta(raft.log.base, raft.membership)
     late_id = late.record.node_id
     leader.replica.sender.start(InstallSnapshot(raft.id, late_id, raft.term, meta))
+    cluster.until(lambda: requested)
     higher = Heartbeat(NodeId("n1"), raft.id, Term(raft.term + 1), Index(0), 0)
     raft.step(higher)
     completion = Completion()
@@ -425,7 +429,7 @@ def test_writes_skipped_by_a_snapshot_have_an_unknown_outcome() -> None:
 
 
 def test_snapshot_with_a_wrong_index_stops_the_node() -> None:
-    cluster, leader, late = behind()
+    cluster, leader, late = behind(level=2)
     cluster.network.heal()
     cluster.until(lambda: late.snapshots.complete())
     assert late.snapshots.complete() is not None

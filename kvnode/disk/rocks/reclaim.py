@@ -1,0 +1,59 @@
+"""Plans the compactions that free the space of overwritten and deleted rows.
+
+RocksDB compacts only when a level outgrows its limit, so an idle or read-only engine frees nothing. A
+*sweep* moves all files to the last level, where each key has one version. It proceeds in key order, and each
+step compacts the files that contain one key. A step therefore needs little temporary space, however large
+the engine is.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final, NamedTuple
+
+LAST_LEVEL: Final = 6
+COMPACTION_FILES: Final = 4
+"""A file overlaps at most about this many full files of the next level, which limits a compaction."""
+
+
+class Step(NamedTuple):
+    """One step of a sweep."""
+
+    key: bytes
+    needed_bytes: int
+    """The temporary space that the step needs if it drops no row."""
+
+
+class _File(NamedTuple):
+    level: int
+    first: bytes
+    last: bytes
+    size: int
+
+
+def next_step(database: Any, after: bytes, file_bytes: int) -> Step | None:
+    """Return the step that follows the one at key ``after``, or None if the sweep is complete."""
+    files = [
+        _File(file["level"], file["start_key"], file["end_key"], file["size"])
+        for file in database.live_files()
+    ]
+    upper = [file for file in files if file.level < LAST_LEVEL]
+    key = min((file.first for file in upper if file.first > after), default=None)
+    if key is None:
+        return None
+    needed = [(COMPACTION_FILES + 1) * file_bytes]
+    for file in upper:
+        if file.level and file.first <= key <= file.last:
+            below = [each for each in files if each.level == file.level + 1]
+            overlap = [
+                each for each in below if each.first <= file.last and file.first <= each.last
+            ]
+            needed.append(file.size + _size(overlap))
+    if newest := [file for file in upper if not file.level]:  # level 0 is compacted as a whole
+        base = min((file.level for file in upper if file.level), default=None)
+        base_bytes = _size([file for file in upper if file.level == base])
+        needed.append(_size(newest) + min(base_bytes, needed[0]))
+    return Step(key, min(max(needed), _size(files)))
+
+
+def _size(files: list[_File]) -> int:
+    return sum(file.size for file in files)

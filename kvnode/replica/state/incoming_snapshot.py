@@ -1,0 +1,137 @@
+"""The disk operations of receiving a snapshot. They block, so the worker thread calls them.
+
+The snapshot file is the commit point of an installation (RC-37). Below feature level 3 it holds the whole
+stream, so that an older version can finish the installation. From then on it holds only a marker.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvnode.errors import DiskFull, InvariantBroken
+from kvnode.ports import SnapshotStore, SnapshotWriter
+from kvnode.raft.types import SnapshotMeta
+from kvnode.replica.volume import Volume
+from kvnode.store.engine import Engine, EngineFactory
+from kvnode.store.snapshot import Loader, load
+
+LOADED: Final = b"loaded"
+"""Marks that the snapshot is in the next generation of the engine, unless that is current already."""
+DISCARDED: Final = b"discarded"
+"""Marks that the store was emptied to make space for this snapshot or a later one (RC-79)."""
+_FREE_MIN_DIVISOR: Final = 6
+"""A stream fails below this fraction of the reserve, which is before the volume counts as full."""
+
+
+def write_marker(snapshots: SnapshotStore, meta: SnapshotMeta, marker: bytes) -> None:
+    """Replace the snapshot file with a marker, atomically and durably."""
+    writer = snapshots.begin(meta)
+    writer.write(marker)
+    writer.commit()
+
+
+def switch_to_empty(engines: EngineFactory, snapshots: SnapshotStore, meta: SnapshotMeta) -> Engine:
+    """Make an empty engine current. Without the marker, the next start would report lost data."""
+    write_marker(snapshots, meta, DISCARDED)
+    empty = engines.create_next()
+    empty.flush()
+    engines.switch_to_next()
+    return empty
+
+
+def load_snapshot(engines: EngineFactory, snapshots: SnapshotStore, handle: str) -> Engine:
+    """Load a snapshot file into the next generation of the engine and make that current.
+
+    The caller closes the previous engine once it has no readers.
+    """
+    fresh = engines.create_next()
+    load(fresh, snapshots.read(handle))
+    fresh.flush()
+    engines.switch_to_next()
+    return fresh
+
+
+class DirectSnapshot:
+    """Loads a stream into the next generation of the engine as it arrives."""
+
+    def __init__(
+        self, engines: EngineFactory, snapshots: SnapshotStore, meta: SnapshotMeta, volume: Volume
+    ) -> None:
+        self._engines = engines
+        self._snapshots = snapshots
+        self._meta = meta
+        self._volume = volume
+        self._loader: Loader | None = None
+
+    def _open(self) -> Loader:
+        if self._loader is None:
+            self._loader = Loader(self._engines.create_next())
+        return self._loader
+
+    def write(self, chunk: bytes) -> None:
+        """Verify and load a chunk. Raises ``DiskFull`` while the log still has space."""
+        if self._volume.free_bytes() < self._volume.reserve // _FREE_MIN_DIVISOR:
+            raise DiskFull("the snapshot does not fit on the volume")
+        self._open().add(chunk)
+
+    def commit(self) -> None:
+        """Make the snapshot durable. After a crash, the next start installs it."""
+        loader = self._open()
+        if loader.finish().applied_index != self._meta.last.index:
+            raise InvariantBroken(f"the received snapshot is not at index {self._meta.last.index}")
+        loader.engine.flush()
+        write_marker(self._snapshots, self._meta, LOADED)
+
+    def install(self) -> Engine:
+        """Make the committed snapshot current, and hand over its engine."""
+        engine, self._loader = self._open().engine, None
+        self._engines.switch_to_next()
+        return engine
+
+    def abort(self) -> None:
+        """Delete the engine unless it was installed. No marker may refer to it. Idempotent."""
+        loader, self._loader = self._loader, None
+        if loader is not None:
+            loader.close()
+            loader.engine.close()
+
+
+class SpooledSnapshot:
+    """Writes a stream to the snapshot file, and loads that afterwards."""
+
+    def __init__(
+        self, engines: EngineFactory, snapshots: SnapshotStore, meta: SnapshotMeta
+    ) -> None:
+        self._engines = engines
+        self._snapshots = snapshots
+        self._meta = meta
+        self._writer: SnapshotWriter | None = None
+
+    def _open(self) -> SnapshotWriter:
+        if self._writer is None:
+            self._writer = self._snapshots.begin(self._meta)
+        return self._writer
+
+    def write(self, chunk: bytes) -> None:
+        """Append a chunk to the file."""
+        self._open().write(chunk)
+
+    def commit(self) -> None:
+        """Make the snapshot durable. After a crash, the next start installs it."""
+        self._open().commit()
+        self._writer = None
+
+    def install(self) -> Engine:
+        """Load the committed snapshot, make it current, and hand over its engine."""
+        complete = self._snapshots.complete()
+        if complete is None:
+            raise InvariantBroken("the received snapshot is gone")
+        return load_snapshot(self._engines, self._snapshots, complete[1])
+
+    def abort(self) -> None:
+        """Delete the partial file. Idempotent."""
+        if self._writer is not None:
+            self._writer.abort()
+
+
+IncomingSnapshot = DirectSnapshot | SpooledSnapshot

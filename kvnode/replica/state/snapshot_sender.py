@@ -1,0 +1,181 @@
+"""Streams the leader's store to followers that need compacted entries (thesis §5.1, RC-39, RC-41).
+
+One stream runs at a time. The worker thread reads the chunks and the event loop only forwards them, so
+heartbeats continue. From feature level 3 on, an *offer* with the size precedes the stream, so that the
+follower can make space or decline.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any, Final
+
+from kvnode.errors import DiskNearlyFull, KvnodeError, MustStop, PeerUnreachable
+from kvnode.ports import Done, Hello
+from kvnode.raft.messages import InstallSnapshot
+from kvnode.raft.types import Index, LogId, NodeId, SnapshotMeta, Term
+from kvnode.replica.node import NodeContext
+from kvnode.replica.requests.service import LEVELS
+from kvnode.replica.state.applier import Applier
+from kvnode.replica.volume import Volume
+from kvnode.store.snapshot import Dump
+
+_OFFER_TIMEOUT_S: Final = 5.0
+_PAUSE_FACTOR_MAX: Final = 32
+"""The pause doubles with each stream that fails midway, up to this multiple of ``snapshot_pause_s``."""
+
+
+class SnapshotSender:
+    """Sends the snapshots that the Raft core requests."""
+
+    def __init__(self, node: NodeContext, applier: Applier) -> None:
+        """Start with no stream in progress."""
+        self._node = node
+        self._applier = applier
+        self.busy_with: NodeId | None = None
+        self._holds: dict[NodeId, tuple[Index, float]] = {}
+        """For each recent receiver, the index of its snapshot and the time of the latest chunk."""
+        self._not_before: dict[NodeId, float] = {}
+        """The earliest time of the next attempt, for each follower whose last one failed."""
+        self._pause_factors: dict[NodeId, int] = {}
+
+    def hold_index(self, now: float) -> Index | None:
+        """Return the index after which the receivers of snapshots still need the log, if any (RC-39)."""
+        node = self._node
+        commit_index = node.raft.log.commit_index
+        self._holds = {
+            follower: (max(index, node.raft.match_index(follower)), at)
+            for follower, (index, at) in self._holds.items()
+            if node.is_leader
+            and now - at <= node.settings.snapshot_hold_s
+            and node.raft.match_index(follower) < commit_index
+        }
+        return min((index for index, _ in self._holds.values()), default=None)
+
+    def serve_request(self, sender: Hello, payload: Any, done: Done[Any]) -> None:
+        """Handle the request of a follower that has discarded its state, and so cannot use entries."""
+        node = self._node
+        match payload:
+            case [int(term), int(index), int(log_term)] if term == node.raft.term:
+                node.raft.require_snapshot(sender.node_id, LogId(Index(index), Term(log_term)))
+                node.wake()
+        done(None, None)
+
+    def start(self, message: InstallSnapshot) -> None:
+        """Send the current store to the follower that the Raft core named, or postpone that."""
+        node, follower, term = self._node, message.to, message.term
+        now = node.scheduler.time()
+        wait_s = self._not_before.get(follower, now) - now
+        if self.busy_with is not None or self._applier.is_replacing_store or wait_s > 0:
+            # The core does not request another snapshot until this one is reported as failed.
+            pause = max(node.settings.snapshot_pause_s, wait_s)
+            node.scheduler.call_later(pause, self._report_postponed, follower, term)
+            return
+        self.busy_with = follower
+        if node.store.level() < LEVELS["offer_snapshot"]:
+            self._stream(follower, term, None, None)
+            return
+        offer = [term, *self._position(), node.store.engine.size_bytes()]
+        on_response = partial(self._stream, follower, term)
+        node.transport.request(follower, "offer_snapshot", offer, _OFFER_TIMEOUT_S, on_response)
+
+    def _position(self) -> LogId:
+        applied = Index(self._node.store.applied_index)
+        term = self._node.raft.log.term_at(applied)
+        assert term is not None, "the store is inside the log"
+        return LogId(applied, term)
+
+    def _obstacle(self, term: Term) -> KvnodeError | None:
+        """Return why a stream of ``term`` must end, or None if it can continue."""
+        node = self._node
+        if node.stopped or not node.is_leader or node.raft.term != term:
+            # The stream is useless now, and it would block the next leader's.
+            return PeerUnreachable("this node is no longer the leader", took_effect="no")
+        return _replaced() if self._applier.is_replacing_store else None
+
+    def _stream(
+        self, follower: NodeId, term: Term, _response: object, error: KvnodeError | None
+    ) -> None:
+        node = self._node
+        if error := error or self._obstacle(term):
+            self._finish(follower, Index(node.store.applied_index), error)
+            return
+        last, engine = self._position(), node.store.engine
+        meta = SnapshotMeta(last, node.raft.log.membership_at(last.index))
+        reader = _Reader(node.store.dump(), node.volume)
+        self._holds[follower] = (last.index, node.scheduler.time())
+        node.trace("snapshot_sending", {"term": term, "index": last.index, "to": follower})
+
+        def next_chunk(done: Done[bytes]) -> None:
+            # After a restore, the dump would keep the old engine's files from being deleted.
+            if obstacle := self._obstacle(term) if node.store.engine is engine else _replaced():
+                node.scheduler.call_soon(done, None, obstacle)
+                return
+            self._holds[follower] = (last.index, node.scheduler.time())
+            node.worker.submit(reader.read, done)
+
+        def ended(error: KvnodeError | None) -> None:
+            node.worker.submit(reader.close, lambda _value, _error: None)
+            if isinstance(error, MustStop):
+                node.fail(error)  # the local store could not be read
+            self._finish(follower, last.index, error, has_sent=reader.has_begun)
+
+        node.transport.send_snapshot(follower, term, meta, next_chunk, ended)
+
+    def _finish(
+        self, follower: NodeId, index: Index, error: KvnodeError | None, *, has_sent: bool = False
+    ) -> None:
+        node = self._node
+        self.busy_with = None
+        if node.stopped:
+            return
+        now, is_member = node.scheduler.time(), node.raft.membership.member
+        self._not_before = {n: at for n, at in self._not_before.items() if at > now}
+        self._pause_factors = {n: f for n, f in self._pause_factors.items() if is_member(n)}
+        if error is None:
+            self._pause_factors.pop(follower, None)
+        else:
+            factor = 1
+            if has_sent:
+                factor = self._pause_factors.get(follower, 1)
+                self._pause_factors[follower] = min(2 * factor, _PAUSE_FACTOR_MAX)
+            self._not_before[follower] = now + factor * node.settings.snapshot_pause_s
+            self._holds.pop(follower, None)
+        fields = {"term": node.raft.term, "index": index, "to": follower, "error": str(error or "")}
+        node.trace("snapshot_sent" if error is None else "snapshot_send_failed", fields)
+        self._report(follower, index if error is None else None)
+
+    def _report_postponed(self, follower: NodeId, term: Term) -> None:
+        node = self._node
+        if not node.stopped and node.raft.term == term and self.busy_with != follower:
+            self._report(follower, None)
+
+    def _report(self, follower: NodeId, reached: Index | None) -> None:
+        """Report the end of a stream to the core: the follower's new index, or None after a failure."""
+        self._node.raft.report_snapshot(follower, reached)
+        self._node.wake()
+
+
+def _replaced() -> PeerUnreachable:
+    return PeerUnreachable("the state was replaced meanwhile", took_effect="no")
+
+
+class _Reader:
+    """Reads a dump on the worker thread. The dump retains replaced files, which must not fill the volume."""
+
+    def __init__(self, dump: Dump, volume: Volume) -> None:
+        self._dump = dump
+        self._volume = volume
+        self._free_min = 0
+        self.has_begun = False
+        self.close = dump.close
+
+    def read(self) -> bytes:
+        """Return the next chunk, or an empty one at the end."""
+        free = self._volume.free_bytes()
+        if not self.has_begun:
+            # A leader that was short of space before must still be able to copy its data elsewhere.
+            self.has_begun, self._free_min = True, min(self._volume.reserve, free) // 3
+        if free < self._free_min:
+            raise DiskNearlyFull("the leader's volume filled up while it was sending the snapshot")
+        return next(self._dump, b"")

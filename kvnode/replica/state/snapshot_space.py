@@ -1,0 +1,164 @@
+"""Makes space for a snapshot that the leader offers, if necessary by discarding the old state (RC-79).
+
+Discarding weakens no vote and no acknowledgement. The log, the term and the vote stay. Only a node whose log
+lacks a committed entry discards its state, and it accepts no entries until it has installed a snapshot. It
+therefore cannot win an election, and the majority that holds the latest committed entry has its state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from kvnode.errors import CorruptLog, DiskNearlyFull, KvnodeError, Overloaded, RemoteProtocolError
+from kvnode.ports import Done, Hello, SnapshotStore
+from kvnode.raft.types import Index, LogId, SnapshotMeta, Term
+from kvnode.replica.node import NodeContext
+from kvnode.replica.requests.service import LEVELS
+from kvnode.replica.state.applier import Applier
+from kvnode.replica.state.incoming_snapshot import switch_to_empty
+from kvnode.replica.state.restoring import Restorer
+from kvnode.store.engine import Engine, EngineFactory
+
+_KEEP_DIVISOR: Final = 2
+"""The old state is kept if both states leave this fraction of the reserve free."""
+_FIT_DIVISOR: Final = 4
+"""A snapshot must leave this fraction of the reserve free. The leader may be using its own reserve."""
+_DISCARD_DIVISOR: Final = 32
+"""Creating the empty engine needs this fraction of the reserve."""
+_REQUEST_TIMEOUT_S: Final = 1.0
+
+
+class SnapshotSpace:
+    """Responds to offers, and requests a snapshot for as long as this node has no state."""
+
+    def __init__(
+        self,
+        node: NodeContext,
+        applier: Applier,
+        restorer: Restorer,
+        engines: EngineFactory,
+        snapshots: SnapshotStore,
+        mark_level: Callable[[int], None],
+    ) -> None:
+        """``mark_level`` queues a worker job after which older versions reject the data directory."""
+        self._node = node
+        self._applier = applier
+        self._restorer = restorer
+        self._engines = engines
+        self._snapshots = snapshots
+        self._mark_level = mark_level
+        self.awaited: SnapshotMeta | None = None
+        """The snapshot for which the state was discarded. No earlier one is accepted."""
+        self.offered_term = 0
+        """The term of the latest accepted offer."""
+        self.has_run_out = False
+        """Whether the last stream did not fit, although its offer did."""
+        self._shortage = ("", Index(0))
+        """Why the latest offer did not fit, and its index."""
+
+    @property
+    def shortage(self) -> str:
+        """Why the snapshot that this node needs does not fit; otherwise empty."""
+        message, index = self._shortage
+        return message if self._node.store.applied_index < index else ""
+
+    def is_useful(self, last: LogId) -> bool:
+        """Return whether a snapshot that ends at ``last`` is recent enough."""
+        if self.awaited is not None and last.index < self.awaited.last.index:
+            return False
+        return last.index > self._node.raft.log.commit_index
+
+    def serve_offer(self, _sender: Hello, payload: Any, done: Done[Any]) -> None:
+        """Respond once there is space for the snapshot. The payload is term, position and size."""
+        node, applier = self._node, self._applier
+        if not isinstance(payload, list | tuple) or [type(each) for each in payload] != [int] * 4:
+            done(None, RemoteProtocolError("malformed snapshot offer"))
+            return
+        term, last, size = payload[0], LogId(Index(payload[1]), Term(payload[2])), payload[3]
+        if (
+            term != node.raft.term
+            or not self.is_useful(last)
+            or applier.loading
+            or applier.rebuilding
+        ):
+            done(None, Overloaded("not accepting a snapshot now"))
+            return
+        applier.loading = True
+        self._mark_level(LEVELS["offer_snapshot"])
+        self._restorer.discard()
+        decide = partial(self._decide, last, size, partial(self._respond, term, done))
+        node.worker.submit(node.volume.free_bytes, decide)
+
+    def _respond(self, term: int, done: Done[Any], error: KvnodeError | None) -> None:
+        self._applier.loading = False
+        self._node.wake()
+        if error is None:
+            self.offered_term, self._shortage = term, ("", Index(0))
+        done(None, None if error is None else DiskNearlyFull(str(error)))
+
+    def _decide(
+        self,
+        last: LogId,
+        size: int,
+        respond: Callable[[KvnodeError | None], None],
+        free: int | None,
+        error: KvnodeError | None,
+    ) -> None:
+        node, reserve = self._node, self._node.volume.reserve
+        if node.stopped:
+            return
+        if free is None:
+            respond(error)
+            return
+        can_discard = self._may_discard(last) and free >= reserve // _DISCARD_DIVISOR
+        available = free + (node.store.engine.size_bytes() if can_discard else 0)
+        needed = size + reserve // _FIT_DIVISOR
+        if available < needed:
+            message = (
+                f"the leader's data needs {needed >> 10} KiB, but {node.transport.hello.name} has space for "
+                f"{available >> 10} KiB; enlarge its volume or delete other files on it"
+            )
+            self._shortage = (message, last.index)
+            respond(DiskNearlyFull(message))
+        elif can_discard and (self.has_run_out or free < size + reserve // _KEEP_DIVISOR):
+            node.trace("state_discarded", {"index": last.index, "bytes": size, "free_bytes": free})
+            self._discard_state(SnapshotMeta(last, node.raft.membership), respond)
+        else:
+            respond(None)
+
+    def _may_discard(self, committed: LogId) -> bool:
+        node = self._node
+        lacks_entry = self.is_useful(committed) and not node.raft.log.matches(committed)
+        return lacks_entry and node.store.applied_index > 0
+
+    def _discard_state(
+        self, meta: SnapshotMeta, respond: Callable[[KvnodeError | None], None]
+    ) -> None:
+        node = self._node
+        self.awaited, node.store.is_discarded = meta, True
+        self._applier.abandon()
+
+        def switched(empty: Engine | None, error: KvnodeError | None) -> None:
+            if empty is None:
+                node.fail_job(error, "the state could not be discarded")
+            elif not node.stopped:
+                old = node.store.discard(empty)
+                node.worker.submit(old.close, lambda _value, error: respond(error))
+
+        node.worker.submit(partial(switch_to_empty, self._engines, self._snapshots, meta), switched)
+
+    def request_snapshot(self) -> None:
+        """Request a snapshot if one is awaited, because a new leader may send entries instead."""
+        node, leader = self._node, self._node.raft.leader_id
+        if self.awaited is None or leader is None or self._applier.loading:
+            return
+        if node.is_leader:
+            lost = f"this node was elected without entry {self.awaited.last}: other voters have lost data"
+            node.fail(CorruptLog(lost))
+            return
+        payload = [node.raft.term, *self.awaited.last]
+        node.transport.request(
+            leader, "request_snapshot", payload, _REQUEST_TIMEOUT_S, lambda _value, _error: None
+        )

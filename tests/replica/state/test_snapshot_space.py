@@ -1,0 +1,237 @@
+"""Snapshots, promotions and restores on volumes that hold only one copy of the state (RC-44, RC-79)."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from itertools import count
+
+import pytest
+
+from kvnode.errors import CorruptLog, DiskNearlyFull, NoLeader
+from kvnode.raft import replication
+from kvnode.raft.types import LogId
+from kvnode.replica.facade import Consistency
+from kvnode.replica.listener import TransportListener
+from kvnode.replica.membership.promotion import LearnerProgress
+from kvnode.replica.requests import intake
+from kvnode.replica.state import incoming_snapshot, recovery
+from kvnode.replica.state.snapshot_space import SnapshotSpace
+from kvnode.replica.volume import UNLIMITED, Volume
+from kvnode.store.commands.kv import KvSet
+from tests.replica.state.followers import assert_identical, behind, caught_up
+from tests.store.restores import key_row, pieces
+from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.planted import fails_with
+
+pytestmark = pytest.mark.slow
+CAPACITY = 100_000
+
+
+def limit(machine: Machine, capacity: int = CAPACITY) -> None:
+    machine.replica.node.volume = Volume(
+        lambda: capacity - machine.engines.used_bytes(), CAPACITY // 4
+    )
+
+
+def nearly_full() -> tuple[Cluster, Machine, Machine]:
+    """Return a cluster, its leader, and a follower that needs a snapshot but is 70% full.
+
+    The other follower retains its whole log, so it would send entries instead.
+    """
+    cluster = Cluster(3)
+    cluster.machines[0].settings = replace(cluster.settings, log_entries_max=10)
+    cluster.machines[2].settings = replace(cluster.settings, log_entries_max=2)
+    leader, late = cluster.found().led_by(0), cluster.machines[2]
+    cluster.submit(leader, KvSet(b"large", bytes(CAPACITY * 7 // 10)))
+    cluster.until(lambda: caught_up(leader, late) and late.replica.raft.log.base.index)
+    cluster.run(0.1)
+    late.kill()
+    for number in range(40):
+        leader.write(b"%d" % number)
+    cluster.until(lambda: leader.replica.raft.log.base.index > 20)
+    late.start()
+    limit(late)
+    return cluster, leader, late
+
+
+def discarded() -> tuple[Cluster, Machine, Machine]:
+    """Return a cluster and its two followers. The leader died when the second had discarded its state."""
+    cluster, leader, late = nearly_full()
+    cluster.until(lambda: not late.replica.store.applied_index)
+    leader.kill()
+    return cluster, cluster.machines[1], late
+
+
+def cut_power(machine: Machine) -> None:
+    machine.kill()
+    machine.disk.crash()
+    machine.engines.crash(0)
+    machine.start()
+
+
+@pytest.mark.parametrize(("capacity", "discards"), [(CAPACITY, 1), (2 * CAPACITY, 0)])
+def test_old_state_is_discarded_only_if_both_do_not_fit(capacity: int, discards: int) -> None:
+    cluster, leader, late = nearly_full()
+    limit(late, capacity)
+    cluster.until(lambda: caught_up(leader, late))
+    assert len(late.events("state_discarded")) == discards
+    assert len(leader.events("snapshot_sending")) == 1
+    assert_identical(cluster)
+
+
+def test_nothing_is_sent_or_discarded_if_the_snapshot_cannot_fit() -> None:
+    cluster, leader, late = nearly_full()
+    limit(late, 75_000)
+    cluster.run(5.0)
+    assert not leader.events("snapshot_sending")
+    assert "enlarge its volume" in leader.events("snapshot_send_failed")[-1]["error"]
+    assert "enlarge its volume" in late.replica.status().reason
+    assert late.replica.store.get(b"large")
+    limit(late)
+    cluster.until(lambda: caught_up(leader, late))
+    assert late.replica.status().reason == ""
+
+
+def test_stream_that_runs_out_of_space_is_deleted_and_retried_less_often() -> None:
+    cluster, leader, late = nearly_full()
+    cluster.until(lambda: not late.replica.store.applied_index)
+    late.replica.node.volume = Volume(lambda: CAPACITY - 2 * late.engines.used_bytes(), 1000)
+    cluster.run(25.0)
+    assert len(leader.events("snapshot_sending")) == 5, "after pauses of 1, 2, 4 and 8 s"
+    assert late.engines.used_bytes() == 0
+    limit(late)
+    cluster.until(lambda: caught_up(leader, late))
+
+
+def test_leader_ends_a_stream_that_fills_its_own_volume() -> None:
+    cluster, leader, late = nearly_full()
+    free = iter([1000])
+    leader.replica.node.volume = Volume(lambda: next(free, 100), 1000)
+    cluster.until(lambda: caught_up(leader, late))
+    assert "leader's volume filled up" in leader.events("snapshot_send_failed")[-1]["error"]
+
+
+@fails_with(intake._completing_read, "node.store.is_discarded", "False")
+def test_node_without_a_state_serves_no_requests() -> None:
+    cluster, _, late = discarded()
+    stale = Completion()
+    late.replica.read(Consistency.STALE, stale)
+    completions = [stale, late.read(), late.write(b"key")]
+    cluster.run(0.01)
+    assert [type(each.error) for each in completions] == [NoLeader] * 3
+    assert late.replica.read_now(Consistency.STALE) is None
+    with pytest.raises(NoLeader):
+        late.replica.store.view()
+
+
+@fails_with(TransportListener.on_messages, " or node.store.is_discarded", "")
+def test_node_without_a_state_votes_but_acknowledges_no_entries() -> None:
+    cluster, other, late = discarded()
+    last = late.replica.raft.log.last
+    limit(late, 0)
+    cluster.until(lambda: other.replica.is_leader)
+    write = other.write(b"key")
+    cluster.run(3.0)
+    assert write.value is None, "only one node could ever apply it"
+    assert late.replica.raft.log.last == last
+    limit(late)
+    cluster.until(lambda: caught_up(other, late))
+
+
+@fails_with(SnapshotSpace._may_discard, " and not node.raft.log.matches(committed)", "")
+def test_node_that_holds_the_offered_entry_keeps_its_state() -> None:
+    """The entry may be committed only because of this node."""
+    cluster, leader, late = nearly_full()
+    cluster.until(lambda: caught_up(leader, late))
+    raft, response = late.replica.raft, Completion()
+    leader.write(b"key")
+    cluster.until(lambda: raft.log.last_index > raft.log.commit_index)
+    leader.kill()
+    offer = [raft.term, *raft.log.last, 70_000]
+    late.replica.snapshot_space.serve_offer(leader.transport.hello, offer, response)
+    cluster.until(lambda: response.calls)
+    assert not late.replica.store.is_discarded
+
+
+@fails_with(SnapshotSpace.is_useful, "self.awaited is not None", "False")
+def test_node_without_a_state_accepts_no_earlier_snapshot() -> None:
+    """After a restart, that could take it behind the state that it has served."""
+    _, _, late = discarded()
+    last = late.replica.snapshot_space.awaited.last
+    cut_power(late)
+    assert late.replica.snapshot_space.is_useful(last)
+    assert not late.replica.snapshot_space.is_useful(LogId(last.index - 1, last.term))
+
+
+@fails_with(replication.require_snapshot, "core.log.matches(committed)", "False")
+def test_new_leader_that_has_forgotten_its_commit_index_sends_the_snapshot() -> None:
+    cluster, other, late = discarded()
+    cut_power(other)
+    cluster.until(lambda: late.replica.store.get(b"39"), 15.0)
+    assert cluster.submit(late, KvSet(b"key", b"value"))
+
+
+@fails_with(
+    incoming_snapshot.switch_to_empty, "write_marker(snapshots, meta, DISCARDED)", "", CorruptLog
+)
+def test_node_without_a_state_restarts_with_its_log_and_vote() -> None:
+    cluster, other, late = discarded()
+    before = late.stored_log()
+    cut_power(late)
+    assert late.stored_log() == before
+    assert late.replica.store.is_discarded
+    cluster.until(lambda: caught_up(other, late))
+
+
+@fails_with(recovery.recover, "engines.adopt_next()", "pass", CorruptLog)
+def test_power_loss_after_any_job_of_the_installation_is_recovered() -> None:
+    for jobs in count(1):
+        cluster, leader, late = nearly_full()
+        late.worker.hold = True
+        for _ in range(jobs):
+            cluster.until(lambda worker=late.worker: worker.held)
+            late.worker.release(1)
+        cluster.run(0.01)
+        is_complete = caught_up(leader, late)
+        cut_power(late)
+        limit(late)
+        assert_identical(cluster)
+        if is_complete:
+            break
+    assert jobs > 6
+
+
+@pytest.mark.parametrize("level", [2, 3])
+@fails_with(LearnerProgress.promotable, "candidate.has_applied and ", "")
+def test_learner_is_not_promoted_before_it_has_loaded_its_snapshot(level: int) -> None:
+    cluster, leader, _ = behind(level=level)
+    new = cluster.add("n9")
+    new.start()
+    cluster.until(new.snapshots.complete)
+    new.worker.hold = True
+    cluster.run(4.0)
+    raft = leader.replica.raft
+    assert raft.match_index("n9") == raft.log.last_index
+    assert "n9" not in raft.membership.voters
+    new.worker.hold = False
+    new.worker.release()
+    cluster.until(lambda: "n9" in raft.membership.voters)
+
+
+@pytest.mark.parametrize("through", [0, 1, 2], ids=["leader", "follower", "other agent"])
+def test_restore_is_rejected_if_an_agent_lacks_space(through: int) -> None:
+    cluster = Cluster(2).found()
+    leader = cluster.led_by(0)
+    for name in ("spacious", "full"):
+        agent = cluster.add(name)
+        agent.settings = replace(cluster.settings, bootstrap_expect=0, read_replica=True)
+        agent.start()
+    cluster.until(lambda: len(leader.replica.raft.membership.read_replicas) == 2)
+    cluster.run(1.0)
+    for piece in pieces([key_row(b"%d" % number) for number in range(9)], 1)[:3]:
+        cluster.submit(leader, piece)
+    for volume, error in ((Volume(lambda: 1, 1000), DiskNearlyFull), (UNLIMITED, type(None))):
+        agent.replica.node.volume, completion = volume, Completion()
+        cluster.machines[through].replica.await_restore_prepared(3.0, completion)
+        cluster.run(1.0)
+        assert (completion.calls, type(completion.error)) == (1, error)
