@@ -52,6 +52,7 @@ from kvnode.agent.settings import (
 from kvnode.agent.startup_probe import ReportingSnapshotStore, StartupProbeServer
 from kvnode.agent.takeover import watch_epoch
 from kvnode.agent.wait_for_space import wait_for_free_space
+from kvnode.auth.enforcer import AccessControl
 from kvnode.config import Config, Definition, LoadedConfig, SettingError
 from kvnode.disk.data_dir import DataDir
 from kvnode.disk.files import OsFileSystem
@@ -137,6 +138,7 @@ class Agent:
         """Whether the node was told to leave the cluster permanently."""
         self._security: Security | None = None
         self._http: HttpServer | None = None
+        self._access: AccessControl | None = None
         self._dns_addresses: list[Address] = []
         self._reloads: set[asyncio.Task[list[str]]] = set()
         """The running reload tasks. The event loop keeps only weak references to tasks."""
@@ -163,12 +165,13 @@ class Agent:
                 transport = self._build_transport(disk, security, files, expect)
                 api = self._build_kubernetes_client()
                 replica = self._build_replica(disk, transport, api, expect, ruled_out)
+                self._access = AccessControl.if_enabled(replica, self._config)
                 monitors = self._build_monitors(disk, replica, security, files)
                 http = self._build_http(disk, replica, transport, security, files, monitors)
             monitors.space.start()
             await self._keep_running(security.watch(), "certificates")
             await self._start(replica, transport, http)
-            await self._start_dns(replica, http, self._stack)
+            await self._start_dns(replica, self._stack)
             await self._start_monitors(monitors)
             await self._start_tasks(disk.data_dir, replica, api)
             if self._observer is not None:
@@ -346,6 +349,7 @@ class Agent:
         self._http = http = HttpServer(
             HttpContext(
                 replica=replica,
+                access=self._access,
                 tls=security.http,
                 tls_refused=security.http_handshake_failed,
                 settings=HttpSettings.of(
@@ -473,14 +477,15 @@ class Agent:
             index=replica.status().last_index,
         )
 
-    async def _start_dns(self, replica: Replica, http: HttpServer, parts: AsyncExitStack) -> None:
+    async def _start_dns(self, replica: Replica, parts: AsyncExitStack) -> None:
         """Start the DNS server. If its port is in use, the node logs a warning and runs without DNS."""
         config = self._config
         if config.dns_port < 0:
             return
         host = config.dns_client or config.client
         try:
-            dns = DnsServer(replica, DnsSettings.of(config), http.public_store)
+            visible = self._access.dns_store if self._access else lambda: replica.store
+            dns = DnsServer(replica, DnsSettings.of(config), visible)
             parts.push_async_callback(dns.close)
             with _listen_errors("--dns-port", host, config.dns_port):
                 await dns.start(host, config.dns_port)
@@ -543,8 +548,9 @@ class Agent:
             return [f"the configuration was not reloaded: {error}"]
         problem = self._logs.reopen()
         self._logs.set_level(loaded.config.log_level)
+        if self._access is not None:
+            self._access.agent_tokens.configure(loaded.config)
         if self._http is not None:
-            self._http.reload_tokens(loaded.config)
             self._http.access_log.configure(loaded.config.access_log)
         problems = [problem] if problem else []
         if self._security is not None:

@@ -18,8 +18,8 @@ from prometheus_client.registry import Collector
 
 from kvnode.errors import KvnodeError
 from kvnode.scheduling import budget_table
-from kvnode.scheduling.budget import deadline
-from kvnode.scheduling.steps import UNLIMITED, Steps, run_slice
+from kvnode.scheduling.budget import WorkQueue
+from kvnode.scheduling.steps import Steps, Stopwatch
 from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.encoding.catalog import fold
 from kvnode.store.store import Store
@@ -62,17 +62,11 @@ class CatalogCounter(Collector):
         index = max(store.catalog().newest_index(), store.restored_index)
         if index == self._counted_index:
             return 0.0
-        worked_s = 0.0
+        stopwatch = Stopwatch(time.thread_time)
         with closing(store.view()) as view, closing(_count(view.catalog())) as steps:
-            while True:
-                started = time.thread_time()
-                try:
-                    run_slice(steps, UNLIMITED, deadline(budget_table.METRICS_S, time.monotonic))
-                except StopIteration as end:
-                    self._counts, self._counted_index = end.value, index
-                    return worked_s + time.thread_time() - started
-                worked_s += time.thread_time() - started
-                await asyncio.sleep(0)
+            self._counts = await WorkQueue(budget_table.METRICS_S).run(stopwatch.timed(steps, 8))
+        self._counted_index = index
+        return stopwatch.seconds
 
     def collect(self) -> Iterator[Metric]:
         """Yield the result of the last count."""

@@ -22,7 +22,6 @@ from kvnode.config import Definition
 from kvnode.disk.atomic_file import write_atomically
 from kvnode.disk.files import OsFileSystem
 from kvnode.errors import BadRequest, KvnodeError, LevelTooLow
-from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.replica.futures import catch_up, wait_for
 from kvnode.store.commands.base import check_command
@@ -181,7 +180,7 @@ class ConfiguredServices:
         for definition in sorted(self._definitions, key=lambda one: one.kind != "service"):
             try:
                 command = registration_of(definition, self._node)
-            except (ApiError, BadRequest, TypeError, ValueError) as error:
+            except (BadRequest, TypeError, ValueError) as error:
                 no_scripts = "script checks are not implemented"
                 self._reject(definition, no_scripts if str(error) == NO_SCRIPTS else str(error))
             else:
@@ -215,7 +214,7 @@ def registration_of(definition: Definition, node: str) -> Register:
     """Return the validated command that registers a definition on a node.
 
     Raises:
-        ApiError, BadRequest, TypeError, ValueError: The definition is invalid.
+        BadRequest, TypeError, ValueError: The definition is invalid.
     """
     if definition.kind == "service":
         command = bodies.service_registration(definition.body, node, replace_checks=False)

@@ -9,7 +9,6 @@ from kvnode.config import Config, LoadedConfig
 from kvnode.config.notices import Findings
 from kvnode.discovery.retry_join import parse_retry_join
 from kvnode.errors import BadRequest
-from kvnode.net.api_error import ApiError
 from kvnode.tls.contexts import build
 
 
@@ -30,7 +29,7 @@ def value_problems(loaded: LoadedConfig) -> list[str]:
     for definition in loaded.definitions:
         try:
             registration_of(definition, "node")
-        except (ApiError, BadRequest, TypeError, ValueError) as error:
+        except (BadRequest, TypeError, ValueError) as error:
             findings.errors.append(f"invalid {definition.kind} in {definition.where}: {error}")
     return findings.errors
 

@@ -86,6 +86,11 @@ class AccessControl:
         self._checked_meta: object = None
         """The store's meta record at which ``_as_of`` was read. Every change replaces that record."""
 
+    @staticmethod
+    def if_enabled(replica: ReplicaFacade, settings: Config) -> AccessControl | None:
+        """Return the ACLs of a node, or None if its settings disable them."""
+        return AccessControl(replica, settings) if settings.acl_enabled else None
+
     # -- authentication -------------------------------------------------------------------------------
 
     def token(self, secret: str) -> Token:

@@ -1,7 +1,7 @@
 """Parses and validates the bodies of registration requests, as Consul does.
 
 ``field_rules`` lists the accepted fields. An unsupported feature is rejected with an error that names
-it, never silently ignored. The public functions raise ``ApiError`` for an invalid request.
+it, never silently ignored. The public functions raise ``InvalidDefinition`` for an invalid request.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from typing import Any, Final
 
 from kvnode import limits
 from kvnode.catalog import field_rules as known
+from kvnode.catalog.errors import InvalidDefinition, RejectedDefinition
 from kvnode.catalog.field_rules import FieldChecker
 from kvnode.catalog.validation import WEIGHT_MAX, effective_weights, encoded_size, validate
 from kvnode.gocompat.go_json import JsonFields, load
 from kvnode.gocompat.go_text import parse_duration_ns
-from kvnode.net.api_error import ApiError
 from kvnode.store.commands.catalog import Deregister, Register
 from kvnode.store.encoding.catalog import (
     CRITICAL,
@@ -49,7 +49,7 @@ def _object_fields(
 
     Raises:
         ValueError: The value is not an object, or a field is misspelled.
-        ApiError: A field is not supported.
+        InvalidDefinition: A field is not supported.
     """
     fields.check(value, rules)
     if isinstance(value, dict):
@@ -59,11 +59,11 @@ def _object_fields(
 
 @contextmanager
 def _decoding() -> Iterator[None]:
-    """Translate a ``ValueError`` into Consul's 400 response for a malformed body."""
+    """Translate a ``ValueError`` into Consul's error for a malformed body."""
     try:
         yield
     except ValueError as error:
-        raise ApiError(400, f"Request decode failed: {error}") from error
+        raise InvalidDefinition(f"Request decode failed: {error}") from error
 
 
 # -- agent API ------------------------------------------------------------------------------------
@@ -80,7 +80,7 @@ def service_registration(document: Any, node: str, *, replace_checks: bool) -> R
     """Build the command for a decoded service definition from a request or a configuration file.
 
     Raises:
-        ApiError: The definition is invalid.
+        InvalidDefinition: The definition is invalid.
     """
     fields = FieldChecker()
     with _decoding():
@@ -93,13 +93,13 @@ def service_registration(document: Any, node: str, *, replace_checks: bool) -> R
         check_fields = [_object_fields(fields, item, known.CHECK, ".Checks") for item in raw]
         definitions = [_definition(item) for item in check_fields]
     if not name:
-        raise ApiError(400, "Missing service name")
+        raise InvalidDefinition("Missing service name")
     if _is_wildcard(service.address):
-        raise ApiError(400, "Invalid service address")
+        raise InvalidDefinition("Invalid service address")
     _check_weights(service)
     if fold(service.service_id) == fold(MEMBER_SERVICE):
-        raise ApiError(
-            400, f'Invalid service: the ID "{MEMBER_SERVICE}" is reserved for the cluster'
+        raise InvalidDefinition(
+            f'Invalid service: the ID "{MEMBER_SERVICE}" is reserved for the cluster'
         )
     check_limits(service)  # before its name and ID are copied into the checks
     service = _with_default_addresses(service)
@@ -126,7 +126,7 @@ def check_registration(document: Any, node: str) -> Register:
     """Build the command for a decoded check definition from a request or a configuration file.
 
     Raises:
-        ApiError: The definition is invalid.
+        InvalidDefinition: The definition is invalid.
     """
     fields = FieldChecker()
     with _decoding():
@@ -135,9 +135,9 @@ def check_registration(document: Any, node: str) -> Register:
         name, status = parsed.text("Name"), parsed.text("Status")
         service_id = parsed.text("ServiceID")
     if not name:
-        raise ApiError(400, "Missing check name")
+        raise InvalidDefinition("Missing check name")
     if status and status not in STATUSES:
-        raise ApiError(400, "Bad check status")
+        raise InvalidDefinition("Bad check status")
     check = _agent_check(_check(parsed, definition, node, name), service_id)
     return Register(node, checks=(check,), keep_status=definition.ttl_ns > 0)
 
@@ -145,7 +145,9 @@ def check_registration(document: Any, node: str) -> Register:
 def _agent_check(check: Check, service_id: str) -> Check:
     """Attach a check of this agent to its service, if it has one, and validate it."""
     if is_membership_check(check.check_id):
-        raise ApiError(400, f'Invalid check: the ID "{check.check_id}" is reserved for the cluster')
+        raise InvalidDefinition(
+            f'Invalid check: the ID "{check.check_id}" is reserved for the cluster'
+        )
     check = check._replace(service_id=service_id)
     check_limits(check)
     return check
@@ -158,7 +160,7 @@ def status_update(body: bytes) -> tuple[str, str]:
         parsed = _object_fields(fields, load(body), known.STATUS)
         status, output = parsed.text("Status"), parsed.text("Output")
     if status not in STATUSES:
-        raise ApiError(400, f"Invalid check status: '{status}'")
+        raise InvalidDefinition(f"Invalid check status: '{status}'")
     return status, truncate_output(output)
 
 
@@ -180,13 +182,13 @@ def _check(members: JsonFields, definition: CheckDefinition, node: str, default_
         output_max = members.integer("OutputMaxSize")
     kind = _kind(definition)
     if output_max < 0:
-        raise ApiError(400, "Invalid check: MaxOutputMaxSize must be positive")
+        raise InvalidDefinition("Invalid check: MaxOutputMaxSize must be positive")
     if warning > critical:
-        raise ApiError(
-            400, "Invalid check: FailuresBeforeWarning can't be higher than FailuresBeforeCritical"
+        raise InvalidDefinition(
+            "Invalid check: FailuresBeforeWarning can't be higher than FailuresBeforeCritical"
         )
     if status not in STATUSES:
-        raise ApiError(400, "Status for checks must 'passing', 'warning', 'critical'")
+        raise InvalidDefinition("Status for checks must 'passing', 'warning', 'critical'")
     if kind == "ttl":  # the client reports the status, so probe settings do not apply
         definition = CheckDefinition(
             deregister_ns=definition.deregister_ns, ttl_ns=definition.ttl_ns
@@ -204,22 +206,21 @@ def _check(members: JsonFields, definition: CheckDefinition, node: str, default_
 
 
 def _kind(definition: CheckDefinition) -> str:
-    """Return the type of an agent's check, or raise an ``ApiError`` if its fields conflict."""
+    """Return the type of an agent's check, or raise an ``InvalidDefinition`` if its fields conflict."""
     kinds = _target_kinds(definition)
     if definition.interval_ns and definition.ttl_ns:
-        raise ApiError(400, "Invalid check: Interval and TTL cannot both be specified")
+        raise InvalidDefinition("Invalid check: Interval and TTL cannot both be specified")
     if kinds and kinds != ["alias"] and not definition.interval_ns:
-        raise ApiError(400, _INTERVAL)
+        raise InvalidDefinition(_INTERVAL)
     # Released versions accept HTTP together with TCP, and use HTTP.
     if len(kinds) > 1 and kinds != ["http", "tcp"]:
-        raise ApiError(
-            400,
+        raise InvalidDefinition(
             f"Invalid check: it can have only one type, but has fields for {' and '.join(kinds)}",
         )
     if kinds == ["alias"] and definition.ttl_ns:
-        raise ApiError(400, "Invalid check: TTL must be not be set for Alias checks")  # sic
+        raise InvalidDefinition("Invalid check: TTL must be not be set for Alias checks")  # sic
     if not kinds and not definition.ttl_ns:
-        raise ApiError(400, "Invalid check: TTL must be > 0 for TTL checks")
+        raise InvalidDefinition("Invalid check: TTL must be > 0 for TTL checks")
     return kinds[0] if kinds else "ttl"
 
 
@@ -273,11 +274,11 @@ def _definition(members: JsonFields, *, is_local: bool = True) -> CheckDefinitio
 def _check_weights(service: Service) -> None:
     passing, warning = service.weights
     if passing < 1:
-        raise ApiError(400, "Invalid Weights: Passing must be greater than 0")
+        raise InvalidDefinition("Invalid Weights: Passing must be greater than 0")
     if warning < 0:
-        raise ApiError(400, "Invalid Weights: Warning must be greater or equal than 0")
+        raise InvalidDefinition("Invalid Weights: Warning must be greater or equal than 0")
     if max(passing, warning) > WEIGHT_MAX:
-        raise ApiError(400, "Invalid Weights: DNS Weight must be between 0 and 65535")
+        raise InvalidDefinition("Invalid Weights: DNS Weight must be between 0 and 65535")
 
 
 # -- catalog API ----------------------------------------------------------------------------------
@@ -302,11 +303,11 @@ def catalog_registration(body: bytes, datacenter: str) -> Register:
             for item in raw
         ]
     if is_other_datacenter:
-        raise ApiError(500, "No path to datacenter")
+        raise RejectedDefinition("No path to datacenter")
     if not node.name:
-        raise ApiError(500, "Must provide node")
+        raise RejectedDefinition("Must provide node")
     if not node.address and not skip:
-        raise ApiError(500, "Must provide address if SkipNodeUpdate is not set")
+        raise RejectedDefinition("Must provide address if SkipNodeUpdate is not set")
     _check_node_id(node)
     check_limits(node)
     if service is not None:
@@ -314,9 +315,9 @@ def catalog_registration(body: bytes, datacenter: str) -> Register:
         check_limits(service)
     for check in checks:
         if check.node != node.name:
-            raise ApiError(500, f'check node "{check.node}" does not match node "{node.name}"')
+            raise RejectedDefinition(f'check node "{check.node}" does not match node "{node.name}"')
         if not check.check_id:
-            raise ApiError(500, "failed inserting check: Must provide a check name or id")
+            raise RejectedDefinition("failed inserting check: Must provide a check name or id")
         check_limits(check)
     return Register(node.name, node, service, tuple(checks), skip_node_update=skip)
 
@@ -333,9 +334,9 @@ def _node(members: JsonFields, meta: str = "NodeMeta") -> Node:
 
 def _check_node_id(node: Node) -> None:
     if node.node_id and len(node.node_id) != 36:
-        raise ApiError(500, "Bad node ID: uuid string is wrong length")
+        raise RejectedDefinition("Bad node ID: uuid string is wrong length")
     if node.node_id and not _UUID(node.node_id):
-        raise ApiError(500, "Bad node ID: uuid is improperly formatted")
+        raise RejectedDefinition("Bad node ID: uuid is improperly formatted")
 
 
 def _catalog_service(fields: FieldChecker, members: JsonFields, node: str) -> Service | None:
@@ -351,11 +352,11 @@ def _catalog_service(fields: FieldChecker, members: JsonFields, node: str) -> Se
 
 def _check_catalog_service(service: Service) -> None:
     if service.service_id and not service.name:
-        raise ApiError(500, "Must provide service name with ID")
+        raise RejectedDefinition("Must provide service name with ID")
     if _is_wildcard(service.address):
-        raise ApiError(500, "Invalid service address")
+        raise RejectedDefinition("Invalid service address")
     if not service.name:
-        raise ApiError(500, "Must provide service name")
+        raise RejectedDefinition("Must provide service name")
 
 
 def _catalog_check(fields: FieldChecker, members: JsonFields, node: Node) -> Check:
@@ -391,9 +392,9 @@ def catalog_deregistration(body: bytes, datacenter: str) -> Deregister:
         is_other_datacenter = parsed.text("Datacenter") not in ("", datacenter)
         parsed.text("Address")
     if is_other_datacenter:
-        raise ApiError(500, "No path to datacenter")
+        raise RejectedDefinition("No path to datacenter")
     if not command.node:
-        raise ApiError(500, "Must provide node")
+        raise RejectedDefinition("Must provide node")
     return command
 
 
@@ -404,7 +405,7 @@ def txn_record(fields: FieldChecker, kind: str, operation: JsonFields) -> tuple[
     """Parse the node, service or check of an operation. Return it with its ModifyIndex.
 
     Raises:
-        ValueError, ApiError: The record is malformed or uses an unsupported field.
+        ValueError, InvalidDefinition: The record is malformed or uses an unsupported field.
     """
     value = operation.get(kind)
     if kind == "Node":
@@ -425,12 +426,12 @@ def check_txn_record(record: Record) -> Record:
     """Validate a record that a transaction sets or deletes, and fill in its defaults.
 
     Raises:
-        ApiError: Consul would reject the record.
+        InvalidDefinition: Consul would reject the record.
     """
     match record:
         case Node():
             if not record.name:
-                raise ApiError(409, "Must provide node")
+                raise RejectedDefinition("Must provide node")
             _check_node_id(record)
         case Service():
             record = record._replace(service_id=record.service_id or record.name)
@@ -444,11 +445,11 @@ def check_txn_record(record: Record) -> Record:
 
 
 def check_limits(record: Record) -> None:
-    """Raise an ``ApiError`` if a record exceeds a limit or misuses a reserved ID."""
+    """Raise an ``InvalidDefinition`` if a record exceeds a limit or misuses a reserved ID."""
     try:
         validate(record)
     except ValueError as error:
-        raise ApiError(400, f"Invalid {type(record).__name__.lower()}: {error}") from error
+        raise InvalidDefinition(f"Invalid {type(record).__name__.lower()}: {error}") from error
 
 
 def _service(

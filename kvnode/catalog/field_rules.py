@@ -14,9 +14,9 @@ from collections.abc import Mapping
 from difflib import get_close_matches
 from typing import Any, Final, NamedTuple
 
+from kvnode.catalog.errors import InvalidDefinition, RejectedDefinition
 from kvnode.gocompat.go_text import quote
 from kvnode.limits import UNKNOWN_FIELDS
-from kvnode.net.api_error import ApiError
 
 TYPO_SIMILARITY: Final = 0.75
 """The ``difflib`` ratio from which a name counts as a typo: ``Val`` for ``Value``, ``Tag`` for ``Tags``."""
@@ -51,7 +51,7 @@ class FieldChecker:
 
         Raises:
             ValueError: A field is misspelled, or there are too many unknown fields.
-            ApiError: A field is not supported.
+            InvalidDefinition: A field is not supported.
         """
         for name, value in given.items() if isinstance(given, dict) else ():
             if name in rules.canonical:
@@ -60,7 +60,8 @@ class FieldChecker:
             if key in rules.implemented or key in rules.ignored or not is_non_zero(value):
                 continue
             if key in rules.rejected:
-                raise ApiError(500 if key in _SCRIPTS else 400, rules.rejected[key])
+                error = RejectedDefinition if key in _SCRIPTS else InvalidDefinition
+                raise error(rules.rejected[key])
             if key in _ENTERPRISE and value != "default":
                 raise ValueError(f"json: unknown field {quote(name)} - {_ENTERPRISE[key]}")
             if rules.implemented and self._is_typo(key, rules.implemented):

@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 from kvnode import limits
+from kvnode.catalog.errors import InvalidDefinition, RejectedDefinition
 from kvnode.catalog.field_rules import QUERY, FieldChecker
 from kvnode.catalog.prepared_queries import NAME_CHARACTERS_MAX, TEMPLATE, PreparedQuery
 from kvnode.gocompat.go_json import JsonFields, load
 from kvnode.gocompat.go_text import parse_duration_ns
-from kvnode.net.api_error import ApiError
 
 
 def read_query(body: bytes) -> PreparedQuery:
     """Parse the body of a request that defines a query. The ID is empty if the body has none.
 
     Raises:
-        ApiError: The body is malformed or exceeds a limit.
+        InvalidDefinition: The body is malformed or exceeds a limit.
     """
     try:
         document = load(body)
@@ -51,7 +51,7 @@ def read_query(body: bytes) -> PreparedQuery:
         query = PreparedQuery(parsed.text("ID"), definition)
         limits.QUERY_SIZE.check(len(query.document()))
     except ValueError as error:
-        raise ApiError(400, f"Request decode failed: {error}") from error
+        raise InvalidDefinition(f"Request decode failed: {error}") from error
     return query
 
 
@@ -83,22 +83,22 @@ def check_query(query: PreparedQuery) -> None:
     """Validate a query on its own, without comparing it with stored queries.
 
     Raises:
-        ApiError: The query is invalid.
+        InvalidDefinition: The query is invalid.
     """
     problem = _problem(query)
     if problem:
-        raise ApiError(500, f"Invalid prepared query: {problem}")
+        raise RejectedDefinition(f"Invalid prepared query: {problem}")
 
 
 def check_template(query: PreparedQuery) -> None:
-    """Validate a query's template, if it has one, and raise ``ApiError`` if it is invalid."""
+    """Validate a query's template, if it has one, and raise ``InvalidDefinition`` if it is invalid."""
     template = query.definition["Template"]["Type"]
     if template not in ("", TEMPLATE):
-        raise ApiError(500, f"failed compiling template: Bad Template.Type '{template}'")
+        raise RejectedDefinition(f"failed compiling template: Bad Template.Type '{template}'")
     try:
         query.check_template()
     except ValueError as error:
-        raise ApiError(500, f"failed compiling template: {error}") from error
+        raise RejectedDefinition(f"failed compiling template: {error}") from error
 
 
 def _problem(query: PreparedQuery) -> str:

@@ -9,14 +9,14 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Iterable
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Any, Final, NamedTuple, TypeVar, cast
 
 from kvnode.catalog.prepared_queries import Selection
 from kvnode.errors import KvnodeError
 from kvnode.scheduling import budget_table
-from kvnode.scheduling.budget import TimeBudget, deadline
-from kvnode.scheduling.steps import UNLIMITED, Steps, run_slice
+from kvnode.scheduling.budget import TimeBudget, WorkQueue, deadline
+from kvnode.scheduling.steps import Steps, Stopwatch, completes
 from kvnode.store.catalog_reads import CatalogReader, Instance
 from kvnode.store.commands.acl import QUERY_NAME_KIND, read_acl_rows, read_query_index
 from kvnode.store.encoding.catalog import CRITICAL, PASSING, Node
@@ -63,34 +63,12 @@ class _CacheEntry(NamedTuple):
     """The time that the lookup took, or 0 if it finished in its first slice."""
 
 
-class _Lookup:
-    """A lookup in progress."""
+class _Lookup(NamedTuple):
+    """A lookup that did not finish in its first slice."""
 
-    __slots__ = ("end", "steps", "took_s", "value", "version")
-
-    def __init__(self, version: object, steps: Steps[Any]) -> None:
-        self.version = version
-        self.steps = steps
-        self.took_s = 0.0
-        self.value: Any = None
-        self.end: asyncio.Future[None] | None = None
-
-    def advance(self, clock: Callable[[], float], time_s: float) -> bool:
-        """Run for about ``time_s`` seconds. Return True if the lookup is complete."""
-        started = clock()
-        try:
-            run_slice(self.steps, UNLIMITED, deadline(time_s, clock), _STEPS_PER_CHECK)
-        except StopIteration as end:
-            self.value = end.value
-            return True
-        finally:
-            self.took_s += clock() - started
-        return False
-
-    def finish(self) -> None:
-        """Wake the queries that are waiting for this lookup."""
-        if self.end is not None:
-            self.end.set_result(None)
+    steps: Steps[None]
+    end: asyncio.Future[None]
+    """Wakes the queries that wait for it."""
 
 
 class HealthyInstances(NamedTuple):
@@ -114,12 +92,8 @@ class CatalogCache:
         self._clock = clock
         self._cache: dict[object, _CacheEntry] = {}
         self._pending: dict[object, _Lookup] = {}
-        """The unfinished lookups, in round-robin order."""
-        self._next_slice: asyncio.Handle | None = None
-        """The scheduled callback for the next slice."""
         self._budget = TimeBudget(budget_table.DNS_CATALOG_S, at_least=_STARTS_MIN)
-        self._later = TimeBudget(budget_table.DNS_CATALOG_S)
-        """The time budget for continuing unfinished lookups."""
+        self._later = WorkQueue(budget_table.DNS_CATALOG_S, is_round_robin=True)
         self._store: ReadableStore | None = None
         self._version: DataVersion | None = None
         self._index = -1
@@ -127,7 +101,7 @@ class CatalogCache:
 
     def use_store(self, store: ReadableStore) -> None:
         """Use ``store`` for subsequent lookups. Call this before every query."""
-        if store is not self._store:  # an ACL change produces a different filtered store
+        if store is not self._store:  # the DNS token or its rules have changed
             self.forget()
             self._store, self._version = store, None
         version = store.data_version
@@ -138,10 +112,10 @@ class CatalogCache:
     def forget(self) -> None:
         """Clear the cache and cancel all unfinished lookups."""
         self._cache.clear()
-        for lookup in self._pending.values():
+        while self._pending:
+            _, lookup = self._pending.popitem()
             lookup.steps.close()
-            lookup.finish()
-        self._pending.clear()
+            lookup.end.set_result(None)
 
     def find(self, question: object, version: object, begin: Callable[[], Steps[T]]) -> T:
         """Return a cached result, or compute it.
@@ -164,49 +138,36 @@ class CatalogCache:
             return cast("T", cached.value)
         lookup = self._pending.get(question)
         if lookup is None:
-            lookup = _Lookup(version, begin())
-            if self._budget.has_time() and lookup.advance(self._clock, self._budget.left_s()):
-                self._store_result(question, lookup, 0.0)
-                return cast("T", lookup.value)
-            self._pending[question] = lookup
-            self._schedule_slice()
+            steps = self._looking_up(question, version, begin())
+            budget = self._budget
+            if budget.has_time() and completes(steps, deadline(budget.left_s(), self._clock)):
+                return cast("T", self._cache[question].value)
+            end = asyncio.get_running_loop().create_future()
+            lookup = self._pending[question] = _Lookup(self._continuing(question, steps), end)
+            self._later.add(lookup.steps)
         if cached is not None and age_s < _STALE_FACTOR * cached.took_s:
             return cast("T", cached.value)
-        if lookup.end is None:
-            lookup.end = asyncio.get_running_loop().create_future()
         raise Unfinished(lookup.end)
 
-    def _schedule_slice(self) -> None:
-        if self._next_slice is None:
-            self._next_slice = asyncio.get_running_loop().call_soon(self._run_slice)
-
-    def _run_slice(self) -> None:
-        """Run one slice of the lookup that has waited longest."""
-        self._next_slice = None
-        if not self._pending:
-            return
-        question = next(iter(self._pending))
-        lookup = self._pending.pop(question)
-        is_done = True
+    def _continuing(self, question: object, steps: Steps[None]) -> Steps[None]:
         try:
-            is_done = lookup.advance(self._clock, self._later.left_s())
-            if is_done:
-                self._store_result(question, lookup, lookup.took_s)
-        except KvnodeError:
-            pass  # the state was replaced; the waiting queries start again
+            with suppress(KvnodeError):  # the state was replaced; the waiting queries start again
+                yield from steps
         finally:
-            if is_done:
-                lookup.finish()
-            else:
-                self._pending[question] = lookup
-            self._schedule_slice()
+            if (lookup := self._pending.pop(question, None)) is not None:
+                lookup.end.set_result(None)
 
-    def _store_result(self, question: object, work: _Lookup, took_s: float) -> None:
+    def _looking_up(self, question: object, version: object, steps: Steps[Any]) -> Steps[None]:
+        """Compute a result and cache it."""
+        stopwatch = Stopwatch(self._clock)
+        with closing(steps):
+            value = yield from stopwatch.timed(steps, _STEPS_PER_CHECK)
+        took_s = stopwatch.seconds if question in self._pending else 0.0
         if len(self._cache) >= _CACHE_ENTRIES_MAX:
             self._cache = {key: cached for key, cached in self._cache.items() if cached.took_s}
         if len(self._cache) >= _CACHE_ENTRIES_MAX:
             self._cache.clear()
-        self._cache[question] = _CacheEntry(work.value, work.version, self._clock(), took_s)
+        self._cache[question] = _CacheEntry(value, version, self._clock(), took_s)
 
     # -- lookups --------------------------------------------------------------------------------------
 

@@ -9,6 +9,7 @@ from typing import Final
 
 from prometheus_client.registry import Collector
 
+from kvnode.auth.enforcer import AccessControl
 from kvnode.catalog.local_health import LocalHealth
 from kvnode.config import Config
 from kvnode.net.addresses import Address
@@ -107,6 +108,8 @@ class HttpContext:
 
     replica: ReplicaFacade
     settings: HttpSettings
+    access: AccessControl | None = None
+    """The ACLs that the server shares with other components. By default it builds its own, if enabled."""
     pod_addresses: Callable[[], Awaitable[list[str]]] = no_addresses
     """Discovers the peer address (``host:port``) of every pod. It may fail or hang, so callers use a
     timeout.

@@ -14,6 +14,7 @@ import structlog
 from kvnode import errors
 from kvnode.acl.errors import OperationsDenied
 from kvnode.auth.freshness import StaleAcls
+from kvnode.catalog.errors import RejectedDefinition
 from kvnode.gocompat.go_text import quote
 from kvnode.http.admission import AdmissionControl
 from kvnode.http.context import HttpSettings
@@ -113,6 +114,8 @@ def _describe(error: BaseException, *, write: bool) -> tuple[int, str, bool]:
             return 409, str(error), False
         case errors.PermissionDenied():
             return 403, str(error), False
+        case RejectedDefinition():  # only Consul's routes take definitions
+            return 500, str(error), False
         case errors.BadRequest():
             return 400, str(error), False
         case errors.LeadershipLost() if unknown:

@@ -4,9 +4,8 @@
   returns its result. It also has the two functions that run one slice: ``run_slice`` for a generator and
   ``drain`` for a queue of small items. It needs no clock and no event loop, so the store can import it.
 - ``budget`` decides when a slice ends. ``TimeBudget`` is a budget per loop iteration, and ``deadline``
-  is a budget for a single slice. ``WorkQueue`` is a FIFO queue of generators that reschedules itself.
+  is a budget for a single slice. ``WorkQueue`` drives generators from one iteration to the next.
 - ``budget_table`` lists the time budget of every kind of work.
 
-A caller that does not use ``WorkQueue`` decides when its next slice runs. For example, blocking queries first
-confirm leadership again, and DNS lookups are served round-robin.
+Only work on the store bypasses ``WorkQueue``, because the Raft cycle decides when its next slice runs.
 """

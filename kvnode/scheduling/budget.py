@@ -10,10 +10,13 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from typing import Final, Protocol
+from contextlib import closing
+from typing import Final, Protocol, TypeVar
 from weakref import WeakKeyDictionary
 
 from kvnode.scheduling.steps import Steps, drain
+
+T = TypeVar("T")
 
 _MIN_FRACTION: Final = 1 / 6
 """The fraction of its budget that a kind of work gets no matter how late it starts."""
@@ -109,15 +112,21 @@ def deadline(seconds: float, clock: Callable[[], float]) -> Callable[[], bool]:
 
 
 class WorkQueue:
-    """A FIFO queue of generators that share one time budget, however many of them are waiting."""
+    """Drives generators that share one time budget, however many of them are waiting."""
 
-    __slots__ = ("_budget", "_is_due", "_loop", "_waiting")
+    __slots__ = ("_budget", "_is_due", "_is_round_robin", "_loop", "_waiting")
 
-    def __init__(self, budget_s: float, loop: Loop | None = None) -> None:
-        """Run queued work for ``budget_s`` seconds per iteration. With 0, each iteration runs one step."""
+    def __init__(
+        self, budget_s: float, loop: Loop | None = None, *, is_round_robin: bool = False
+    ) -> None:
+        """Run queued work for ``budget_s`` seconds per iteration. With 0, each iteration runs one step.
+
+        Work completes in FIFO order, unless ``is_round_robin`` gives each slice to the next generator.
+        """
         self._loop = loop
         self._budget = TimeBudget(budget_s, loop)
         self._waiting: deque[Steps[None]] = deque()
+        self._is_round_robin = is_round_robin
         self._is_due = False
 
     def begin(self, work: Steps[None]) -> None:
@@ -127,6 +136,21 @@ class WorkQueue:
             if not self._is_due:
                 self._run_slice()
 
+    def add(self, work: Steps[None]) -> None:
+        """Queue work for later iterations. Closing the generator cancels it."""
+        self._waiting.append(work)
+        if not self._is_due:
+            self._is_due = True
+            (self._loop or asyncio.get_running_loop()).call_soon(self._run_slice)
+
+    async def run(self, steps: Steps[T]) -> T:
+        """Queue work, and return its result in a later iteration than its last step."""
+        future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+        work = _completing(steps, future)
+        self.add(work)
+        with closing(work):
+            return await future
+
     def _run_slice(self) -> None:
         waiting = self._waiting
         self._is_due = True
@@ -135,12 +159,25 @@ class WorkQueue:
                 drain(waiting, self._step, self._budget.has_time)
         finally:
             self._is_due = bool(waiting)
+            if self._is_round_robin:
+                waiting.rotate(-1)
             if waiting:
                 (self._loop or asyncio.get_running_loop()).call_soon(self._run_slice)
 
     def _step(self, work: Steps[None]) -> None:
         if _advance(work):
             self._waiting.appendleft(work)
+
+
+def _completing(steps: Steps[T], future: asyncio.Future[T]) -> Steps[None]:
+    try:
+        result = yield from steps
+    except Exception as error:  # noqa: BLE001  # the waiting task raises it
+        if not future.done():
+            future.set_exception(error)
+    else:
+        if not future.done():
+            future.set_result(result)
 
 
 def _advance(work: Steps[None]) -> bool:

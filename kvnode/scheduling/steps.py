@@ -53,6 +53,36 @@ def run_slice(
     return None
 
 
+def completes(work: Steps[None], has_time: Callable[[], bool]) -> bool:
+    """Run the first slice of work that yields no jobs, and return whether that was all of it."""
+    try:
+        run_slice(work, UNLIMITED, has_time, 1)
+    except StopIteration:
+        return True
+    return False
+
+
+class Stopwatch:
+    """Measures the time that sliced work runs, without its pauses."""
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self.seconds = 0.0
+
+    def timed(self, work: Steps[T], stride: int) -> Steps[T]:
+        """Run ``stride`` steps of ``work`` per step, and add their duration to ``seconds``."""
+        while True:
+            started = self._clock()
+            try:
+                job = run_slice(work, stride, lambda: True, stride)
+            except StopIteration as end:
+                result: T = end.value
+                return result
+            finally:
+                self.seconds += self._clock() - started
+            yield job
+
+
 def drain(
     queue: deque[T],
     handle: Callable[[T], None],

@@ -52,7 +52,7 @@ def fill(replica: ObservedReplica, monkeypatch: pytest.MonkeyPatch) -> Counted:
         )
         for number in range(ROWS):
             log_in(replica, method, f"{method}-{number}")
-    monkeypatch.setattr(acl_crud, "_ROWS_PER_SLICE", 50)
+    monkeypatch.setattr(acl_crud.budget_table, "ACL_CHANGE_S", 0.0)
     counted = Counted()
     counted.watch(memory.MemoryEngine, monkeypatch)
     return counted

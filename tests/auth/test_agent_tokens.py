@@ -27,12 +27,12 @@ async def test_dns_token_applies_to_dns_only(start):
     acl_client = await start_with_acls(start)
     secret, server = await secret_for(acl_client, DISCOVERY), acl_client.node.server
     assert await set_token(acl_client, "dns", secret, sender=secret) == 403
-    assert not server.public_store().catalog().nodes()
+    assert not server.access.dns_store().catalog().nodes()
     assert await set_token(acl_client, "dns", secret + "\n") == 200
-    assert server.public_store().catalog().nodes()
+    assert server.access.dns_store().catalog().nodes()
     assert (await acl_client.request("GET", "/v1/catalog/nodes", secret="")).json == []
-    server.reload_tokens(Config())
-    assert not server.public_store().catalog().nodes()
+    server.access.agent_tokens.configure(Config())
+    assert not server.access.dns_store().catalog().nodes()
 
 
 async def test_unsetting_the_default_token_ends_its_blocking_queries(start, monkeypatch):

@@ -10,7 +10,8 @@ import pytest
 
 from kvnode.catalog import definitions as bodies
 from kvnode.catalog import field_rules
-from kvnode.catalog.field_rules import ApiError, FieldRules, normalize_name
+from kvnode.catalog.errors import InvalidDefinition
+from kvnode.catalog.field_rules import FieldRules, normalize_name
 from kvnode.feature_levels import level_of
 from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import CheckDefinition
@@ -100,7 +101,7 @@ LOOK = {"HTTP": "http://127.0.0.1/", "Interval": "10s"}
 def test_unsupported_field_is_rejected_by_name(
     make: Callable[..., Register], given: dict[str, Any], named: str
 ) -> None:
-    with pytest.raises(ApiError, match=named):
+    with pytest.raises(InvalidDefinition, match=named):
         make(**given)
 
 
@@ -141,7 +142,7 @@ def test_newer_check_types_require_feature_level_two(
     [parsed] = command.checks
     assert (parsed.type, level_of(command)) == (kind, 2)
     assert (parsed.definition.grpc_use_tls or parsed.definition.h2ping_use_tls) == use_tls
-    with pytest.raises(ApiError, match=f"has fields for http and {kind}"):
+    with pytest.raises(InvalidDefinition, match=f"has fields for http and {kind}"):
         check(**given | LOOK)
 
 
@@ -170,7 +171,7 @@ def test_only_effective_thresholds_raise_the_feature_level() -> None:
     ],
 )
 def test_invalid_numbers_are_rejected(given: dict[str, Any], reason: str) -> None:
-    with pytest.raises(ApiError, match=reason):
+    with pytest.raises(InvalidDefinition, match=reason):
         check(TTL="10s", **given)
 
 

@@ -15,10 +15,11 @@ from typing import Any
 import pytest
 from dnslib import RCODE, A, DNSRecord
 
+from kvnode.auth.enforcer import AccessControl
 from kvnode.dns import DnsServer, DnsSettings
 from kvnode.dns.catalog import CatalogCache, HealthyInstances, Unfinished
 from kvnode.errors import NoLeader, PermissionDenied
-from kvnode.http import HttpContext, HttpServer, HttpSettings
+from kvnode.http import HttpSettings
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import UNREACHABLE_CHECK, Check, Node, Service
@@ -229,8 +230,7 @@ async def test_acls_hide_names() -> None:
     replica = ObservedReplica()
     for policy, code in (("allow", RCODE.NOERROR), ("deny", RCODE.NXDOMAIN)):
         settings = HttpSettings(acl_enabled=True, acl_default_policy=policy)
-        http = HttpServer(HttpContext(replica=replica, settings=settings))
-        async with running(replica, http.public_store) as server:
+        async with running(replica, AccessControl(replica, settings).dns_store) as server:
             assert (await look_up(server, "kvnode-0.node.consul")).header.rcode == code
 
 

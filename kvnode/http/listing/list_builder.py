@@ -20,8 +20,8 @@ from kvnode.http.context import HttpSettings
 from kvnode.http.listing.json_stream import Body
 from kvnode.http.listing.response_cache import ResponseCache
 from kvnode.ports import Scheduler
-from kvnode.scheduling.budget import TimeBudget, deadline
-from kvnode.scheduling.steps import UNLIMITED, Steps, drain, run_slice
+from kvnode.scheduling.budget import TimeBudget, WorkQueue, deadline
+from kvnode.scheduling.steps import Steps, completes, drain
 from kvnode.store.readable import DataVersion, ReadableStore
 from kvnode.store.view import View
 
@@ -80,6 +80,7 @@ class ListBuilder:
         self._waiting: dict[tuple[str, ListQuery], _Waiting] = {}
         """Long lists that are waiting for a free slot, in order, keyed by viewer and query."""
         self._budget = TimeBudget(settings.list_budget_s, self._loop)
+        self._long_lists = WorkQueue(settings.list_budget_s, self._loop, is_round_robin=True)
         self._notify_budget = TimeBudget(settings.list_budget_s, self._loop)
         self._late: deque[_Waiting] = deque()
         """Lists of any length that arrived after the iteration's time budget was used up."""
@@ -164,21 +165,18 @@ class ListBuilder:
                 self._loop.call_soon(self._begin_due)
 
     def _begin(self, job: _Job, find: Callable[[], ReadableStore]) -> None:
-        if job.advance(self._settings.list_budget_s):
+        steps = job.steps()
+        if completes(steps, deadline(self._settings.list_budget_s, perf_counter)):
             self._deliver(job)
         elif self._has_free_slot():
             self._active[job] = None
-            self._loop.call_soon(
-                self._run_slice, job, TimeBudget(self._settings.list_budget_s, self._loop)
-            )
+            self._long_lists.add(self._continuing(job, steps))
         else:
             job.close()
             self._waiting[job.at.viewer, job.wanted] = (find, job.wanted, job.callbacks)
 
-    def _run_slice(self, job: _Job, budget: TimeBudget) -> None:
-        if not job.advance(budget.left_s()):
-            self._loop.call_soon(self._run_slice, job, budget)
-            return
+    def _continuing(self, job: _Job, steps: Steps[None]) -> Steps[None]:
+        yield from steps
         if self._waiting and not self._is_any_due():
             self._loop.call_soon(self._begin_due)
         del self._active[job]
@@ -224,21 +222,16 @@ class _Job:
             raise
         self._steps = _grouped_steps(steps, self._body)
 
-    def advance(self, budget_s: float) -> bool:
-        """Run for about ``budget_s`` seconds. Return True if the list is complete or has failed."""
+    def steps(self) -> Steps[None]:
+        """Build the list. An error ends the steps, and ``result`` returns it."""
         try:
-            run_slice(self._steps, UNLIMITED, deadline(budget_s, perf_counter), 1)
-        except StopIteration as end:
-            self._index = end.value
+            self._index = yield from self._steps
         except InvariantBroken:
             # A snapshot replaced the engine during the read.
             self._error = NotNow("the data was replaced while it was being listed")
         except Exception as error:  # noqa: BLE001  # any error becomes the response
             self._error = error
-        else:
-            return False
         self.close()
-        return True
 
     def close(self) -> None:
         """Release the view and the scan.

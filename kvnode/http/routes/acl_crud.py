@@ -47,7 +47,7 @@ from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.replica.futures import catch_up, wait_for
 from kvnode.scheduling import budget_table
-from kvnode.scheduling.budget import TimeBudget
+from kvnode.scheduling.budget import WorkQueue
 from kvnode.scheduling.steps import Job, Steps, finish, run_slice
 from kvnode.store.commands.acl import ACL_INDEX, AclPut, AclWrite, read_acl_index
 from kvnode.store.engine import Engine
@@ -59,8 +59,8 @@ D = TypeVar("D", Policy, Role, AuthMethod, BindingRule)
 
 _EXPIRY_SCAN_TOKENS: Final = 100
 """The number of tokens that are checked for expiry whenever a token is created."""
-_ROWS_PER_SLICE: Final = 1000
-"""The number of rows that a sliced change scans per event-loop iteration."""
+_ROWS_PER_STEP: Final = 16
+"""The number of rows that a sliced change scans between two checks for conflicts."""
 _SLICED_TRIES_MAX: Final = 5
 """After this many conflicts, a change is planned in a single iteration. Otherwise continuous logins
 could prevent an auth method from ever being deleted.
@@ -164,7 +164,7 @@ class AclRows:
         """Like ``change``, but plan in slices. The request must have ``ACL_WRITE``, checked on every
         attempt.
         """
-        replica, tries = self._replica, 0
+        replica, tries, slices = self._replica, 0, WorkQueue(budget_table.ACL_CHANGE_S)
         while True:
             await catch_up(replica)
             require_permissions(request.store(), ACL_WRITE(request, replica.store))
@@ -178,7 +178,7 @@ class AclRows:
                 change = (
                     finish(found)
                     if tries > _SLICED_TRIES_MAX
-                    else await self._plan_in_slices(found)
+                    else await slices.run(self._while_unchanged(found, replica.store.engine, as_of))
                 )
             if change is not None:
                 result = await wait_for(partial(replica.write, change.command(as_of)))
@@ -191,20 +191,16 @@ class AclRows:
             await asyncio.to_thread(job)
         return await self.change_in_slices(request, plan)
 
-    async def _plan_in_slices(self, steps: Steps[AclChange]) -> AclChange | None:
-        """Run a plan to completion. Return None if the rows changed or the engine was replaced
-        meanwhile.
-        """
-        store, budget = self._replica.store, TimeBudget(budget_table.ACL_CHANGE_S)
-        engine, as_of = store.engine, self._read_index(store.engine.get)
-        while store.engine is engine and self._read_index(engine.get) == as_of:
+    def _while_unchanged(
+        self, steps: Steps[AclChange], engine: Engine, as_of: int
+    ) -> Steps[AclChange | None]:
+        """Run a plan. Return None as soon as the rows change or the engine is replaced."""
+        while self._replica.store.engine is engine and self._read_index(engine.get) == as_of:
             try:
-                run_slice(steps, _ROWS_PER_SLICE, budget.has_time)
+                yield run_slice(steps, _ROWS_PER_STEP, lambda: True)
             except StopIteration as end:
                 change: AclChange = end.value
-                await asyncio.sleep(0)  # proposing thousands of rows needs its own iteration
                 return change
-            await asyncio.sleep(0)
         return None
 
 

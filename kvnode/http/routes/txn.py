@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 from kvnode.acl.filtered_store import authorize_transaction
 from kvnode.acl.rules import Access
 from kvnode.catalog import definitions as bodies
+from kvnode.catalog.errors import InvalidDefinition
 from kvnode.catalog.field_rules import TXN, TXN_KV, TXN_RECORD, FieldChecker
 from kvnode.catalog.serializers import Json, check_json, node_json, service_json
 from kvnode.gocompat.go_json import JsonFields, kind_of, load
@@ -145,7 +146,7 @@ class _TxnBuilder:
         """Add one operation. An operation of an unknown type is skipped, as in Consul.
 
         Raises:
-            ValueError, ApiError: The operation is malformed or exceeds a limit.
+            ValueError, ApiError, InvalidDefinition: The operation is malformed or exceeds a limit.
         """
         self._fields.check(item, TXN)
         fields = JsonFields(item, "", "api.TxnOp")
@@ -171,7 +172,7 @@ class _TxnBuilder:
                 record = bodies.check_txn_record(record)
                 if verb in ADDING_VERBS:  # a record above the limits can still be deleted
                     bodies.check_limits(record)
-            except ApiError as error:
+            except InvalidDefinition as error:
                 self._mark_invalid(str(error))
         # A lookup needs only the ID, but a record must have a name.
         elif isinstance(record, Node):

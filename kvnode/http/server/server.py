@@ -8,7 +8,6 @@ from collections.abc import Callable
 
 from kvnode.auth.enforcer import AccessControl
 from kvnode.auth.revocation import Revocations
-from kvnode.config import Config
 from kvnode.http.admission import SLOW_S, AdmissionControl
 from kvnode.http.blocking import BlockingQueryManager
 from kvnode.http.context import HttpContext
@@ -24,7 +23,6 @@ from kvnode.http.server.fast_path.context import FastPathContext
 from kvnode.http.server.fast_path.server import FastPathServer
 from kvnode.http.server.rate_limit import ClientLimits
 from kvnode.http.server.screening import Screening
-from kvnode.store.readable import ReadableStore
 from kvnode.tls.listener import HandshakeRejection, TlsListener
 from kvnode.tls.plain import PlainListener
 
@@ -96,7 +94,7 @@ class HttpServer:
             streams_max=settings.streams_max,
         )
         lists = ListBuilder(settings)
-        access = AccessControl(context.replica, settings) if settings.acl_enabled else None
+        access = context.access or AccessControl.if_enabled(context.replica, settings)
         loop = asyncio.get_running_loop()
         revocations = None if access is None else Revocations(context.replica, access.token, loop)
         self._blocking = BlockingQueryManager(
@@ -106,7 +104,7 @@ class HttpServer:
             budget_s=settings.list_budget_s,
             revocations=revocations,
         )
-        self._replica, self._access = context.replica, access
+        self.access = access
         runner = Runner(context.replica, lists, self._blocking, settings, access, revocations)
         self.registry = build_registry(context, self.recorder, self.admission_control)
         self.router = Router(build_routes(context, lists.shared, self.registry, access))
@@ -125,21 +123,6 @@ class HttpServer:
         self._fast_server = FastPathServer(fast_context)
         self._server: PlainListener | TlsListener | None = None
         self._tls, self._tls_refused = context.tls, context.tls_refused
-
-    def public_store(self) -> ReadableStore:
-        """Return the store as DNS clients may see it.
-
-        Raises:
-            PermissionDenied: The DNS token or the default token is unknown.
-        """
-        if self._access is None:
-            return self._replica.store
-        return self._access.dns_store()
-
-    def reload_tokens(self, config: Config) -> None:
-        """Take the default token and the DNS token from settings that were read again."""
-        if self._access is not None:
-            self._access.agent_tokens.configure(config)
 
     @property
     def port(self) -> int:
@@ -163,8 +146,8 @@ class HttpServer:
             handshakes_max=self._settings.handshakes_max,
         )
         self._fast_server.start()
-        if self._access is not None:
-            self._access.freshness.start(asyncio.get_running_loop())
+        if self.access is not None:
+            self.access.freshness.start(asyncio.get_running_loop())
 
     def start_draining(self) -> None:
         """Start draining before a shutdown: keep serving, but close each connection after its next
@@ -178,8 +161,8 @@ class HttpServer:
         """
         if self._server is None:
             return
-        if self._access is not None:
-            self._access.freshness.stop()
+        if self.access is not None:
+            self.access.freshness.stop()
         self._server.close()
         if self._fast_server.context.closing and self._fast_server.connections:
             await asyncio.sleep(_IN_FLIGHT_GRACE_S)

@@ -109,7 +109,7 @@ async def test_dns_uses_its_own_token(start: Start, fast_path: bool) -> None:
     )
     await node.wire("PUT", "/v1/catalog/register", '{"Node": "db", "Address": "10.0.0.1"}')
     assert (await node.wire("GET", "/v1/catalog/node/db")).json
-    assert node.server.public_store().catalog().node("db") is None
+    assert node.server.access.dns_store().catalog().node("db") is None
 
 
 async def test_configured_headers_are_on_every_response(start: Start, fast_path: bool) -> None:
