@@ -131,6 +131,10 @@ class Journal(Protocol):
         """Discard the entries up to ``base.last``, which must be in the log."""
         ...
 
+    def roll(self, done: Callable[[KvnodeError | None], None]) -> None:
+        """Continue in a new file, so that a compaction up to the current end deletes all earlier ones."""
+        ...
+
     def reset(self, base: LogBase, done: Callable[[KvnodeError | None], None]) -> None:
         """Drop the whole log and start after ``base.last``, in one crash-safe step (RC-37)."""
         ...

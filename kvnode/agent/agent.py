@@ -12,6 +12,7 @@ from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import AsyncExitStack, closing, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -58,19 +59,22 @@ from kvnode.disk.data_dir import DataDir
 from kvnode.disk.files import OsFileSystem
 from kvnode.disk.journal import ThreadJournal
 from kvnode.disk.rocks import RocksEngine, RocksEngineFactory
+from kvnode.disk.rocks.scrub import EngineVerifier
+from kvnode.disk.scrub import scrub_log
 from kvnode.disk.worker import ThreadWorker
 from kvnode.dns import DnsServer, DnsSettings
-from kvnode.errors import CorruptLog
+from kvnode.errors import CorruptLog, KvnodeError
 from kvnode.feature_levels import LEVEL
 from kvnode.http.context import HttpContext, HttpSettings
 from kvnode.http.server.server import HttpServer
 from kvnode.kubernetes import ApiServer
 from kvnode.net.addresses import Address
 from kvnode.net.api_error import ApiError
-from kvnode.ports import Hello, Recovered
+from kvnode.ports import Done, Hello, Recovered
 from kvnode.process.build_info import is_compiled
 from kvnode.process.logs import Logs
 from kvnode.raft.types import NodeId
+from kvnode.replica.futures import wait_for
 from kvnode.replica.replica import Replica
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.replica.volume import Volume
@@ -134,8 +138,6 @@ class Agent:
         self._process = process
         self._replica: Replica | None = None
         self._data_dir: DataDir | None = None
-        self._leaving = False
-        """Whether the node was told to leave the cluster permanently."""
         self._security: Security | None = None
         self._http: HttpServer | None = None
         self._access: AccessControl | None = None
@@ -173,6 +175,7 @@ class Agent:
             await self._start(replica, transport, http)
             await self._start_dns(replica, self._stack)
             await self._start_monitors(monitors)
+            _start_scrubber(disk, replica)
             await self._start_tasks(disk.data_dir, replica, api)
             if self._observer is not None:
                 await self._keep_running(self._observer(replica, http.port), "observer")
@@ -324,6 +327,9 @@ class Agent:
             measured=reclaimer.poll,
         )
         self._stack.callback(space.stop)
+        replica.housekeeper.purges.can_compact_store = lambda: (
+            (space.free or 0) > reserve + _engine_of(replica).size_bytes()
+        )
         return _Monitors(
             space,
             self._stack.enter_context(closing(LoopMonitor())),
@@ -363,7 +369,7 @@ class Agent:
                 notes=lambda: self._notes() | gaps.notes(),
                 dns_addresses=lambda: self._dns_addresses,
                 reload=self._reload_or_raise,
-                leave=self._leave,
+                leave=partial(self._leave, replica),
                 follow_log=self._logs.follow,
                 changed_at=times.find,
                 local_health=checks.local,
@@ -408,6 +414,7 @@ class Agent:
             data_dir.path,
             config.old_data_keep_s,
             lambda: _is_caught_up(replica),
+            replica.wall_clock.has_passed,
             lambda: replica.cluster_id if replica.snapshot_space.shortage else "",
         )
         await self._keep_running(cleaner.run(), "old data")
@@ -507,10 +514,8 @@ class Agent:
             closed.append(self._loop.create_task(http.close(), name="close HTTP"))
             closed[0].add_done_callback(lambda _task: then())
 
-        replica.stop(stopped.set, leave=self._leaving, awaits_quorum=awaits_quorum, drain=drain)
-        removal_s = (
-            config.removal_timeout_s if config.kubernetes_statefulset or self._leaving else 0
-        )
+        replica.stop(stopped.set, awaits_quorum=awaits_quorum, drain=drain)
+        removal_s = config.removal_timeout_s if config.kubernetes_statefulset else 0
         limit = config.shutdown_s + max(removal_s, config.majority_wait_s if awaits_quorum else 0)
         try:
             async with asyncio.timeout(limit):
@@ -562,10 +567,18 @@ class Agent:
         _LOG.info("settings_reloaded", log_level=loaded.config.log_level, problem=problem)
         return problems
 
-    async def _leave(self) -> None:
-        """Leave the cluster permanently, then stop. A single-node cluster only stops."""
-        self._leaving = True
-        self._process.stop.set()
+    async def _leave(self, replica: Replica) -> None:
+        """Leave the cluster permanently, then stop, even if the client has disconnected meanwhile."""
+
+        def leave(done: Done[bool]) -> None:
+            def left(is_removed: bool | None, error: KvnodeError | None) -> None:
+                done(is_removed, error)
+                if error is None:
+                    self._process.stop.set()
+
+            replica.leave(left)
+
+        await wait_for(leave)
 
     def _on_corruption(self, error: CorruptLog) -> None:
         """Stop the node because the storage engine read corrupt data. Any thread may call this.
@@ -592,6 +605,12 @@ def _listen_errors(flag: str, host: str, port: int) -> Iterator[None]:
         number = error.errno or 0
         why = os.strerror(number) if number > 0 else str(error)
         raise OSError(f"{flag}: cannot listen on {Address(host, port)}: {why}") from error
+
+
+def _start_scrubber(disk: _Disk, replica: Replica) -> None:
+    log = partial(scrub_log, OsFileSystem(), disk.data_dir.path, disk.journal.extents)
+    store = EngineVerifier()
+    replica.scrubber.start(lambda: chain(log(), store.scrub(_engine_of(replica))))
 
 
 def _engine_of(replica: Replica) -> RocksEngine:

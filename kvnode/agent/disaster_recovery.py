@@ -24,7 +24,7 @@ from kvnode.agent.settings import fit_to_volume
 from kvnode.config import Config
 from kvnode.disk.files import FileSystem, OsFileSystem
 from kvnode.disk.identity import IDENTITY_NAME, StoredIdentity, read_identity, write_identity
-from kvnode.disk.journal import Compact, JournalCore, Reset, Save, open_journal
+from kvnode.disk.journal import Compact, JournalCore, Reset, Roll, Save, open_journal
 from kvnode.disk.lock import DirectoryLock
 from kvnode.disk.quarantine import check_corruption_marker
 from kvnode.disk.rocks import RocksEngineFactory
@@ -288,6 +288,10 @@ class _BlockingJournal:
 
     def __init__(self, core: JournalCore) -> None:
         self._core = core
+
+    def roll(self, done: Callable[[KvnodeError | None], None]) -> None:
+        self._core.run([Roll()])
+        done(None)
 
     def pending(self) -> int:
         return 0

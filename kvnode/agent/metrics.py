@@ -74,7 +74,7 @@ class DiskCollector(Collector):
 
 
 class RaftCollector(Collector):
-    """Exports commit latency, leader changes, and pending and rejected requests."""
+    """Exports commit latency, leader changes, pending and rejected requests, scrubbing and clock skew."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
@@ -106,6 +106,27 @@ class RaftCollector(Collector):
             "kvnode_raft_requests_pending",
             "Reads and writes that wait for a leader, a commit or the store.",
             value=pending.count,
+        )
+        scrubber = self._replica.scrubber
+        yield CounterMetricFamily(
+            "kvnode_scrub_passes",
+            "Background verifications of this node's files that found no corruption.",
+            value=scrubber.passes,
+        )
+        yield CounterMetricFamily(
+            "kvnode_scrub_bytes",
+            "Bytes read by background verification.",
+            value=scrubber.bytes_read,
+        )
+        yield GaugeMetricFamily(
+            "kvnode_scrub_corrupt",
+            "1 if background verification has found a corrupt file.",
+            value=float(bool(scrubber.problem)),
+        )
+        yield GaugeMetricFamily(
+            "kvnode_clock_skew_seconds",
+            "How far this node's clock is ahead of the median of its own and the voters' clocks.",
+            value=self._replica.wall_clock.skew_s,
         )
 
 

@@ -30,6 +30,8 @@ _LOG = structlog.get_logger("kvnode.agent")
 
 INTERVAL_S = 600.0
 CATCH_UP_POLL_S = 5.0
+_CLOCK_MARGIN_S = 30.0
+"""The other members' clocks confirm a time only after a delay."""
 
 
 class QuarantineCleaner:
@@ -40,6 +42,7 @@ class QuarantineCleaner:
         path: str,
         keep_s: float,
         is_complete: Callable[[], bool],
+        has_passed: Callable[[float, float], bool],
         lacks_space_for: Callable[[], str] = str,
     ) -> None:
         """Create the cleanup task.
@@ -48,11 +51,13 @@ class QuarantineCleaner:
             path: The data directory.
             keep_s: How long the newest quarantined data is kept. Older copies are deleted immediately.
             is_complete: Returns whether this node is a member and has caught up.
+            has_passed: ``WallClock.has_passed``, which must confirm the local time.
             lacks_space_for: Returns the cluster ID if the leader's snapshot does not fit; otherwise "".
         """
         self._path = Path(path)
         self._keep_s = keep_s
         self._is_complete = is_complete
+        self._has_passed = has_passed
         self._lacks_space_for = lacks_space_for
 
     async def run(self) -> None:
@@ -62,12 +67,17 @@ class QuarantineCleaner:
         """
         while True:
             if self._is_complete():
-                await self._run_removal(partial(self.remove, time.time()))
+                await self._run_removal(partial(self.remove, self._confirmed_time()))
                 await asyncio.sleep(INTERVAL_S)
                 continue
             if cluster_id := self._lacks_space_for():
                 await self._run_removal(partial(self.remove_copies_of, cluster_id))
             await asyncio.sleep(CATCH_UP_POLL_S)
+
+    def _confirmed_time(self) -> float:
+        """Return the Unix time, or 0 if the local clock may be ahead (RC-83)."""
+        now = time.time() - _CLOCK_MARGIN_S
+        return now if self._has_passed(now, self._keep_s) else 0.0
 
     async def _run_removal(self, remove: Callable[[], list[str]]) -> None:
         try:
@@ -106,7 +116,7 @@ class QuarantineCleaner:
             shutil.rmtree(entry)
             removed.append(str(entry))
         for newest in found[-1:]:
-            if any(newest.iterdir()) and now - newest.stat().st_mtime >= self._keep_s:
+            if any(newest.iterdir()) and max(0.0, now - newest.stat().st_mtime) >= self._keep_s:
                 _empty(newest)
                 removed.append(str(newest))
         return removed

@@ -12,9 +12,17 @@ from kvnode.process.repeats import RepeatFilter
 _LOG = structlog.get_logger("kvnode.agent")
 
 _ERRORS: Final = frozenset(
-    {"cluster_replaced", "completion_failed", "digest_mismatch", "no_leader", "volume_rolled_back"}
+    {
+        "cluster_replaced",
+        "completion_failed",
+        "corruption_found",
+        "digest_mismatch",
+        "no_leader",
+        "volume_rolled_back",
+    }
 )
 _WARNINGS: Final = frozenset({
+    "clock_skewed", "corrupt_leader_replaced", "purge_incomplete", "scrub_failed",
     "disk_slow", "disk_stalled", "loop_stalled", "lost_quorum", "member_lost", "member_stuck",
     "member_unreachable", "removal_not_reached", "removed_from_cluster", "restore_given_up",
     "scale_unknown", "snapshot_send_failed", "transfer_abandoned", "volume_handed_over",

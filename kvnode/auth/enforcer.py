@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable
-from datetime import UTC, datetime
 from functools import partial
 from typing import Final, final
 
@@ -127,7 +126,7 @@ class AccessControl:
             if len(self._token_cache) >= _CACHED_TOKENS_MAX:
                 self._token_cache.clear()
             found = self._token_cache[secret] = self._resolve(hashed(secret))
-        if found.token.expires and found.token.has_expired(datetime.now(UTC)):
+        if found.token.expires and found.token.has_expired(self._replica.wall_clock.now()):
             raise PermissionDenied("ACL not found")
         return found
 

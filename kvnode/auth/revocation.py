@@ -8,7 +8,6 @@ logins, concern other tokens and wake no request.
 from __future__ import annotations
 
 from collections.abc import Callable
-from datetime import UTC, datetime
 from typing import Final
 
 from kvnode.acl.lookup import roles_of
@@ -103,7 +102,9 @@ class Revocations:
             has_changed = True
         watched.as_of = as_of
         if has_changed or (
-            token is not None and token.expires and token.has_expired(datetime.now(UTC))
+            token is not None
+            and token.expires
+            and token.has_expired(self._replica.wall_clock.now())
         ):
             try:
                 watched.token = self._resolve(secret)

@@ -364,9 +364,9 @@ class Config:
     )
     removal_timeout_s: float = _kubernetes(
         30.0,
-        "How long a node waits for its removal when it stops because of a scale-down or a leave "
-        "request. This is in addition to --shutdown-s; keep the sum below the pod's termination "
-        "grace period.",
+        "How long a node waits for its removal when it stops because of a scale-down. This is "
+        "in addition to --shutdown-s; keep the sum below the pod's termination grace period. A leave "
+        "request is retried for the shorter of this and --leader-wait-s.",
         unit="s",
         bounds=(0, 3600),
     )
@@ -821,10 +821,17 @@ class Config:
     )
     heal_corruption: bool = _storage(
         False,
-        "If this node's data is corrupt at startup and a quorum of the other nodes confirms a "
+        "If this node's data is corrupt and a quorum of the other nodes confirms a "
         "leader, quarantine the data (nothing is deleted), join as a new member and copy the "
         "leader's data. This happens at most once per directory. If off, such a node does not "
         "start.",
+    )
+    scrub_interval_s: float = _storage(
+        60.0,
+        "Minimum pause between two background verifications of this node's files; 0 disables them. "
+        "They read 4 MiB/s, and run for at most a tenth of the time.",
+        unit="s",
+        bounds=(0, 365 * 86_400),
     )
     write_buffer_bytes: int = _storage(
         16 * _MIB,

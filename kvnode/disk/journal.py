@@ -53,7 +53,11 @@ class Reset(NamedTuple):
     base: LogBase
 
 
-Operation = Save | Compact | Reset
+class Roll:
+    """A queued call of ``kvnode.ports.Journal.roll``."""
+
+
+Operation = Save | Compact | Reset | Roll
 _Call = tuple[Operation, Callable[[KvnodeError | None], None]]
 """An operation and its completion callback."""
 
@@ -172,6 +176,10 @@ class JournalCore:
         """Number of data syncs so far."""
         return self._log.syncs + self._hard_state.syncs
 
+    def extents(self) -> dict[str, int]:
+        """Return the synced length of each segment, by path. Any thread may call this."""
+        return self._log.extents()
+
     def _run(self, operations: Sequence[Operation]) -> None:
         hard_state: HardState | None = None
         entries: list[Entry] = []
@@ -187,6 +195,11 @@ class JournalCore:
                     hard_state, entries = None, []
                     self._check()
                     self._log.compact(operation.base)
+                case Roll():
+                    self._save(hard_state, entries)
+                    hard_state, entries = None, []
+                    self._check()
+                    self._log.roll()
                 case Reset():
                     # The reset would drop the pending entries anyway, but the hard state must be saved.
                     self._save(hard_state, [])
@@ -348,6 +361,14 @@ class ThreadJournal:
     def reset(self, base: LogBase, done: Callable[[KvnodeError | None], None]) -> None:
         """Queue a reset, which drops all entries and restarts the log at ``base``."""
         self._put(Reset(base), done)
+
+    def roll(self, done: Callable[[KvnodeError | None], None]) -> None:
+        """Queue a switch to a new segment."""
+        self._put(Roll(), done)
+
+    def extents(self) -> dict[str, int]:
+        """Return the synced length of each segment, by path. Any thread may call this."""
+        return self._core.extents()
 
     def pending(self) -> int:
         """Return the number of calls that have not completed."""

@@ -217,6 +217,28 @@ def scan(data: bytes, header: SegmentHeader, path: str) -> Scan:
     return Scan(frames, last, at, sealed=False, torn=False)
 
 
+def verify_frames(data: bytes, offset: int, seed: int, path: str) -> int:
+    """Verify the synced frames that were read at ``offset``, and return the size of the complete ones.
+
+    Raises:
+        CorruptLog: A checksum does not match.
+    """
+    at = 0
+    while at + FRAME_HEADER_BYTES <= len(data):
+        body = at + FRAME_HEADER_BYTES
+        fields = _read_header(data[at:body], 0, seed ^ (offset + at))
+        if fields is None:
+            raise CorruptLog(f"{path}: the frame header at offset {offset + at} is corrupt")
+        _, _, length, _, _, checksum = fields
+        stop = body + length + _padding_bytes(length)
+        if stop > len(data):
+            break
+        if crc32(data[body:stop]) != checksum:
+            raise CorruptLog(f"{path}: the frame at offset {offset + at} has a bad checksum")
+        at = stop
+    return at
+
+
 def _end_of_frames(
     data: bytes, last: int, at: int, seed: int, frames: list[list[Entry]], path: str
 ) -> Scan:

@@ -49,6 +49,8 @@ class _Segment:
     """The highest index of any entry in the file, even one that was truncated later. The file can be
     removed once the log's base reaches this index.
     """
+    synced: int
+    """The offset after the last synced frame."""
 
 
 class SegmentedLog:
@@ -129,6 +131,7 @@ class SegmentedLog:
             for frame in scanned.frames:
                 segment.max_index = max(segment.max_index, frame[-1].index)
                 replay.add(frame, path)
+            segment.synced = scanned.end
             segments.append(segment)
             scans.append(scanned)
         assert scanned is not None, "checked: the first segment exists"
@@ -167,6 +170,10 @@ class SegmentedLog:
         synced.
         """
         return LogEnd(self._live[-1].sequence, self._offset)
+
+    def extents(self) -> dict[str, int]:
+        """Return the synced length of each live segment, by path. Any thread may call this."""
+        return {segment.path: segment.synced for segment in self._live.copy()}
 
     def close(self) -> None:
         """Close the files. Every write has already been synced."""
@@ -210,6 +217,12 @@ class SegmentedLog:
         dropped, self._live = self._live[:keep], self._live[keep:]
         self._remove([segment.path for segment in dropped])
 
+    def roll(self) -> None:
+        """Continue in a new segment, so that a compaction up to ``last_index`` removes all earlier ones."""
+        for segment in self._live:  # truncated entries must not keep a segment alive
+            segment.max_index = min(segment.max_index, self.last_index)
+        self._roll(Index(self.last_index + 1), 0)
+
     def reset(self, base: LogBase) -> None:
         """Atomically drop all entries and restart the log after ``base.last`` (RC-37).
 
@@ -246,6 +259,7 @@ class SegmentedLog:
         self._file.pwrite(data, self._offset)
         self._sync()
         self._offset += size
+        segment.synced = self._offset
         self.last_index = entries[-1].index
         segment.max_index = max(segment.max_index, self.last_index)
 
@@ -260,6 +274,7 @@ class SegmentedLog:
         old = self._live[-1]
         self._file.pwrite(encode_seal(old.seed, self._offset, first_index), self._offset)
         self._sync()
+        old.synced += SEAL_BYTES
         self._live.append(segment)
         self._use(segment)
 
@@ -395,7 +410,7 @@ def _read_segment(fs: FileSystem, path: str, sequence: int) -> tuple[_Segment, S
         file.close()
     if len(data) != size:
         raise CorruptLog(f"{path}: only {len(data)} of {size} bytes could be read")
-    segment = _Segment(sequence, path, size, header.seed, Index(0))
+    segment = _Segment(sequence, path, size, header.seed, Index(0), SECTOR)
     return segment, scan(data, header, path)
 
 
@@ -439,4 +454,4 @@ def _create_segment(
         file.close()
     fs.rename(spare.path, path)
     fs.sync_dir(directory)
-    return _Segment(sequence, path, size, header.seed, Index(0))
+    return _Segment(sequence, path, size, header.seed, Index(0), SECTOR)

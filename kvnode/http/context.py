@@ -125,7 +125,7 @@ class HttpContext:
     whether to include the audit log. If None, the monitor route returns an error.
     """
     leave: Callable[[], Awaitable[None]] | None = None
-    """Implements ``PUT /v1/agent/leave``. It returns as soon as the node has begun to leave."""
+    """Implements ``PUT /v1/agent/leave``. It returns once the node has left, before it stops."""
     tls: Callable[[], ssl.SSLContext] | None = None
     """Returns the TLS context for the next connection. None means plain HTTP."""
     tls_refused: Callable[[HandshakeRejection], None] = lambda _: None

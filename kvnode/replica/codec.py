@@ -22,6 +22,7 @@ from kvnode.store.commands.acl import Permitted
 from kvnode.store.commands.base import Command, check_command
 from kvnode.store.commands.idempotency import Idempotent
 from kvnode.store.commands.kv import KvSet
+from kvnode.store.commands.purge import PurgeHistory
 from kvnode.store.commands.table import IDEMPOTENT_KINDS, KINDS, NUMBERS
 from kvnode.store.encoding.history import STAMP_TIME
 from kvnode.store.encoding.records import KVPair, named
@@ -54,6 +55,11 @@ _SET: Final = NUMBERS[KvSet]
 """Most entries are of this type, so it has a fast path."""
 _SET_PARTS: Final = 1 + len(KvSet._fields)
 assert KvSet not in _TOUCHED, "the fast path encodes all fields"
+
+_PURGE_START: Final = _pack((NUMBERS[PurgeHistory], b"", False))[:2]
+"""The array header and the type number of an encoded purge."""
+_WRAPPER_BYTES_MAX: Final = 1024
+"""The stamp and the wrappers before a command are shorter than this."""
 
 _NEVER_INSIDE: Final = {
     Idempotent: ((NUMBERS[Idempotent],), (NUMBERS[Permitted],)),
@@ -107,6 +113,16 @@ def decode(data: bytes) -> Command:
             f"the log holds a command of type {parts[0]} in a format that this version does not support "
             f"({error}): upgrade this node"
         ) from error
+
+
+def decode_purge(data: bytes) -> PurgeHistory | None:
+    """Return the purge in a command entry, or None. Few other entries are decoded to decide that."""
+    if data.find(_PURGE_START, 0, _WRAPPER_BYTES_MAX) < 0:
+        return None
+    command = decode(data)
+    while isinstance(command, Idempotent | Permitted):
+        command = command.command
+    return command if isinstance(command, PurgeHistory) else None
 
 
 def _build(parts: tuple[Any, ...]) -> Command:

@@ -6,6 +6,7 @@ that determines the result, and never from within the call that submitted the re
 
 from __future__ import annotations
 
+from datetime import datetime
 from enum import Enum
 from typing import Any, Final, NamedTuple, Protocol
 
@@ -211,6 +212,22 @@ class PodValue(NamedTuple):
     """Why the value is unknown. Empty on success."""
 
 
+class TimeOfDay(Protocol):
+    """The time of day, checked against the other members' clocks; see ``clocks.wall_clock``."""
+
+    def time(self) -> float:
+        """Return the Unix time."""
+        ...
+
+    def now(self) -> datetime:
+        """Return the time in UTC."""
+        ...
+
+    def has_passed(self, deadline: float, lifetime_s: float) -> bool:
+        """Whether data that expires at a Unix time may be deleted, even if any one clock is wrong."""
+        ...
+
+
 class ReplicaFacade(Protocol):
     """The operations that ``kvnode.http`` and ``kvnode.agent`` use. ``Replica`` implements them."""
 
@@ -225,6 +242,11 @@ class ReplicaFacade(Protocol):
     """Watches on user events. Watch the empty prefix."""
     isolation: Isolation
     """Reports when the watches stop firing because new entries no longer reach this node."""
+
+    @property
+    def wall_clock(self) -> TimeOfDay:
+        """The clock by which tokens expire."""
+        ...
 
     def write(self, command: Command, done: Done[Result]) -> None:
         """Replicate one command. Can be called on any node.

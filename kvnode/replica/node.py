@@ -75,6 +75,8 @@ class NodeContext:
         """Why writes that add data are rejected (RC-70); empty if they are accepted. Set by the agent."""
         self.is_volume_full = False
         """Whether the volume is too full for any log entry (RC-70). Set by the agent."""
+        self.corruption = ""
+        """The corruption that the scrubber has found in this node's files (RC-82), or empty."""
         self.report: Callable[[], dict[str, object]] = dict
         """Returns the fields of ``PodStatus`` that the node reports about itself. Set by the agent."""
         self.is_cycle_due = False

@@ -42,6 +42,7 @@ from kvnode.replica.clocks.leader_clock import LeaderClock
 from kvnode.replica.clocks.registrar import Registrar
 from kvnode.replica.clocks.renewals import Renewals
 from kvnode.replica.clocks.sessions import SessionManager
+from kvnode.replica.clocks.wall_clock import WallClock
 from kvnode.replica.driver import Driver
 from kvnode.replica.facade import Consistency, Status
 from kvnode.replica.isolation import LEADERLESS_MS, Isolation
@@ -57,6 +58,7 @@ from kvnode.replica.membership.departure import Departure
 from kvnode.replica.membership.formation import Formation
 from kvnode.replica.membership.lag import LagMonitor
 from kvnode.replica.membership.leadership import Leadership
+from kvnode.replica.membership.leave import Leave
 from kvnode.replica.membership.manager import MembershipManager
 from kvnode.replica.membership.manual_joins import ManualJoins
 from kvnode.replica.membership.outage import OutageReport
@@ -83,6 +85,7 @@ from kvnode.replica.state.history import HistoryTrimmer
 from kvnode.replica.state.housekeeping import Housekeeper
 from kvnode.replica.state.recovery import recover
 from kvnode.replica.state.restoring import Restorer, await_staged, serve_fits
+from kvnode.replica.state.scrubber import Scrubber
 from kvnode.replica.state.snapshot_receiver import SnapshotReceiver
 from kvnode.replica.state.snapshot_sender import SnapshotSender
 from kvnode.replica.state.snapshot_space import SnapshotSpace
@@ -135,7 +138,7 @@ class Replica:
         """Restore the node from disk. This replays no entries, but is slow if it loads a snapshot.
 
         ``lease_clock`` defaults to the scheduler's clock; see ``LeaderLease`` for a better choice.
-        ``wall_clock`` has the same default, and returns the Unix time that the history shows.
+        ``wall_clock`` has the same default, and returns the machine's Unix time.
 
         Raises:
             MustStop: The data on disk is inconsistent.
@@ -165,7 +168,8 @@ class Replica:
         self._build_discovery(node, discover, tried)
         self._build_membership(node, scale)
         self._build_expiry(node)
-        self._build_dispatch(node, wall_clock or scheduler.time)
+        self.wall_clock = WallClock(node, wall_clock or scheduler.time, self.book.hello_of)
+        self._build_dispatch(node, self.wall_clock.time)
         self._build_health_checks(node)
         self._build_driver(node)
         self._connect_store(node)
@@ -267,12 +271,14 @@ class Replica:
         )
         self.lag = LagMonitor(node, self.intake.read, lambda peer: self.sender.busy_with == peer)
         self.removal = Removal(node, self.formation, self.lag)
+        self.scrubber = Scrubber(node, self.autopilot.query)
+        self.quorum_check = QuorumCheck(node, self.book, self.autopilot.query)
         self.departure = Departure(
             node,
             self.leadership,
             self.membership_manager,
             self.scaling,
-            QuorumCheck(node, self.book, self.autopilot.query),
+            self.quorum_check,
             self.removal,
         )
         self.upgrade = Upgrade(node, self.book, self.leadership, self.intake.write)
@@ -431,6 +437,7 @@ class Replica:
             "pod": self._serve_pod,
             "value": self._serve_value,
             "report": self._serve_report,
+            "time": self.wall_clock.serve_time,
             "digest": self.digest_checker.serve_digest,
             "diverged": self.digest_checker.serve_diverged,
             "offer_snapshot": self.snapshot_space.serve_offer,
@@ -538,6 +545,10 @@ class Replica:
         """Stop the node because of a fatal error; see ``NodeContext.fail``."""
         self.node.fail(error)
 
+    def leave(self, done: Done[bool]) -> None:
+        """Remove this node from the cluster; see ``Leave``. Call ``stop`` if that succeeds."""
+        Leave(self.node, self.membership_manager, self.quorum_check, self.removal, done).start()
+
     def leader_address(self) -> str:
         """Return the leader's peer address, or an empty string if no leader is known."""
         raft = self.node.raft
@@ -556,9 +567,11 @@ class Replica:
             copying=copying,
             problems=(
                 self.digest_checker.alarm,
+                self.scrubber.problem,
                 VOLUME_FULL if node.is_volume_full else "",
                 node.write_refusal,
                 copying,
+                self.wall_clock.problem,
                 self.scaling.problem,
                 "" if node.cluster_id else self.formation.reason,
             ),
@@ -633,6 +646,7 @@ class Replica:
             self.sessions.reap()
             self.digest_checker.run(now)
             self.scaling.run(now)
+            self.wall_clock.run(now)
 
     def _watch_loop(self, now: float) -> None:
         """Log an event-loop stall that was long enough to cause a leader election (RC-69).

@@ -7,6 +7,7 @@ import os
 from pathlib import Path
 
 import pytest
+from structlog.testing import capture_logs
 
 from kvnode.agent import quarantine_cleanup
 from kvnode.agent.background import background
@@ -35,7 +36,7 @@ def test_newest_copy_is_kept_for_the_retention_time(tmp_path: Path) -> None:
         make_quarantine(tmp_path, f"set-aside-{n}", age_s)
         for n, age_s in (("c", 300), ("a", 200), ("b", 100))
     )
-    data = QuarantineCleaner(str(tmp_path), 101, lambda: True)
+    data = QuarantineCleaner(str(tmp_path), 101, lambda: True, lambda *_: True)
     assert data.remove(NOW) == [str(first), str(second)]
     assert (newest / "state" / "file").exists()
     assert data.remove(NOW) == []
@@ -49,7 +50,7 @@ def test_newest_copy_is_kept_for_the_retention_time(tmp_path: Path) -> None:
 
 def test_corrupt_and_current_data_are_never_deleted(tmp_path: Path) -> None:
     kept = [make_quarantine(tmp_path, name, 1e6) for name in ("set-aside-damaged", "raft", "state")]
-    assert QuarantineCleaner(str(tmp_path), 0, lambda: True).remove(NOW) == []
+    assert QuarantineCleaner(str(tmp_path), 0, lambda: True, lambda *_: True).remove(NOW) == []
     assert all((directory / "identity.json").exists() for directory in kept)
 
 
@@ -66,7 +67,9 @@ async def test_data_is_deleted_as_soon_as_the_node_has_caught_up(
         assert request_count > 20 or (old / "identity.json").exists()
         return request_count > 20
 
-    async with background(QuarantineCleaner(str(tmp_path), 0, is_complete).run(), "old data"):
+    async with background(
+        QuarantineCleaner(str(tmp_path), 0, is_complete, lambda *_: True).run(), "old data"
+    ):
         async with asyncio.timeout(10):
             for _ in iter((old / "identity.json").exists, False):
                 await asyncio.sleep(0.001)
@@ -81,10 +84,20 @@ async def test_only_an_intact_copy_of_the_same_cluster_gives_way_to_a_snapshot(
         write_identity(
             OsFileSystem(), str(make_quarantine(tmp_path, f"set-aside-{name}", 0)), identity
         )
-    cleaner = QuarantineCleaner(str(tmp_path), 1e9, lambda: False, lambda: "ours")
+    cleaner = QuarantineCleaner(str(tmp_path), 1e9, lambda: False, lambda *_: True, lambda: "ours")
     async with background(cleaner.run(), "old data"):
         await until(lambda: not os.listdir(tmp_path / "set-aside-same"), "the copy is deleted")
     assert cleaner.remove_copies_of("ours") == []
     assert all(
         (tmp_path / f"set-aside-{name}/state/file").exists() for name in ("other", "damaged")
     )
+
+
+async def test_newest_copy_is_kept_while_the_time_is_unconfirmed(tmp_path: Path) -> None:
+    older, newest = (make_quarantine(tmp_path, f"set-aside-{n}", NOW - n) for n in (1, 2))
+    cleaner = QuarantineCleaner(str(tmp_path), 60, lambda: True, lambda *_: False)
+    with capture_logs() as logs:
+        async with background(cleaner.run(), "old data"):
+            await until(lambda: logs, "the cleanup has run")
+    assert not older.exists()
+    assert (newest / "identity.json").exists()

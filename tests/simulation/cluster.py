@@ -269,6 +269,8 @@ class Simulation(Cluster):
         membership = self.invariants.membership
         if self.swarm.heal_all or membership is None:
             return []
+        if self.nemesis.removing or any(node.decayed for node in self.up()):
+            return []  # The cluster may be about to lose a voter.
         voters = [n for n in self.machines if n.node_id in membership.voters]
         spare = (len(membership.voters) - 1) // 2 - (len(membership.voters) - len(voters))
         leader = self.leader()
@@ -372,6 +374,9 @@ class Simulation(Cluster):
         for workload in self.workloads:
             if (missing := workload.missing()) is not None:
                 return f"{workload.name}: {missing}"
+        for node in self.up():
+            if node.build.is_current and node.replica.housekeeper.purges.retained_from:
+                return f"{node.name} to compact its log past a purge"
         return None if self._has_converged() else "equal states"
 
     def _has_converged(self) -> bool:
@@ -418,6 +423,8 @@ def _settings(swarm: Swarm) -> ReplicaSettings:
         scale_check_s=5.0,
         node_failure_s=4.0,
         finalize_after_s=1.0,
+        scrub_interval_s=0.5 if "latent_corruption" in swarm.faults else 0.0,
+        heal_corruption="latent_corruption" in swarm.faults,
         read_mode="lease" if swarm.by_lease else "quorum",
     )
 

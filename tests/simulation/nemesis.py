@@ -12,6 +12,7 @@ from kvnode.disk.log_format import LogEnd, SegmentHeader, scan
 from kvnode.errors import KvnodeError
 from kvnode.raft.types import Membership, NodeId
 from kvnode.store.commands.kv import KvDelete
+from tests.simulation import mishaps
 from tests.simulation.node import SimNode
 from tests.simulation.swarm import ABSENCE
 from tests.support.builds import CURRENT, released
@@ -295,6 +296,16 @@ class Nemesis:
             return
         self.sim.swarm = replace(self.sim.swarm, disk_latency_s=latency_s)
 
+    def _fault_operator(self) -> None:
+        mishaps.run_operator_command(self.sim)
+
+    def _fault_latent_corruption(self) -> None:
+        if (node := self._spare_voter()) is not None and node.build.is_current:
+            mishaps.corrupt_running_node(self.sim, node)
+
+    def _fault_wrong_time(self) -> None:
+        mishaps.set_wrong_time(self.sim)
+
     def _fault_transfer(self) -> None:
         leader = self.sim.leader()
         if leader is not None and leader.replica is not None:
@@ -346,8 +357,8 @@ class Nemesis:
         if membership is None or leader is None or leader.replica is None:
             return None
         raft = leader.replica.raft
-        # A voter on a rolled-back volume counts as lost, even before the cluster detects it.
-        present = {node.node_id for node in self.sim.up() if not node.outdated}
+        # A voter on a rolled-back or corrupt volume counts as lost, even before the cluster detects it.
+        present = {node.node_id for node in self.sim.up() if not (node.outdated or node.decayed)}
         if raft.membership != membership or membership.learners or self.removing:
             return None
         return membership if membership.voters <= present else None
@@ -503,12 +514,12 @@ class Nemesis:
             elif not node.retired and self.replicas:
                 node.retired = True
                 if rng.random() < 0.8:
-                    self._terminate(node)
+                    self.terminate(node)
                 else:
                     node.kill(rng.random() < 0.5)
 
-    def _terminate(self, node: SimNode) -> None:
-        """Send SIGTERM to a surplus pod, and kill it after the grace period."""
+    def terminate(self, node: SimNode) -> None:
+        """Send SIGTERM to a pod, and kill it after the grace period."""
         replica, life = node.replica, node.life
         if replica is None or replica.departure.is_under_way:
             return

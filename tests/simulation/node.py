@@ -219,6 +219,8 @@ class SimNode(Machine):
 
     def on_durable(self, operation: Operation) -> None:
         invariants, kind = self.invariants, type(operation).__name__
+        if kind == "Roll":
+            return
         if kind != "Save":
             invariants.disk_base(self.node_id, operation.base.last, reset=kind == "Reset")
             return

@@ -106,6 +106,10 @@ MORE_FAULTS = (
 """Faults chosen by a separate generator, so that they do not change a seed's other settings."""
 
 
+MISHAPS = ("operator", "latent_corruption", "wrong_time")
+"""The faults of ``mishaps.py``."""
+
+
 ABSENCE = "absence"
 """Tens of thousands of writes during a partition. Expensive, so few seeds use it, and only once."""
 
@@ -125,6 +129,7 @@ def draw(seed: int, *, mixed: bool | None = None, by_lease: bool | None = None) 
     chosen = [fault for fault in FAULTS if rng.random() < 0.45]
     more = derive(seed, "swarm/more")
     extra = {fault: more.choice((0.5, 1.0, 2.0)) for fault in MORE_FAULTS if more.random() < 0.3}
+    extra |= {fault: 1.0 for fault in MISHAPS if derive(seed, f"swarm/{fault}").random() < 0.2}
     workloads = {kind.name: weight for kind in WORKLOADS if (weight := kind.draw(seed))}
     if not mixed and size > 2 and derive(seed, "swarm/absence").random() < 0.05:
         extra[ABSENCE] = 5.0

@@ -35,6 +35,8 @@ FAULT_EFFECTS = {
     "disk_error": "stopped by DiskFailed",
     "full_volume": "volume full",
     "grow": "node added",
+    "latent_corruption": "event corruption_found",
+    "operator": "leave succeeded",
     "nearly_full": "event state_discarded",
     "remove": "removed",
     "roll_back": "volume rolled back",

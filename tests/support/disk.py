@@ -227,6 +227,12 @@ class SimDisk:
         directory, name = self._parent(path)
         directory.names[name] = directory.durable[name] = _Inode(data)
 
+    def flip_in_place(self, path: str, bit: int) -> None:
+        """Flip a bit in the synced part of a file, which may be open."""
+        inode = self.inode(path)
+        for content in (inode.data, inode.durable):
+            content[bit // 8] ^= 1 << bit % 8
+
     def kill(self) -> None:
         """Simulate the death of the process. Open files become invalid, but the page cache survives."""
         self._life += 1

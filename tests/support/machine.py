@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from kvnode.disk.identity import StoredIdentity, read_identity, write_identity
 from kvnode.disk.journal import Operation, Reset, Save, open_journal
+from kvnode.disk.scrub import scrub_log
 from kvnode.errors import KvnodeError, MustStop
 from kvnode.feature_levels import LEVEL, RELEASES
 from kvnode.ports import Hello, IdentityRecord, Recovered, ScaleSource
@@ -35,6 +36,8 @@ if TYPE_CHECKING:
     from tests.support.cluster import Cluster
 
 CLUSTER = "the-cluster"
+EPOCH = 1_800_000_000.0
+"""The true Unix time at which virtual time starts."""
 
 
 class Machine:
@@ -56,6 +59,8 @@ class Machine:
         """The feature level that the node announces. 0 imitates version 0.1.0, which announces none."""
         self.disk = SimDisk(f"{cluster.seed}/disk/{name}", capacity=None)
         self.engines = self._new_engines()
+        self.clock_error_s = 0.0
+        self.wall_clock = lambda: EPOCH + cluster.world.now + self.clock_error_s
         self.life = 0
         """Number of processes started so far."""
         self.is_up = False
@@ -175,11 +180,15 @@ class Machine:
                 scale=self.scale,
                 on_fatal=self.on_fatal,
                 trace=self.on_event,
+                **({"wall_clock": self.wall_clock} if build.is_current else {}),
             )
         except BaseException:
             self.transport.stop()
             raise
         self.is_up = True
+        if build.is_current:
+            scrub = partial(scrub_log, disk, DATA, self.journal.extents, lambda _path: None)
+            self.replica.scrubber.start(scrub)
 
     def kill(self) -> None:
         """Kill the process, losing all journal writes that have not completed."""

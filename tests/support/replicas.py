@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -116,6 +117,7 @@ def _start_cluster(ids: list[str], leader: int, level: int, settings: dict[str, 
     for number, node_id in enumerate(ids):
         machine = cluster.add(f"kvnode-{number}")
         machine.address = f"10.0.0.{number + 1}:8300"
+        machine.wall_clock = lambda machine=machine: time.time() + machine.clock_error_s
         machine.record = machine.record._replace(node_id=node_id)
     members = tuple(machine.member() for machine in cluster.machines)
     for machine in cluster.machines:

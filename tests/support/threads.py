@@ -92,6 +92,12 @@ class SimJournal(_Thread):
     def reset(self, base: LogBase, done: Written) -> None:
         self._put(self._module.Reset(base), done)
 
+    def roll(self, done: Written) -> None:
+        self._put(self._module.Roll(), done)
+
+    def extents(self) -> dict[str, int]:
+        return self._core.extents()
+
     def pending(self) -> int:
         return len(self.held) + len(self._queue) + self._undelivered
 

@@ -236,6 +236,23 @@
     summary: {{`"{{ $labels.pod }} is rejecting requests"`}}
     description: >-
       The node reached its limit on connections or concurrent requests.
+- alert: KvnodeDataCorrupt
+  expr: max_over_time(kvnode_scrub_corrupt{ {{- $pods -}} }[15m]) == 1
+  labels:
+    severity: critical
+  annotations:
+    summary: {{`"{{ $labels.pod }} found a corrupt file"`}}
+    description: >-
+      Check its disk. If `kvnode status` still reports the corruption, run `kvnode leave` in the pod, which then
+      restarts and copies the data from the leader.
+- alert: KvnodeClockSkew
+  expr: abs(kvnode_clock_skew_seconds{ {{- $pods -}} }) > 5
+  for: 5m
+  labels:
+    severity: warning
+  annotations:
+    summary: {{`"the clock of {{ $labels.pod }} is off by {{ $value | humanizeDuration }}"`}}
+    description: Check NTP on its host. The node may reject valid certificates and logins.
 - alert: KvnodeIdentityConflict
   expr: increase(kvnode_peers_identity_conflicts_total{ {{- $pods -}} }[15m]) > 0
   labels:

@@ -85,7 +85,10 @@ def join(
 
 
 def leave(cluster: Cluster, output: OutputOption = Output.text) -> None:
-    """Remove one node from the cluster and shut it down."""
+    """Remove one node from the cluster and shut it down.
+
+    If the remaining voters would have no quorum, the command fails and the node keeps running.
+    """
     cluster.require_one_address()
     cluster.call(lambda kv: kv.request("PUT", "/v1/agent/leave"))
     confirm(output, "Graceful leave complete")

@@ -381,6 +381,34 @@ class RocksEngine:
             raise self.failed(error, "the state engine could not be scanned") from error
         return _rows(iterator, start, stop, self.failed, reverse=reverse)
 
+    def verify_rows(self, start: bytes, bytes_max: int) -> tuple[bytes | None, int]:
+        """Read about ``bytes_max`` bytes of rows without caching them. May run on any thread.
+
+        Returns:
+            The key to continue at, or None at the end or if the engine is closed; and the bytes read.
+
+        Raises:
+            MustStop: A block is corrupt or unreadable. It is not reported to ``on_corrupt``.
+        """
+        if self._closed:
+            return None, 0
+        options: Any = ReadOptions()
+        options.fill_cache(False)
+        iterator, size = self._db.iter(options), 0
+        try:
+            iterator.seek(start)
+            while iterator.valid():
+                if size >= bytes_max:
+                    return iterator.key(), size
+                size += len(iterator.key()) + len(iterator.value())
+                iterator.next()
+                yield_gil()
+            iterator.status()
+        except Exception as error:
+            iterator = None  # the traceback would keep the database open
+            raise _translate(error, "a table could not be read") from error
+        return None, size
+
     def walk(self, iterator: Any, start: bytes, stop: bytes, *, reverse: bool) -> Rows:
         """Yield the rows in ``[start, stop)`` from an existing iterator."""
         try:

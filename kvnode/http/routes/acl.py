@@ -12,7 +12,6 @@ from __future__ import annotations
 import time
 import uuid
 from collections.abc import Callable, Coroutine, Iterator
-from datetime import UTC, datetime
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -112,6 +111,7 @@ class AclRoutes:
         If ``access`` is None, ACLs are disabled and every route returns Consul's 401 error.
         """
         self._rows = AclRows(replica)
+        self._replica = replica
         self._is_on = access is not None
         self._access = access or AccessControl(replica, settings)
         self._login = LoginRoutes(replica, self._access, settings).routes()
@@ -162,7 +162,7 @@ class AclRoutes:
         fields = acl_requests.decode_body(request.body or b"{}", "Bootstrap")
         with acl_requests.decoding("Bootstrap"):
             secret = _chosen_id(fields, "BootstrapSecret")
-        token = new_token(secret)._replace(
+        token = new_token(secret, self._replica.wall_clock.now())._replace(
             description="Bootstrap Token (Global Management)", grants=Grants((MANAGEMENT_ID,))
         )
 
@@ -213,7 +213,7 @@ class AclRoutes:
         filters = tuple([(request.options.first(one.name) or "").lower() for one in _TOKEN_FILTERS])
 
         def each(view: View) -> Iterator[Any]:
-            now, built_in = datetime.now(UTC), self._access.built_in()
+            now, built_in = self._replica.wall_clock.now(), self._access.built_in()
             others = [token for token in built_in if find(view, Token, token.row_id) is None]
             for token in chain(find_all(view, Token), others):
                 is_listed = _matches(token, *filters) and not token.has_expired(now)
@@ -238,12 +238,12 @@ class AclRoutes:
         """Return a stored or built-in token, unless it has expired."""
         built_in = (token for token in self._access.built_in() if token.row_id == accessor)
         token = find(engine, Token, accessor) or next(built_in, None)
-        return None if token is None or token.has_expired(datetime.now(UTC)) else token
+        return None if token is None or token.has_expired(self._replica.wall_clock.now()) else token
 
     def create_token(self, request: Request) -> Read:
         """Create a token. Its secret is in the response, and is never shown again."""
         fields = acl_requests.decode_body(request.body, "Token")
-        now = datetime.now(UTC)
+        now = self._replica.wall_clock.now()
         with acl_requests.decoding("Token"):
             accessor, secret = _chosen_id(fields, "AccessorID"), _chosen_id(fields, "SecretID")
         created = Token(
@@ -258,7 +258,7 @@ class AclRoutes:
             token = acl_requests.read_token(fields, engine, created)
             return AclChange(
                 token_rows(token),
-                expired_token_rows(engine, now, accessor),
+                expired_token_rows(engine, self._replica.wall_clock, accessor),
                 lambda index: token_json(engine, with_indexes(token, index), secret),
             )
 
@@ -305,7 +305,7 @@ class AclRoutes:
 
     def _clone(self, accessor: str, fields: JsonFields) -> Read:
         secret = str(uuid.uuid4())
-        created = new_token(secret)
+        created = new_token(secret, self._replica.wall_clock.now())
 
         def plan(engine: Engine) -> AclChange:
             existing = self._find_token(engine, accessor)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import uuid
 from collections.abc import Callable, Hashable, Iterator, Sequence
-from datetime import UTC, datetime
+from datetime import datetime
 from functools import partial
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple, TypeVar
@@ -44,7 +44,7 @@ from kvnode.http.query_options import NO_OPTIONS, QueryOptions
 from kvnode.http.route_permissions import ACL_WRITE
 from kvnode.http.routes.acl_requests import stamp
 from kvnode.net.api_error import ApiError
-from kvnode.replica.facade import ReplicaFacade
+from kvnode.replica.facade import ReplicaFacade, TimeOfDay
 from kvnode.replica.futures import catch_up, wait_for
 from kvnode.scheduling import budget_table
 from kvnode.scheduling.budget import WorkQueue
@@ -228,12 +228,12 @@ def plan_put(former: D | None, value: D, show: Callable[[D], Any]) -> AclChange:
     return AclChange([put(value)], (), lambda index: show(with_indexes(stored, index)))
 
 
-def new_token(secret: str) -> Token:
+def new_token(secret: str, now: datetime) -> Token:
     """Create a token without permissions."""
-    return Token(str(uuid.uuid4()), hashed(secret), created=stamp(datetime.now(UTC)))
+    return Token(str(uuid.uuid4()), hashed(secret), created=stamp(now))
 
 
-def expired_token_rows(engine: Engine, now: datetime, near: str) -> list[tuple[str, str]]:
+def expired_token_rows(engine: Engine, clock: TimeOfDay, near: str) -> list[tuple[str, str]]:
     """Return the rows of some expired tokens, to be removed when a new token is created.
 
     Only a few tokens are checked: those whose IDs follow ``near``, the new token's ID. IDs are random,
@@ -243,8 +243,19 @@ def expired_token_rows(engine: Engine, now: datetime, near: str) -> list[tuple[s
         chain(find_all(engine, Token, near), find_all(engine, Token)), _EXPIRY_SCAN_TOKENS
     )
     return list(
-        dict.fromkeys([row for token in sample if token.has_expired(now) for row in rows_of(token)])
+        dict.fromkeys(
+            [row for token in sample if _is_removable(token, clock) for row in rows_of(token)]
+        )
     )
+
+
+def _is_removable(token: Token, clock: TimeOfDay) -> bool:
+    """Whether a token has expired even if one member's clock is wrong (RC-83)."""
+    if not token.expires:
+        return False
+    expires = datetime.fromisoformat(token.expires).timestamp()
+    created = datetime.fromisoformat(token.created or token.expires).timestamp()
+    return clock.has_passed(expires, expires - created)
 
 
 def rows_of(token: Token) -> list[tuple[str, str]]:

@@ -23,7 +23,7 @@ from kvnode.acl.rules import Access
 from kvnode.catalog.filter_fields import MEMBER
 from kvnode.catalog.filters import parse_filter
 from kvnode.catalog.serializers import node_meta
-from kvnode.errors import KvnodeError
+from kvnode.errors import KvnodeError, MembershipRefused
 from kvnode.feature_levels import RELEASES
 from kvnode.http import metrics, route_permissions
 from kvnode.http.bodies import Stream
@@ -273,7 +273,10 @@ class AgentRoutes:
         """Remove this node from the cluster and shut it down."""
         if self._leave is None:
             raise ApiError(500, "this node cannot leave on request")
-        await self._leave()
+        try:
+            await self._leave()
+        except MembershipRefused as error:  # clients would take a 500 for an unknown outcome
+            raise ApiError(409, str(error)) from error
         return Response(200, VARY)
 
     async def join(self, request: Request) -> Response:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import uuid
 from collections.abc import Coroutine
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -119,7 +119,7 @@ class LoginRoutes:
             bearer = acl_requests.limited_text(fields, "BearerToken", limits.BEARER_TOKEN)
             description = _login_description(fields)
         secret = str(uuid.uuid4())
-        blank = new_token(secret)._replace(description=description)
+        blank = new_token(secret, self._replica.wall_clock.now())._replace(description=description)
         try:
             while True:
                 login = await self._verify(name, bearer)
@@ -169,7 +169,9 @@ class LoginRoutes:
             roles=roles,
             local=method.locality != "global",
             auth_method=method.row_id,
-            expires=acl_requests.stamp(datetime.now(UTC) + lifetime) if method.token_ttl_ns else "",
+            expires=acl_requests.stamp(self._replica.wall_clock.now() + lifetime)
+            if method.token_ttl_ns
+            else "",
         )
         sizes.check_token(engine, token)
         return token

@@ -10,7 +10,6 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Callable
-from datetime import UTC, datetime
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -110,7 +109,7 @@ class TokenWriter:
     async def _propose(self, batch: list[tuple[_Waiting, Token]], rows: list[AclPut]) -> int | None:
         """Return the index of the write, or None if the ACLs had changed and the batch must be rebuilt."""
         engine = self._replica.store.engine
-        removals = expired_token_rows(engine, datetime.now(UTC), batch[0][1].row_id)
+        removals = expired_token_rows(engine, self._replica.wall_clock, batch[0][1].row_id)
         command = AclWrite(read_acl_index(engine.get), tuple(rows), tuple(removals))
         result: Result = await wait_for(partial(self._replica.write, command))
         if isinstance(result.value, Refused):

@@ -10,6 +10,7 @@ steps down.
 - ``key_timers``: keys with a TTL. ``check_timers``: local health checks.
 - ``registrar``: registers members in the catalog and maintains their health.
 - ``lock_delays``: every node records when sessions ended, so that no lock-delay is shortened (RC-62).
+- ``wall_clock``: the time of day, by which tokens expire. Every node compares it with the voters' (RC-83).
 
 Nothing expires early (RC-61). A new leader restarts every TTL, and an expiry that one leader has
 decided is never forwarded to another.

@@ -23,6 +23,7 @@ Normal operation:
 Leaving:
 
 - ``departure``: graceful shutdown. ``quorum_check`` decides whether the other voters keep a quorum.
+- ``leave``: removes this node at an operator's request, before it shuts down.
 - ``removal``: stops a node that the cluster has removed.
 
 Discovery only supplies addresses to try; it never adds, removes or counts a member (RC-56). A cluster's

@@ -90,7 +90,6 @@ class Departure:
         """Time spent waiting for the other voters to have a quorum."""
         self._awaited: list[str] = []
         """The missing voters that were last logged."""
-        self._forced = False
         self._was_surplus = False
 
     @property
@@ -102,7 +101,6 @@ class Departure:
         self,
         done: Callable[[], None],
         *,
-        leave: bool = False,
         awaits_quorum: bool = True,
         drain: Drain = drain_nothing,
     ) -> None:
@@ -110,13 +108,15 @@ class Departure:
 
         Args:
             done: Called once, after the node has stopped.
-            leave: Leave the cluster regardless of the StatefulSet, at an operator's request.
             awaits_quorum: Wait until the other voters have a quorum without this node.
             drain: Called once as the last step, while requests are still being served.
         """
         node = self._node
         assert self._done is None, "shutdown was started twice"
-        self._done, self._forced, self._drain = done, leave, drain
+        self._done, self._drain = done, drain
+        if self._removal.is_stored:  # the node has left the cluster (``leave``)
+            self._finish()
+            return
         node.state, node.reason = "stopping", _STOPPING
         node.transport.hello = node.transport.hello._replace(stopping=True)
         now = node.scheduler.time()
@@ -148,7 +148,7 @@ class Departure:
     @property
     def _is_surplus(self) -> bool:
         own = self._node.transport.hello.name
-        return self._forced or (self._scale is not None and self._scale.is_surplus(own))
+        return self._scale is not None and self._scale.is_surplus(own)
 
     # -- waiting for a quorum of the other voters ---------------------------------------------------
 

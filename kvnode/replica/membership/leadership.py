@@ -48,6 +48,10 @@ class Leadership:
             error = MembershipRefused("there is no other voter to transfer leadership to")
             node.scheduler.call_soon(done, None, error)
             return
+        if target not in others:  # the attempt would block writes for an election timeout (RC-80)
+            error = MembershipRefused(f"cannot transfer leadership: {target} is unreachable")
+            node.scheduler.call_soon(done, None, error)
+            return
         raft.transfer_leadership(target)
         deadline = node.scheduler.time() + node.stall_timeout_s
         self._await_successor(raft.term, deadline, done)

@@ -213,16 +213,17 @@ class MembershipManager:
             done(None, MembershipRefused(f'id "{node_id}" was not found in the Raft configuration'))
         else:
             ban_s = round(max(0.0, min(readmit_s, READMIT_S_MAX)))
-            self._remove_when_safe(node_id, ban_s, raft.ticks, done)
+            self._remove_when_safe(node_id, ban_s, raft.ticks, raft.log.commit_index, done)
 
     def _remove_when_safe(
-        self, node_id: NodeId, ban_s: int, queried_at: int, done: Done[Any]
+        self, node_id: NodeId, ban_s: int, queried_at: int, committed: int, done: Done[Any]
     ) -> None:
         """Remove a member once a majority of the remaining voters has responded since tick
-        ``queried_at``.
+        ``queried_at``, and has the log up to ``committed`` (RC-80).
 
         The core's check trusts every voter heard from within an election timeout. When several nodes
         stop together, it could count one that has just died, and the change would never be committed.
+        A voter whose volume is full or whose disk hangs would block it too, although it responds.
         """
         node, raft = self._node, self._node.raft
         if raft.role is not Role.LEADER or node.stopped:
@@ -233,19 +234,20 @@ class MembershipManager:
         if ban_s and member is not None:
             remaining = remaining.with_ban(member.name, ban_s)
         unchanged = remaining.voters == raft.membership.voters
+        able = frozenset(
+            n for n in raft.heard_since(queried_at) if raft.match_index(n) >= committed
+        )
         # The core rejects the removal of the last voter.
-        if (
-            unchanged
-            or not remaining.voters
-            or has_majority(remaining.voters, raft.heard_since(queried_at))
-        ):
+        if unchanged or not remaining.voters or has_majority(remaining.voters, able):
             self._change("member_removed", node_id, remaining, done)
         elif raft.ticks - queried_at > node.settings.election_ticks:
-            message = "a majority of the remaining voters is not responding"
+            message = "a majority of the remaining voters is not responding or is behind"
             done(None, MembershipRefused(message))
         else:
             retry = self._remove_when_safe
-            node.scheduler.call_later(node.settings.tick_s, retry, node_id, ban_s, queried_at, done)
+            node.scheduler.call_later(
+                node.settings.tick_s, retry, node_id, ban_s, queried_at, committed, done
+            )
 
     def remove_lost(
         self, event: str, node_id: NodeId, about: dict[str, Any], done: Done[Any]

@@ -23,6 +23,8 @@ class Removal:
         self._lag = lag
         self.is_known = False
         self.is_stored = False
+        self.pending_leaves = 0
+        """The number of ``Leave`` requests that wait for the removal."""
 
     def removed(self, cluster_id: str) -> None:
         """Handle a report that ``cluster_id`` has removed this node: persist the removal, then stop."""
@@ -35,7 +37,7 @@ class Removal:
         if not node.cluster_id and not self._formation.may_start_over(cluster_id):
             return
         self.is_known = True
-        if node.state == "stopping":
+        if node.state == "stopping" or self.pending_leaves:
             node.identity.set_aside(node.if_durable(self._leave))
             return
         served = bool(self._lag.start_index)
@@ -60,7 +62,7 @@ class Removal:
         node.identity.set_aside(node.if_durable(lambda: node.fail(Removed(text, served=False))))
 
     def _leave(self) -> None:
-        """Record the removal during a graceful shutdown, which then continues (``departure``)."""
+        """Record a removal that this node has requested. ``leave`` or ``departure`` then continues."""
         node = self._node
         self.is_stored = True
         node.state, node.reason = "removed", "this node left the cluster"

@@ -1,5 +1,5 @@
-"""Transfers leadership away from a leader whose volume is nearly full (RC-70) or whose disk is slow
-(RC-69).
+"""Transfers leadership away from a leader whose volume is nearly full (RC-70), whose disk is slow
+(RC-69) or whose data is corrupt (RC-82).
 
 Each voter knows only its own volume, so the leader first asks the candidates whether they have free
 space. If none does, it remains the leader, and rejects writes that add data while its own volume is
@@ -47,7 +47,7 @@ class StepDownMonitor:
         node, raft = self._node, self._node.raft
         if not node.is_leader or raft.is_transferring:
             return frozenset()
-        if node.write_refusal:
+        if node.write_refusal or node.corruption:
             return raft.membership.voters - {raft.id}
         if node.scheduler.time() < self._cooldown_until:
             return frozenset()
@@ -82,6 +82,8 @@ class StepDownMonitor:
         fields = {"term": raft.term, "to": voter}
         if node.write_refusal:
             node.trace("volume_handed_over", fields)
+        elif node.corruption:
+            node.trace("corrupt_leader_replaced", fields)
         else:
             node.trace("disk_slow", {**fields, "seconds": round(self.slow_disk.sync_s, 3)})
             self._cooldown_until = node.scheduler.time() + self._cooldown_s
@@ -89,5 +91,5 @@ class StepDownMonitor:
         self._leadership.transfer_here(voter, lambda _leader, _error: None)
 
     def serve_has_space(self, _sender: Hello, _payload: Any, done: Done[Any]) -> None:
-        """Handle ``has_space``: report whether this node would accept writes that add data."""
-        done(not self._node.write_refusal, None)
+        """Handle ``has_space``: report whether this node is intact and would accept writes that add data."""
+        done(not self._node.write_refusal and not self._node.corruption, None)

@@ -11,6 +11,7 @@ from kvnode.raft.types import Index, Role
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.intake import Intake
 from kvnode.replica.state.applier import Applier
+from kvnode.replica.state.purges import PurgeCleaner
 from kvnode.replica.state.snapshot_sender import SnapshotSender
 from kvnode.store.commands.idempotency import ReapIdempotencyKeys
 from kvnode.store.commands.kv import ReapTombstones
@@ -80,6 +81,7 @@ class Housekeeper:
         self._applier = applier
         self._sender = sender
         self._flushing = False
+        self.purges = PurgeCleaner(node)
         settings = node.settings
         self._tombstones = _Reaper(
             settings.tombstone_age_s, settings.tombstone_interval_s, ReapTombstones
@@ -120,8 +122,8 @@ class Housekeeper:
             or log.bytes > HOLD_FACTOR * settings.log_bytes_max
         )
 
-    def compact_log(self, now: float) -> None:
-        """Compact the older half of an oversized log, after flushing the store that far (RC-10, RC-39)."""
+    def _oversized_part(self) -> int:
+        """Return the last index of the older half of an oversized log, or 0."""
         node = self._node
         log, settings = node.raft.log, node.settings
         count = log.last_index - log.base.index
@@ -131,11 +133,19 @@ class Housekeeper:
         elif node.write_refusal:  # on a small volume, the log alone can keep writes rejected
             bytes_max = min(bytes_max, node.volume.reserve // 8)
         if count <= settings.log_entries_max and log.bytes <= bytes_max:
-            return
+            return 0
+        half = min(node.store.applied_index, log.base.index + max(1, count // 2))
+        purge = self.purges.retained_from
+        if purge is None or self.log_is_crowded or node.is_volume_full:
+            return half
+        return min(half, purge - 1)
+
+    def compact_log(self, now: float) -> None:
+        """Compact a log that is oversized or holds a purge, after flushing the store (RC-10, RC-39)."""
+        node, log = self._node, self._node.raft.log
         if self._flushing or self._applier.is_replacing_store:
             return
-        applied = Index(node.store.applied_index)
-        target = min(applied, Index(log.base.index + max(1, count // 2)))
+        target = self.purges.advance(now) or Index(self._oversized_part())
         hold = self._sender.hold_index(now)
         if hold is not None and not self.log_is_crowded:
             target = min(target, hold)

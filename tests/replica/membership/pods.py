@@ -8,7 +8,7 @@ from kvnode.raft.types import NodeId
 from tests.support.cluster import Cluster, Machine
 
 
-def stop(*machines: Machine, leave: bool = False) -> list[str]:
+def stop(*machines: Machine) -> list[str]:
     """Start a graceful shutdown of each machine. The returned list collects their names as they exit."""
     ended: list[str] = []
 
@@ -17,7 +17,7 @@ def stop(*machines: Machine, leave: bool = False) -> list[str]:
         machine.kill()
 
     for machine in machines:
-        machine.replica.stop(lambda machine=machine: done(machine), leave=leave)  # type: ignore[misc]
+        machine.replica.stop(lambda machine=machine: done(machine))  # type: ignore[misc]
     return ended
 
 

@@ -182,24 +182,6 @@ def test_api_server_failure_pauses_the_removal() -> None:
     assert voters(cluster.machines[0]) == ["n0"]
 
 
-def test_explicit_leave_needs_no_api_server() -> None:
-    cluster = Cluster(3).found()
-    cluster.led_by(0)
-    ended = stop(cluster.machines[0], leave=True)
-    cluster.until(lambda: ended, 10.0)
-    assert voters(cluster.machines[1]) == ["n1", "n2"]
-    assert cluster.machines[0].stored_identity.set_aside
-    assert cluster.machines[0].fatal is None
-
-
-def test_single_node_stops_without_leaving() -> None:
-    cluster = Cluster(1).found()
-    cluster.led_by(0)
-    ended = stop(cluster.machines[0], leave=True)
-    cluster.until(lambda: ended, 10.0)
-    assert not cluster.machines[0].stored_identity.set_aside
-
-
 def test_node_with_an_old_volume_rejoins_as_a_new_member() -> None:
     """3 → 5 → 3 → 5."""
     cluster, statefulset = scaled(5, 3, 0)

@@ -8,6 +8,7 @@ from typing import Any
 from kvnode.store.commands.kv import KvDelete
 from tests.store.checks import check
 from tests.support.cluster import Cluster, Machine
+from tests.support.machine import EPOCH
 
 
 def start(count: int = 1, **settings: Any) -> tuple[Cluster, Machine]:
@@ -46,7 +47,7 @@ def test_every_node_has_the_leaders_time_of_a_change() -> None:
     index = node.replica.store.kv_index()
     (stamp,) = {machine.replica.store.stamp_at(index) for machine in cluster.machines}
     assert stamp is not None
-    assert began - 1e-6 <= stamp.time_us / 1e6 <= ended
+    assert began - 1e-6 <= stamp.time_us / 1e6 - EPOCH <= ended
 
 
 def test_size_of_the_history_is_limited() -> None:

@@ -1,0 +1,23 @@
+"""Tokens outlive a node whose clock is wrong (RC-83)."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.auth.conftest import start_with_acls
+from tests.support.replicas import ObservedReplica
+
+
+@pytest.mark.parametrize("error_s", [-7200, 7200])
+async def test_wrong_clock_neither_deletes_nor_shortens_tokens(start, error_s):
+    replica = ObservedReplica(3)
+    replica.cluster.run(1.5)
+    client = await start_with_acls(start, replica=replica)
+    tokens = [await client.make("token", ExpirationTTL="1h")]
+    replica.cluster.machines[0].clock_error_s = error_s
+    tokens.append(await client.make("token", ExpirationTTL="1h"))
+    for current_error_s in (error_s, 0):
+        replica.cluster.machines[0].clock_error_s = current_error_s
+        for token in tokens:
+            response = await client.request("GET", "/v1/acl/token/self", secret=token["SecretID"])
+            assert response.status == 200

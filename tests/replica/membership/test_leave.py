@@ -1,0 +1,88 @@
+"""Operator commands either take effect safely, or fail and change nothing (RC-80)."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvnode.errors import MembershipRefused
+from kvnode.replica.membership.leadership import Leadership
+from kvnode.replica.membership.manager import MembershipManager
+from kvnode.store.commands.kv import KvSet
+from tests.replica.membership.pods import stop, voters
+from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.planted import fails_with
+
+
+@pytest.fixture
+def cluster() -> Cluster:
+    cluster = Cluster(3).found()
+    cluster.led_by(0)
+    return cluster
+
+
+def leave(*machines: Machine) -> list[Completion]:
+    outcomes = [Completion() for _ in machines]
+    for machine, outcome in zip(machines, outcomes, strict=True):
+        machine.replica.leave(outcome)
+    machines[0].cluster.until(lambda: all(outcome.calls for outcome in outcomes))
+    return outcomes
+
+
+@pytest.mark.parametrize("number", [0, 1])
+def test_leave_succeeds_only_after_the_removal(cluster: Cluster, number: int) -> None:
+    machine = cluster.machines[number]
+    assert leave(machine)[0].value is True
+    assert machine.name not in voters(cluster.machines[2])
+    assert machine.stored_identity.set_aside
+    ended = stop(machine)
+    cluster.until(lambda: ended, 1.0)
+    assert machine.fatal is None
+
+
+@pytest.mark.parametrize("number", [0, 1])
+def test_leave_that_would_cost_the_quorum_changes_nothing(cluster: Cluster, number: int) -> None:
+    cluster.machines[2].kill()
+    cluster.run(0.1)
+    machine = cluster.machines[number]
+    error = leave(machine)[0].error
+    assert isinstance(error, MembershipRefused)
+    assert "without n2" in str(error)
+    assert (machine.replica.state, cluster.leader()) == ("running", cluster.machines[0])
+    assert cluster.submit(machine, KvSet(b"a", b"1"))
+    cluster.machines[2].start()
+    assert leave(machine)[0].value is True
+
+
+def test_uncommitted_leave_has_an_unknown_outcome(cluster: Cluster) -> None:
+    cluster.run(1)
+    cluster.machines[2].journal.hold = True
+    assert leave(cluster.machines[1])[0].effect == "unknown"
+    assert cluster.machines[1].replica.state == "running"
+
+
+def test_last_voter_keeps_its_data_when_all_leave(cluster: Cluster) -> None:
+    assert sorted(outcome.value for outcome in leave(*cluster.machines)) == [False, True, True]
+    assert sum(machine.stored_identity.set_aside for machine in cluster.machines) == 2
+
+
+@fails_with(MembershipManager._remove_when_safe, ">= committed", ">= 0")
+def test_removal_does_not_rely_on_a_voter_that_stores_nothing(cluster: Cluster) -> None:
+    leader, follower, full = cluster.machines
+    full.replica.is_volume_full = True
+    cluster.submit(leader, KvSet(b"a", b"1"))
+    leader.replica.remove_member(follower.record.node_id, outcome := Completion())
+    cluster.until(lambda: outcome.calls)
+    assert isinstance(outcome.error, MembershipRefused)
+    assert cluster.submit(leader, KvSet(b"a", b"2"))
+
+
+@fails_with(Leadership.transfer_here, "target not in others", "False")
+def test_transfer_to_a_dead_voter_does_not_block_writes(cluster: Cluster) -> None:
+    leader, _, dead = cluster.machines
+    dead.kill()
+    cluster.run(3)
+    leader.replica.transfer_leadership(dead.record.node_id, outcome := Completion())
+    write = leader.write(b"a")
+    cluster.run(0.1)
+    assert write.value
+    assert isinstance(outcome.error, MembershipRefused)
