@@ -14,8 +14,10 @@ from kvnode.acl.models import BOOTSTRAP, KINDS, Token
 from kvnode.backup.archive import LoadedArchive
 from kvnode.backup.archive.acls import AclRecord
 from kvnode.backup.archive.catalog import ArchivedNode
+from kvnode.backup.archive.container import ArchiveMeta
 from kvnode.backup.archive.omissions import Omissions
 from kvnode.backup.catalog import report_ended_sessions, select_catalog
+from kvnode.backup.index_gap import index_gap
 from kvnode.backup.legacy import restore_in_steps
 from kvnode.backup.report import AclOutcome, ClusterHasKeys, RestoreOptions, RestoreReport
 from kvnode.backup.staging import Staging
@@ -50,7 +52,7 @@ _ACL_OUTCOMES: Final[dict[AclMode, AclOutcome]] = {
 
 
 async def restore(
-    replica: ReplicaFacade, loaded: LoadedArchive, options: RestoreOptions
+    replica: ReplicaFacade, meta: ArchiveMeta, loaded: LoadedArchive, options: RestoreOptions
 ) -> RestoreReport:
     """Restore an archive into the cluster of ``replica``.
 
@@ -66,6 +68,11 @@ async def restore(
     with closing(Staging(replica)) as staging:
         await staging.catch_up()
         if replica.store.level() >= COMPLETE_LEVEL:
+            is_from_kvnode = any(node.is_member for node in loaded.catalog)  # Consul has no feeds
+            if is_from_kvnode and not options.bump_index:
+                members = {member.node_id for member in replica.status().members}
+                gap = index_gap(meta, members, replica.store.data_index, replica.wall_clock.time())
+                options = options._replace(bump_index=gap)
             report = await _restore_atomically(staging, loaded, options)
         elif options.replace_acls or options.bump_index:
             raise LevelTooLow(

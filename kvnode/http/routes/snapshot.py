@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import threading
-import time
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import closing
 from typing import IO, Final, TypeVar, cast
@@ -234,7 +233,7 @@ class SnapshotRoutes:
 
     def _meta(self, index: int, size: int) -> ArchiveMeta:
         status = self._replica.status()
-        now_ms = int(time.time() * 1000)
+        now_ms = int(self._replica.wall_clock.time() * 1000)
         servers = tuple((member.node_id, member.address, member.voter) for member in status.members)
         return ArchiveMeta(f"{status.term}-{index}-{now_ms}", index, status.term, servers, size)
 
@@ -252,11 +251,11 @@ class SnapshotRoutes:
         try:
             state = await asyncio.to_thread(open_spool, self._settings.spool_dir)
             try:
-                loaded = await self._load_archive(upload, state)
+                meta, loaded = await self._load_archive(upload, state)
                 if self._settings.acl_enabled:
                     await catch_up(self._replica)
                     self._authorize_again(request)
-                report = await restore(self._replica, loaded, options)
+                report = await restore(self._replica, meta, loaded, options)
                 return _restored(report, with_body="report" in request.options.values)
             finally:
                 await close_spool(state)
@@ -272,7 +271,9 @@ class SnapshotRoutes:
         finally:
             self._restoring = False
 
-    async def _load_archive(self, upload: Upload, state: IO[bytes]) -> LoadedArchive:
+    async def _load_archive(
+        self, upload: Upload, state: IO[bytes]
+    ) -> tuple[ArchiveMeta, LoadedArchive]:
         limit = self._settings.upload_bytes_max * UNPACKED_FACTOR
         is_stored_once = self._replica.store.level() >= COMPLETE_LEVEL
         stop = threading.Event()
@@ -283,7 +284,7 @@ class SnapshotRoutes:
             if size:
                 reserve_space(self._settings, size, "unpacked snapshot")
 
-        def work() -> LoadedArchive:
+        def work() -> tuple[ArchiveMeta, LoadedArchive]:
             if not is_stored_once:
                 # The data is stored twice more: as staged pieces, and as the new state. Neither copy is
                 # compressed better than the archive, so a restore that fails this check cannot fit.
@@ -292,7 +293,7 @@ class SnapshotRoutes:
             container = open_container(cast("IO[bytes]", archive), state, limit, checkpoint)
             loaded = load(container.state, container.meta.index)
             archive.free_during_next_pass()
-            return loaded
+            return container.meta, loaded
 
         return await _in_thread(work, stop)
 

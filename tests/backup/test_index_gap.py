@@ -1,0 +1,41 @@
+"""A new cluster never reissues the indexes of the cluster whose archive it restores (RC-81)."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvnode.backup.archive.container import ArchiveMeta
+from kvnode.backup.index_gap import GAP_MAX, GAP_MIN, index_gap
+from kvnode.errors import Compacted
+from kvnode.store.commands.history import check_known
+from kvnode.store.commands.kv import KvSet
+from tests.backup.conftest import NewSite, Site
+from tests.support.planted import fails_with
+from tests.support.replicas import OTHER
+
+SAVED_AT = 1_800_000_000
+META = ArchiveMeta(f"2-50-{SAVED_AT}000", 50, 2, (("old", "", True),), 0)
+
+
+async def test_feed_index_of_the_old_cluster_stays_invalid(site: Site, new_site: NewSite) -> None:
+    saved, writes = await site.save(), [KvSet(b"a", b"%d" % number) for number in range(50)]
+    position = site.node.replica.apply(*writes)
+    target = await new_site(member_id=OTHER)
+    await target.restore(saved)
+    target.node.replica.apply(*writes, *writes)
+    with pytest.raises(Compacted):
+        check_known(target.node.replica.store.meta, position)
+    assert (await target.request("GET", f"/v1/watch/?index={position}")).status == 410
+    assert (await site.restore(saved))["Index"] < position + 10
+
+
+@fails_with(index_gap, "node_id in members", "True")
+def test_only_the_cluster_that_saved_an_archive_skips_nothing() -> None:
+    assert index_gap(META, {"old"}, 60, SAVED_AT) == 0
+    assert index_gap(META, {"new"}, 60, SAVED_AT) == GAP_MIN
+    assert index_gap(META, {"old"}, 40, SAVED_AT) == GAP_MIN, "its volumes were rolled back"
+
+
+def test_later_restore_skips_more_within_limits() -> None:
+    gaps = [index_gap(META, {"new"}, 1, now) for now in (0, SAVED_AT + 60, 1e11)]
+    assert GAP_MIN == gaps[0] < gaps[1] < gaps[2] == GAP_MAX
