@@ -36,15 +36,17 @@ class Archive(NamedTuple):
         return f"{PREFIX}{self.time}{'.' * bool(self.source)}{self.source}.snap"
 
 
-def timestamp(days_ago: int = 0) -> str:
+def timestamp(days_ago: int = 0, now: datetime | None = None) -> str:
     """Return a time in the format of ``Archive.time``, which sorts chronologically."""
-    return (datetime.now(UTC) - timedelta(days=min(days_ago, _DAYS_MAX))).strftime(_TIME)
+    return ((now or datetime.now(UTC)) - timedelta(days=min(days_ago, _DAYS_MAX))).strftime(_TIME)
 
 
 class ArchiveFolder:
     """The listing of a folder. Objects whose names do not follow kvnode's pattern are ignored."""
 
-    def __init__(self, sizes: Mapping[str, int]) -> None:
+    def __init__(self, sizes: Mapping[str, int], modified: datetime | None = None) -> None:
+        """``modified`` is the time of the latest upload, by the object store's clock."""
+        self._modified = modified
         found = {
             Archive(match[1], match[2] or ""): size
             for name, size in sizes.items()
@@ -110,7 +112,8 @@ class ArchiveFolder:
         if len(own) > 1 and _writers(self._archives) == ["", saved.source]:
             own = self._archives
         others = [each for each in own if each != saved]
-        limit = timestamp(days) if days else ""
+        # An archive must be too old by both clocks, so that one wrong clock deletes nothing (RC-83).
+        limit = min(timestamp(days), timestamp(days, self._modified)) if days else ""
         surplus = len(others) - keep + 1 if keep else 0
         return [each for index, each in enumerate(others) if index < surplus or each.time < limit]
 

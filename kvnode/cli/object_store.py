@@ -168,7 +168,8 @@ class Archives:
             except InvalidPathError:
                 objects = self._api.list(self._store, folder, offset=folder + PREFIX).collect()
         return ArchiveFolder(
-            {str(item["path"]).removeprefix(folder): item["size"] for item in objects}
+            {str(item["path"]).removeprefix(folder): item["size"] for item in objects},
+            max((item["last_modified"] for item in objects), default=None),
         )
 
     @contextmanager

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
+
 import pytest
 
 from kvnode.cli.archive_folder import Archive, ArchiveFolder
@@ -74,3 +76,10 @@ def test_anonymous_archive_of_the_same_second_is_a_copy_only_if_its_size_is_equa
     for size, copies in ((100, [archive("1")]), (101, [])):
         sizes = {archive("1a").name: 100, archive("1").name: size, saved.name: 100}
         assert ArchiveFolder(sizes).replaced_copies(saved) == copies
+
+
+def test_archive_must_also_be_old_by_the_clock_of_the_object_store() -> None:
+    old, recent, saved = (Archive(f"202001{day}T000000Z") for day in (10, 19, 20))
+    sizes = {archive.name: 1 for archive in (old, recent, saved)}
+    listing = ArchiveFolder(sizes, datetime(2020, 1, 20, tzinfo=UTC))
+    assert listing.expired(saved, keep=0, days=2) == [old]

@@ -395,7 +395,7 @@ def test_documented_cleanup_deletes_data_claims_but_not_the_backup_claim(mode: s
 def left_after_backup(folder: Path, files: Iterable[str], **settings: str) -> set[str]:
     """Run the backup script with ``files`` in the claim, and return the files present afterwards."""
     program = folder / "kvnode"
-    program.write_text('#!/bin/sh\n[ "$2" = inspect ] || touch "$3"\n')
+    program.write_text('#!/bin/sh\n[ "$2" = inspect ] && echo "$SUMMARY" || touch "$3"\n')
     program.chmod(0o755)
     claim = folder / "backup"
     claim.mkdir()
@@ -426,6 +426,13 @@ def test_old_backups_in_the_claim_are_deleted_by_their_age(tmp_path: Path) -> No
     ]
     left = sorted(left_after_backup(tmp_path, names, KEEP="0", KEEP_DAYS="2"))
     assert (len(left), left[0]) == (2, names[1])
+
+
+def test_backup_job_with_a_fast_clock_keeps_recent_backups(tmp_path: Path) -> None:
+    names = {"kv-20200101T000000Z.a.snap", "kv-20200119T000000Z.a.snap"}
+    summary = "ID       2-9-1579478400000"  # January 20, 2020
+    left = left_after_backup(tmp_path, names, KEEP="0", KEEP_DAYS="2", SUMMARY=summary)
+    assert left & names == {max(names)}
 
 
 def snapshots(short: str) -> str:

@@ -15,7 +15,8 @@ fi
 export LC_ALL=C
 file=/backup/$NAME-$(date -u +%Y%m%dT%H%M%SZ).$NAMESPACE.snap
 kvnode snapshot save ${TIMEOUT:+--timeout "$TIMEOUT"} ${VERIFY:+--verify} "$file.part"
-kvnode snapshot inspect "$file.part"
+summary=$(kvnode snapshot inspect "$file.part")
+printf '%s\n' "$summary"
 mv "$file.part" "$file"
 # List the files whose timestamp is followed by a pattern, the oldest first.
 named() { ls -1d "/backup/$NAME"-* | grep -E "^/backup/$NAME-[0-9]{8}T[0-9]{6}Z$1\$"; }
@@ -33,7 +34,9 @@ if [ "$KEEP" -gt 0 ]; then
     others | tail -n "+$KEEP" | xargs rm -f
 fi
 if [ "${KEEP_DAYS:-0}" -gt 0 ]; then
-    limit=/backup/$NAME-$(date -u -d "@$(($(date +%s) - 86400 * KEEP_DAYS))" +%Y%m%dT%H%M%SZ)
+    # The snapshot's ID ends with the cluster's time. The earlier clock counts, so that one wrong clock deletes nothing.
+    now=$({ date +%s; printf '%s\n' "$summary" | sed -nE 's/^ *ID.*-([0-9]{10})[0-9]{3} *$/\1/p'; } | sort -n | head -n 1)
+    limit=/backup/$NAME-$(date -u -d "@$((now - 86400 * KEEP_DAYS))" +%Y%m%dT%H%M%SZ)
     others | while read -r old; do [ "$(printf '%s\n' "$old" "$limit" | sort | head -n 1)" = "$limit" ] || rm -f "$old"; done
 fi
 named "$own" | xargs ls -l
