@@ -9,7 +9,7 @@ replicated rows that the store does not interpret (``kvnode.store.commands.acl``
 - ``models`` defines the stored objects, ``lookup`` finds them, and ``sizes`` limits them. ``builtin`` has
   the IDs of the built-in ones.
 - ``authorizer`` decides whether a token's rules allow an access.
-- ``permissions`` lists the permissions that each command requires, and ``errors`` reports the missing ones.
+- ``permissions`` authorizes transactions, and ``errors`` reports their denied operations.
 - ``filtered_store`` hides the rows that a token may not read.
 
 This package has no clock and does no I/O. ``kvnode.auth.enforcer`` applies it to requests.

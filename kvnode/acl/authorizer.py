@@ -9,6 +9,8 @@ from operator import itemgetter
 from typing import Final
 
 from kvnode.acl.rules import Access, Rule
+from kvnode.errors import PermissionDenied
+from kvnode.store.commands.permissions import Permission
 from kvnode.store.encoding.records import successor
 
 _NEVER_BY_DEFAULT: Final = frozenset({"acl"})
@@ -100,6 +102,29 @@ class Authorizer:
         given = tuple(rules)
         merged = _MergedRules(given) if len(given) <= _FEW_RULES else _merge_many(given)
         self._names, self._readable = merged.names, merged.readable
+
+    def as_granted(self, permission: Permission) -> Permission:
+        """Return the permission's alternative if a rule grants it, and otherwise the permission."""
+        other = permission.alternative
+        if other is not None and self.has_rule_for(other[0], permission.access, other[1]):
+            return Permission(other[0], permission.access, other[1])
+        return permission
+
+    def grants(self, permission: Permission) -> bool:
+        """Whether the rules grant a permission. ``list`` is required only under the key-list policy."""
+        resource, access, name, below, _, any_name = permission
+        if access is Access.LIST and not self.requires_list:
+            return True
+        if any_name:
+            return any(self.allows_any(each, access) for each in resource.split("|"))
+        if self.as_granted(permission) is not permission:
+            return True
+        return self.allows_below(name, access) if below else self.allows(resource, access, name)
+
+    def require(self, permission: Permission) -> None:
+        """Raise ``PermissionDenied`` unless the rules grant a permission."""
+        if not self.grants(permission):
+            raise PermissionDenied(lacks=str(permission))
 
     def allows(self, resource: str, access: Access, name: bytes = b"") -> bool:
         """Whether ``access`` to one name, or to a resource without names, is allowed."""

@@ -378,7 +378,7 @@ def unaudited_authorizer(view: View) -> Authorizer | None:
 def has_permission(source: ReadableStore | View, need: Permission) -> bool:
     """Whether the token behind a store or view has a permission. Always true without ACLs."""
     authorizer = _authorizer_of(source)
-    return authorizer is None or need.is_met(authorizer)
+    return authorizer is None or authorizer.grants(need)
 
 
 def reads_any_below(source: ReadableStore | View, prefix: bytes) -> bool:
@@ -407,7 +407,7 @@ def require_permissions(store: ReadableStore, needs: Iterable[Permission]) -> No
     """
     if isinstance(store, AclFilteredStore):
         for permission in needs:
-            permission.require(store._authorizer)
+            store._authorizer.require(permission)
 
 
 def authorize_transaction(store: ReadableStore, command: Txn) -> None:

@@ -14,21 +14,11 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator
-from enum import IntEnum
 from typing import Any, Final, NamedTuple
 
 from kvnode.config.hcl import parse_hcl
 from kvnode.gocompat.go_text import quote
-
-
-class Access(IntEnum):
-    """An access level. Each level includes the lower ones."""
-
-    DENY = 0
-    READ = 1
-    LIST = 2
-    """Allows listing the keys under a prefix. It is required only if ``enable_key_list_policy`` is set."""
-    WRITE = 3
+from kvnode.store.commands.permissions import Access as Access
 
 
 class Rule(NamedTuple):

@@ -1,7 +1,7 @@
 """Enforces the ACLs for every request.
 
 Reads get a store without the rows that their token may not read (``kvnode.acl.filtered_store``). Commands are
-authorized before they are proposed (``kvnode.acl.permissions``). A node may learn of an ACL change a moment
+authorized before they are proposed (``Declaration.permissions``). A node may learn of an ACL change a moment
 late, so a command carries the ACL index at which it was authorized and has no effect if the ACLs have changed
 since (``store.commands.acl.Permitted``). For the same reason a denial is final only once the node is up
 to date.
@@ -19,14 +19,7 @@ from kvnode.acl.builtin import ANONYMOUS_ID, MANAGEMENT_ID
 from kvnode.acl.filtered_store import AclFilteredStore
 from kvnode.acl.lookup import find, find_by_secret, rules_of
 from kvnode.acl.models import ANONYMOUS, Grants, Role, Token, hashed
-from kvnode.acl.permissions import (
-    PERMISSIONS,
-    Permission,
-    authorize_operations,
-    depends_on_records,
-    result_if_absent,
-    with_hidden_ranges,
-)
+from kvnode.acl.permissions import authorize_operations, result_if_absent, with_hidden_ranges
 from kvnode.auth.agent_tokens import DEFAULT, DNS, AgentTokens
 from kvnode.auth.audit import AuditLog, Caller
 from kvnode.auth.freshness import AclFreshness
@@ -36,8 +29,9 @@ from kvnode.errors import BadRequest, PermissionDenied
 from kvnode.limits import HIDDEN_RANGES, LimitError
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.commands.acl import AUTHOR_LEVEL, Permitted, read_acl_index
-from kvnode.store.commands.base import Command
+from kvnode.store.commands.base import DECLARATIONS, Command, unwrap
 from kvnode.store.commands.idempotency import SCOPE_LEVEL, Idempotent
+from kvnode.store.commands.permissions import Permission
 from kvnode.store.commands.txn import HIDDEN_LEVEL, Txn, Verb
 from kvnode.store.encoding.history import AUTHOR_BYTES_MAX
 from kvnode.store.encoding.records import named
@@ -187,14 +181,14 @@ class AccessControl:
         """
         required = []
         for permission in needs:  # one at a time: a route may parse the body to find the next one
-            permission.require(self._find(caller.secret).authorizer)
+            self._find(caller.secret).authorizer.require(permission)
             required.append(permission)
         if required and is_audited:
             self.audit.granted(caller, self._find(caller.secret).public_id, required)
 
     def allows(self, secret: str, need: Permission) -> bool:
         """Whether a token has a permission. Raises ``PermissionDenied`` if the token is unknown."""
-        return need.is_met(self._find(secret).authorizer)
+        return self._find(secret).authorizer.grants(need)
 
     def permit(
         self, caller: Caller, command: Command, *, is_caught_up: bool
@@ -211,12 +205,16 @@ class AccessControl:
         """
         found = self._find(caller.secret)
         idempotent = command if isinstance(command, Idempotent) else None
-        inner = command if idempotent is None else idempotent.command
+        declared = DECLARATIONS[type(inner := unwrap(command))]
+        if declared.permissions is None:
+            raise PermissionDenied
+        fresh = declared.needs_fresh_rows
         store = self._replica.store
         is_scoped = idempotent is not None and store.level() >= SCOPE_LEVEL
         # A node that has not yet applied the new level would not find a first attempt that has a scope.
         if not is_caught_up and (
-            depends_on_records(inner, store) or (idempotent is not None and not is_scoped)
+            (fresh(inner, store.engine) if callable(fresh) else fresh)
+            or (idempotent is not None and not is_scoped)
         ):
             raise PermissionDenied
         if isinstance(inner, Txn):
@@ -224,11 +222,11 @@ class AccessControl:
             if store.level() >= HIDDEN_LEVEL:
                 inner = _with_hidden_ranges(found.authorizer, inner)
         else:
-            used = list(PERMISSIONS[type(inner)](inner, store))
+            used = list(declared.permissions(inner, store.engine))
             for permission in used:
-                permission.require(found.authorizer)
+                found.authorizer.require(permission)
         if self.audit.logs_all_writes:
-            granted = [permission.as_granted(found.authorizer) for permission in used]
+            granted = [found.authorizer.as_granted(permission) for permission in used]
             self.audit.granted(caller, found.public_id, granted)
         if idempotent is not None:
             inner = idempotent._replace(command=inner, scope=found.scope if is_scoped else b"")

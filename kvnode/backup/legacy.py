@@ -28,7 +28,6 @@ from kvnode.backup.staging import Staging
 from kvnode.catalog.prepared_queries import PreparedQuery, find_named, find_query, rows_to_write
 from kvnode.errors import BadRequest, KvnodeError, LevelTooLow, NotNow, Timeout
 from kvnode.store.commands.acl import AclPut, AclWrite, read_acl_row
-from kvnode.store.commands.catalog_txn import find_record
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import AnyRecord, Check, Node, Record, fold
 from kvnode.store.results import Refused, TxnOutcome
@@ -193,7 +192,7 @@ class _Additions:
         if not isinstance(outcome, TxnOutcome) or outcome.errors:
             # Another client, or an attempt whose response was lost, may have registered it.
             first = AnyRecord.of(records[0])
-            if await self._staging.read(lambda view: find_record(view.catalog(), first)) is None:
+            if await self._staging.read(lambda view: view.catalog().record(first)) is None:
                 _omit(self.omissions, records, "the cluster rejected its registration")
 
 
@@ -266,7 +265,7 @@ def _missing_catalog(loaded: LoadedArchive, omissions: Omissions, view: View) ->
 def _exists(view: View, record: Record) -> bool:
     if isinstance(record, Node):
         return view.catalog().node(record.name) is not None
-    return find_record(view.catalog(), AnyRecord.of(record)) is not None
+    return view.catalog().record(AnyRecord.of(record)) is not None
 
 
 def _registrations(archived: ArchivedNode) -> Iterator[Registration]:

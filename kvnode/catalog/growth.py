@@ -20,12 +20,8 @@ from kvnode.catalog.validation import encoded_size
 from kvnode.errors import BadRequest
 from kvnode.gocompat.go_text import quote
 from kvnode.store.catalog_reads import CatalogReader
-from kvnode.store.commands.acl import without_permit
-from kvnode.store.commands.base import Command
+from kvnode.store.commands.base import DECLARATIONS, Command, unwrap
 from kvnode.store.commands.catalog import Register
-from kvnode.store.commands.catalog_txn import as_register
-from kvnode.store.commands.idempotency import Idempotent
-from kvnode.store.commands.txn import ADDING_VERBS, Txn
 from kvnode.store.encoding.catalog import Service, fold
 from kvnode.store.encoding.records import BY_SERVICE, CHECKS
 from kvnode.store.encoding.results import pack
@@ -122,17 +118,11 @@ class GrowthGuard:
 
 def _registrations(command: Command) -> Iterator[Register]:
     """Yield the registrations in a command. Deletions earn no credit, because they may fail."""
-    command = without_permit(command)
-    if isinstance(command, Idempotent):
-        command = command.command
-    if isinstance(command, Register):
+    registrations = DECLARATIONS[type(inner := unwrap(command))].registrations
+    for each in registrations(inner) if registrations else ():
         # An operator must be able to enable maintenance mode however many checks there are.
-        if not any(check.is_local and check.type == "maintenance" for check in command.checks):
-            yield command
-    elif isinstance(command, Txn):
-        for op in command.ops:
-            if op.record is not None and op.verb in ADDING_VERBS:
-                yield as_register(op.record)
+        if not any(check.is_local and check.type == "maintenance" for check in each.checks):
+            yield each
 
 
 class _Write:

@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from kvnode.acl.authorizer import Authorizer
 from kvnode.acl.permissions import Permission
 from kvnode.acl.rules import Access
 from kvnode.http.operations import Request
@@ -20,18 +19,9 @@ from kvnode.store.readable import ReadableStore
 LARGE_BODY_BYTES: Final = 16 * 1024
 
 
-class _AnyName(Permission):
-    """Access to at least one name. ``resource`` lists alternative resource types, separated by ``|``."""
-
-    __slots__ = ()
-
-    def is_met(self, authorizer: Authorizer) -> bool:
-        return any(authorizer.allows_any(each, self.access) for each in self.resource.split("|"))
-
-
 def if_large(access: Access, *resources: str) -> RoutePermissions:
     """Require ``access`` to some name of one of the resource types if the body is large."""
-    permission = _AnyName("|".join(resources), access)
+    permission = Permission("|".join(resources), access, any_name=True)
 
     def needs(request: Request, _store: ReadableStore) -> Iterator[Permission]:
         if len(request.body) > LARGE_BODY_BYTES:

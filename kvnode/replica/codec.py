@@ -19,11 +19,11 @@ from kvnode.errors import BadRequest, InvariantBroken, RemoteProtocolError, Vers
 from kvnode.feature_levels import as_written, may_need_level
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.acl import Permitted
-from kvnode.store.commands.base import Command, check_command
+from kvnode.store.commands.base import WRAPPERS, Command, check_command
 from kvnode.store.commands.idempotency import Idempotent
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.purge import PurgeHistory
-from kvnode.store.commands.table import IDEMPOTENT_KINDS, KINDS, NUMBERS
+from kvnode.store.commands.table import KINDS
 from kvnode.store.encoding.history import STAMP_TIME
 from kvnode.store.encoding.records import KVPair, named
 from kvnode.store.encoding.validation import checker, constructor, is_session_id
@@ -41,29 +41,22 @@ _STAMP_END: Final[int] = 1 + STAMP_TIME.size
 _packer = msgpack.Packer(use_bin_type=True)
 _pack = _packer.pack
 
-_WRAPPERS: Final = (Idempotent, Permitted)
-"""Commands that wrap another command in their ``command`` field."""
-_INNER_AT: Final = {kind: kind._fields.index("command") for kind in _WRAPPERS}
-_TOUCHED: Final = frozenset(
-    kind for kind in NUMBERS if kind not in _WRAPPERS and may_need_level(kind)
-)
-MAY_BE_NEW: Final = (
-    _TOUCHED | {Permitted} | ({Idempotent} if _TOUCHED & IDEMPOTENT_KINDS else frozenset())
-)
+_NUMBERS: Final = {kind: number for number, kind in KINDS.items()}
+MAY_BE_NEW: Final = frozenset(filter(may_need_level, _NUMBERS))
 """Command types whose instances may require a feature level above 0."""
-_SET: Final = NUMBERS[KvSet]
+_SET: Final = _NUMBERS[KvSet]
 """Most entries are of this type, so it has a fast path."""
 _SET_PARTS: Final = 1 + len(KvSet._fields)
-assert KvSet not in _TOUCHED, "the fast path encodes all fields"
+assert KvSet not in MAY_BE_NEW, "the fast path encodes all fields"
 
-_PURGE_START: Final = _pack((NUMBERS[PurgeHistory], b"", False))[:2]
+_PURGE_START: Final = _pack((_NUMBERS[PurgeHistory], b"", False))[:2]
 """The array header and the type number of an encoded purge."""
 _WRAPPER_BYTES_MAX: Final = 1024
 """The stamp and the wrappers before a command are shorter than this."""
 
 _NEVER_INSIDE: Final = {
-    Idempotent: ((NUMBERS[Idempotent],), (NUMBERS[Permitted],)),
-    Permitted: ((NUMBERS[Permitted],),),
+    Idempotent: ((_NUMBERS[Idempotent],), (_NUMBERS[Permitted],)),
+    Permitted: ((_NUMBERS[Permitted],),),
 }
 _record: Final = constructor(TxnRecord)
 _is_record: Final = checker(TxnRecord)
@@ -76,13 +69,13 @@ def encode(command: Command) -> bytes:
     return data
 
 
-def _parts(command: Command) -> tuple[Any, ...]:
+def _parts(command: Any) -> tuple[Any, ...]:
     kind = type(command)
-    if kind in _WRAPPERS:
-        at = _INNER_AT[kind]
+    if kind in WRAPPERS:
+        at = WRAPPERS[kind]
         newer = command[at + 1 :]  # omitted while empty, so that older nodes can decode the entry
-        return NUMBERS[kind], *command[:at], _parts(command[at]), *(newer if any(newer) else ())
-    return (NUMBERS[kind], *(as_written(command) if kind in _TOUCHED else command))
+        return _NUMBERS[kind], *command[:at], _parts(command[at]), *(newer if any(newer) else ())
+    return (_NUMBERS[kind], *(as_written(command) if kind in MAY_BE_NEW else command))
 
 
 def stamp_prefix(now: float) -> bytes:
@@ -132,8 +125,8 @@ def _build(parts: tuple[Any, ...]) -> Command:
         raise VersionTooOld(
             f"the log holds a command of type {number}, unknown to this version: upgrade this node"
         )
-    if build in _WRAPPERS:
-        at = _INNER_AT[build]
+    if build in WRAPPERS:
+        at = WRAPPERS[build]
         inner = fields[at] if at < len(fields) else None
         if not isinstance(inner, tuple) or inner[:1] in _NEVER_INSIDE[build]:
             raise InvariantBroken("the log holds a wrapper whose inner command is invalid")

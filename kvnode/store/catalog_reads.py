@@ -17,8 +17,10 @@ from kvnode.store.encoding.catalog import (
     EXTINCTION_INDEX,
     NODE_INDEX,
     SERVICE_INDEX,
+    AnyRecord,
     Check,
     Node,
+    Record,
     Service,
     check_key,
     decode_check,
@@ -72,6 +74,16 @@ class CatalogReader:
         self._each_row = each_row
 
     # -- single records -----------------------------------------------------------------------------
+
+    def record(self, wanted: AnyRecord) -> Record | None:
+        """Return the stored record with the same name or ID as ``wanted``, or None."""
+        match wanted.one:
+            case Node() as node:
+                return self.node(node.name)
+            case Service() as service:
+                return self.service(service.node, service.service_id)
+            case Check() as check:
+                return self.check(check.node, check.check_id)
 
     def node(self, name: str) -> Node | None:
         """Return a node, or None."""

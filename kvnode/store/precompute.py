@@ -22,25 +22,10 @@ from typing import Any, Final
 
 from kvnode.scheduling.steps import Steps, finish, free
 from kvnode.store.batch import Batch
-from kvnode.store.commands.acl import Permitted, without_permit
-from kvnode.store.commands.base import HANDLERS, Command
-from kvnode.store.commands.catalog import Deregister
-from kvnode.store.commands.idempotency import Idempotent
+from kvnode.store.commands.base import DECLARATIONS, HANDLERS, Command, Extent, unwrap
 from kvnode.store.commands.kv import KvDeleteTree, delete_rows
-from kvnode.store.commands.kv_extra import KvCopy
-from kvnode.store.commands.sessions import SessionDestroy
-from kvnode.store.commands.txn import Txn, Verb
-from kvnode.store.encoding.catalog import fold
 from kvnode.store.encoding.history import change_bytes, change_key, encode_change, revision_size
-from kvnode.store.encoding.records import (
-    DIGEST_MASK,
-    HELD,
-    KV,
-    MARK_BYTES,
-    SERVICES,
-    Meta,
-    key_range,
-)
+from kvnode.store.encoding.records import DIGEST_MASK, KV, MARK_BYTES, Meta, key_range
 from kvnode.store.engine import Engine, EngineSnapshot, Rows, StagedBatch, Write, scan_in_chunks
 from kvnode.store.results import Result
 
@@ -52,47 +37,14 @@ WRITTEN_MAX: Final = 100_000
 """Maximum number of rows that other entries may write while a command is precomputed."""
 _SLACK: Final = 256 * 1024
 """An upper bound on the history size of one key with an empty value."""
-_KEYS_PER_SERVICE: Final = 4
-"""Removing a service with one check takes as long as releasing this many keys."""
-_TREES_MAX: Final = 8
-"""Maximum number of trees in a transaction that are examined to find a large one."""
 _ROWS_PER_STEP: Final = 16
 """Keys of a tree that are deleted per step."""
-_CANDIDATES: Final = frozenset(
-    {KvDeleteTree, KvCopy, SessionDestroy, Deregister, Txn, Idempotent, Permitted}
-)
-"""The commands that may have a precomputable part."""
-_DELETE_TREE: Final = int(Verb.DELETE_TREE)
 
 
-def precomputable_parts(command: Command) -> list[Command]:
+def extents_of(command: Command) -> list[Extent]:
     """Return the candidates for precomputation: the command itself, or a transaction's tree deletes."""
-    if type(command) not in _CANDIDATES:
-        return []
-    command = without_permit(command)
-    if isinstance(command, Idempotent):
-        command = command.command
-    if not isinstance(command, Txn):
-        return [command] if extent_of(command) is not None else []
-    trees: list[Command] = [KvDeleteTree(op.key) for op in command.ops if op[0] == _DELETE_TREE]
-    return trees[:_TREES_MAX] if trees and all(op.record is None for op in command.ops) else []
-
-
-def extent_of(command: Command) -> tuple[bytes, bytes, int] | None:
-    """Return the range of raw keys that determines a command's cost, and the weight of each row in
-    keys.
-
-    Returns None for a command that is never precomputed.
-    """
-    if isinstance(command, KvDeleteTree):
-        return *key_range(KV, command.prefix), 1
-    if isinstance(command, KvCopy) and command.tree:
-        return *key_range(KV, command.source), 1
-    if isinstance(command, SessionDestroy):
-        return *key_range(HELD, command.session_id.encode("ascii")), 1
-    if isinstance(command, Deregister) and not (command.service_id or command.check_id):
-        return *key_range(SERVICES, fold(command.node) + b"\0"), _KEYS_PER_SERVICE
-    return None
+    extents = DECLARATIONS[type(inner := unwrap(command))].extents
+    return extents(inner) if extents else []
 
 
 class PrecomputedEntry(ABC):

@@ -45,8 +45,7 @@ from kvnode.store.precompute import (
     PrecomputedCommand,
     PrecomputedEntry,
     PrecomputedTree,
-    extent_of,
-    precomputable_parts,
+    extents_of,
 )
 from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Result
@@ -275,7 +274,7 @@ class Store(ReadableStore):
 
         A part qualifies if it affects at least ``keys`` keys or more than ``SIZE_PROBE_BYTES_MAX`` bytes.
         """
-        for part in precomputable_parts(command):
+        for part, _, _ in extents_of(command):
             size = self.size_of(part, keys)
             if size is None or size >= keys:
                 return part
@@ -286,11 +285,9 @@ class Store(ReadableStore):
 
         Returns None if the part has at least ``rows_max`` rows or more than ``SIZE_PROBE_BYTES_MAX`` bytes.
         """
-        extent = extent_of(part)
-        assert extent is not None, "the part must come from precomputable_parts"
         if isinstance(part, KvDeleteTree) and self._meta.count < rows_max:
             return self._meta.count
-        start, stop, weight = extent
+        ((_, (start, stop), weight),) = extents_of(part)
         number = size = 0
         with closing(self.engine.scan(start, stop)) as rows:
             for _, record in rows:
@@ -307,7 +304,7 @@ class Store(ReadableStore):
 
         Returns None if there is no such delete, or if the entry is already precomputed.
         """
-        parts, precomputed = precomputable_parts(command), self._precomputed
+        parts, precomputed = [part for part, _, _ in extents_of(command)], self._precomputed
         if precomputed is not None and precomputed.at == at and precomputed.command in parts:
             return None
         history_max = 2 * self._meta.history_limit if self._meta.recording else 0

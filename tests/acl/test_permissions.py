@@ -10,13 +10,14 @@ import pytest
 
 from kvnode.acl.authorizer import Authorizer
 from kvnode.acl.errors import OperationsDenied
-from kvnode.acl.permissions import PERMISSIONS, authorize_operations, visible
+from kvnode.acl.permissions import authorize_operations, visible
 from kvnode.acl.rules import Access, Rule
 from kvnode.catalog.local_health import LocalHealth
 from kvnode.errors import NoLeader
 from kvnode.replica.facade import Consistency
 from kvnode.store import catalog_reads
 from kvnode.store.commands.catalog import Register
+from kvnode.store.commands.permissions import to_register
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import AnyRecord, Check, Node, Service
 from kvnode.store.results import TxnOutcome, TxnRecord
@@ -183,7 +184,7 @@ def test_node_ids_are_resolved_with_one_scan_and_without_decoding(
     store.apply_batch([(at, Register(node.name, node)) for at, node in enumerate(nodes, 1)])
     decode = Mock(wraps=catalog_reads.decode_node)
     monkeypatch.setattr(catalog_reads, "decode_node", decode)
-    needs = PERMISSIONS[Register](Register("new", Node("Id-7", "new", "")), store)
+    needs = to_register(Register("new", Node("Id-7", "new", "")), store.engine)
     assert [need.name for need in needs] == [b"new", b"n7"]
     assert decode.call_count == 1
 

@@ -13,13 +13,21 @@ from kvnode.errors import BadRequest, RemoteProtocolError, VersionTooOld
 from kvnode.replica.codec import decode, decode_foreign, decoding_result, encode, encode_result
 from kvnode.scheduling.steps import finish
 from kvnode.store.commands.acl import AclPut, AclWrite, Permitted
-from kvnode.store.commands.base import Command, adds_data, check_command
+from kvnode.store.commands.base import (
+    DECLARATIONS,
+    WRAPPERS,
+    Command,
+    adds_data,
+    check_command,
+    unwrap,
+)
 from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
 from kvnode.store.commands.cluster import AutopilotSet, EventFire, RaiseLevel, RecordBackup
 from kvnode.store.commands.history import TrimHistory
 from kvnode.store.commands.idempotency import Idempotent, ReapIdempotencyKeys
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
 from kvnode.store.commands.kv_extra import KvAdd, KvCopy, KvExpire
+from kvnode.store.commands.permissions import Access
 from kvnode.store.commands.purge import PurgeHistory
 from kvnode.store.commands.restore import RestoreDrop, RestoreFinish, RestorePiece
 from kvnode.store.commands.sessions import (
@@ -43,6 +51,8 @@ from kvnode.store.results import (
     TxnErrorReason,
     TxnOutcome,
 )
+from kvnode.store.store import Store
+from tests.store.memory import MemoryEngine
 
 ID = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"
 COMMANDS: list[Command] = [
@@ -300,3 +310,18 @@ def test_which_commands_are_allowed_on_a_nearly_full_volume() -> None:
         *(Register, Permitted),
     }
     assert not adds_data(Txn((TxnOp(Verb.DELETE, b"k"), TxnOp(Verb.UNLOCK, b"k")), 0))
+
+
+def test_every_command_of_a_client_requires_a_write_permission() -> None:
+    store = Store(MemoryEngine())
+    store.apply_batch([(1, SessionCreate(ID, "", "n", 0, 0, "", 0, (), ()))])
+    protected = {
+        type(command)
+        for command in map(unwrap, COMMANDS)
+        if (permissions := DECLARATIONS[type(command)].permissions)
+        and any(each.access is Access.WRITE for each in permissions(command, store.engine))
+    }
+    assert DECLARATIONS.keys() - protected - WRAPPERS.keys() == {
+        *(ReapTombstones, ReapLockDelays, ReapIdempotencyKeys, TrimHistory, KvExpire),
+        *(RaiseLevel, RecordBackup, RestorePiece, RestoreFinish, RestoreDrop),
+    }, "only nodes propose these"

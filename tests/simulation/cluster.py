@@ -76,6 +76,7 @@ class Simulation(Cluster):
             kind(self.bench) for kind in WORKLOADS if self.swarm.workloads.get(kind.name)
         ]
         self._weights = [self.swarm.workloads[workload.name] for workload in self.workloads]
+        self.bench.on_committed.append(lambda _, command, __: self.note(type(command).__name__))
         for workload in self.workloads:
             self.bench.on_committed.append(workload.committed)
             self.bench.on_membership.append(workload.members_changed)

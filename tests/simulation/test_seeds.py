@@ -14,10 +14,12 @@ from typing import Any
 
 import pytest
 
+from kvnode.store.commands.table import DECLARATIONS
 from tests.simulation.cluster import run_seed
 from tests.simulation.nemesis import Nemesis
 from tests.simulation.swarm import USURPERS, Swarm, draw, undisturbed
 from tests.simulation.workloads.all_workloads import WORKLOADS
+from tests.simulation.workloads.base import Workload
 from tests.support.launcher import ROOT
 from tests.support.network import NetworkConditions
 from tests.support.seeds import BASE_SEED
@@ -94,13 +96,19 @@ def test_invariants_hold_under_each_fault(fault: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", [kind.name for kind in WORKLOADS])
-def test_invariants_hold_for_each_workload(name: str) -> None:
+@pytest.mark.parametrize("kind", WORKLOADS, ids=lambda kind: kind.name)
+def test_invariants_hold_for_each_workload(kind: type[Workload]) -> None:
     changes = {"operations": 300, "history_entries_max": 30, "pace_s": 1.5}
+    # These two are proposed only after minutes, which a short run does not reach.
+    commands = {each.__name__ for each in kind.commands} - {"ReapLockDelays", "ReapIdempotencyKeys"}
     cover(
-        lambda seed: short(seed, ["power", "cut_isolate"], [name], **changes),
-        WORKLOAD_EFFECTS.get(name, ()),
+        lambda seed: short(seed, ["power", "cut_isolate"], [kind.name], **changes),
+        [*WORKLOAD_EFFECTS.get(kind.name, ()), *commands],
     )
+
+
+def test_every_command_has_a_workload() -> None:
+    assert {command for kind in WORKLOADS for command in kind.commands} == set(DECLARATIONS)
 
 
 @pytest.mark.slow

@@ -14,7 +14,7 @@ from kvnode.store.commands.history import HistoryChange, Position
 from kvnode.store.engine import Engine
 from kvnode.store.precompute import (
     PrecomputedEntry,
-    precomputable_parts,
+    extents_of,
 )
 from kvnode.store.results import Result
 from kvnode.store.store import Store
@@ -61,7 +61,7 @@ def apply_without_pauses(
 
 def precomputable(command: Command | None) -> Command | None:
     """Return the part of a command that can be precomputed, or None."""
-    return None if command is None else next(iter(precomputable_parts(command)), None)
+    return None if command is None else next((part for part, _, _ in extents_of(command)), None)
 
 
 def record_validity(monkeypatch: pytest.MonkeyPatch, kind: type[PrecomputedEntry]) -> list[bool]:

@@ -23,6 +23,7 @@ from kvnode.raft import messages
 from kvnode.raft.types import EntryKind
 from kvnode.replica.requests import service
 from kvnode.store.commands.base import Command
+from kvnode.store.commands.permissions import Access
 from kvnode.store.commands.table import KINDS
 from kvnode.store.results import Refused, Result, TxnOutcome
 from kvnode.transport import codec, framing, handshake
@@ -140,7 +141,7 @@ def found() -> list[str]:
         lines.update(constants(module))
         for value in vars(module).values():
             mine = isinstance(value, type) and value.__module__ == module.__name__
-            if mine and issubclass(value, IntEnum):
+            if mine and issubclass(value, IntEnum) and value is not Access:  # it is never stored
                 lines.update(enumerated(value))
     records = cast(ModuleType, importlib.import_module("kvnode.store.encoding.records"))
     for name, value in vars(records).items():

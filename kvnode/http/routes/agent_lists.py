@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
 from kvnode.acl.filtered_store import has_permission, unfiltered_catalog
-from kvnode.acl.permissions import Permission, read_permission
 from kvnode.acl.rules import Access
 from kvnode.catalog.filters import Filter
 from kvnode.catalog.local_health import LocalHealth
@@ -28,6 +27,7 @@ from kvnode.net.api_error import ApiError
 from kvnode.net.error_codes import ErrorCode
 from kvnode.scheduling.steps import Steps
 from kvnode.store.catalog_reads import CatalogReader
+from kvnode.store.commands.permissions import Permission, read_permission
 from kvnode.store.encoding.catalog import (
     CRITICAL,
     MEMBER_SERVICE,

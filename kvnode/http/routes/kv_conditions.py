@@ -49,7 +49,7 @@ def _if_absent(command: Command) -> Command:
         case KvLock():
             key, value, flags = command.key, command.value, command.flags
             return KvPut(key, value, flags, cas=0, session=command.session, mode=PutMode.LOCK)
-        case KvCopy(tree=True, overwrite=False):
+        case KvCopy() if command.tree and not command.overwrite:
             return command
         case KvSet() | KvPut() | KvAdd() | KvDelete() | KvCopy(tree=False) if not command.cas:
             return command if command.cas == 0 else command._replace(cas=0)
@@ -63,7 +63,7 @@ def _if_present(command: Command, settings: HttpSettings) -> Command:
             return command
         case KvSet() | KvPut() | KvAdd() | KvCopy() if command.cas:
             return command
-        case KvSet(cas=None):
+        case KvSet() if command.cas is None:
             exists = TxnOp(Verb.GET, command.key)
             store = TxnOp(Verb.SET, command.key, command.value, command.flags)
             return Txn((exists, store), settings.txn_read_bytes_max)

@@ -14,7 +14,6 @@ from functools import partial
 from typing import Any, Final
 
 from kvnode.acl.filtered_store import has_permission, unfiltered_catalog
-from kvnode.acl.permissions import check_permission
 from kvnode.acl.rules import Access
 from kvnode.catalog import definitions as bodies
 from kvnode.catalog.filter_fields import CHECK, SERVICE, Field
@@ -40,6 +39,7 @@ from kvnode.replica.facade import Consistency, ReadView
 from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.commands.base import Command, check_command
 from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
+from kvnode.store.commands.permissions import check_permission
 from kvnode.store.encoding.catalog import CRITICAL, PASSING, WARNING, Check
 from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Result

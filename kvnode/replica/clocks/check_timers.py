@@ -12,10 +12,8 @@ from typing import Final
 
 from kvnode.replica.clocks.deadlines import Deadlines
 from kvnode.replica.clocks.leader_clock import LeaderClock, Propose
-from kvnode.store.commands.base import Command
-from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
-from kvnode.store.commands.idempotency import Idempotent
-from kvnode.store.commands.txn import Txn
+from kvnode.store.commands.base import DECLARATIONS, Command, unwrap
+from kvnode.store.commands.catalog import Deregister, UpdateCheck
 from kvnode.store.encoding.catalog import CRITICAL, Check, fold
 from kvnode.store.store import Store
 
@@ -112,22 +110,11 @@ class CheckTimers:
 
         The checks that it updates cannot expire until it has been applied.
         """
-        if isinstance(command, Idempotent):
-            command = command.command
-        if isinstance(command, Txn):
-            for op in command.ops:
-                if op.record is not None and op.record.check is not None:
-                    self._note(op.record.check.node, op.record.check.check_id, index)
-        elif isinstance(command, UpdateCheck):
-            self._note(command.node, command.check_id, index)
-        elif isinstance(command, Register):
-            for check in command.checks:
-                self._note(check.node, check.check_id, index)
-
-    def _note(self, node: str, check_id: str, index: int) -> None:
-        key = fold(node, check_id)
-        if key in self._ttl or self._walked is not None:  # the scan may not have reached it yet
-            self._reported_at[key] = index
+        checks = DECLARATIONS[type(inner := unwrap(command))].checks
+        for check in checks(inner) if checks else ():
+            key = fold(check.node, check.check_id)
+            if key in self._ttl or self._walked is not None:  # the scan may not have reached it yet
+                self._reported_at[key] = index
 
     def run(self) -> None:
         """Propose the expiries and deregistrations that are due."""

@@ -15,10 +15,9 @@ from bisect import bisect_left
 from collections.abc import Callable
 from typing import Final
 
-from kvnode.store.commands.base import Command
+from kvnode.store.commands.base import DECLARATIONS, Command, rewrap, unwrap
 from kvnode.store.commands.idempotency import Idempotent
-from kvnode.store.commands.sessions import KvLock, KvPut, PutMode
-from kvnode.store.commands.txn import Txn, Verb
+from kvnode.store.commands.txn import Txn
 from kvnode.store.encoding.records import LOCK_DELAY_MAX_NS
 from kvnode.store.results import Result, TxnError, TxnErrorReason, TxnOutcome
 from kvnode.store.store import Store
@@ -84,7 +83,7 @@ class LockDelays:
             return True  # the session has only just ended
         return self._time() - self._times[at] < delay_ns / 1e9
 
-    def check(self, command: KvLock | Txn | KvPut | Idempotent) -> Result | Command:
+    def check(self, command: Command) -> Result | Command:
         """Apply lock-delays to a command that may lock keys, before the leader proposes it.
 
         Returns:
@@ -92,37 +91,14 @@ class LockDelays:
             lock-delay is in effect, the result to return instead. For a transaction, that result lists
             only the failed locks.
         """
+        locks = DECLARATIONS[type(inner := unwrap(command))].locks
+        keys = locks(inner) if locks else None
+        if not keys:
+            return command
         index = self._store.data_index
-        if isinstance(command, Idempotent):
-            # It may have been executed already, and only the state machine knows the original result.
-            return command._replace(command=self._stamp(command.command))
-        if isinstance(command, KvPut) and command.mode != PutMode.LOCK:
-            return command
-        if isinstance(command, (KvLock, KvPut)):
-            if self.is_running(command.key):
-                return Result(False, index)
-            return command._replace(as_of=index)
-        locks = [(at, op) for at, op in enumerate(command.ops) if op.verb == Verb.LOCK]
-        if not locks:
-            return command
-        delayed = [at for at, op in locks if self.is_running(op.key)]
-        if delayed:
-            errors = tuple([TxnError(at, int(TxnErrorReason.LOCK_DELAY)) for at in delayed])
-            return Result(TxnOutcome((), errors), index)
-        return command._replace(as_of=index)
-
-    def _stamp(self, command: Command) -> Command:
-        """Stamp a command with the index up to which lock-delays were checked.
-
-        The stamp is 0 if a delay is in effect for one of its keys, which makes the store reject the
-        lock.
-        """
-        keys: list[bytes] = []
-        if isinstance(command, (KvLock, KvPut)):
-            keys = [command.key]
-        elif isinstance(command, Txn):
-            keys = [op.key for op in command.ops if op.verb == Verb.LOCK]
-        if not keys or not isinstance(command, (KvLock, KvPut, Txn)):
-            return command
-        running = any(map(self.is_running, keys))
-        return command._replace(as_of=0 if running else self._store.data_index)
+        delayed = [at for at, key in keys.items() if self.is_running(key)]
+        # Only the store knows whether an idempotent write has a result already. If not, 0 makes it fail.
+        if not delayed or isinstance(unwrap(command, Idempotent), Idempotent):
+            return rewrap(command, inner._replace(as_of=0 if delayed else index))
+        errors = tuple([TxnError(at, int(TxnErrorReason.LOCK_DELAY)) for at in delayed])
+        return Result(TxnOutcome((), errors) if isinstance(inner, Txn) else False, index)

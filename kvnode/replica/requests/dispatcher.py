@@ -26,23 +26,17 @@ from kvnode.replica.requests.pending import (
 )
 from kvnode.scheduling.budget import WorkQueue
 from kvnode.scheduling.steps import Steps
-from kvnode.store.commands.acl import Permitted, without_permit
-from kvnode.store.commands.base import Command
-from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
-from kvnode.store.commands.idempotency import Idempotent
-from kvnode.store.commands.kv import KvDeleteTree
-from kvnode.store.commands.kv_extra import KvCopy
-from kvnode.store.commands.sessions import KvLock, KvPut, SessionDestroy
-from kvnode.store.commands.txn import Txn
+from kvnode.store.commands.base import WRAPPERS, Command
+from kvnode.store.commands.table import DECLARATIONS
 from kvnode.store.results import Result
 
-_CHECKED: Final = (
-    frozenset({KvLock, Txn, KvPut, Idempotent, KvDeleteTree, KvCopy, SessionDestroy, Deregister})
-    | {Register}
-    | MAY_BE_NEW
-)
+_CHECKED: Final = MAY_BE_NEW | {
+    kind for kind, each in DECLARATIONS.items() if each.locks or each.extents or each.registrations
+}
 """Commands that may lock keys, change many rows, grow the catalog or require a higher feature level."""
-_CHECK_UPDATES: Final = frozenset({UpdateCheck, Register, Txn, Idempotent})
+_CHECK_UPDATES: Final = {
+    kind for kind, each in DECLARATIONS.items() if each.checks or kind in WRAPPERS
+}
 """Commands that may restart the TTL of a health check."""
 STRAGGLER_RATIO: Final = 4
 """Queued writes are stragglers if at least this many times as many writes are in flight."""
@@ -90,7 +84,7 @@ class Dispatcher:
         deletions: LargeDeletions,
         *,
         check_level: Callable[[Command], KvnodeError | None],
-        check_lock: Callable[[KvLock | Txn | KvPut | Idempotent], Result | Command],
+        check_lock: Callable[[Command], Result | Command],
         is_overloaded: Callable[[], bool],
         has_lease: Callable[[], bool],
         wall_clock: Callable[[], float],
@@ -263,9 +257,8 @@ class Dispatcher:
         for offset, request in enumerate(batch):
             pending.set_deadline(request, deadline)
             pending.proposed(Index(first + offset), last.term, request)
-            command = without_permit(request.command)
-            if type(command) in _CHECK_UPDATES:
-                self.on_report(command, first + offset)
+            if type(request.command) in _CHECK_UPDATES:
+                self.on_report(request.command, first + offset)
 
     def _stamped(self, commands: list[bytes]) -> list[bytes]:
         """Prefix encoded commands with the current time, if the feature level allows it."""
@@ -299,16 +292,11 @@ class Dispatcher:
                 continue
             if self._deletions.defer(request):
                 continue
-            inner = without_permit(command)
-            if isinstance(inner, (KvLock, Txn, KvPut, Idempotent)):
-                checked = self._check_lock(inner)
-                if isinstance(checked, Result):
-                    pending.finish(request, checked)
-                    continue
-                if checked is not inner:
-                    if isinstance(command, Permitted):
-                        checked = command._replace(command=checked)
-                    request.command = checked
+            checked = self._check_lock(command)
+            if isinstance(checked, Result):
+                pending.finish(request, checked)
+                continue
+            request.command = checked
             data.append(request.data if request.command is command else encode(request.command))
             accepted.append(request)
         return accepted, data

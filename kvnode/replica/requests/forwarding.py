@@ -43,11 +43,8 @@ from kvnode.replica.requests.pending import SENT, PendingRequests, ReadRequest, 
 from kvnode.replica.requests.service import LEVELS
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.scheduling.steps import Steps, finish
-from kvnode.store.commands.acl import without_permit
-from kvnode.store.commands.base import Command
+from kvnode.store.commands.base import DECLARATIONS, Command, unwrap
 from kvnode.store.commands.idempotency import Idempotent
-from kvnode.store.commands.kv_extra import KvCopy
-from kvnode.store.commands.txn import PAIR_OVERHEAD, Txn
 from kvnode.store.results import Result
 from kvnode.wire_limits import UNSENT_BYTES_MAX
 
@@ -153,7 +150,7 @@ class Forwarder:
 
     def _is_retryable(self, request: WriteRequest) -> bool:
         """Whether a write may be retried even if it has already been executed (RC-58)."""
-        command = without_permit(request.command)
+        command = unwrap(request.command, Idempotent)
         return (
             isinstance(command, Idempotent)
             and command.keys_max >= IDEMPOTENCY_KEYS_MIN
@@ -319,15 +316,8 @@ class Forwarder:
 
 def _weight(request: WriteRequest) -> int:
     """Return the maximum size in bytes of a write plus its response."""
-    command: object = without_permit(request.command)
-    if type(command) is Idempotent:
-        command = command.command
-    response = 0
-    if type(command) is Txn:
-        response = command.read_bytes_max + len(command.ops) * PAIR_OVERHEAD
-    elif type(command) is KvCopy:
-        response = command.key_bytes_max  # a rejection includes a key
-    return len(request.data) + response
+    result_bytes = DECLARATIONS[type(inner := unwrap(request.command))].result_bytes
+    return len(request.data) + (result_bytes(inner) if result_bytes else 0)
 
 
 def _is_response_list(responses: Any, count: int) -> bool:

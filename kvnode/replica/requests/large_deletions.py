@@ -27,7 +27,7 @@ from kvnode.replica.requests.precomputer import Precomputer
 from kvnode.replica.requests.service import LEVELS
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDeleteTree
-from kvnode.store.precompute import precomputable_parts
+from kvnode.store.precompute import extents_of
 
 AHEAD_MIN: Final = 64
 AHEAD_MAX: Final = 8192
@@ -235,4 +235,4 @@ class LargeDeletions:
 
 def may_be_large(request: WriteRequest) -> bool:
     """Whether a write is of a type that can be a large delete, regardless of the store's contents."""
-    return bool(precomputable_parts(request.command))
+    return bool(extents_of(request.command))

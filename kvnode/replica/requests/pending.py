@@ -21,9 +21,8 @@ from kvnode.errors import (
     Timeout,
 )
 from kvnode.raft.types import Index, Term
-from kvnode.store.commands.acl import RULES_CHANGED, without_permit
-from kvnode.store.commands.base import Command
-from kvnode.store.commands.idempotency import Idempotent
+from kvnode.store.commands.acl import RULES_CHANGED
+from kvnode.store.commands.base import Command, unwrap
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.txn import Txn
 from kvnode.store.results import RefusalReason, Refused, Result
@@ -418,9 +417,7 @@ def _operations(request: WriteRequest) -> int:
     """Return the number of operations of a transaction, or 0 for any other write."""
     if type(request.command) is KvSet:
         return 0
-    command = without_permit(request.command)
-    if isinstance(command, Idempotent):
-        command = command.command
+    command = unwrap(request.command)
     return len(command.ops) if isinstance(command, Txn) else 0
 
 

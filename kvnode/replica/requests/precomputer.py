@@ -17,7 +17,7 @@ from kvnode.replica.node import NodeContext
 from kvnode.scheduling.steps import Job, Steps
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDeleteTree
-from kvnode.store.precompute import PrecomputedEntry, extent_of
+from kvnode.store.precompute import PrecomputedEntry, extents_of
 
 
 class Precomputer:
@@ -55,7 +55,7 @@ class Precomputer:
             except RemoteProtocolError as error:
                 done(None, error)
                 return
-            if extent_of(command) is not None:
+            if any(extent[0] is command for extent in extents_of(command)):
                 self._precompute_for_leader(command, Index(payload[1]), done)
                 return
         done(None, None)

@@ -30,7 +30,7 @@ from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.restore import RestoreDrop, RestoreFinish
 from kvnode.store.engine import Engine
-from kvnode.store.precompute import precomputable_parts
+from kvnode.store.precompute import extents_of
 from kvnode.store.results import Result
 
 BATCH_ENTRIES_MAX: Final = 256
@@ -223,7 +223,7 @@ class Applier:
                     self._begin_restore(committed[at], command, committed[at + 1 :])
                     return
                 batch, first, membership_changed = [], at, False
-            elif type(command) is not KvSet and precomputable_parts(command):
+            elif type(command) is not KvSet and extents_of(command):
                 bytes_max = self._node.settings.direct_delete_bytes_max
                 tree = yield from store.oversized_tree_delete(index, command, bytes_max)
                 if tree is not None:

@@ -17,9 +17,18 @@ from kvnode.errors import CorruptLog
 from kvnode.feature_levels import since
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
-from kvnode.store.commands.base import HANDLERS, NUMBERS, Command, adds_data, applies
+from kvnode.store.commands.base import (
+    DECLARATIONS,
+    HANDLERS,
+    INTERNAL,
+    Command,
+    applies,
+)
 from kvnode.store.commands.catalog_apply import advance_index
 from kvnode.store.commands.cluster import read_level
+from kvnode.store.commands.permissions import (
+    write,
+)
 from kvnode.store.encoding.history import AUTHOR_BYTES_MAX
 from kvnode.store.encoding.records import (
     ACL,
@@ -88,7 +97,7 @@ class AclWrite(NamedTuple):
     """The kind and ID of each row to remove."""
 
 
-@applies(AclWrite, 40)
+@applies(AclWrite, 40, lambda *_: write("acl"))
 def write_acl(batch: Batch, index: int, command: AclWrite) -> Steps[Result]:
     """Write and remove rows. A row that is overwritten keeps its create index."""
     kinds = {row[0] for row in (*command.puts, *command.removals)}
@@ -118,7 +127,7 @@ def write_acl(batch: Batch, index: int, command: AclWrite) -> Steps[Result]:
 
 def _is_plain(command: Command) -> bool:
     kind = type(command)
-    return kind in NUMBERS and kind not in (AclWrite, Permitted) and checker(kind)(command)
+    return kind in DECLARATIONS and kind not in (AclWrite, Permitted) and checker(kind)(command)
 
 
 @since(1, author=AUTHOR_LEVEL)
@@ -134,7 +143,7 @@ class Permitted(NamedTuple):
     """The accessor ID of the client's token, for the history. Empty below ``AUTHOR_LEVEL``."""
 
 
-@applies(Permitted, 41, adds_data=lambda command: adds_data(command.command))
+@applies(Permitted, 41, INTERNAL)
 def run_permitted(batch: Batch, index: int, command: Permitted) -> Result | Steps[Result]:
     """Execute the wrapped command unless the ACLs have changed since it was authorized."""
     changed = read_acl_index(batch.get)
@@ -143,11 +152,6 @@ def run_permitted(batch: Batch, index: int, command: Permitted) -> Result | Step
     if batch.stamp:
         batch.stamp += command.author
     return HANDLERS[type(command.command)](batch, index, command.command)
-
-
-def without_permit(command: Command) -> Command:
-    """Unwrap a ``Permitted`` command. Any other command is returned unchanged."""
-    return command.command if isinstance(command, Permitted) else command
 
 
 def read_acl_index(get: Callable[[bytes], bytes | None]) -> int:

@@ -4,78 +4,105 @@ One node proposes a command and all nodes apply it, possibly with other versions
 command therefore never depends on local state such as clocks, settings or random numbers (RC-28). The
 order of its fields is their order on disk and on the wire.
 
-To add a command, define a named tuple and its handler. Decorate the handler with ``@applies`` and a
-number that has never been used, and assign the command a feature level with ``@since`` (see
-``kvnode.feature_levels``). Validation and serialization are derived from the field types
-(``encoding.validation``). Append new fields at the end, with a default. A node stops applying entries
-when it encounters an unknown number (RC-29).
+Validation and serialization are derived from the field types (``encoding.validation``), the feature level
+from ``@since``, and everything else from the ``Declaration``. ``CONTRIBUTING.md`` has the recipe.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from typing import Any, Final, Generic, Protocol, Self, TypeVar
 
 from kvnode.errors import BadRequest
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
+from kvnode.store.commands.catalog import Register, UpdateCheck
+from kvnode.store.commands.permissions import Permission
+from kvnode.store.encoding.catalog import Check
 from kvnode.store.encoding.validation import checker
+from kvnode.store.engine import RowSource
 from kvnode.store.results import Result
 
-Command = tuple[Any, ...]
-"""A named tuple of one of the classes in ``KINDS``."""
+
+class Command(Protocol):
+    """A named tuple with a ``Declaration``. Narrow it to its class to read a field."""
+
+    def __iter__(self) -> Iterator[object]: ...
+    def _replace(self, *args: Any, **fields: Any) -> Self: ...
+
 
 Handler = Callable[[Batch, int, Any], Result | Steps[Result]]
 """Applies a command. The arguments are the batch, the entry's data index and the command."""
-
+Extent = tuple[Command, tuple[bytes, bytes], int]
+"""A command, the range of raw keys that determines its cost, and the cost of each row in deleted keys."""
+C = TypeVar("C", bound=Command)
 H = TypeVar("H", bound=Handler)
 
-KINDS: Final[dict[int, type[Command]]] = {}
-"""Command classes by their number on disk."""
-
-NUMBERS: Final[dict[type[Command], int]] = {}
-"""The inverse of ``KINDS``."""
-
+INTERNAL: Final = None
+"""The ``permissions`` of a command that only nodes propose. No token may send it."""
+DECLARATIONS: Final[dict[type[Command], Declaration[Any]]] = {}
 HANDLERS: Final[dict[type[Command], Handler]] = {}
-IDEMPOTENT_KINDS: Final[set[type[Command]]] = set()
-"""The commands that clients may send with an idempotency key (see ``idempotency``)."""
-
-_ADDS_DATA: Final[dict[type[Command], bool | Callable[[Any], bool]]] = {}
+WRAPPERS: Final[dict[type[Command], int]] = {}
+"""The commands that carry another one in a field named ``command``, with the position of that field."""
 
 
-def applies(
-    kind: type[Command],
-    number: int,
-    *,
-    adds_data: bool | Callable[[Any], bool] = False,
-    idempotent: bool = False,
-) -> Callable[[H], H]:
-    """Register a command class, with the decorated function as its handler.
+@dataclass(frozen=True, slots=True)
+class Declaration(Generic[C]):
+    """The properties of a command class. Decorating the handler with it registers the command."""
 
-    Args:
-        kind: The command's class.
-        number: Identifies the command on disk and on the wire. It must never change.
-        adds_data: Whether the command can use more disk space, or a predicate that decides this for
-            each command. Such commands are rejected while free space is low (RC-70). Commands that
-            delete, reap, or release sessions and locks must stay allowed, because they free space.
-        idempotent: Whether clients may send the command with an idempotency key.
-    """
+    kind: type[C]
+    number: int
+    """Identifies the command on disk and on the wire. An unknown number stops a node (RC-29)."""
+    permissions: Callable[[C, RowSource], Iterable[Permission]] | None
+    """Returns the permissions that a client needs, given the unfiltered rows."""
+    needs_fresh_rows: Callable[[C, RowSource], bool] | bool = False
+    """Whether the permissions depend on stored records, so that a node must catch up first."""
+    adds_data: Callable[[C], bool] | bool = False
+    """Whether it is rejected while disk space is low (RC-70). Commands that free space must stay allowed."""
+    idempotent: bool = False
+    """Whether clients may send it with an idempotency key."""
+    locks: Callable[[C], dict[int, bytes]] | None = None
+    """Returns the keys that it locks, by operation. The leader checks lock-delays and sets ``as_of``."""
+    registrations: Callable[[C], list[Register]] | None = None
+    """Returns its catalog writes, which the leader checks against the limits (``catalog.growth``)."""
+    checks: Callable[[C], Iterable[Check | UpdateCheck]] | None = None
+    """Returns the health checks that it updates. The leader does not expire them while it is in flight."""
+    extents: Callable[[C], list[Extent]] | None = None
+    """Returns the parts whose work grows with the data. A large one is precomputed (``precompute``)."""
+    result_bytes: Callable[[C], int] | None = None
+    """Returns the maximum size of a result that can be large."""
 
-    def declare(handler: H) -> H:
-        assert number not in KINDS, f"{KINDS[number]} has the number {number}"
-        KINDS[number], NUMBERS[kind], HANDLERS[kind] = kind, number, handler
-        _ADDS_DATA[kind] = adds_data
-        if idempotent:
-            IDEMPOTENT_KINDS.add(kind)
+    def __call__(self, handler: H) -> H:
+        """Register the command with its handler."""
+        assert all(other.number != self.number for other in DECLARATIONS.values()), "number in use"
+        DECLARATIONS[self.kind], HANDLERS[self.kind] = self, handler
+        if "command" in (fields := vars(self.kind)["_fields"]):
+            WRAPPERS[self.kind] = fields.index("command")
         return handler
 
-    return declare
+
+applies = Declaration
+
+
+def unwrap(command: Command, until: type[Command] | None = None) -> Command:
+    """Return the innermost command, or the wrapper of class ``until`` if there is one."""
+    while type(command) in WRAPPERS and type(command) is not until:
+        command = command.command  # type: ignore[attr-defined]
+    return command
+
+
+def rewrap(command: Command, inner: Command) -> Command:
+    """Return ``inner`` in the wrappers of ``command``."""
+    if type(command) not in WRAPPERS:
+        return inner
+    return command._replace(command=rewrap(command.command, inner))  # type: ignore[attr-defined]
 
 
 def adds_data(command: Command) -> bool:
-    """Whether a command can use more disk space (see ``applies``)."""
-    adds = _ADDS_DATA[type(command)]
-    return adds if isinstance(adds, bool) else adds(command)
+    """Whether a command can use more disk space."""
+    adds = DECLARATIONS[type(inner := unwrap(command))].adds_data
+    return adds if isinstance(adds, bool) else adds(inner)
 
 
 def check_command(command: object) -> None:
@@ -88,5 +115,5 @@ def check_command(command: object) -> None:
         BadRequest: A field has the wrong type or is out of range.
     """
     kind: Any = type(command)
-    if kind not in NUMBERS or not checker(kind)(command):
+    if kind not in DECLARATIONS or not checker(kind)(command):
         raise BadRequest(f"invalid command: {command!r:.200}")

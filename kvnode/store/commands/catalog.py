@@ -4,11 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Final, NamedTuple
 
-from kvnode.store.encoding.catalog import (
-    Check,
-    Node,
-    Service,
-)
+from kvnode.store.encoding.catalog import AnyRecord, Check, Node, Service
 from kvnode.store.encoding.validation import Name, NonEmptyName, at_most
 
 REGISTRATION_CHECKS_MAX: Final = 1024
@@ -68,3 +64,25 @@ class UpdateCheck(NamedTuple):
     """The type that the check must have, such as ``ttl`` or ``http``."""
     status: str
     output: str
+
+
+def as_register(wanted: AnyRecord) -> Register:
+    """Return the ``Register`` command that is equivalent to setting a record."""
+    match wanted.one:
+        case Node() as node:
+            return Register(node.name, node)
+        case Service() as service:
+            return Register(service.node, service=service)
+        case Check() as check:
+            return Register(check.node, checks=(check,))
+
+
+def as_deregister(wanted: AnyRecord) -> Deregister:
+    """Return the ``Deregister`` command that is equivalent to deleting a record."""
+    match wanted.one:
+        case Node() as node:
+            return Deregister(node.name)
+        case Service() as service:
+            return Deregister(service.node, service_id=service.service_id)
+        case Check() as check:
+            return Deregister(check.node, check_id=check.check_id)

@@ -16,8 +16,13 @@ from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.changes import CheckChange, IndexChange
-from kvnode.store.commands.base import applies
+from kvnode.store.commands.base import Extent, applies
 from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
+from kvnode.store.commands.permissions import (
+    to_deregister,
+    to_register,
+    to_update_check,
+)
 from kvnode.store.commands.sessions import SessionDestroy, destroy_session
 from kvnode.store.encoding.catalog import (
     CHECK_INDEX,
@@ -73,7 +78,15 @@ class RegistrationError(Exception):
         self.reason = reason
 
 
-@applies(Register, 11, adds_data=True)
+@applies(
+    Register,
+    11,
+    to_register,
+    needs_fresh_rows=True,
+    registrations=lambda command: [command],
+    checks=lambda command: command.checks,
+    adds_data=True,
+)
 def register(batch: Batch, index: int, command: Register) -> Steps[Result]:
     """Apply a registration, or none of it if any part is invalid."""
     fork = batch.fork()
@@ -108,7 +121,13 @@ def register_in(batch: Batch, index: int, command: Register) -> Steps[None]:
                 yield from remove_check(batch, index, check)
 
 
-@applies(Deregister, 12)
+def _services_of_node(command: Deregister) -> list[Extent]:
+    """Return the extent of a node's removal. A service with one check takes as long as four keys."""
+    is_node = not (command.service_id or command.check_id)
+    return [(command, key_range(SERVICES, fold(command.node) + b"\0"), 4)] if is_node else []
+
+
+@applies(Deregister, 12, to_deregister, needs_fresh_rows=True, extents=_services_of_node)
 def deregister(batch: Batch, index: int, command: Deregister) -> Steps[Result]:
     """Remove a service, a check or a node."""
     if (result := (yield from batch.apply_precomputed(index, command))) is not None:
@@ -133,7 +152,7 @@ def deregister(batch: Batch, index: int, command: Deregister) -> Steps[Result]:
     return Result(True, index)
 
 
-@applies(UpdateCheck, 13)
+@applies(UpdateCheck, 13, to_update_check, needs_fresh_rows=True, checks=lambda update: [update])
 def update_check(batch: Batch, index: int, command: UpdateCheck) -> Steps[Result]:
     """Store the result of a local check."""
     check = CatalogReader(batch).check(command.node, command.check_id)

@@ -15,7 +15,10 @@ from typing import Annotated, Final, NamedTuple
 from kvnode.errors import CorruptLog, VersionTooOld
 from kvnode.feature_levels import LEVEL, release_of, since
 from kvnode.store.batch import Batch
-from kvnode.store.commands.base import applies
+from kvnode.store.commands.base import INTERNAL, applies
+from kvnode.store.commands.permissions import (
+    write,
+)
 from kvnode.store.encoding.records import (
     EVENTS,
     MARK_BYTES,
@@ -100,7 +103,7 @@ class AutopilotSet(NamedTuple):
     """The required ModifyIndex, or None for an unconditional write."""
 
 
-@applies(AutopilotSet, 20)
+@applies(AutopilotSet, 20, lambda *_: write("operator"))
 def set_autopilot(batch: Batch, index: int, command: AutopilotSet) -> Result:
     """Store the autopilot configuration."""
     cas = command.cas
@@ -126,7 +129,7 @@ class RaiseLevel(NamedTuple):
     level: Annotated[int, between(0, 0xFFFF)]
 
 
-@applies(RaiseLevel, 22)
+@applies(RaiseLevel, 22, INTERNAL)
 def raise_level(batch: Batch, index: int, command: RaiseLevel) -> Result:
     """Raise the cluster's feature level.
 
@@ -156,7 +159,7 @@ class RecordBackup(NamedTuple):
     """Unix time in milliseconds, by the clock of the node that proposes."""
 
 
-@applies(RecordBackup, 26)
+@applies(RecordBackup, 26, INTERNAL)
 def record_backup(batch: Batch, index: int, command: RecordBackup) -> Result:
     """Store the time of the last backup."""
     batch.put(BACKUP_KEY, _BACKUP.encode(BACKUP_KEY, command.time_ms), batch.get(BACKUP_KEY))
@@ -183,7 +186,7 @@ class EventFire(NamedTuple):
     tag_filter: str = ""
 
 
-@applies(EventFire, 21, adds_data=True)
+@applies(EventFire, 21, lambda event, _: write("event", event.name.encode()), adds_data=True)
 def fire_event(batch: Batch, index: int, command: EventFire) -> Result:
     """Store an event, and remove the oldest ones beyond ``EVENTS_KEPT``."""
     raw = EVENTS + _INDEX.pack(index)

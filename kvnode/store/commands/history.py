@@ -25,7 +25,7 @@ from typing import Final, NamedTuple
 from kvnode.errors import Compacted, ValuePurged
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
-from kvnode.store.commands.base import applies
+from kvnode.store.commands.base import INTERNAL, applies
 from kvnode.store.commands.cluster import read_level
 from kvnode.store.encoding.history import (
     INDEX_MAX,
@@ -139,7 +139,7 @@ class TrimHistory(NamedTuple):
     """See ``Meta.history_limit``."""
 
 
-@applies(TrimHistory, 25)
+@applies(TrimHistory, 25, INTERNAL)
 def trim_history(batch: Batch, index: int, command: TrimHistory) -> Steps[Result]:
     """Remove the oldest changes and update the history settings, without advancing any table index."""
     upto = removed_upto = min(command.upto, index)

@@ -17,7 +17,13 @@ from kvnode.errors import CorruptLog
 from kvnode.feature_levels import since
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
-from kvnode.store.commands.base import HANDLERS, IDEMPOTENT_KINDS, Command, adds_data, applies
+from kvnode.store.commands.base import (
+    DECLARATIONS,
+    HANDLERS,
+    INTERNAL,
+    Command,
+    applies,
+)
 from kvnode.store.commands.sessions import SessionCreate
 from kvnode.store.encoding.records import (
     IDEMPOTENCY_COUNT,
@@ -145,7 +151,8 @@ SCOPE_LEVEL: Final = 2
 
 def is_repeatable(command: Command) -> bool:
     """Whether a command is valid and supports an idempotency key."""
-    return type(command) in IDEMPOTENT_KINDS and checker(type(command))(command)
+    kind = type(command)
+    return kind in DECLARATIONS and DECLARATIONS[kind].idempotent and checker(kind)(command)
 
 
 @since(scope=SCOPE_LEVEL)
@@ -170,7 +177,7 @@ class Idempotent(NamedTuple):
     """The caller's namespace of keys. Empty if ACLs are disabled, and below ``SCOPE_LEVEL``."""
 
 
-@applies(Idempotent, 34, adds_data=lambda command: adds_data(command.command))
+@applies(Idempotent, 34, INTERNAL)
 def run_idempotent(batch: Batch, index: int, command: Idempotent) -> Steps[Result]:
     """Execute a write, or return the stored result if it was already executed."""
     raw = unscoped = IDEMPOTENCY_KEYS + command.key
@@ -213,7 +220,7 @@ class ReapIdempotencyKeys(NamedTuple):
     upto: int
 
 
-@applies(ReapIdempotencyKeys, 35)
+@applies(ReapIdempotencyKeys, 35, INTERNAL)
 def reap_idempotency_keys(batch: Batch, index: int, command: ReapIdempotencyKeys) -> Result:
     """Remove expired idempotency keys without advancing any table index."""
     stop = order_stop(command.upto, IDEMPOTENCY_ORDER)

@@ -10,8 +10,12 @@ from kvnode.errors import CorruptLog
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.changes import KeyChange
-from kvnode.store.commands.base import applies
+from kvnode.store.commands.base import INTERNAL, applies
 from kvnode.store.commands.kv_put import put
+from kvnode.store.commands.permissions import (
+    write,
+    write_key,
+)
 from kvnode.store.encoding.records import (
     HELD,
     KEY_SESSION_SIZE_AT,
@@ -48,7 +52,7 @@ class KvSet(NamedTuple):
     """Compare-and-set condition: the required ModifyIndex, 0 if the key must not exist, or None."""
 
 
-set_key = applies(KvSet, 1, adds_data=True, idempotent=True)(put)
+set_key = applies(KvSet, 1, write_key, adds_data=True, idempotent=True)(put)
 
 
 class KvDelete(NamedTuple):
@@ -62,7 +66,7 @@ class KvDelete(NamedTuple):
     cas: int | None = None
 
 
-@applies(KvDelete, 2, idempotent=True)
+@applies(KvDelete, 2, write_key, idempotent=True)
 def delete_key(batch: Batch, index: int, command: KvDelete) -> Result:
     """Delete a key and write a tombstone. Deleting a missing key succeeds and changes nothing."""
     key, cas = command
@@ -95,7 +99,13 @@ class KvDeleteTree(NamedTuple):
     prefix: bytes
 
 
-@applies(KvDeleteTree, 3, idempotent=True)
+@applies(
+    KvDeleteTree,
+    3,
+    lambda tree, _: write("key", tree.prefix, below=True),
+    extents=lambda tree: [(tree, key_range(KV, tree.prefix), 1)],
+    idempotent=True,
+)
 def delete_tree(batch: Batch, index: int, command: KvDeleteTree) -> Steps[Result]:
     """Delete all keys under a prefix and write one tombstone for the tree, unless the prefix is empty.
 
@@ -152,7 +162,7 @@ class ReapTombstones(NamedTuple):
     upto: int
 
 
-@applies(ReapTombstones, 4)
+@applies(ReapTombstones, 4, INTERNAL)
 def reap_tombstones(batch: Batch, index: int, command: ReapTombstones) -> Steps[Result]:
     """Remove old tombstones without advancing any table index."""
     reaped = 0

@@ -6,16 +6,23 @@ The handlers never read a clock (RC-28). A TTL is stored with its key, and the l
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from contextlib import closing
 from typing import Annotated, Final, NamedTuple
 
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
-from kvnode.store.commands.base import applies
+from kvnode.store.commands.base import INTERNAL, applies
 from kvnode.store.commands.kv import drop_key
 from kvnode.store.commands.kv_put import KEEP_TTL, matches, put_pair
+from kvnode.store.commands.permissions import (
+    Access,
+    Permission,
+    write_key,
+)
 from kvnode.store.encoding.records import KV, Cause, KVPair, decode_key, key_range, ttl_of
 from kvnode.store.encoding.validation import INT64_MAX, INT64_MIN, Int63, at_most, between
+from kvnode.store.engine import RowSource
 from kvnode.store.results import RefusalReason, Refused, Result
 
 _NUMBER: Final = re.compile(rb"\s*([-+]?[0-9]{1,40})\s*").fullmatch
@@ -36,7 +43,7 @@ class KvAdd(NamedTuple):
     """The new TTL. With 0, a running TTL continues."""
 
 
-@applies(KvAdd, 31, adds_data=True, idempotent=True)
+@applies(KvAdd, 31, write_key, adds_data=True, idempotent=True)
 def add_to_key(batch: Batch, index: int, command: KvAdd) -> Result:
     """Add to a counter. Adding 0 leaves the stored value unchanged."""
     key, delta, cas, ttl_ns = command
@@ -76,7 +83,7 @@ class KvExpire(NamedTuple):
     """Each key with the index at which its TTL started."""
 
 
-@applies(KvExpire, 32)
+@applies(KvExpire, 32, INTERNAL)
 def expire_keys(batch: Batch, index: int, command: KvExpire) -> Steps[Result]:
     """Delete each listed key if its TTL still has the given start index."""
     deleted = 0
@@ -123,7 +130,23 @@ class KvCopy(NamedTuple):
     """Limits on the number of keys, their total size and the key length. The proposer sets them (RC-28)."""
 
 
-@applies(KvCopy, 33, adds_data=True, idempotent=True)
+def _to_copy(command: KvCopy, _source: RowSource) -> Iterator[Permission]:
+    if command.tree:  # the copy reveals the names of the keys
+        yield Permission("key", Access.LIST, command.source)
+    access = Access.WRITE if command.move else Access.READ
+    yield Permission("key", access, command.source, below=command.tree)
+    yield Permission("key", Access.WRITE, command.target, below=command.tree)
+
+
+@applies(
+    KvCopy,
+    33,
+    _to_copy,
+    extents=lambda copy: [(copy, key_range(KV, copy.source), 1)] if copy.tree else [],
+    result_bytes=lambda copy: copy.key_bytes_max,
+    adds_data=True,
+    idempotent=True,
+)
 def copy_keys(batch: Batch, index: int, command: KvCopy) -> Steps[Result]:
     """Copy or move all selected keys, or change nothing and return the reason."""
     if (result := (yield from batch.apply_precomputed(index, command))) is not None:

@@ -9,6 +9,9 @@ from kvnode.feature_levels import since
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.commands.base import applies
+from kvnode.store.commands.permissions import (
+    write,
+)
 from kvnode.store.encoding.history import (
     PURGED,
     change_stop,
@@ -31,6 +34,7 @@ class PurgeHistory(NamedTuple):
     """Erase all values of a key except its current one. Result: the number of erased values.
 
     The changes stay in the history with their times and authors, so feed positions remain valid.
+    It requires ``operator:write`` too, because it destroys evidence and scans the whole history.
     """
 
     key: bytes
@@ -38,7 +42,7 @@ class PurgeHistory(NamedTuple):
     """Treat ``key`` as a prefix."""
 
 
-@applies(PurgeHistory, 27)
+@applies(PurgeHistory, 27, lambda purge, _: write("key", purge.key, purge.tree) + write("operator"))
 def purge_history(batch: Batch, index: int, command: PurgeHistory) -> Steps[Result]:
     """Scan the whole history, which also finds the changes that await trimming."""
     erased = 0

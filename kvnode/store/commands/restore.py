@@ -42,7 +42,7 @@ from kvnode.feature_levels import since
 from kvnode.store.batch import Batch
 from kvnode.store.changes import StagingChange
 from kvnode.store.commands.acl import RULES_CHANGED, read_acl_index
-from kvnode.store.commands.base import applies
+from kvnode.store.commands.base import INTERNAL, applies
 from kvnode.store.commands.restore_catalog import AclMode, CatalogMerge, checks_of
 from kvnode.store.encoding.catalog import CRITICAL, bound_keys, decode_check, fold
 from kvnode.store.encoding.records import (
@@ -182,7 +182,7 @@ class RestorePiece(NamedTuple):
     """Rows encoded by ``snapshot.encode_rows``."""
 
 
-@applies(RestorePiece, 70)
+@applies(RestorePiece, 70, INTERNAL)
 def stage(batch: Batch, index: int, command: RestorePiece) -> Result:
     """Apply a ``RestorePiece``."""
     restore_id, number, data = command
@@ -219,7 +219,7 @@ class RestoreFinish(NamedTuple):
     """If there are keys, drop the pieces; the result is ``TARGET_EXISTS`` with the number of keys."""
 
 
-@applies(RestoreFinish, 71)
+@applies(RestoreFinish, 71, INTERNAL)
 def finish(batch: Batch, index: int, command: RestoreFinish) -> Result:
     """Apply a ``RestoreFinish`` that changes no data. If ``is_due``, ``Rebuild`` applies it."""
     head = read_restore_record(batch.get, HEAD_KEY)
@@ -262,7 +262,7 @@ class RestoreDrop(NamedTuple):
     restore_id: SessionId
 
 
-@applies(RestoreDrop, 72)
+@applies(RestoreDrop, 72, INTERNAL)
 def drop(batch: Batch, index: int, command: RestoreDrop) -> Result:
     """Apply a ``RestoreDrop``."""
     head = read_restore_record(batch.get, HEAD_KEY)

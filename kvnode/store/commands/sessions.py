@@ -15,10 +15,15 @@ from kvnode.errors import CorruptLog
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.changes import SessionChange
-from kvnode.store.commands.base import applies
+from kvnode.store.commands.base import INTERNAL, applies
 from kvnode.store.commands.kv import drop_key
 from kvnode.store.commands.kv_put import PutMode as PutMode
 from kvnode.store.commands.kv_put import lock_key, put_key, unlock_key
+from kvnode.store.commands.permissions import (
+    Permission,
+    write,
+    write_key,
+)
 from kvnode.store.encoding.catalog import (
     CRITICAL,
     bound_keys,
@@ -37,13 +42,16 @@ from kvnode.store.encoding.records import (
     Cause,
     Session,
     decode_order_key,
+    decode_session,
     encode_session,
+    find,
     holder_of,
     key_range,
     order_stop,
     released,
 )
 from kvnode.store.encoding.validation import Int63, SessionId, Signed, at_most, is_ascii, one_of
+from kvnode.store.engine import RowSource
 from kvnode.store.results import RefusalReason, Refused, Result
 
 
@@ -70,7 +78,14 @@ class KvPut(NamedTuple):
     """See ``KvLock.as_of``."""
 
 
-applies(KvPut, 30, adds_data=lambda put: put.mode != PutMode.UNLOCK, idempotent=True)(put_key)
+applies(
+    KvPut,
+    30,
+    write_key,
+    locks=lambda put: {0: put.key} if put.mode == PutMode.LOCK else {},
+    adds_data=lambda put: put.mode != PutMode.UNLOCK,
+    idempotent=True,
+)(put_key)
 
 
 class KvLock(NamedTuple):
@@ -91,7 +106,9 @@ class KvLock(NamedTuple):
     """
 
 
-applies(KvLock, 5, adds_data=True, idempotent=True)(lock_key)
+applies(KvLock, 5, write_key, locks=lambda lock: {0: lock.key}, adds_data=True, idempotent=True)(
+    lock_key
+)
 
 
 class KvUnlock(NamedTuple):
@@ -106,7 +123,7 @@ class KvUnlock(NamedTuple):
     flags: int = 0
 
 
-applies(KvUnlock, 6, idempotent=True)(unlock_key)
+applies(KvUnlock, 6, write_key, idempotent=True)(unlock_key)
 
 
 CHECKS_MAX: Final = 0xFFFF
@@ -140,7 +157,13 @@ class SessionCreate(NamedTuple):
     """Require the node and checks to be in the catalog. False in entries that predate the catalog."""
 
 
-@applies(SessionCreate, 7, adds_data=True, idempotent=True)
+@applies(
+    SessionCreate,
+    7,
+    lambda new, _: write("session", new.node.encode()),
+    adds_data=True,
+    idempotent=True,
+)
 def create_session(batch: Batch, index: int, command: SessionCreate) -> Result:
     """Create a session if its node and checks exist and no check is critical."""
     fields = command._asdict()
@@ -182,7 +205,19 @@ class SessionDestroy(NamedTuple):
     session_id: SessionId
 
 
-@applies(SessionDestroy, 8, idempotent=True)
+def _to_destroy(command: SessionDestroy, source: RowSource) -> list[Permission]:
+    session = find(source.get, SESSIONS + command.session_id.encode(), decode_session)
+    return [] if session is None else write("session", session.node.encode())
+
+
+@applies(
+    SessionDestroy,
+    8,
+    _to_destroy,
+    needs_fresh_rows=lambda end, source: not _to_destroy(end, source),  # its node never changes
+    extents=lambda end: [(end, key_range(HELD, end.session_id.encode()), 1)],
+    idempotent=True,
+)
 def destroy_session(batch: Batch, index: int, command: SessionDestroy) -> Steps[Result]:
     """Destroy a session, release or delete its keys, and start their lock-delays."""
     if (result := (yield from batch.apply_precomputed(index, command))) is not None:
@@ -237,7 +272,7 @@ class ReapLockDelays(NamedTuple):
     upto: int
 
 
-@applies(ReapLockDelays, 9)
+@applies(ReapLockDelays, 9, INTERNAL)
 def reap_delays(batch: Batch, index: int, command: ReapLockDelays) -> Steps[Result]:
     """Remove elapsed lock-delays without advancing any table index."""
     reaped = 0

@@ -1,38 +1,14 @@
-"""The complete command tables.
+"""The complete command tables. Importing every module of this package fills those of ``base``."""
 
-The tables in ``base`` are filled as command modules are imported. This module imports all of them, so
-use it to look up a command of any kind.
-"""
+from importlib import import_module
+from pkgutil import iter_modules
 
-from __future__ import annotations
+from kvnode.store import commands
+from kvnode.store.commands.base import DECLARATIONS, HANDLERS
 
-from kvnode.store.commands import (
-    acl,
-    catalog_apply,
-    cluster,
-    history,
-    idempotency,
-    kv,
-    kv_extra,
-    purge,
-    restore,
-    sessions,
-    txn_apply,
-)
-from kvnode.store.commands.base import HANDLERS, IDEMPOTENT_KINDS, KINDS, NUMBERS
+for _module in iter_modules(commands.__path__, f"{commands.__name__}."):
+    import_module(_module.name)
 
-MODULES = (
-    kv,
-    sessions,
-    txn_apply,
-    catalog_apply,
-    cluster,
-    history,
-    kv_extra,
-    idempotency,
-    restore,
-    acl,
-    purge,
-)
+KINDS = {declaration.number: kind for kind, declaration in DECLARATIONS.items()}
 
-__all__ = ["HANDLERS", "IDEMPOTENT_KINDS", "KINDS", "MODULES", "NUMBERS"]
+__all__ = ["DECLARATIONS", "HANDLERS", "KINDS"]

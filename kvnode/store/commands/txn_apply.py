@@ -17,11 +17,15 @@ from kvnode.feature_levels import as_written
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.catalog_reads import CatalogReader
-from kvnode.store.commands.base import applies
-from kvnode.store.commands.catalog_txn import delete_record, find_by_id, find_record, set_record
+from kvnode.store.commands.base import Extent, applies
+from kvnode.store.commands.catalog import as_register
+from kvnode.store.commands.catalog_txn import delete_record, find_by_id, set_record
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, delete_key, delete_tree
 from kvnode.store.commands.kv_put import lock_key, put, unlock_key
-from kvnode.store.commands.txn import ADDING_VERBS, PAIR_OVERHEAD, Txn, TxnOp, Verb
+from kvnode.store.commands.permissions import (
+    of_operations,
+)
+from kvnode.store.commands.txn import ADDING_VERBS, PAIR_OVERHEAD, WRITING_VERBS, Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import AnyRecord, Record
 from kvnode.store.encoding.records import KV, KVPair, decode_key, key_range, named
 from kvnode.store.encoding.results import pack
@@ -32,10 +36,34 @@ _OPS_PER_STEP: Final = 4
 _CAS: Final = int(Verb.CAS)
 _GET_TREE: Final = int(Verb.GET_TREE)
 _DELETE_TREE: Final = int(Verb.DELETE_TREE)
+_LOCK: Final = int(Verb.LOCK)
+_TREES_MAX: Final = 8
+"""Maximum number of trees in a transaction that are examined to find a large one."""
+
+
+def _records(command: Txn, verbs: frozenset[Verb]) -> list[AnyRecord]:
+    return [op.record for op in command.ops if op.record is not None and op[0] in verbs]
+
+
+def _deleted_trees(command: Txn) -> list[Extent]:
+    prefixes = [op.key for op in command.ops if op[0] == _DELETE_TREE][:_TREES_MAX]
+    if prefixes and any(op.record is not None for op in command.ops):
+        return []
+    return [(KvDeleteTree(prefix), key_range(KV, prefix), 1) for prefix in prefixes]
 
 
 @applies(
-    Txn, 10, adds_data=lambda txn: any(op[0] in ADDING_VERBS for op in txn.ops), idempotent=True
+    Txn,
+    10,
+    lambda txn, source: [one for each in of_operations(txn, source) for one in each],
+    needs_fresh_rows=lambda txn, _: bool(_records(txn, WRITING_VERBS)),
+    adds_data=lambda txn: any(op[0] in ADDING_VERBS for op in txn.ops),
+    idempotent=True,
+    locks=lambda txn: {at: op.key for at, op in enumerate(txn.ops) if op[0] == _LOCK},
+    registrations=lambda txn: [as_register(record) for record in _records(txn, ADDING_VERBS)],
+    checks=lambda txn: [record.check for record in _records(txn, WRITING_VERBS) if record.check],
+    extents=_deleted_trees,
+    result_bytes=lambda txn: txn.read_bytes_max + len(txn.ops) * PAIR_OVERHEAD,
 )
 def run_txn(batch: Batch, index: int, command: Txn) -> Steps[Result]:
     """Apply a transaction, and merge its writes if no operation failed."""
@@ -138,7 +166,7 @@ def _catalog_operation(run: _Run, op: TxnOp, wanted: AnyRecord) -> Steps[_Failur
     if verb == Verb.GET and wanted.node is not None and wanted.node.node_id:
         known = yield from find_by_id(batch, wanted.node.node_id, run.ids)
     else:
-        known = find_record(CatalogReader(batch), wanted)
+        known = CatalogReader(batch).record(wanted)
     is_stale = (known.modify_index if known is not None else 0) != op.index
     match verb:
         case Verb.GET:
@@ -148,7 +176,7 @@ def _catalog_operation(run: _Run, op: TxnOp, wanted: AnyRecord) -> Steps[_Failur
                 return _fail(TxnErrorReason.STALE_SET)
             if error := (yield from set_record(batch, run.index, wanted)):
                 return _fail(TxnErrorReason.REGISTRY, error)
-            known = find_record(CatalogReader(batch), wanted)
+            known = CatalogReader(batch).record(wanted)
             assert known is not None, "it was just written"
             return run.found(known)
         case Verb.DELETE | Verb.DELETE_CAS:

@@ -88,7 +88,6 @@ _PLAIN: Final[dict[Any, Checker]] = {
     bool: lambda value: type(value) is bool,
     int: between(0, UINT64_MAX),
     str: is_text,
-    tuple[Any, ...]: lambda value: isinstance(value, tuple),  # a nested command of any kind
 }
 
 
@@ -100,7 +99,7 @@ def checker(hint: Any) -> Checker:
     origin, inside = get_origin(hint), get_args(hint)
     if origin is Annotated:
         kind, narrower = inside
-        if kind in _PLAIN:
+        if kind in _PLAIN or getattr(kind, "_is_protocol", False):  # such as a nested command
             return narrower  # type: ignore[no-any-return]
         whole = checker(kind)
         return lambda value: whole(value) and narrower(value)

@@ -207,7 +207,7 @@ def deletes_are_new(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(feature_levels, "_SHAPES", {**feature_levels._SHAPES})
     feature_levels.since(cas=1)(KvDelete)
     for module in (codec, dispatcher, forwarding):
-        for name in {"_TOUCHED", "MAY_BE_NEW", "_CHECKED"} & set(vars(module)):
+        for name in {"MAY_BE_NEW", "_CHECKED"} & set(vars(module)):
             monkeypatch.setattr(module, name, getattr(module, name) | {KvDelete})
 
 

@@ -33,6 +33,7 @@ class Acls(Workload):
     """Checks that deleted tokens cannot write."""
 
     name = "access rules"
+    commands = (AclWrite, Permitted)
     weights = (0.0, 0.0, 0.0, 3.0)
 
     def __init__(self, bench: Any) -> None:

@@ -34,6 +34,8 @@ class Workload:
 
     name: ClassVar[str]
     """Also seeds the workload's random generator, so it must not change."""
+    commands: ClassVar[tuple[type[Command], ...]] = ()
+    """The commands that it covers. ``test_seeds.py`` requires that it gets each of them committed."""
     weights: ClassVar[tuple[float, ...]] = (0.0, 0.0, 2.0, 6.0)
     """Each seed picks one of these relative weights. The keys workload has 10, and 0 disables it."""
 

@@ -86,6 +86,7 @@ class BlockingQueries(Workload):
     """Checks the indexes and wake-ups of blocking queries."""
 
     name = "blocking queries"
+    commands = (ReapTombstones,)
     weights = (0.0, 0.0, 0.5)
 
     def __init__(self, bench: Bench) -> None:

@@ -61,6 +61,7 @@ class Catalog(Workload):
     """Checks TTL expiry, session invalidation and catalog indexes."""
 
     name = "registry"
+    commands = (Register, Deregister, UpdateCheck)
 
     def __init__(self, bench: Bench) -> None:
         super().__init__(bench)

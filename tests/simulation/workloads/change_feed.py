@@ -70,6 +70,7 @@ class ChangeFeed(Workload):
     """Writes under ``f/``, and checks the change feed for all keys."""
 
     name = "change feed"
+    commands = (PurgeHistory, TrimHistory)
 
     def __init__(self, bench: Bench) -> None:
         super().__init__(bench)

@@ -16,7 +16,9 @@ from kvnode.store.commands.cluster import (
     AutopilotConfiguration,
     AutopilotSet,
     EventFire,
+    RecordBackup,
     UserEvent,
+    read_backup_time,
 )
 from kvnode.store.results import Value
 from kvnode.store.store import Store
@@ -32,11 +34,12 @@ class Control(Workload):
     """Checks user events and autopilot configuration updates."""
 
     name = "control"
+    commands = (AutopilotSet, EventFire, RecordBackup)
     weights = (0.0, 0.0, 1.0, 3.0)
 
     def __init__(self, bench: Bench) -> None:
         super().__init__(bench)
-        self._numbers = 0
+        self._numbers = self._backup_time = 0
         self._fired: list[tuple[int, str]] = []
         """Index and id of every event that was committed."""
         self._parameters: AutopilotConfiguration | None = None
@@ -48,7 +51,7 @@ class Control(Workload):
     def turn(self, client: Client) -> None:
         rng, bench = client.rng, self.bench
         node = rng.choice(bench.up())
-        kind = rng.choices(("fire", "set", "list"), (6, 2, 2))[0]
+        kind = rng.choices(("fire", "set", "list", "backup"), (6, 2, 1, 1))[0]
         if kind == "fire":
             self._numbers += 1
             event_id = f"{self._numbers:08d}-0000-4000-9000-{bench.seed % 10**12:012d}"
@@ -62,6 +65,8 @@ class Control(Workload):
                 rng.choice((None, known, 1)),
             )  # fmt: skip
             bench.write(client, node, command)
+        elif kind == "backup" and node.level >= 2:
+            bench.write(client, node, RecordBackup(rng.randrange(1000)))
         else:
             bench.read(client, node, "events", lambda store: len(store.events()))
 
@@ -71,6 +76,8 @@ class Control(Workload):
         if isinstance(command, EventFire):
             self._fired.append((index, command.event_id))
             self.bench.note("event fired")
+        elif isinstance(command, RecordBackup):
+            self._backup_time = command.time_ms
         elif isinstance(command, AutopilotSet):
             known = self._parameters
             fits = command.cas in (None, 0 if known is None else known.modify_index)
@@ -121,6 +128,8 @@ class Control(Workload):
 
     def finish(self, store: Store) -> None:
         self._compare("the end", store)
+        if read_backup_time(store.engine.get) != self._backup_time:
+            raise Violation(f"the time of the last backup is not {self._backup_time}")
         if store.autopilot() != self._parameters:
             raise Violation(
                 f"the final configuration is {store.autopilot()}, not {self._parameters}"

@@ -31,6 +31,7 @@ class Keys(Workload):
     """Records key-value operations and checks them for linearizability."""
 
     name = "keys"
+    commands = (KvSet, KvDelete, KvDeleteTree)
     weights = (10.0,)
 
     def __init__(self, bench: Bench) -> None:

@@ -56,6 +56,7 @@ class KvExtensions(Workload):
     """Checks key expiry, idempotent writes and the atomicity of moves."""
 
     name = "beyond consul"
+    commands = (KvPut, KvAdd, KvCopy, KvExpire, Idempotent, ReapIdempotencyKeys)
 
     def __init__(self, bench: Bench) -> None:
         super().__init__(bench)

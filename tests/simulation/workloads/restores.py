@@ -21,7 +21,7 @@ from kvnode.feature_levels import level_of
 from kvnode.store.commands.acl import read_acl_index, read_acl_rows
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvSet
-from kvnode.store.commands.restore import RestoreDrop, RestoreFinish, header_row
+from kvnode.store.commands.restore import RestoreDrop, RestoreFinish, RestorePiece, header_row
 from kvnode.store.commands.restore_catalog import AclMode
 from kvnode.store.encoding.catalog import Check, Node, Service
 from kvnode.store.engine import Row
@@ -51,6 +51,7 @@ class Restores(Workload):
     """Checks that restores are atomic and that indexes keep increasing."""
 
     name = "restores"
+    commands = (RestorePiece, RestoreFinish, RestoreDrop)
     weights = (0.0,)
 
     def __init__(self, bench: Bench) -> None:

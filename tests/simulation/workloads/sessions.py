@@ -73,6 +73,7 @@ class Sessions(Workload):
     """Checks session expiry, mutual exclusion and lock-delays."""
 
     name = "sessions"
+    commands = (SessionCreate, SessionDestroy, KvLock, KvUnlock, ReapLockDelays)
 
     def __init__(self, bench: Bench) -> None:
         super().__init__(bench)

@@ -30,6 +30,7 @@ class Transactions(Workload):
     """Checks that the total balance is constant."""
 
     name = "transactions"
+    commands = (Txn,)
 
     def __init__(self, bench: Bench) -> None:
         super().__init__(bench)

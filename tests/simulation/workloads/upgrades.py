@@ -30,6 +30,7 @@ class Upgrades(Workload):
     """Checks when the feature level is raised."""
 
     name = "upgrades"
+    commands = (RaiseLevel,)
     weights = (0.0,)
 
     def __init__(self, bench: Bench) -> None:
