@@ -33,8 +33,8 @@ they use ``blocking`` and never suspend. Both clients run renewals (``holding``)
 (``registration``) in that way, in threads of their own (``background``). ``handles`` starts and ends them.
 
 The client does not cache; ``live_config`` keeps a local copy. It does not depend on the
-server's code: it imports only ``kvnode.errors``, TLS helpers, and utilities for strings, backoff and
-sockets.
+server's code: it imports only ``kvnode.errors``, TLS helpers, and utilities for strings, backoff,
+sockets and imported files.
 """
 
 from importlib import import_module

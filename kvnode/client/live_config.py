@@ -26,7 +26,7 @@ from kvnode.client.background import Job, TaskJob, ThreadJob, Work
 from kvnode.client.holding import best_effort
 from kvnode.client.origin import number_in
 from kvnode.client.requester import Requester
-from kvnode.client.results import KVPair, parse_pairs
+from kvnode.client.results import parse_pairs
 from kvnode.client.routes import blocking_query, kv_path
 from kvnode.client.watching import RETRY_S, WAIT_S
 from kvnode.errors import BadRequest, KvnodeError
@@ -52,15 +52,15 @@ class LiveConfig(Mapping[str, str]):
         """Create an empty mapping. Only ``KvnodeClient.live_config`` calls this."""
         self._requester = requester
         self._prefix = prefix.rstrip("/") + "/" if prefix else ""
-        self._state: tuple[dict[str, str], tuple[KVPair, ...]] | None = None
-        """The values and their pairs. Replaced as a whole and never modified, so readers need no lock."""
+        self._state: tuple[dict[str, str], dict[str, int]] | None = None
+        """The values and their flags. Replaced as a whole and never modified, so readers need no lock."""
         self._follower: _Follower | None = None
         self._process: int | None = None
         """The ID of the process in which the mapping is being updated."""
         self.error: KvnodeError | None = None
         """The reason why the mapping cannot be updated at the moment, or None."""
 
-    def _read(self) -> tuple[dict[str, str], tuple[KVPair, ...]]:
+    def _read(self) -> tuple[dict[str, str], dict[str, int]]:
         if self._state is None:
             raise BadRequest(
                 "the configuration is not loaded; call start(), or use it in a with block"
@@ -112,7 +112,8 @@ class LiveConfig(Mapping[str, str]):
             for pair in pairs
             if pair.value or not pair.key.endswith("/")  # skip the markers of folders
         }
-        self._state, self._process, self.error = (values, pairs), os.getpid(), None
+        flags = {pair.key.removeprefix(self._prefix): pair.flags for pair in pairs if pair.flags}
+        self._state, self._process, self.error = (values, flags), os.getpid(), None
         return max(1, number_in(reply.headers, "X-Consul-Index"))
 
     def _failed(self, error: KvnodeError) -> None:

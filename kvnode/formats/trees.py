@@ -139,7 +139,7 @@ def merge(earlier: Any, later: Any) -> Any:
 
 def without_filled_placeholders(items: Sequence[Item]) -> list[Item]:
     """Omit the placeholder of an empty collection that has since received elements."""
-    placeholders = {item.key for item in items if _is_placeholder(item)}
+    placeholders = {item.key for item in items if is_placeholder(item)}
     if not placeholders:
         return list(items)
     parents = {item.key[: slash.start()] for item in items for slash in re.finditer("/", item.key)}
@@ -147,7 +147,8 @@ def without_filled_placeholders(items: Sequence[Item]) -> list[Item]:
     return [item for item in items if item.key not in filled]
 
 
-def _is_placeholder(item: Item) -> bool:
+def is_placeholder(item: Item) -> bool:
+    """Whether an item stands for null or an empty collection."""
     return Shape.of(item.flags).is_placeholder and item.value in _PLACEHOLDERS
 
 
@@ -181,7 +182,7 @@ def nest(items: Iterable[Item], *, typed: bool = False, lists: bool = True) -> T
             if is_named:
                 mappings.add(id(parent))
             if at == len(path) - 1 or not isinstance(parent.setdefault(name, {}), dict):
-                parent["/".join(name for name, _ in path[at:])] = _value(item, typed=typed)
+                parent["/".join(name for name, _ in path[at:])] = value_of(item, typed=typed)
                 break
             parent = parent[name]
     result: Tree = _with_lists(top, mappings) if lists else top
@@ -196,8 +197,9 @@ def _with_lists(value: Any, mappings: set[int]) -> Any:
     return {name: _with_lists(inner, mappings) for name, inner in value.items()}
 
 
-def _value(item: Item, *, typed: bool) -> Any:
-    if _is_placeholder(item):
+def value_of(item: Item, *, typed: bool) -> Any:
+    """Return an item's value in a tree. ``typed`` is the option of ``nest``."""
+    if is_placeholder(item):
         return json.loads(_PLACEHOLDERS[item.value])
     try:
         text = item.value.decode()
