@@ -1,6 +1,6 @@
 """A FastAPI service that registers itself, and reloads its configuration from the keys under greeter/.
 
-Usage: python web_service.py PORT, with the cluster's address in KVNODE_HTTP_ADDR
+Usage: python web_service.py PORT [WORKERS], with the cluster's address in KVNODE_HTTP_ADDR
 """
 
 import sys
@@ -17,7 +17,7 @@ HOST, PORT = "127.0.0.1", int(sys.argv[1])
 
 @asynccontextmanager
 async def lifespan(_app: FastAPI) -> AsyncIterator[dict[str, LiveConfig]]:
-    """Load the configuration, and stay registered until the server shuts down."""
+    """Load the configuration, and stay registered until the last worker shuts down."""
     async with (
         KvnodeClient() as kv,
         kv.live_config("greeter/") as config,
@@ -37,4 +37,5 @@ async def greet(request: Request) -> str:
 
 
 if __name__ == "__main__":
-    uvicorn.run(app, host=HOST, port=PORT)
+    workers = int(sys.argv[2]) if sys.argv[2:] else 1
+    uvicorn.run("web_service:app", host=HOST, port=PORT, workers=workers)
