@@ -23,6 +23,7 @@ from kvnode.acl.permissions import authorize_operations, result_if_absent, with_
 from kvnode.auth.agent_tokens import DEFAULT, DNS, AgentTokens
 from kvnode.auth.audit import AuditLog, Caller
 from kvnode.auth.freshness import AclFreshness
+from kvnode.auth.revocation import any_changed, row_versions
 from kvnode.auth.scope import idempotency_scope
 from kvnode.config import Config
 from kvnode.errors import BadRequest, PermissionDenied
@@ -38,13 +39,22 @@ from kvnode.store.encoding.records import named
 from kvnode.store.results import Result
 
 _CACHED_TOKENS_MAX: Final = 10_000
+_UNVERIFIED_TOKENS_MAX: Final = 1_000
 
 
 @final
 class _Resolved:
-    """A token, and everything that is derived from it until the next ACL change."""
+    """A token, and everything that is derived from it until the token or its rules change."""
 
-    def __init__(self, token: Token, authorizer: Authorizer, store: AclFilteredStore) -> None:
+    def __init__(
+        self,
+        token: Token,
+        authorizer: Authorizer,
+        store: AclFilteredStore,
+        versions: dict[tuple[str, str], int],
+    ) -> None:
+        self.versions: Final = versions
+        self.restored_index: Final = store.restored_index
         self.token: Final = token
         self.authorizer: Final = authorizer
         self.store: Final = store
@@ -74,7 +84,9 @@ class AccessControl:
         management = settings.acl_initial_management
         self._management = hashed(management) if management else ""
         self._token_cache: dict[str, _Resolved] = {}
-        """The token cache, by secret. Every ACL change empties it."""
+        """The token cache, by secret. Every ACL change moves it to ``_unverified``."""
+        self._unverified: dict[str, _Resolved] = {}
+        """Recently used tokens, oldest first. Most ACL changes, such as logins, do not affect them."""
         self._as_of = -1
         self._checked_meta: object = None
         """The store's meta record at which ``_as_of`` was read. Every change replaces that record."""
@@ -112,14 +124,25 @@ class AccessControl:
         if meta is not self._checked_meta:
             as_of = read_acl_index(store.engine.get)
             if as_of != self._as_of:
+                self._unverified.update(self._token_cache)
                 self._token_cache.clear()
+                for oldest in list(self._unverified)[:-_UNVERIFIED_TOKENS_MAX]:
+                    del self._unverified[oldest]
             self._as_of, self._checked_meta = as_of, meta
         secret = secret or self._default_secret()
         found = self._token_cache.get(secret)
         if found is None:
             if len(self._token_cache) >= _CACHED_TOKENS_MAX:
                 self._token_cache.clear()
-            found = self._token_cache[secret] = self._resolve(hashed(secret))
+            found = self._unverified.pop(secret, None)
+            # A restore can bring different rows with the same indexes.
+            if (
+                found is None
+                or found.restored_index != store.restored_index
+                or any_changed(store.engine, found.versions)
+            ):
+                found = self._resolve(hashed(secret))
+            self._token_cache[secret] = found
         if found.token.expires and found.token.has_expired(self._replica.wall_clock.now()):
             raise PermissionDenied("ACL not found")
         return found
@@ -139,9 +162,9 @@ class AccessControl:
             note=partial(self.audit.allowed_by_default, _public_id(token)) if warns else None,
             requires_list=self._requires_list,
         )
-        # The ACL index is part of the cache key, so an ACL change invalidates cached responses.
+        # The ACL index is part of the cache key, so new rules invalidate cached responses.
         filtered = AclFilteredStore(store, authorizer, f"{token.row_id}@{self._as_of}")
-        return _Resolved(token, authorizer, filtered)
+        return _Resolved(token, authorizer, filtered, row_versions(store.engine, token))
 
     def is_current(self, secret: str) -> bool:
         """Whether the local ACLs may authorize a stale read with this secret.

@@ -95,8 +95,7 @@ class Revocations:
         engine, token = self._replica.store.engine, watched.token
         as_of = read_acl_index(engine.get)
         has_changed = as_of != watched.as_of and (
-            token is None
-            or any(_version(engine, *row) != index for row, index in watched.versions.items())
+            token is None or any_changed(engine, watched.versions)
         )
         if not secret and self._default_token() != token:  # the node's default token was replaced
             has_changed = True
@@ -108,7 +107,7 @@ class Revocations:
         ):
             try:
                 watched.token = self._resolve(secret)
-                watched.versions = _versions(engine, watched.token)
+                watched.versions = row_versions(engine, watched.token)
             except PermissionDenied:
                 watched.token, watched.versions = None, {}
             for callback in list(watched.callbacks.values()):
@@ -121,7 +120,13 @@ class Revocations:
             return None
 
 
-def _versions(engine: Engine, token: Token) -> dict[tuple[str, str], int]:
+def any_changed(engine: Engine, versions: dict[tuple[str, str], int]) -> bool:
+    """Whether a row has changed since ``row_versions`` returned ``versions``."""
+    return any(_version(engine, *row) != index for row, index in versions.items())
+
+
+def row_versions(engine: Engine, token: Token) -> dict[tuple[str, str], int]:
+    """Return the modify index of each row that a token's permissions depend on, by kind and ID."""
     rows = {(KINDS[Token], token.row_id), (SECRET, token.secret)}
     rows.update([(KINDS[Role], role_id) for role_id in token.roles])
     for grants in (token.grants, *[role.grants for role in roles_of(engine, token)]):

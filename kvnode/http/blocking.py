@@ -25,6 +25,7 @@ from kvnode.auth.revocation import Revocations
 from kvnode.errors import KvnodeError, Overloaded
 from kvnode.http.admission import AdmissionControl
 from kvnode.http.listing.list_builder import ListBuilder, ListResult
+from kvnode.http.messages import Respond, Response
 from kvnode.http.operations import Listing, WatchCondition
 from kvnode.http.query_options import QueryOptions
 from kvnode.ports import Done, Scheduler, Timer
@@ -42,6 +43,21 @@ JITTER = 16
 """Each wait is extended by up to 1/JITTER of its length, so that clients do not all return together."""
 
 
+class Cancellable:
+    """The callback for a response that may follow long after its query has woken, such as a long list."""
+
+    __slots__ = ("respond",)
+
+    def __init__(self, respond: Respond) -> None:
+        self.respond: Respond | None = respond
+
+    def send(self, response: Response) -> None:
+        """Pass on the response, unless the client has disconnected."""
+        respond, self.respond = self.respond, None
+        if respond is not None:
+            respond(response)
+
+
 class BlockingQuery:
     """The state of one blocking query, from its first evaluation to its response."""
 
@@ -51,6 +67,7 @@ class BlockingQuery:
         "due",
         "final",
         "options",
+        "response",
         "secret",
         "settled",
         "watch",
@@ -65,6 +82,7 @@ class BlockingQuery:
         self.watch = watch
         self.done = done
         self.secret = secret
+        self.response: Cancellable | None = None
         self.watcher: Watcher | None = None
         self.deadline: Timer | None = None
         self.due = False
@@ -138,6 +156,8 @@ class BlockingQueryManager:
 
     def cancel(self, parked: BlockingQuery) -> None:
         """Drop a query whose client has disconnected. Idempotent."""
+        if parked.response is not None:
+            parked.response.respond = None
         if not parked.settled:
             parked.settle()
             self._unpark(parked)

@@ -23,6 +23,10 @@ NO_SPACE_ADVICE = (
 """The advice that is appended to the error message of a restore that lacks disk space."""
 
 
+class StreamAborted(TimeoutError):
+    """Raised by the chunks of a stream to abort its connection, as a write timeout does."""
+
+
 class Stream(NamedTuple):
     """A chunked response. The status is sent immediately, so validate the request before returning one."""
 

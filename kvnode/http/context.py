@@ -35,7 +35,7 @@ class HttpSettings(Config):
     requests_max: int = 8_192
     """Requests in progress on all connections."""
     pending_bytes_max: int = 64 * 1024 * 1024
-    """The total received body bytes of all requests in progress."""
+    """The memory for all request bodies, and separately for all results and unsent responses."""
     feed_heartbeat_s: float = 15.0
     """The heartbeat interval of an idle change feed."""
     feed_initial_s: float = 120.0

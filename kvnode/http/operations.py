@@ -170,11 +170,15 @@ class Read:
         return Read(self.options.fresh(), self.build_response, None, self.v1)
 
 
+RESULT_TOO_LARGE: Final = Response(409)
+"""A marker that is never sent; see ``Write``."""
+
+
 @final
 class Write:
     """An operation that replicates a command."""
 
-    __slots__ = ("build_response", "command", "retry", "v1")
+    __slots__ = ("build_response", "command", "large_result", "retry", "v1")
 
     def __init__(
         self,
@@ -182,6 +186,7 @@ class Write:
         build_response: Callable[[Result], Response | Steps[Response]],
         v1: bool = True,
         retry: Operation | None = None,
+        large_result: tuple[int, Write] | None = None,
     ) -> None:
         """Create a write.
 
@@ -192,11 +197,14 @@ class Write:
             v1: Whether to use Consul's error format.
             retry: For an ACL change, the operation to retry if the ACLs changed concurrently. Such a
                 write has already been authorized by its route.
+            large_result: If the result can be much larger than the request: the most memory that it takes,
+                and a variant that has no effect and responds with ``RESULT_TOO_LARGE`` unless it is small.
         """
         self.command: Final = command
         self.build_response: Final = build_response
         self.v1: Final = v1
         self.retry: Final = retry
+        self.large_result: Final = large_result
 
 
 class ReplicaCall(NamedTuple):

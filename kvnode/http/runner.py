@@ -20,13 +20,15 @@ from kvnode.auth.enforcer import AccessControl
 from kvnode.auth.revocation import Revocations
 from kvnode.errors import BadRequest, KvnodeError, PermissionDenied
 from kvnode.http import errors, idempotency
-from kvnode.http.blocking import BlockingQuery, BlockingQueryManager
+from kvnode.http.admission import LARGE_RESPONSE_BYTES
+from kvnode.http.blocking import BlockingQuery, BlockingQueryManager, Cancellable
 from kvnode.http.bodies import Stream
 from kvnode.http.conditions import IF_MATCH, IF_NONE_MATCH
 from kvnode.http.context import HttpSettings
 from kvnode.http.filtered_watch import filtered_watch
 from kvnode.http.guarded_streams import while_allowed
 from kvnode.http.idempotency import Stamp
+from kvnode.http.large_results import DeferredRead, write_within_budget
 from kvnode.http.listing.key_lists import UNREADABLE, KeyListQuery
 from kvnode.http.listing.list_builder import ListBuilder, ListResult
 from kvnode.http.messages import VARY, Respond, Response, prettified
@@ -55,6 +57,7 @@ from kvnode.ports import Done
 from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
 from kvnode.replica.futures import value_or_raise, wait_for
 from kvnode.scheduling.budget import WorkQueue
+from kvnode.scheduling.fair_budget import FairBudget
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.acl import RULES_CHANGED
 from kvnode.store.commands.base import Command
@@ -86,6 +89,7 @@ class Runner:
         settings: HttpSettings,
         access: AccessControl | None = None,
         revocations: Revocations | None = None,
+        memory: FairBudget | None = None,
     ) -> None:
         self._replica = replica
         self._lists = lists
@@ -94,11 +98,16 @@ class Runner:
         self._access = access
         """None if ACLs are disabled."""
         self._revocations = revocations
+        self._memory = memory or FairBudget(settings.pending_bytes_max)
         self._long_responses = WorkQueue(settings.list_budget_s)
 
     def store_of(self, secret: str) -> Callable[[], ReadableStore]:
         """Return the value of ``Request.store`` for a token."""
         return lambda: self._store(secret)
+
+    def client_of(self, caller: Caller) -> str:
+        """Return the name under which a caller shares the node's memory: its token, or else its address."""
+        return caller.secret if self._access is not None and caller.secret else caller.address
 
     def dispatch(
         self, route: Route, request: Request, respond: Respond
@@ -131,7 +140,9 @@ class Runner:
             if access is not None:
                 task.add_done_callback(partial(self._audit_task, route, request))
             return task
-        caller = ANONYMOUS_CALLER if access is None else caller_of(request)
+        if isinstance(operation, Write) and operation.large_result is not None:
+            return asyncio.create_task(self._wait_for(operation, route, request))
+        caller = caller_of(request)
         stamp = None if request.method == "GET" else self._stamp(route, request)
         if isinstance(operation, Read) and operation.watch is None:
             view = self._replica.read_now(operation.options.consistency)
@@ -242,6 +253,12 @@ class Runner:
 
     async def _wait_for(self, operation: Operation, route: Route, request: Request) -> Response:
         stamp = self._stamp(route, request)
+        if isinstance(operation, Write) and operation.large_result is not None:
+            start = partial(self.start, stamp=stamp, caller=request.caller)
+            client = self.client_of(request.caller)
+            return await write_within_budget(
+                self._memory, client, operation, start, is_idempotent=stamp is not None
+            )
         future: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
 
         def respond(response: Response) -> None:
@@ -343,13 +360,18 @@ class Runner:
             disconnects; ``respond`` is then not called.
         """
         if isinstance(operation, Read):
-            done = self._read_callback(operation, respond, caller)
             watch = operation.watch
             if watch is not None:
                 if self._access is not None:
                     watch = filtered_watch(self._access, caller.secret, watch)
-                return self._blocking.start(operation.options, watch, done, caller.secret)
-            self._replica.read(operation.options.consistency, done)
+                response = Cancellable(respond)
+                done = self._read_callback(operation, response.send, caller)
+                query = self._blocking.start(operation.options, watch, done, caller.secret)
+                query.response = response
+                return query
+            self._replica.read(
+                operation.options.consistency, self._read_callback(operation, respond, caller)
+            )
         elif isinstance(operation, Write):
             command = operation.command if stamp is None else stamp(operation.command)
             if self._access is not None and operation.retry is None:
@@ -471,7 +493,21 @@ class Runner:
             response = errors.error_response(denied, v1=read.v1, write=False)
         except Exception as failure:  # noqa: BLE001  # any error becomes the response
             response = errors.error_response(failure, v1=read.v1, write=False)
-        respond(response)
+        self._send(read, respond, caller, response)
+
+    def _send(self, read: Read, respond: Respond, caller: Caller, response: Response) -> None:
+        """Respond to a read, or repeat it later if there is no memory for its response."""
+        size, memory = len(response.body), self._memory
+        if (
+            size <= LARGE_RESPONSE_BYTES
+            or isinstance(respond, DeferredRead)
+            or memory.has_capacity(size)
+        ):
+            respond(response)
+            return
+        again = Read(read.options, read.build_response, None, read.v1)
+        repeat = partial(self.start, again, caller=caller)
+        DeferredRead(memory, self.client_of(caller), size, repeat, respond, v1=read.v1)
 
     def _build(
         self, read: Read, listing: Listing, view: ReadView, respond: Respond, caller: Caller,
@@ -480,7 +516,9 @@ class Runner:
         self._lists.build(
             listing.store or store,
             listing.wanted,
-            lambda listed, error: respond(self._listed(read, listing, view, caller, listed, error)),
+            lambda listed, error: self._send(
+                read, respond, caller, self._listed(read, listing, view, caller, listed, error)
+            ),
             self.store_of(caller.secret) if listing.store is None else None,
         )
 

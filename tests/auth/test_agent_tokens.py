@@ -84,3 +84,24 @@ async def test_agent_reports_the_dns_addresses_that_nomad_reads(start):
 
     assert await reported() == (-1, [])
     assert await reported(Address("::1", 53)) == (53, ["tcp://[::1]:53", "udp://[::1]:53"])
+
+
+async def test_only_a_change_of_its_own_rules_replaces_the_dns_store(start):
+    """DNS restarts its lookups whenever it gets another store."""
+    acl_client = await start_with_acls(start)
+    token, access = await acl_client.token(DISCOVERY), acl_client.node.server.access
+    assert await set_token(acl_client, "dns", token["SecretID"]) == 200
+    store = access.dns_store()
+    await acl_client.token(DISCOVERY)
+    assert access.dns_store() is store
+    await acl_client.request("DELETE", f"/v1/acl/policy/{token['Policies'][0]['ID']}")
+    assert access.dns_store().viewer != store.viewer
+    assert not access.dns_store().catalog().nodes()
+
+
+async def test_queries_listed_for_the_default_token_are_hidden_once_it_is_unset(start):
+    acl_client = await start_with_acls(start)
+    await acl_client.request("POST", "/v1/query", b'{"Name": "q", "Service": {"Service": "s"}}')
+    for secret, count in ((MANAGEMENT, 1), ("", 0)):
+        assert await set_token(acl_client, "default", secret) == 200
+        assert len((await acl_client.request("GET", "/v1/query", secret="")).json) == count

@@ -49,7 +49,7 @@ async def test_unread_responses_are_limited_and_evicted(start: Start, fast_path:
     def watched() -> bool:
         nonlocal most
         most = max(most, admission_control.response_bytes)
-        return admission_control.rejected > 0 and 2 * admission_control.response_bytes <= bound
+        return 2 * most > bound and 2 * admission_control.response_bytes <= bound
 
     await until(watched)
     assert most <= bound + 2 * len(VALUE), most

@@ -51,6 +51,7 @@ from kvnode.scheduling.budget import WorkQueue
 from kvnode.scheduling.steps import Job, Steps, finish, run_slice
 from kvnode.store.commands.acl import ACL_INDEX, AclPut, AclWrite, read_acl_index
 from kvnode.store.engine import Engine
+from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Refused, Result
 from kvnode.store.view import View
 
@@ -131,12 +132,23 @@ class AclRows:
         self, request: Request, question: Hashable, each: Callable[[View], Iterator[Any]]
     ) -> Read:
         """Respond with an array. ``each`` yields the items, and None for a row that is left out."""
-        options = request.options.validated()
-        document = Document(
-            question, lambda view: (self._read_index(view.get), Items(each(view))), options.pretty
-        )
+        return self.list_by_viewer(request, question, lambda _store, view: each(view))
 
-        def respond(*_: object) -> Listing:
+    def list_by_viewer(
+        self,
+        request: Request,
+        question: Hashable,
+        each: Callable[[ReadableStore, View], Iterator[Any]],
+    ) -> Read:
+        """Like ``list``, but ``each`` also gets the caller's store, whose rules are part of the cache key."""
+        options = request.options.validated()
+
+        def respond(store: ReadableStore, *_: object) -> Listing:
+            document = Document(
+                (question, store.viewer),
+                lambda view: (self._read_index(view.get), Items(each(store, view))),
+                options.pretty,
+            )
             return Listing(document, store=self._replica.store)
 
         return Read(options, respond, self._watch(options))

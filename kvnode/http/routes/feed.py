@@ -9,7 +9,7 @@ compacted past its position, it gets a ``compacted`` event and the stream ends. 
 same history and a position is a log index, so a client can resume on any node.
 
 A feed that has caught up watches its prefix like a blocking query (``replica.watches``), so other
-changes do not wake it. Feeds on the same prefix that wake together share the encoded changes. Before
+changes do not wake it. All feeds share the encoded changes, which count toward the memory budget. Before
 each read, a feed waits in a common queue, from which a few feeds resume per event-loop iteration within
 a time budget (RC-69). The history holds only committed and applied changes, so no event is ever rolled
 back.
@@ -32,16 +32,26 @@ import asyncio
 import re
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Iterator
-from contextlib import aclosing
+from contextlib import ExitStack, aclosing, closing
+from dataclasses import dataclass
 from functools import partial
+from operator import attrgetter
 from typing import Final, NamedTuple
+from weakref import WeakValueDictionary
 
-from kvnode.acl.filtered_store import reads_any_below, require_permissions, unreadable_prefix
+from kvnode.acl.filtered_store import (
+    has_permission,
+    reads_any_below,
+    require_permissions,
+    unreadable_prefix,
+)
 from kvnode.acl.permissions import Permission
 from kvnode.acl.rules import Access
+from kvnode.auth.audit import Caller
 from kvnode.errors import Compacted, InvariantBroken, NotNow, PermissionDenied
 from kvnode.http import errors
-from kvnode.http.bodies import EVENT_STREAM_HEAD, Stream
+from kvnode.http.admission import LARGE_RESPONSE_BYTES
+from kvnode.http.bodies import EVENT_STREAM_HEAD, Stream, StreamAborted
 from kvnode.http.context import HttpSettings
 from kvnode.http.kv_serializers import cause_json, entry_json, pair_json, stamp_json
 from kvnode.http.messages import dump_json, json_string
@@ -50,11 +60,13 @@ from kvnode.http.parameters import DC, FLAG, NUMBER, Parameter
 from kvnode.http.query_options import QueryOptions
 from kvnode.http.route_permissions import data_permissions_only
 from kvnode.http.router import Route
+from kvnode.http.stream_buffer import StreamBuffer
 from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
 from kvnode.replica.futures import wait_for
 from kvnode.scheduling import budget_table
 from kvnode.scheduling.budget import TimeBudget
+from kvnode.scheduling.fair_budget import FairBudget, Reservation
 from kvnode.store.commands.history import HistoryChange, Position, check_known
 from kvnode.store.encoding.records import decode_key
 from kvnode.store.readable import ReadableStore
@@ -77,10 +89,9 @@ _PARAMETERS: Final = (
 _ROWS_MAX: Final = 256
 _BYTES_MAX: Final = 64 * 1024
 """The amount of history that is read at a time. One large change can exceed it."""
-_CHUNK_BYTES: Final = 256 * 1024
-"""The maximum size of one write to the socket."""
+_CACHED_BYTES_MAX: Final = 4 * 1024 * 1024
 _CACHED_PARTS_MAX: Final = 64
-"""The number of encoded history parts that are cached for other feeds at the same position."""
+"""The size and number of encoded history parts that are cached for other feeds at the same position."""
 RESUMES_PER_ITERATION: Final = 32
 """The number of feeds that resume per event-loop iteration."""
 _CONFIRM_S: Final = 1.0
@@ -104,10 +115,12 @@ class ResumePoint(NamedTuple):
         return Position(self.index if self.sent < 0 else self.index - 1, None)
 
 
-class EncodedChange(NamedTuple):
+@dataclass(slots=True, weakref_slot=True, eq=False)
+class EncodedChange:
     """A change, encoded as an event without its ID."""
 
-    index: int  # type: ignore[assignment]  # a field, not tuple.index
+    index: int
+    key: bytes
     event: bytes
 
 
@@ -123,13 +136,24 @@ class HistoryPart(NamedTuple):
 class Feeds:
     """The handler for ``/v1/watch/``, and the state that all feeds of a server share."""
 
-    def __init__(self, replica: ReplicaFacade, settings: HttpSettings) -> None:
+    def __init__(
+        self,
+        replica: ReplicaFacade,
+        settings: HttpSettings,
+        memory: FairBudget | None = None,
+        client_of: Callable[[Caller], str] = attrgetter("address"),
+    ) -> None:
+        self.memory = memory or FairBudget(settings.pending_bytes_max)
+        self._client_of = client_of
         self.replica = replica
         self.settings = settings
-        self.initials = asyncio.Semaphore(settings.feed_initials_max)
+        self.initials = FairBudget(settings.feed_initials_max)
         """Limits concurrent initial states, because each one pins old files of the storage engine."""
         self._shared: dict[tuple[Position, bytes, str], HistoryPart] = {}
         self._shared_at = -1
+        self._shared_bytes = 0
+        self._encoded: WeakValueDictionary[object, EncodedChange] = WeakValueDictionary()
+        """The changes that are in memory, whatever the prefix, token and position of their feeds."""
         self._woken: deque[tuple[asyncio.Future[bool], bool]] = deque()
         """The feeds that are ready to resume, in order."""
         self._deferred: deque[tuple[asyncio.Future[bool], bool]] = deque()
@@ -162,7 +186,9 @@ class Feeds:
         store = partial(_authorized_store, request.store, prefix)
         # Not in the constructor: routes are also built without a replica, to document them.
         self.replica.isolation.subscribe(self._isolated)
-        feed = _Feed(self, store, prefix, _parse_point(request, options))
+        feed = _Feed(
+            self, store, prefix, _parse_point(request, options), self._client_of(request.caller)
+        )
         await feed.open(options)
         head = EVENT_STREAM_HEAD + b"X-Kvnode-Index: %d\r\n" % feed.position.index
         return Stream(200, head, feed.chunks(), endless=True)
@@ -173,18 +199,29 @@ class Feeds:
         Raises:
             Compacted: The history does not reach back to the position.
         """
-        if self._shared_at != store.data_index or len(self._shared) >= _CACHED_PARTS_MAX:
-            self._shared.clear()
-            self._shared_at = store.data_index
-        part = self._shared.get((since, prefix, store.viewer))
+        is_current = self._shared_at == store.data_index
+        part = self._shared.get((since, prefix, store.viewer)) if is_current else None
         if part is None:
             changes = store.changes(since, prefix, rows_max=_ROWS_MAX, bytes_max=_BYTES_MAX)
-            encoded = tuple(
-                [EncodedChange(change.index, _change_event(change)) for change in changes.found]
-            )
+            encoded = tuple(map(self._encode, changes.found))
             part = HistoryPart(encoded, changes.position, changes.complete, changes.whole)
+            is_full = (
+                len(self._shared) >= _CACHED_PARTS_MAX or self._shared_bytes >= _CACHED_BYTES_MAX
+            )
+            if is_full or not is_current:
+                self._shared.clear()
+                self._shared_at, self._shared_bytes = store.data_index, 0
             self._shared[since, prefix, store.viewer] = part
+            self._shared_bytes += _size(encoded)
         return part
+
+    def _encode(self, change: HistoryChange) -> EncodedChange:
+        index, key, *_, is_old_purged, is_new_purged = change
+        identity = index, key, is_old_purged, is_new_purged
+        encoded = self._encoded.get(identity)
+        if encoded is None:
+            encoded = self._encoded[identity] = EncodedChange(index, key, _change_event(change))
+        return encoded
 
     def resume(self, woken: asyncio.Future[bool], beat: bool) -> None:
         """Queue a feed to be resumed. ``beat`` requests a heartbeat."""
@@ -255,6 +292,10 @@ class Feeds:
         return await asyncio.shield(self._confirming)
 
 
+def _size(changes: tuple[EncodedChange, ...]) -> int:
+    return sum([len(change.event) for change in changes])
+
+
 def _authorized_store(current: Callable[[], ReadableStore], prefix: bytes) -> ReadableStore:
     """Return the store for the next read of a feed, which reveals the same key names as a list.
 
@@ -299,7 +340,9 @@ class _Feed:
         store: Callable[[], ReadableStore],
         prefix: bytes,
         point: ResumePoint | None,
+        client: str = "",
     ) -> None:
+        self._client = client
         self._feeds = feeds
         self._store = store
         self._prefix = prefix
@@ -309,7 +352,18 @@ class _Feed:
         """The index whose changes are being sent, and how many of them have been sent."""
         self._held: tuple[EncodedChange, ...] = ()
         """The last change read, which is held back until it is known whether its log entry has more."""
+        self._before_held = self.position
+        """The position from which ``_held`` can be read again."""
         self._wants_state = False
+        self._output = StreamBuffer()
+        self._memory: Reservation | None = None
+        """Covers ``_held`` and the changes in ``_output``, unless they are small."""
+        self._has_waited = False
+        """Whether the feed has waited for memory since its last event. It then sends one without waiting."""
+        self._slot: Reservation | None = None
+        self._scan = ExitStack()
+        """Closes the view of the initial state."""
+        self._is_evicted = False
 
     async def open(self, options: QueryOptions) -> None:
         """Determine the feed's starting position.
@@ -337,12 +391,25 @@ class _Feed:
     # -- the stream -------------------------------------------------------------------------------
 
     async def chunks(self) -> AsyncGenerator[bytes, None]:
-        """Yield the feed in chunks. It ends only with a ``compacted`` or ``cut`` event."""
+        """Yield the feed in chunks. It ends only with a ``compacted`` or ``cut`` event.
+
+        Raises:
+            StreamAborted: The client stopped reading while other work waited for its memory or its slot.
+        """
         try:
-            async with aclosing(self._generate()) as events:
-                async for data in events:
-                    for at in range(0, len(data), _CHUNK_BYTES):
-                        yield data[at : at + _CHUNK_BYTES]
+            with closing(self):
+                async with aclosing(self._generate()) as chunks:
+                    async for chunk in chunks:
+                        if (reservation := self._slot or self._memory) is None:
+                            yield chunk
+                            continue
+                        budget = self._feeds.initials if self._slot else self._feeds.memory
+                        with budget.evictable(reservation, self._evict):
+                            yield chunk
+                        if self._is_evicted:
+                            raise StreamAborted
+                        if self._output:
+                            await self._feeds.wait_for_time()
         except Compacted as error:
             document = {
                 "Error": str(error),
@@ -354,11 +421,25 @@ class _Feed:
         except (NotNow, PermissionDenied) as error:
             yield b"event: cut\ndata: %b\n\n" % dump_json({"Error": str(error)})
 
+    def close(self) -> None:
+        """Free the feed's memory, its view and its reservations."""
+        self._held = ()
+        self._output.clear()
+        self._scan.close()
+        self._feeds.initials.release(self._slot)
+        self._feeds.memory.release(self._memory)
+        self._slot = self._memory = None
+
+    def _evict(self) -> None:
+        self._is_evicted = True
+        self.close()
+
     async def _generate(self) -> AsyncGenerator[bytes, None]:
         feeds = self._feeds
         ready = False
         if self._wants_state:
-            async with feeds.initials, aclosing(self._initial_state()) as state:
+            self._slot = await feeds.initials.reserve(self._client, 1)
+            async with aclosing(self._initial_state()) as state:
                 async for data in state:
                     yield data
         else:
@@ -366,23 +447,28 @@ class _Feed:
         beat = b""
         await feeds.wait_for_budget()
         while True:
-            part = self._read()
-            if part is None:
+            if self.position.index > self._store().data_index:
                 if beat == _NO_LEADER:
                     yield b": %b\n\n" % beat  # no ID, because the client is ahead of this node
                 beat = await self._park()
                 continue
-            data = b"".join(self._events(part))
-            if data:
-                yield data
-            self.position = part.position
-            if not part.complete:
+            is_complete, missing_bytes = self._read()
+            if missing_bytes:
+                self._memory = await feeds.memory.reserve(self._client, missing_bytes)
+                self._has_waited = True
+            has_events = bool(self._output)
+            while self._output:
+                yield self._output.take()
+            if self._memory is not None and not self._held and not missing_bytes:
+                feeds.memory.release(self._memory)
+                self._memory = None
+            if not is_complete:
                 await feeds.wait_for_budget()
                 continue
             if not ready:
                 ready = True
                 yield self._notice(b"ready", True)
-            elif beat and not data:
+            elif beat and not has_events:
                 yield b": %b\nid: %d\n\n" % (beat, self.position.index)
             beat = await self._park()
 
@@ -390,12 +476,31 @@ class _Feed:
         """Whether the start event has an ID. It must not replace an ID from the middle of a log entry."""
         return self._point is None or self._point.sent < 0
 
-    def _read(self) -> HistoryPart | None:
-        """Read the next changes, or return None if this node has not reached the feed's position."""
-        store = self._store()
-        if self.position.index > store.data_index:
-            return None
-        return self._feeds.read(store, self.position, self._prefix)
+    def _read(self) -> tuple[bool, int]:
+        """Move the next changes to the output if there is memory for them. Otherwise retain none.
+
+        Returns:
+            Whether the feed has caught up, and the bytes to reserve before the next attempt, if any.
+        """
+        part = self._feeds.read(self._store(), self.position, self._prefix)
+        changes, memory = self._held + part.sent, self._feeds.memory
+        memory.release(self._memory)
+        self._memory = None
+        if (size := _size(changes)) > LARGE_RESPONSE_BYTES:
+            reserve = memory.charge if self._has_waited else memory.try_reserve
+            self._memory = reserve(self._client, size, changes)
+            if self._memory is None:
+                if self._held:
+                    self.position, self._held = self._before_held, ()
+                return False, size
+        if len(changes) > 1:
+            self._before_held = Position(changes[-2].index, changes[-2].key)
+        elif not self._held:
+            self._before_held = self.position
+        self._output.extend(self._events(part))
+        self._has_waited &= len(self._held) == len(changes) and not part.complete
+        self.position = part.position
+        return part.complete, 0
 
     def _notice(self, name: bytes, with_id: bool) -> bytes:
         index = self.position.index
@@ -418,16 +523,18 @@ class _Feed:
         changes = self._held + part.sent
         is_open = bool(changes) and not part.whole and changes[-1].index == part.position.index
         self._held = changes[-1:] if is_open else ()
-        for number, (index, event) in enumerate(changes[:-1] if is_open else changes, 1):
+        for number, change in enumerate(changes[:-1] if is_open else changes, 1):
+            index = change.index
             if index != self._entry:
                 self._entry, self._entry_sent = index, 0
             self._entry_sent += 1
             if point is not None and index == point.index and self._entry_sent <= skip:
                 continue
             if number == len(changes) or changes[number].index != index:
-                yield b"id: %d\n%b" % (index, event)
+                yield b"id: %d\n" % index
             else:
-                yield b"id: %d.%d\n%b" % (index, self._entry_sent, event)
+                yield b"id: %d.%d\n" % (index, self._entry_sent)
+            yield change.event
 
     async def _initial_state(self) -> AsyncGenerator[bytes, None]:
         """Yield all existing keys from one consistent view, and position the feed at that view's index.
@@ -435,43 +542,51 @@ class _Feed:
         Raises:
             NotNow: The client took longer than ``feed_initial_s``.
             Compacted: A snapshot replaced the state in the meantime.
+            PermissionDenied: The token was deleted, or lost its access to the prefix.
         """
-        store = self._store()
+        store = current = self._store()
         time = asyncio.get_running_loop().time
         limit_s = self._feeds.settings.feed_initial_s
         deadline = time() + limit_s
-        view = store.view()
+        view = self._scan.enter_context(closing(store.view()))
         self.position = Position(view.meta.data_index, None)
-        events: list[bytes] = []
         size = 0
 
         def visit(raw: bytes, record: bytes) -> None:
             nonlocal size
             pair = decode_key(raw, record)
-            events.append(b"event: entry\ndata: %b\n\n" % entry_json(pair))
-            size += len(events[-1])
+            # The view filters by the rules at its start, and the token may have lost some since.
+            if current is store or has_permission(
+                current, Permission("key", Access.READ, pair.key)
+            ):
+                event = b"event: entry\ndata: %b\n\n" % entry_json(pair)
+                self._output.extend((event,))
+                size += len(event)
 
         try:
             yield self._notice(b"start", with_id=False)
-            for step, _ in enumerate(view.walk(self._prefix, visit), 1):
+            current = self._store()
+            walk = self._scan.enter_context(closing(view.walk(self._prefix, visit)))
+            for step, _ in enumerate(walk, 1):
                 # A step may produce no event, for example at a tombstone.
                 if size >= _BYTES_MAX or step % _ROWS_MAX == 0:
-                    data = b"".join(events)
-                    events.clear()
                     size = 0
-                    yield data
+                    while self._output:
+                        yield self._output.take()
                     await self._feeds.wait_for_budget()
                     if time() > deadline:
                         raise NotNow(
                             f"the client did not read the initial state within {limit_s:g} s"
                         )
-            yield b"".join(events)
+                    current = self._store()
+            while self._output:
+                yield self._output.take()
         except InvariantBroken:
             # A snapshot has replaced the storage engine.
             newest = store.data_index
             raise Compacted(self.position.index, newest, newest) from None
         finally:
-            view.close()
+            self.close()
 
     async def _park(self) -> bytes:
         """Wait for a change under the prefix or for a heartbeat. Return the heartbeat's text, or empty

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final
 
+from kvnode.acl.filtered_store import has_permission
 from kvnode.acl.permissions import Permission
 from kvnode.acl.rules import Access
 from kvnode.auth.enforcer import AccessControl
@@ -132,16 +133,14 @@ class QueryRoutes:
     def list(self, request: Request) -> Read:
         """List the prepared queries."""
 
-        def each(view: View) -> Iterator[Any]:
-            access, secret = self._access, request.secret
+        def each(store: ReadableStore, view: View) -> Iterator[Any]:
             for query in find_all(view):
-                is_shown = is_alive(view.get, query) and (
-                    access is None
-                    or access.allows(secret, _permission(view.get, query, Access.READ))
+                is_shown = is_alive(view.get, query) and has_permission(
+                    store, _permission(view.get, query, Access.READ)
                 )
                 yield query.shown() if is_shown else None
 
-        return self._rows.list(request, ("queries", request.secret), each)
+        return self._rows.list_by_viewer(request, "queries", each)
 
     def read(self, request: Request) -> Read:
         """Read a prepared query, or append `/execute` to run it.

@@ -38,11 +38,13 @@ from kvnode.errors import (
     KvnodeError,
     NotNow,
     Overloaded,
+    PermissionDenied,
 )
 from kvnode.http.backup_time import BackupTime
 from kvnode.http.bodies import (
     NO_SPACE_ADVICE,
     Stream,
+    StreamAborted,
     Upload,
     close_spool,
     open_spool,
@@ -168,6 +170,10 @@ class SnapshotRoutes:
                 with closing(state_chunks(view, self._settings.datacenter)) as state:
                     archive = write_container(meta, state)
                     while (chunk := await self._next_chunk(archive, engine)) is not None:
+                        try:
+                            self._authorize_again(request)
+                        except PermissionDenied as denied:
+                            raise StreamAborted from denied
                         yield chunk
             if options.first(_UNCONFIRMED.name) is None:
                 self._backup_time.record()

@@ -36,12 +36,13 @@ def build_routes(
     shared: ResponseCache,
     registry: CollectorRegistry,
     access: AccessControl | None = None,
+    feeds: Feeds | None = None,
 ) -> tuple[Route, ...]:
     """Collect the routes of all modules, in the order in which the manual lists them."""
     replica, settings = context.replica, context.settings
     routes = (
         *KeyRoutes(settings).routes(),
-        *Feeds(replica, settings).routes(),
+        *(feeds or Feeds(replica, settings)).routes(),
         *SessionRoutes(settings).routes(),
         *TxnRoute(settings).routes(),
         *CatalogRoutes(settings, shared).routes(),

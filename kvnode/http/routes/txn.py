@@ -22,13 +22,14 @@ from kvnode.catalog.serializers import Json, check_json, node_json, service_json
 from kvnode.gocompat.go_json import JsonFields, kind_of, load
 from kvnode.gocompat.go_text import quote
 from kvnode.http import errors
+from kvnode.http.admission import LARGE_RESPONSE_BYTES
 from kvnode.http.conditions import PRECONDITIONS, SELECTORS, reject, reject_headers
 from kvnode.http.context import HttpSettings
 from kvnode.http.kv_serializers import entry_json
 from kvnode.http.large_bodies import if_large
 from kvnode.http.listing.json_stream import ARRAY, Body, Layout
 from kvnode.http.messages import JSON_TYPE, VARY, Response, dump_json, prettify
-from kvnode.http.operations import Listing, Read, Request, Write
+from kvnode.http.operations import RESULT_TOO_LARGE, Listing, Read, Request, Write
 from kvnode.http.parameters import IDEMPOTENCY_KEY, READING
 from kvnode.http.query_options import QueryOptions
 from kvnode.http.router import Route
@@ -101,7 +102,7 @@ class TxnRoute:
         except ValueError as error:
             raise ApiError(400, f"Failed to parse body: {error}") from error
         builder.reject_conditions(request)
-        return builder.operation(request.options)
+        return builder.operation(request.options, len(request.body))
 
 
 def is_read_only(body: bytes) -> bool:
@@ -244,7 +245,7 @@ class _TxnBuilder:
             if any(op.verb == Verb.DELETE_TREE for op in self._ops):
                 reject(request.options, SELECTORS)
 
-    def operation(self, options: QueryOptions) -> Read | Write:
+    def operation(self, options: QueryOptions, body_bytes: int) -> Read | Write:
         """Return the read or write that executes the transaction.
 
         Raises:
@@ -257,9 +258,22 @@ class _TxnBuilder:
             command, self._failing, invalid, self._settings.datacenter, options.pretty
         )
         if self._writes and not invalid and not self._failing:
-            return Write(command, partial(_written, encoder))
+            large_result = self._large_result(encoder, body_bytes) if reads else None
+            return Write(command, partial(_written, encoder), large_result=large_result)
         evaluate = partial(self._evaluate, encoder)
         return Read(options.fresh() if self._writes else options.validated(), evaluate)
+
+    def _large_result(self, encoder: _TxnEncoder, body_bytes: int) -> tuple[int, Write] | None:
+        """Return ``Write.large_result``. A result exists twice in memory: decoded, and as JSON."""
+        command, small_bytes = encoder.command, LARGE_RESPONSE_BYTES + 2 * body_bytes
+        size = command.read_bytes_max
+        if all(op.verb != Verb.GET_TREE and op.record is None for op in command.ops):
+            gets = sum(op.verb in _READING for op in command.ops)
+            size = min(size, gets * self._settings.value_bytes_max)
+        if size <= small_bytes:
+            return None
+        limited = command._replace(read_bytes_max=small_bytes)
+        return 2 * size, Write(limited, partial(_written_if_small, encoder))
 
     def _evaluate(
         self, encoder: _TxnEncoder, store: ReadableStore, view: ReadView, options: QueryOptions
@@ -287,6 +301,14 @@ def _written(encoder: _TxnEncoder, result: Result) -> Response | Steps[Response]
     if len(outcome.pairs) <= _UNSLICED_PAIRS_MAX:
         return _response(head, encoder.body(outcome, b""))
     return _large_response(head, encoder, outcome)
+
+
+def _written_if_small(encoder: _TxnEncoder, result: Result) -> Response | Steps[Response]:
+    outcome = result.value
+    assert isinstance(outcome, TxnOutcome), "a transaction returns a TxnOutcome"
+    if any(error.reason == TxnErrorReason.TOO_LARGE for error in outcome.errors):
+        return RESULT_TOO_LARGE
+    return _written(encoder, result)
 
 
 def _large_response(head: bytes, encoder: _TxnEncoder, outcome: TxnOutcome) -> Steps[Response]:

@@ -15,6 +15,7 @@ from kvnode.http.listing.list_builder import ListBuilder
 from kvnode.http.metrics import build_registry
 from kvnode.http.request_counters import RequestCounters
 from kvnode.http.router import Router
+from kvnode.http.routes.feed import Feeds
 from kvnode.http.routes.table import build_routes
 from kvnode.http.runner import Runner
 from kvnode.http.server.access_log import AccessLog
@@ -23,6 +24,7 @@ from kvnode.http.server.fast_path.context import FastPathContext
 from kvnode.http.server.fast_path.server import FastPathServer
 from kvnode.http.server.rate_limit import ClientLimits
 from kvnode.http.server.screening import Screening
+from kvnode.scheduling.fair_budget import FairBudget
 from kvnode.tls.listener import HandshakeRejection, TlsListener
 from kvnode.tls.plain import PlainListener
 
@@ -93,6 +95,10 @@ class HttpServer:
             bytes_max=settings.pending_bytes_max,
             streams_max=settings.streams_max,
         )
+        self.memory = FairBudget(
+            settings.pending_bytes_max, lambda: self.admission_control.response_bytes
+        )
+        """The memory for results, feed events and unsent responses."""
         lists = ListBuilder(settings)
         access = context.access or AccessControl.if_enabled(context.replica, settings)
         loop = asyncio.get_running_loop()
@@ -105,9 +111,12 @@ class HttpServer:
             revocations=revocations,
         )
         self.access = access
-        runner = Runner(context.replica, lists, self._blocking, settings, access, revocations)
+        runner = Runner(
+            context.replica, lists, self._blocking, settings, access, revocations, self.memory
+        )
         self.registry = build_registry(context, self.recorder, self.admission_control)
-        self.router = Router(build_routes(context, lists.shared, self.registry, access))
+        feeds = Feeds(context.replica, settings, self.memory, runner.client_of)
+        self.router = Router(build_routes(context, lists.shared, self.registry, access, feeds))
         self.clients = (
             ClientLimits(settings, self.recorder, access) if settings.limits_clients else None
         )

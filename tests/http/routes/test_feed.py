@@ -13,11 +13,13 @@ import pytest
 from kvnode.acl.authorizer import Authorizer
 from kvnode.acl.filtered_store import AclFilteredStore
 from kvnode.acl.rules import Access, Rule
-from kvnode.errors import NoLeader
+from kvnode.errors import NoLeader, PermissionDenied
 from kvnode.http import HttpSettings
+from kvnode.http.bodies import StreamAborted
 from kvnode.http.query_options import parse_options
 from kvnode.http.routes import feed as feed_module
 from kvnode.http.routes.feed import ResumePoint, parse_event_id
+from kvnode.scheduling.fair_budget import STALLED_S, FairBudget
 from kvnode.store.commands.history import HistoryChange, TrimHistory
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.commands.purge import PurgeHistory
@@ -542,10 +544,14 @@ async def test_heartbeat_does_not_skip_the_change_that_woke_a_feed(
 
 
 async def begun(
-    feeds: feed_module.Feeds, store: Store, point: ResumePoint | None, query: bytes = b""
+    feeds: feed_module.Feeds,
+    store: Store,
+    point: ResumePoint | None,
+    query: bytes = b"",
+    client: str = "",
 ) -> AsyncGenerator[bytes, None]:
     """Open a feed on ``a/`` without a connection, so that it advances only when the test reads it."""
-    one = feed_module._Feed(feeds, lambda: store, b"a/", point)
+    one = feed_module._Feed(feeds, lambda: store, b"a/", point, client)
     await one.open(parse_options(query))
     return one.chunks()
 
@@ -627,3 +633,72 @@ async def test_event_ids_do_not_reveal_hidden_changes(
     events = await until_ready(await begun(feeds, seen, ResumePoint(index - 1, -1)))
     reported = [(event.id, event.data["Key"]) for event in events]
     assert reported == [(f"{index}.1", "a/1"), (str(index), "a/2")]
+
+
+async def stall(chunks: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
+    """Read up to the first chunk of the first key."""
+    while b"Key" not in await anext(chunks):
+        pass
+    return chunks
+
+
+def seen_by(node: Node, viewer: str, prefix: str = "a/") -> Any:
+    rules = [Rule("key", prefix, True, Access.READ)]
+    return AclFilteredStore(node.replica.store, Authorizer(rules, default_allow=False), viewer)
+
+
+async def test_feeds_of_different_tokens_hold_a_change_once(node: Node, feeds) -> None:
+    point = ResumePoint(node.replica.apply(KvSet(b"a/1", bytes(90_000))) - 1, -1)
+    stalled = [await stall(await begun(feeds, seen_by(node, name), point)) for name in "abcd"]
+    assert 120_000 < feeds.memory.reserved < 121_000
+    for chunks in stalled:
+        await chunks.aclose()
+    assert feeds.memory.reserved == 0
+
+
+async def test_feeds_that_wait_for_memory_inside_an_entry_send_each_change_once(
+    node: Node, feeds
+) -> None:
+    feeds.memory = FairBudget(100_000)
+    node.replica.apply(*[KvSet(b"a/%d" % n, bytes(70_000 if n % 3 else 9)) for n in range(8)])
+    index = node.replica.apply(KvDeleteTree(b"a/"))
+    points = [ResumePoint(index - 1, -1), ResumePoint(index - 4, -1), ResumePoint(index, 3)]
+    store = node.replica.store
+    alone = [await until_ready(await begun(feeds, store, point)) for point in points]
+    assert [len(events) for events in alone] == [8, 11, 5]
+    together = [until_ready(await begun(feeds, store, point)) for point in points]
+    assert await asyncio.gather(*together) == alone
+
+
+@pytest.mark.parametrize("query", [b"initial", b""])
+async def test_stalled_feed_delays_only_its_own_client_and_is_evicted(
+    node: Node, feeds, query
+) -> None:
+    feeds.memory, feeds.initials = FairBudget(300_000), FairBudget(2)
+    last = node.replica.apply(*[KvSet(b"a/%d" % n, bytes(90_000)) for n in range(2)])
+    store, time = node.replica.store, asyncio.get_running_loop().time
+    point = None if query else ResumePoint(last - 2, -1)
+    stalled = await stall(await begun(feeds, store, point, query, "careless"))
+    began = time()
+    assert len(await until_ready(await begun(feeds, store, point, query, "other"))) == 2
+    assert time() - began < STALLED_S
+    assert len(await until_ready(await begun(feeds, store, point, query, "careless"))) == 2
+    with pytest.raises(StreamAborted):
+        await anext(stalled)
+
+
+async def test_initial_state_follows_the_current_rules_of_its_token(node: Node, feeds) -> None:
+    node.replica.apply(*[KvSet(b"a/%d" % n, bytes(90_000)) for n in range(5)])
+    data = b""
+
+    def store() -> Any:
+        if b'"a/2"' in data:
+            raise PermissionDenied("ACL not found")
+        return seen_by(node, "x", "a/2" if b'"a/0"' in data else "a/")
+
+    one = feed_module._Feed(feeds, store, b"a/", None)
+    await one.open(parse_options(b"initial"))
+    async for chunk in one.chunks():
+        data += chunk
+    events = map(parse_block, data.decode().split("\n\n")[1:-1])
+    assert [event.data.get("Key", event.name) for event in events] == ["a/0", "a/2", "cut"]
