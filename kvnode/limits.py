@@ -182,9 +182,6 @@ LOGIN_META: Final = Limit("logins", "the Meta of a login, as JSON", 8 * KIB, "by
 
 ARCHIVE_RECORD: Final = Limit("archives", "the size of one record", 64 * MIB, "bytes")
 ARCHIVE_RECORD_VALUES: Final = Limit("archives", "the number of values in one record", 2_000_000)
-ARCHIVE_MEMORY: Final = Limit(
-    "archives", "the memory for all records other than keys", 512 * MIB, "bytes"
-)
 ARCHIVE_INDEX: Final = Limit("archives", "the highest index", 1 << 62)
 RESTORE_INDEX_BUMP: Final = Limit("archives", "the bump-index of a restore", 1 << 40)
 

@@ -9,29 +9,47 @@ registered again under new IDs, and nothing would deregister the old ones.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from kvnode.backup.archive import LoadedArchive
-from kvnode.backup.archive.catalog import ArchivedNode, omit_record
+from kvnode.backup.archive.catalog import ArchivedCatalog, ArchivedNode, omit_records
 from kvnode.backup.archive.omissions import Omissions
+from kvnode.backup.archive.scratch import Table
 from kvnode.store.commands.restore_catalog import checks_of, is_member
-from kvnode.store.encoding.catalog import CRITICAL, MEMBER_SERVICE, Check, Node, Service, fold
+from kvnode.store.encoding.catalog import CRITICAL, MEMBER_SERVICE, Check, Node, fold
 from kvnode.store.view import View
 
 
-def select_catalog(
-    view: View, nodes: tuple[ArchivedNode, ...], omissions: Omissions
-) -> list[ArchivedNode]:
+class SelectedCatalog:
+    """The part of an archive's catalog that is restored."""
+
+    def __init__(
+        self, nodes: ArchivedCatalog, exceptions: dict[bytes, ArchivedNode | None]
+    ) -> None:
+        """``exceptions`` has the nodes that are restored in part or not at all, by folded name."""
+        self._nodes, self._exceptions = nodes, exceptions
+
+    def __iter__(self) -> Iterator[ArchivedNode]:
+        return filter(None, (self._exceptions.get(fold(one.node.name), one) for one in self._nodes))
+
+    def check(self, name: str, check_id: str) -> Check | None:
+        """Return a selected check, or None."""
+        node = self._exceptions.get(fold(name), self._nodes.get(name))
+        return None if node is None else node.checks.get(fold(check_id))
+
+
+def select_catalog(view: View, nodes: ArchivedCatalog, omissions: Omissions) -> SelectedCatalog:
     """Return the part of the catalog to restore into the cluster of ``view``, and report the rest."""
-    members = {
-        fold(one.name): one for one in view.catalog().nodes() if is_member(view.get, one.name)
-    }
+    current = filter(None, view.catalog().each_node())
+    members = {fold(one.name): one for one in current if is_member(view.get, one.name)}
     member_ids = {one.node_id for one in members.values() if one.node_id}
-    selected = []
+    exceptions: dict[bytes, ArchivedNode | None] = {}
     for archived in nodes:
-        member = members.get(fold(archived.node.name))
+        member = members.get(name := fold(archived.node.name))
+        if not archived.is_member and member is None and archived.node.node_id not in member_ids:
+            continue
+        exceptions[name] = None
         if not archived.is_member:
-            if member is None and archived.node.node_id not in member_ids:
-                selected.append(archived)
-                continue
             reason = "a member of this cluster has the name or the ID of the node"
             omissions.add("node", reason, archived.node.name)
         elif member is None:
@@ -42,35 +60,34 @@ def select_catalog(
             reason = "its agent has registered other services"
             archived = _missing_part(view, archived)
         else:
-            selected.append(_missing_part(view, archived))
+            exceptions[name] = _missing_part(view, archived)
             continue
-        records: tuple[Service | Check, ...] = (*archived.services, *archived.checks)
-        for record in records:
-            omit_record(omissions, record, reason)
-    return selected
+        omit_records(omissions, archived, reason)
+    return SelectedCatalog(nodes, exceptions)
 
 
 def _has_new_services(view: View, member: Node, archived: ArchivedNode) -> bool:
-    known = {fold(MEMBER_SERVICE), *(fold(one.service_id) for one in archived.services)}
-    return any(fold(one.service_id) not in known for one in view.catalog().services(member.name))
+    ids = (fold(one.service_id) for one in view.catalog().services(member.name))
+    return any(key != fold(MEMBER_SERVICE) and key not in archived.services for key in ids)
 
 
 def _missing_part(view: View, archived: ArchivedNode) -> ArchivedNode:
     """Return the services that the member lacks with their checks, and the node checks that it lacks."""
-    catalog, name = view.catalog(), archived.node.name
-    services = [one for one in archived.services if catalog.service(name, one.service_id) is None]
-    owners = {b"", *(fold(one.service_id) for one in services)}
-    checks = [
-        one
-        for one in archived.checks
-        if fold(one.service_id) in owners and catalog.check(name, one.check_id) is None
-    ]
-    return archived._replace(services=tuple(services), checks=tuple(checks))
+    catalog, name, scratch = view.catalog(), archived.node.name, archived.services.scratch
+    missing = archived._replace(services=Table(scratch), checks=Table(scratch))
+    for service in archived.services:
+        if catalog.service(name, service.service_id) is None:
+            missing.services[fold(service.service_id)] = service
+    for check in archived.checks:
+        has_owner = not check.service_id or fold(check.service_id) in missing.services
+        if has_owner and catalog.check(name, check.check_id) is None:
+            missing.checks[fold(check.check_id)] = check
+    return missing
 
 
 def report_ended_sessions(
     loaded: LoadedArchive,
-    selected: list[ArchivedNode],
+    selected: SelectedCatalog | None,
     omissions: Omissions,
     view: View,
     *,
@@ -81,13 +98,13 @@ def report_ended_sessions(
     The store decides at the final entry (``CatalogMerge.ends``); this is the same decision on ``view``. Only
     a complete restore treats a check that a member no longer has as a failed one.
     """
-    staged = {fold(one.node, one.check_id): one for node in selected for one in node.checks}
     catalog = view.catalog()
 
     def has_failed(node: str, check_id: str) -> bool:
         is_on_member = is_member(view.get, node)
         check = catalog.check(node, check_id) if is_on_member or not is_complete else None
-        check = check or staged.get(fold(node, check_id))
+        if check is None and selected is not None:
+            check = selected.check(node, check_id)
         return is_on_member and is_complete if check is None else check.status == CRITICAL
 
     for session in loaded.all_sessions:

@@ -8,11 +8,12 @@ then fails. Indexes do not continue above the archive's. The report and the erro
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Final, TypeVar
 
 from kvnode.acl.lookup import has_rules
+from kvnode.acl.models import KINDS, Policy, Role
 from kvnode.backup.archive import LoadedArchive
 from kvnode.backup.archive.catalog import ArchivedNode, omit_record
 from kvnode.backup.archive.omissions import Omissions
@@ -112,7 +113,9 @@ class _Additions:
 
     async def add_acls(self, loaded: LoadedArchive) -> AclOutcome:
         """Write the archive's ACLs unless the cluster has its own, before the keys that they protect."""
-        rows = [one.row for one in loaded.acls.records]
+        first = (KINDS[Policy], KINDS[Role])  # tokens and binding rules refer to them
+        rows = await asyncio.to_thread(lambda: [one.row for one in loaded.acls.records])
+        rows.sort(key=lambda row: row.kind not in first)
         if not rows and not loaded.acls.omissions:
             return "none"
         try:
@@ -151,7 +154,7 @@ class _Additions:
             self.has_written = had_written
             raise
 
-    async def add_queries(self, queries: tuple[PreparedQuery, ...]) -> None:
+    async def add_queries(self, queries: Iterable[PreparedQuery]) -> None:
         """Write the prepared queries whose ID and name are free."""
         new = await self._staging.read(partial(_new_queries, queries, self.omissions))
         try:
@@ -176,7 +179,7 @@ class _Additions:
                     *map(self._register, part[start : start + REGISTRATIONS_PER_BATCH])
                 )
         await self._staging.read(
-            partial(report_ended_sessions, loaded, [], self.omissions, is_complete=False)
+            partial(report_ended_sessions, loaded, None, self.omissions, is_complete=False)
         )
 
     async def _register(self, records: Registration) -> None:
@@ -233,7 +236,7 @@ def _query_write(queries: list[PreparedQuery], view: View) -> AclWrite:
 
 
 def _new_queries(
-    queries: Sequence[PreparedQuery], omissions: Omissions, view: View
+    queries: Iterable[PreparedQuery], omissions: Omissions, view: View
 ) -> list[PreparedQuery]:
     new = []
     for query in queries:

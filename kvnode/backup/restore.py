@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import heapq
+from collections.abc import Iterable, Iterator
 from contextlib import closing
 from functools import partial
 from typing import Final, NamedTuple
@@ -12,11 +13,11 @@ import structlog
 from kvnode.acl.lookup import has_rules
 from kvnode.acl.models import BOOTSTRAP, KINDS, Token
 from kvnode.backup.archive import LoadedArchive
-from kvnode.backup.archive.acls import AclRecord
-from kvnode.backup.archive.catalog import ArchivedNode
+from kvnode.backup.archive.acls import AclRecord, record_key
 from kvnode.backup.archive.container import ArchiveMeta
 from kvnode.backup.archive.omissions import Omissions
-from kvnode.backup.catalog import report_ended_sessions, select_catalog
+from kvnode.backup.archive.scratch import Table
+from kvnode.backup.catalog import SelectedCatalog, report_ended_sessions, select_catalog
 from kvnode.backup.index_gap import index_gap
 from kvnode.backup.legacy import restore_in_steps
 from kvnode.backup.report import AclOutcome, ClusterHasKeys, RestoreOptions, RestoreReport
@@ -68,8 +69,7 @@ async def restore(
     with closing(Staging(replica)) as staging:
         await staging.catch_up()
         if replica.store.level() >= COMPLETE_LEVEL:
-            is_from_kvnode = any(node.is_member for node in loaded.catalog)  # Consul has no feeds
-            if is_from_kvnode and not options.bump_index:
+            if loaded.catalog.has_members and not options.bump_index:  # Consul has no feeds
                 members = {member.node_id for member in replica.status().members}
                 gap = index_gap(meta, members, replica.store.data_index, replica.wall_clock.time())
                 options = options._replace(bump_index=gap)
@@ -94,8 +94,8 @@ class _Plan(NamedTuple):
     """The rows to stage besides sessions and keys."""
 
     acl_mode: AclMode
-    acls: tuple[AclRecord, ...]
-    catalog: list[ArchivedNode]
+    acls: Iterable[AclRecord]
+    catalog: SelectedCatalog
 
 
 async def _restore_atomically(
@@ -126,34 +126,37 @@ def _plan(
         if has_rules(view):
             return _Plan(AclMode.KEEP, (), catalog)
         return _Plan(AclMode.ADD, records, catalog)
-    if not any(one.row.kind == KINDS[Token] for one in records):
+    if not records.below(record_key(KINDS[Token], "")):
         raise BadRequest("the ACLs cannot be replaced, because the archive has no tokens")
-    has_marker = any(one.row[:2] == BOOTSTRAP for one in records)
+    has_marker = record_key(*BOOTSTRAP) in records
     if not has_marker and read_acl_row(view.get, *BOOTSTRAP) is not None:
         # Without this row, any client could bootstrap again and get a management token.
-        records += (AclRecord(AclPut(*BOOTSTRAP, b"")),)
+        records[record_key(*BOOTSTRAP)] = AclRecord(AclPut(*BOOTSTRAP, b""))
     return _Plan(AclMode.REPLACE, records, catalog)
 
 
 def _rows(highest: int, plan: _Plan, loaded: LoadedArchive) -> Iterator[Row]:
     """Yield the header, the ACL table and the catalog in the order in which they are staged."""
     yield header_row(highest)
-    queries = [
-        AclRecord(row, query.create_index, query.modify_index)
-        for query in loaded.queries
-        for row in rows_to_write(query)
-    ]
-    yield from sorted(encode_acl_row(*one) for one in (*plan.acls, *queries))
-    nodes = {node_key(one.node.name): one.node for one in plan.catalog if not one.is_member}
-    services = {
-        service_key(one.node, one.service_id): one for node in plan.catalog for one in node.services
-    }
-    checks = {
-        check_key(one.node, one.check_id): one for node in plan.catalog for one in node.checks
-    }
+    queries: Table[Row] = Table(loaded.queries.scratch)
+    for query in loaded.queries:
+        for row in rows_to_write(query):
+            queries[record_key(row.kind, row.row_id)] = encode_acl_row(
+                row, query.create_index, query.modify_index
+            )
+    yield from heapq.merge((encode_acl_row(*one) for one in plan.acls), queries)
+    nodes = ((node_key(one.node.name), one.node) for one in plan.catalog if not one.is_member)
+    services = (
+        (service_key(one.node, one.service_id), one)
+        for node in plan.catalog
+        for one in node.services
+    )
+    checks = (
+        (check_key(one.node, one.check_id), one) for node in plan.catalog for one in node.checks
+    )
     for table in (nodes, services, checks):
-        for raw in sorted(table):
-            yield raw, encode_record(raw, table[raw])
+        for raw, record in table:
+            yield raw, encode_record(raw, record)
 
 
 async def _finish(staging: Staging, mode: AclMode, *, if_no_keys: bool) -> tuple[int, AclMode]:

@@ -1,7 +1,7 @@
 """Runs reads and writes with large results within the node's memory budget (RC-67).
 
-A read whose response does not fit is discarded, and repeated once memory is reserved for it. A write cannot be
-repeated, so memory for its largest possible result is reserved before it is proposed.
+A read whose response does not fit is discarded, and repeated once memory is reserved for it. A write cannot
+be repeated, so memory for its largest possible result is reserved before it is proposed.
 """
 
 from __future__ import annotations

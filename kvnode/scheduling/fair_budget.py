@@ -66,7 +66,7 @@ class FairBudget:
 
     def charge(self, client: str, size: int, content: Hashable = None) -> Reservation:
         """Reserve even above the limit. Use this only to correct the size of a granted reservation."""
-        reservation = Reservation(client, size, content or object())
+        reservation = Reservation(client, size, object() if content is None else content)
         self._hold(reservation)
         return reservation
 

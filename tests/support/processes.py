@@ -101,6 +101,13 @@ class Node:
     def is_running(self) -> bool:
         return self.process is not None and self.process.poll() is None
 
+    @property
+    def peak_mib(self) -> int:
+        """The highest resident memory of the running process so far."""
+        assert self.is_running, self.tail()
+        status = Path(f"/proc/{self.process.pid}/status").read_text()
+        return int(status.partition("VmHWM:")[2].split()[0]) >> 10
+
     def signal(self, number: int) -> None:
         """Send a signal to the node's process only, not to its process group."""
         assert self.process is not None

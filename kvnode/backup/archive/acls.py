@@ -8,6 +8,7 @@ new one and distribute it.
 
 from __future__ import annotations
 
+import itertools
 import json
 import re
 from collections.abc import Iterator
@@ -39,6 +40,7 @@ from kvnode.acl.rules import parse_stored_rules
 from kvnode.acl.templates import TEMPLATES
 from kvnode.backup.archive import state as records
 from kvnode.backup.archive.omissions import Omission, Omissions
+from kvnode.backup.archive.scratch import Scratch, Table
 from kvnode.backup.archive.state import (
     Fields,
     exact_json,
@@ -88,15 +90,13 @@ _is_hash: Final = re.compile("[0-9a-f]{64}").fullmatch
 
 def acl_records(view: View) -> Iterator[bytes]:
     """Yield the records of all ACLs, followed by the indexes of their tables."""
-    # A view allows one scan at a time, and resolving links needs another, so these scans are read into
-    # lists.
-    for token in list(find_all(view, Token)):
+    for token in find_all(view, Token):
         yield write_record(records.ACL_TOKEN, _token_fields(view, token))
     for policy in find_all(view, Policy):
         datacenters = list(policy.datacenters) or None
         fields = _common_fields(policy) | {b"Rules": policy.rules, b"Datacenters": datacenters}
         yield write_record(records.ACL_POLICY, fields)
-    for role in list(find_all(view, Role)):
+    for role in find_all(view, Role):
         yield write_record(records.ACL_ROLE, _common_fields(role) | _grants(view, role.grants))
     for rule in find_all(view, BindingRule):
         yield write_record(
@@ -219,11 +219,16 @@ class AclRecord(NamedTuple):
     modify_index: int = 1
 
 
+def record_key(kind: str, row_id: str) -> bytes:
+    """Return a key that sorts like the rows of the store's ACL table."""
+    return f"{kind}\0{row_id}".encode()
+
+
 class ArchivedAcls(NamedTuple):
     """The ACLs of an archive."""
 
-    records: tuple[AclRecord, ...]
-    """Policies and roles come before the tokens and binding rules that refer to them."""
+    records: Table[AclRecord]
+    """Keyed by ``record_key``."""
     omissions: tuple[Omission, ...]
     """The ACL records that kvnode cannot use. They matter only if the restore takes the ACLs."""
     warnings: tuple[str, ...]
@@ -233,16 +238,17 @@ class ArchivedAcls(NamedTuple):
 class AclReader:
     """Collects the ACLs of an archive."""
 
-    def __init__(self) -> None:
+    def __init__(self, scratch: Scratch) -> None:
         self._omissions = Omissions()
         self._warnings: list[str] = []
-        self._records: dict[tuple[str, str], AclRecord] = {}
-        self._rules: list[BindingRule] = []
+        self._records: Table[AclRecord] = Table(scratch)
+        self._rules: Table[BindingRule] = Table(scratch)
+        self._rule_numbers = itertools.count()
 
     def add_index(self, fields: Fields) -> None:
         """Read a table index, which may record that the ACL system was already bootstrapped."""
         if raw_bytes(fields, b"Key") == _BOOTSTRAPPED and (index := number(fields, b"Value")):
-            self._records[BOOTSTRAP] = AclRecord(AclPut(*BOOTSTRAP, b""), index, index)
+            self._records[record_key(*BOOTSTRAP)] = AclRecord(AclPut(*BOOTSTRAP, b""), index, index)
 
     def add(self, kind: int, fields: Fields) -> None:
         """Read a record of one of the ``KINDS``.
@@ -261,7 +267,7 @@ class AclReader:
             case records.ACL_AUTH_METHOD:
                 rows = self._auth_method(fields)
             case _:
-                self._rules.append(_binding_rule(fields))
+                self._rules[b"%012d" % next(self._rule_numbers)] = _binding_rule(fields)
         self._store(rows, *read_indexes(fields))
 
     def _store(self, rows: list[AclPut], create_index: int, modify_index: int) -> None:
@@ -270,9 +276,9 @@ class AclReader:
         except BadRequest as error:
             raise BadArchive(f"the ACL record {rows[0].row_id[:60]!r} has an invalid ID") from error
         for row in rows:
-            if (row.kind, row.row_id) in self._records:
+            if (key := record_key(row.kind, row.row_id)) in self._records:
                 raise BadArchive(f"the {row.kind} of {rows[0].row_id[:60]!r} occurs twice")
-            self._records[row.kind, row.row_id] = AclRecord(row, create_index, modify_index)
+            self._records[key] = AclRecord(row, create_index, modify_index)
 
     def finish(self) -> ArchivedAcls:
         """Return everything that was read."""
@@ -281,12 +287,10 @@ class AclReader:
                 self._omissions.add("binding rule", reason, f"{rule.method}/{rule.row_id}")
             else:
                 self._store([put(rule)], rule.create_index, rule.modify_index)
-        first = (ROW_KINDS[Policy], ROW_KINDS[Role])
-        ordered = sorted(self._records.values(), key=lambda one: one.row.kind not in first)
-        return ArchivedAcls(tuple(ordered), self._omissions.all(), tuple(self._warnings))
+        return ArchivedAcls(self._records, self._omissions.all(), tuple(self._warnings))
 
     def _omission_reason(self, rule: BindingRule) -> str:
-        if (ROW_KINDS[AuthMethod], rule.method) not in self._records:
+        if record_key(ROW_KINDS[AuthMethod], rule.method) not in self._records:
             return "its auth method was not restored"
         if rule.bind_type not in BIND_TYPES:
             return "kvnode does not support its BindType"

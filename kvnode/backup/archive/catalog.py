@@ -13,12 +13,11 @@ An archive has three kinds of nodes:
 from __future__ import annotations
 
 import re
-from collections import Counter
 from collections.abc import Iterator
-from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from kvnode.backup.archive.omissions import Omissions
+from kvnode.backup.archive.scratch import Scratch, Table
 from kvnode.backup.archive.state import (
     EXTRA,
     REGISTER,
@@ -68,7 +67,7 @@ _UNSUPPORTED_CHECKS: Final = (b"OSService", b"ScriptArgs")
 def catalog_records(view: View, datacenter: str) -> Iterator[bytes]:
     """Yield a record for each node, service and check."""
     catalog = CatalogReader(view)
-    for node in catalog.nodes():
+    for node in filter(None, catalog.each_node()):
         head: Fields = {
             b"ID": node.node_id,
             b"Node": node.name,
@@ -80,9 +79,9 @@ def catalog_records(view: View, datacenter: str) -> Iterator[bytes]:
             **(_MEMBER if catalog.check(node.name, MEMBER_CHECK) is not None else {}),
         }
         yield write_record(REGISTER, head)
-        for service in list(catalog.services(node.name)):
+        for service in catalog.services(node.name):
             yield write_record(REGISTER, {**head, b"Service": _service_fields(service)})
-        for check in list(catalog.checks(node.name)):
+        for check in catalog.checks(node.name):
             # After a restore, neither Consul nor an earlier release would ever remove this check.
             if not (check.is_local and check.check_id == UNREACHABLE_CHECK):
                 yield write_record(REGISTER, {**head, b"Check": _check_fields(check)})
@@ -173,36 +172,56 @@ class ArchivedNode(NamedTuple):
 
     node: Node
     is_member: bool
-    services: tuple[Service, ...]
-    checks: tuple[Check, ...]
+    services: Table[Service]
+    """Keyed by the folded ID, like ``checks``."""
+    checks: Table[Check]
 
 
-@dataclass
-class _Collected:
-    """The records of one node that were read so far."""
+class ArchivedCatalog:
+    """The nodes of an archive. Iteration yields them in the order of their folded names."""
 
-    node: Node
-    is_marked: bool
-    services: dict[bytes, Service] = field(default_factory=dict)
-    checks: dict[bytes, Check] = field(default_factory=dict)
+    def __init__(self, scratch: Scratch) -> None:
+        self.nodes: Table[tuple[Node, bool]] = Table(scratch)
+        """Each node, and whether it is a member, by folded name."""
+        self.has_members = False
+        self._services: Table[Service] = Table(scratch)
+        self._checks: Table[Check] = Table(scratch)
+
+    def get(self, name: str) -> ArchivedNode | None:
+        """Return a node, or None."""
+        row = self.nodes.get(fold(name))
+        return None if row is None else self._with_records(*row)
+
+    def put(self, node: Node, is_member: bool) -> ArchivedNode:
+        """Add or replace a node."""
+        self.nodes[fold(node.name)] = node, is_member
+        return self._with_records(node, is_member)
+
+    def __iter__(self) -> Iterator[ArchivedNode]:
+        return (self._with_records(*row) for row in self.nodes)
+
+    def _with_records(self, node: Node, is_member: bool) -> ArchivedNode:
+        prefix = fold(node.name, "")
+        return ArchivedNode(
+            node, is_member, self._services.below(prefix), self._checks.below(prefix)
+        )
 
 
 class CatalogRecordReader:
     """Collects the catalog of an archive."""
 
-    def __init__(self, omissions: Omissions) -> None:
+    def __init__(self, omissions: Omissions, scratch: Scratch) -> None:
         """Report the records that cannot be restored to ``omissions``."""
         self._omissions = omissions
-        self._nodes: dict[bytes, _Collected] = {}
-        self._agents: set[bytes] = set()
-        self._weights: Counter[bytes] = Counter()
-        self.weight = 0
-        """The estimated memory of the collected records, in bytes."""
+        self._catalog = ArchivedCatalog(scratch)
+        self._agents: Table[bool] = Table(scratch)
+        self._current: ArchivedNode | None = None
+        """The node of the previous record."""
         self.is_from_kvnode = False
         """Whether kvnode wrote the archive. Its members are in the first records."""
 
-    def add(self, fields: Fields, weight: int) -> None:
-        """Read a record that takes about ``weight`` bytes of memory.
+    def add(self, fields: Fields) -> None:
+        """Read a record.
 
         Raises:
             BadArchive: The record is malformed.
@@ -219,23 +238,21 @@ class CatalogRecordReader:
         is_marked = b"Member" in extra(fields)
         self.is_from_kvnode |= is_marked
         if not is_marked and text(check, b"CheckID") == MEMBER_CHECK:
-            self._agents.add(key)
-            self.weight -= self._weights.pop(key, 0)
-            if (known := self._nodes.pop(key, None)) is not None:
-                for records in (known.services, known.checks):
-                    for one in records.values():
-                        omit_record(self._omissions, one, _CONSUL_AGENT_REASON)
-        if key in self._agents:
-            if service or check:
-                self._omit(name, service, check, _CONSUL_AGENT_REASON)
-            return
-        self._weights[key] += weight
-        self.weight += weight
-        if key not in self._nodes:
-            self._nodes[key] = _Collected(_node(fields, name), is_marked)
-        self._collect(self._nodes[key], name, service, check)
+            self._agents[key], self._current = True, None
+            if (known := self._catalog.get(name)) is not None:
+                self._catalog.nodes.discard(key)
+                omit_records(self._omissions, known, _CONSUL_AGENT_REASON)
+        if self._current is None or self._current.node.name != name:
+            if key in self._agents:
+                if service or check:
+                    self._omit(name, service, check, _CONSUL_AGENT_REASON)
+                return
+            self._current = self._catalog.get(name) or self._catalog.put(
+                _node(fields, name), is_marked
+            )
+        self._collect(self._current, name, service, check)
 
-    def _collect(self, found: _Collected, name: str, service: Fields, check: Fields) -> None:
+    def _collect(self, found: ArchivedNode, name: str, service: Fields, check: Fields) -> None:
         command = Register(
             name,
             found.node,
@@ -267,24 +284,40 @@ class CatalogRecordReader:
         else:
             self._omissions.add("node", reason, node)
 
-    def finish(self) -> tuple[ArchivedNode, ...]:
+    def finish(self) -> ArchivedCatalog:
         """Return the external nodes and the members."""
-        return tuple(map(self._finished, self._nodes.values()))
+        for node in self._catalog:  # SQLite may yield a replaced row again, which is harmless here
+            self._finish_node(node)
+        return self._catalog
 
-    def _finished(self, found: _Collected) -> ArchivedNode:
-        # Earlier releases also marked an external node to which a client had added a serfHealth check.
-        health = found.checks.get(fold(MEMBER_CHECK))
-        is_member = found.is_marked and (health is None or health.is_local)
-        if is_member:
-            found.services.pop(fold(MEMBER_SERVICE), None)
-            found.checks.pop(fold(MEMBER_CHECK), None)
-        checks = []
-        for check in found.checks.values():
-            if check.service_id and fold(check.service_id) not in found.services:
-                omit_record(self._omissions, check, "its service was not restored")
+    def _finish_node(self, found: ArchivedNode) -> None:
+        if found.is_member:
+            health = found.checks.get(fold(MEMBER_CHECK))
+            if health is None or health.is_local:
+                self._catalog.has_members = True
+                found.services.discard(fold(MEMBER_SERVICE))
+                found.checks.discard(fold(MEMBER_CHECK))
             else:
-                checks.append(_with_service_name(check, found.services))
-        return ArchivedNode(found.node, is_member, tuple(found.services.values()), tuple(checks))
+                # Earlier releases also marked an external node to which a client had added serfHealth.
+                self._catalog.put(found.node, False)
+        for check in found.checks:
+            if not check.service_id:
+                continue
+            service = found.services.get(fold(check.service_id))
+            if service is None:
+                omit_record(self._omissions, check, "its service was not restored")
+                found.checks.discard(fold(check.check_id))
+            elif service.name and not check.service_name:
+                named = check._replace(service_name=service.name, service_tags=service.tags)
+                found.checks[fold(check.check_id)] = named
+
+
+def omit_records(omissions: Omissions, node: ArchivedNode, reason: str) -> None:
+    """Report all services and checks of a node."""
+    for service in node.services:
+        omit_record(omissions, service, reason)
+    for check in node.checks:
+        omit_record(omissions, check, reason)
 
 
 def omit_record(omissions: Omissions, record: Service | Check, reason: str) -> None:
@@ -294,14 +327,6 @@ def omit_record(omissions: Omissions, record: Service | Check, reason: str) -> N
             omissions.add("service", reason, f"{record.node}/{record.service_id}")
     elif record.check_id != MEMBER_CHECK:
         omissions.add("check", reason, f"{record.node}/{record.check_id}")
-
-
-def _with_service_name(check: Check, services: dict[bytes, Service]) -> Check:
-    """Fill in the name and the tags of the check's service, if the archive does not state them."""
-    if check.service_name or not check.service_id:
-        return check
-    service = services[fold(check.service_id)]
-    return check._replace(service_name=service.name, service_tags=service.tags)
 
 
 def _node(fields: Fields, name: str) -> Node:

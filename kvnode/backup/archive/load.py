@@ -1,6 +1,6 @@
 """Turns ``state.bin`` into the pieces of a restore.
 
-The file is read twice. The first pass validates every record and keeps everything except the keys in memory.
+The file is read twice. The first pass validates every record and puts all but the keys in scratch tables.
 The second pass encodes the keys. So nothing is restored from an archive that is corrupt near its end, and the
 keys are never all in memory. Consul and kvnode write keys in order; otherwise their names and positions are
 collected and sorted.
@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import itertools
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from functools import partial
 from typing import IO, Any, Final, NamedTuple
 
@@ -20,9 +20,10 @@ import msgpack
 
 from kvnode.backup.archive import acls as access
 from kvnode.backup.archive import state as records
-from kvnode.backup.archive.catalog import ArchivedNode, CatalogRecordReader
+from kvnode.backup.archive.catalog import ArchivedCatalog, CatalogRecordReader
 from kvnode.backup.archive.omissions import Omission, Omissions
 from kvnode.backup.archive.queries import QueryReader
+from kvnode.backup.archive.scratch import Scratch, Table
 from kvnode.backup.archive.state import (
     ArchiveRecord,
     Fields,
@@ -37,7 +38,7 @@ from kvnode.backup.archive.state import (
 from kvnode.catalog.prepared_queries import PreparedQuery
 from kvnode.errors import BadArchive, BadRequest
 from kvnode.gocompat.go_text import parse_duration_ns
-from kvnode.limits import ARCHIVE_INDEX, ARCHIVE_MEMORY, LimitError
+from kvnode.limits import ARCHIVE_INDEX, LimitError
 from kvnode.store.commands.base import check_command
 from kvnode.store.commands.sessions import SessionCreate
 from kvnode.store.encoding.records import (
@@ -60,8 +61,6 @@ PIECE_BYTES: Final = 512 << 10
 KEY_BYTES_MAX: Final = 64 << 10
 VALUE_BYTES_MAX: Final = 8 << 20
 """The largest value that the settings allow. A piece is one log entry, and must fit into a frame."""
-_RECORD_OVERHEAD: Final = 1024
-"""The memory that a decoded record takes in addition to its size in the archive, in bytes."""
 UNSORTED_KEYS_MAX: Final = 1_000_000
 """The maximum number of keys in an unsorted archive, because their names are sorted in memory."""
 _WANTED: Final = access.KINDS | {
@@ -85,7 +84,8 @@ class LoadedArchive(NamedTuple):
     and reads the file while it does. Key indexes above ``newest`` are lowered to it. ``name`` and ``value``
     add one key. The rows in ``before`` come first."""
     keys: int
-    all_sessions: tuple[Session, ...]
+    sessions: int
+    all_sessions: Table[Session]
     highest_index: int
     """The highest index in the header or in any record."""
     skipped: Mapping[str, int]
@@ -95,33 +95,29 @@ class LoadedArchive(NamedTuple):
     released: int
     """The number of keys whose lock is released because their session is not in the archive."""
     acls: access.ArchivedAcls
-    catalog: tuple[ArchivedNode, ...]
-    queries: tuple[PreparedQuery, ...]
-
-    @property
-    def sessions(self) -> int:
-        """The number of sessions."""
-        return len(self.all_sessions)
+    catalog: ArchivedCatalog
+    queries: Table[PreparedQuery]
 
 
-def load(state: IO[bytes], index: int = 0) -> LoadedArchive:
+def load(state: IO[bytes], index: int = 0, scratch: Scratch | None = None) -> LoadedArchive:
     """Validate ``state.bin`` and prepare its restore.
 
     Args:
         state: ``state.bin`` at its beginning. It must stay open until the last piece has been read.
         index: The index in ``meta.json``.
+        scratch: Takes the records other than keys. By default it is in the system's temporary directory.
 
     Raises:
         BadArchive: It is corrupt, contradicts itself or exceeds a limit.
     """
     try:
-        return _load(state, index)
+        return _load(state, index, scratch or Scratch())
     except LimitError as error:
         raise BadArchive(f"the archive cannot be restored: {error}") from error
 
 
-def _load(state: IO[bytes], index: int) -> LoadedArchive:
-    first_pass = _FirstPass()
+def _load(state: IO[bytes], index: int, scratch: Scratch) -> LoadedArchive:
+    first_pass = _FirstPass(scratch)
     reader = Reader(state, _WANTED)
     first_pass.header(reader.header)
     for record in reader.records():
@@ -132,15 +128,18 @@ def _load(state: IO[bytes], index: int) -> LoadedArchive:
         first_pass.catalog.finish(),
         first_pass.queries.finish(),
     )
-    sessions = tuple(first_pass.sessions.values())
-    indexed: list[Any] = [*sessions, *acls.records, *queries]
-    for node in catalog:
-        indexed += (node.node, *node.services, *node.checks)
-    highest = max(1, index, first_pass.highest_index, *(one.modify_index for one in indexed))
+    sessions = first_pass.sessions
+    tables: Iterable[Iterable[Any]] = itertools.chain(
+        (sessions, acls.records, queries),
+        (table for node in catalog for table in ([node.node], node.services, node.checks)),
+    )
+    newest = max((one.modify_index for table in tables for one in table), default=1)
+    highest = max(newest, index, first_pass.highest_index)
     ARCHIVE_INDEX.check(highest)
     return LoadedArchive(
         partial(_pieces, state, first_pass, positions),
         first_pass.keys,
+        first_pass.session_count,
         sessions,
         highest,
         {_name(kind): count for kind, count in sorted(first_pass.skipped.items())},
@@ -159,19 +158,18 @@ def _name(kind: int) -> str:
 class _FirstPass:
     """Validates the records in the first pass, and collects everything except the keys."""
 
-    def __init__(self) -> None:
-        self.sessions: dict[str, Session] = {}
+    def __init__(self, scratch: Scratch) -> None:
+        self.sessions: Table[Session] = Table(scratch)
+        self.session_count = 0
         self.delays: dict[bytes, int] = {}
         self.skipped: Counter[int] = Counter()
         self.omissions = Omissions()
-        self.acls = access.AclReader()
-        self.catalog = CatalogRecordReader(self.omissions)
-        self.queries = QueryReader(self.omissions)
+        self.acls = access.AclReader(scratch)
+        self.catalog = CatalogRecordReader(self.omissions, scratch)
+        self.queries = QueryReader(self.omissions, scratch)
         self.highest_index = 0
         self.keys = 0
         self.out_of_order = False
-        self._weight = 0
-        """The estimated memory of sessions, ACLs and queries, in bytes."""
         self._last = b""
         self._holders: Counter[str] = Counter()
 
@@ -187,7 +185,7 @@ class _FirstPass:
                 self.delays[key] = min(delay_ns, LOCK_DELAY_MAX_NS)
 
     def record(self, record: ArchiveRecord) -> None:
-        kind, fields, _, size = record
+        kind, fields, _, _ = record
         if fields is None:
             self._skip(kind)
         elif kind == records.KV:
@@ -195,7 +193,7 @@ class _FirstPass:
         elif kind == records.TABLE_INDEX:
             self.acls.add_index(fields)
         else:
-            self._collect(kind, fields, size + _RECORD_OVERHEAD)
+            self._collect(kind, fields)
 
     def _skip(self, kind: int) -> None:
         if kind == records.TOMBSTONE:
@@ -204,14 +202,11 @@ class _FirstPass:
         if kind not in _INTERNAL:
             self.omissions.add(_name(kind), "kvnode does not have this feature of Consul")
 
-    def _collect(self, kind: int, fields: Fields, weight: int) -> None:
-        """Read a record that stays in memory."""
-        ARCHIVE_MEMORY.check(self._weight + self.catalog.weight + weight)
+    def _collect(self, kind: int, fields: Fields) -> None:
+        """Read a record into its scratch table."""
         if kind == records.REGISTER:
-            self.catalog.add(fields, weight)
-            return
-        self._weight += weight
-        if kind == records.SESSION:
+            self.catalog.add(fields)
+        elif kind == records.SESSION:
             self._add_session(fields)
         elif kind == records.PREPARED_QUERY:
             self.queries.add(fields, is_from_kvnode=self.catalog.is_from_kvnode)
@@ -220,15 +215,16 @@ class _FirstPass:
 
     def _add_session(self, fields: Fields) -> None:
         session = _session(fields)
-        if session.session_id in self.sessions:
+        if session.session_id.encode() in self.sessions:
             raise BadArchive(f"the session {session.session_id} occurs twice")
-        self.sessions[session.session_id] = session
+        self.sessions[session.session_id.encode()] = session
+        self.session_count += 1
 
     def _key(self, fields: Fields) -> None:
         key, _ = _row(fields, None, 1)
         self.highest_index = max(self.highest_index, number(fields, b"ModifyIndex"))
         holder = text(fields, b"Session")
-        if holder:
+        if holder and holder.encode() not in self.sessions:
             self._holders[holder] += 1
         if self.keys and key <= self._last:
             if key == self._last:
@@ -243,7 +239,7 @@ class _FirstPass:
 
     def count_orphaned_locks(self) -> int:
         """Count the keys that are locked by a session that is not in the archive."""
-        return sum(n for holder, n in self._holders.items() if holder not in self.sessions)
+        return sum(n for holder, n in self._holders.items() if holder.encode() not in self.sessions)
 
 
 def _session(fields: Fields) -> Session:
@@ -286,7 +282,7 @@ def _service_check(value: object) -> tuple[str, str]:
     return text(value, b"ID"), text(value, b"Namespace")
 
 
-def _row(fields: Fields, sessions: Mapping[str, Session] | None, newest: int) -> Row:
+def _row(fields: Fields, sessions: Container[bytes] | None, newest: int) -> Row:
     """Encode the row of a key. If ``sessions`` is None, only validate the key and return an empty
     record.
 
@@ -310,7 +306,7 @@ def _row(fields: Fields, sessions: Mapping[str, Session] | None, newest: int) ->
     raw = KV + key
     if sessions is None:
         return raw, b""
-    if holder not in sessions:
+    if holder and holder.encode() not in sessions:
         holder = ""
     ttl = (1, ttl_ns) if ttl_ns else None
     return raw, encode_key(
@@ -347,8 +343,8 @@ def _pieces(
 
 
 def _sessions(check: _FirstPass) -> Iterator[Row]:
-    for session_id, session in sorted(check.sessions.items()):
-        raw = SESSIONS + session_id.encode("ascii")
+    for session in check.sessions:
+        raw = SESSIONS + session.session_id.encode("ascii")
         yield raw, encode_session(raw, session)
 
 
@@ -360,7 +356,7 @@ def _delays(check: _FirstPass) -> Iterator[Row]:
 
 def _keys(
     state: IO[bytes],
-    sessions: Mapping[str, Session],
+    sessions: Container[bytes],
     positions: list[tuple[bytes, int, int]] | None,
     newest: int,
 ) -> Iterator[Row]:

@@ -10,6 +10,7 @@ import re
 from typing import Any, Final
 
 from kvnode.backup.archive.omissions import Omissions
+from kvnode.backup.archive.scratch import Scratch, Table
 from kvnode.backup.archive.state import Fields, exact_json, read_indexes, text
 from kvnode.catalog.prepared_queries import NAME_CHARACTERS_MAX, TEMPLATE, PreparedQuery
 from kvnode.errors import BadArchive
@@ -42,11 +43,11 @@ _is_uuid: Final = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12
 class QueryReader:
     """Collects the prepared queries of an archive."""
 
-    def __init__(self, omissions: Omissions) -> None:
+    def __init__(self, omissions: Omissions, scratch: Scratch) -> None:
         """Report the queries that cannot be restored to ``omissions``."""
         self._omissions = omissions
-        self._queries: dict[str, PreparedQuery] = {}
-        self._names: set[str] = set()
+        self._queries: Table[PreparedQuery] = Table(scratch)
+        self._names: Table[bool] = Table(scratch)
 
     def add(self, fields: Fields, *, is_from_kvnode: bool) -> None:
         """Read one record. A query that kvnode saved was valid, and is restored unchanged.
@@ -55,7 +56,7 @@ class QueryReader:
             BadArchive: The record cannot be decoded, or its ID occurs twice.
         """
         query_id = text(fields, b"ID")
-        if query_id in self._queries:
+        if query_id.encode() in self._queries:
             raise BadArchive(f"the prepared query {query_id[:60]!r} occurs twice")
         document = json.loads(exact_json(fields, fields))
         indexes = read_indexes(fields)
@@ -68,14 +69,14 @@ class QueryReader:
         except ValueError:
             self._omissions.add(_KIND, "its definition is not valid in kvnode", name)
             return
-        if query.has_name and query.name.lower() in self._names:
+        if query.has_name and query.name.lower().encode() in self._names:
             self._omissions.add(_KIND, "another query in the archive has the same name", name)
             return
         if not is_from_kvnode:
             query = self._without_unsupported(query, document["Service"], name)
         if query.has_name:
-            self._names.add(query.name.lower())
-        self._queries[query_id] = query
+            self._names[query.name.lower().encode()] = True
+        self._queries[query_id.encode()] = query
 
     def _without_unsupported(
         self, query: PreparedQuery, service: dict[str, Any], name: str
@@ -88,9 +89,9 @@ class QueryReader:
             self._omissions.add("peer of a prepared query", "kvnode has no cluster peering", name)
         return query._replace(definition=query.definition | {"Token": ""})
 
-    def finish(self) -> tuple[PreparedQuery, ...]:
+    def finish(self) -> Table[PreparedQuery]:
         """Return the queries."""
-        return tuple(self._queries.values())
+        return self._queries
 
 
 def _conform(value: Any, default: Any) -> Any:

@@ -79,15 +79,17 @@ def _records(view: View, datacenter: str) -> Iterator[bytes]:
     for prefix, index in trees.items():
         yield write_record(TOMBSTONE, _fields(KVPair(prefix, b"", 0, 0, index, 0, "")))
     yield from acl_records(view)
-    queries = [query for query in list(find_all(view)) if is_alive(view.get, query)]
-    for query in queries:
-        yield write_record(PREPARED_QUERY, query.shown())
+    query_index = 0
+    for query in find_all(view):
+        if is_alive(view.get, query):
+            query_index = max(query_index, query.modify_index)
+            yield write_record(PREPARED_QUERY, query.shown())
     meta = view.meta
     for name, index in (
         (b"kvs", meta.kv_index),
         (b"sessions", meta.session_index),
         (b"tombstones", meta.tombstones_index),
-        (b"prepared-queries", max((query.modify_index for query in queries), default=0)),
+        (b"prepared-queries", query_index),
     ):
         if index:
             yield write_record(TABLE_INDEX, {b"Key": name, b"Value": index})

@@ -28,6 +28,7 @@ from kvnode.backup.archive import (
     state_chunks,
     write_container,
 )
+from kvnode.backup.archive.scratch import Scratch
 from kvnode.backup.report import ClusterHasKeys, RestoreFailed, RestoreOptions, RestoreReport
 from kvnode.backup.restore import COMPLETE_LEVEL, restore
 from kvnode.backup.spool import ShrinkingFile
@@ -297,7 +298,9 @@ class SnapshotRoutes:
                 reserve_space(self._settings, 2 * upload.size, "restore")
             archive = ShrinkingFile(upload.file)
             container = open_container(cast("IO[bytes]", archive), state, limit, checkpoint)
-            loaded = load(container.state, container.meta.index)
+            loaded = load(
+                container.state, container.meta.index, Scratch(self._settings.spool_dir, checkpoint)
+            )
             archive.free_during_next_pass()
             return container.meta, loaded
 

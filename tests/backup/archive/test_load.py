@@ -15,8 +15,8 @@ import pytest
 
 from kvnode.backup.archive import ArchiveMeta, LoadedArchive, load, state_chunks, write_container
 from kvnode.backup.archive.load import PIECE_BYTES
+from kvnode.backup.archive.scratch import Scratch
 from kvnode.errors import BadArchive
-from kvnode.limits import ARCHIVE_MEMORY
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.commands.restore import RestoreFinish, RestorePiece
@@ -260,17 +260,12 @@ def test_invalid_state_is_rejected_before_any_piece_is_built(content: bytes) -> 
         loaded(content)
 
 
-def test_memory_for_sessions_and_unsorted_keys_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_memory_for_unsorted_keys_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     """RC-67. The number of sorted keys is not limited."""
     module = importlib.import_module(
         "kvnode.backup.archive.load"
     )  # the module and its function have the same name
-    monkeypatch.setattr(module, "ARCHIVE_MEMORY", ARCHIVE_MEMORY._replace(maximum=4000))
     monkeypatch.setattr(module, "UNSORTED_KEYS_MAX", 3)
-    ids = [b"%08d-0000-4000-8000-000000000000" % number for number in range(4)]
-    assert loaded(state([session(ID=one) for one in ids[:3]])).sessions == 3
-    with pytest.raises(BadArchive, match="the limit is 4000 bytes"):
-        loaded(state([session(ID=one) for one in ids]))
     names = [key(b"%d" % number) for number in range(6)]
     assert loaded(state(names)).keys == 6
     with pytest.raises(BadArchive, match="not in order"):
@@ -310,10 +305,7 @@ def registered(node: bytes, **members: Any) -> tuple[int, dict[bytes, Any]]:
     return 0, {b"Node": node, b"Address": b"a"} | fields
 
 
-def test_only_nodes_without_an_agent_are_held_in_memory(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Most nodes of a large Consul cluster have an agent."""
-    module = importlib.import_module("kvnode.backup.archive.load")
-    monkeypatch.setattr(module, "ARCHIVE_MEMORY", ARCHIVE_MEMORY._replace(maximum=10_000))
+def test_only_nodes_without_an_agent_are_restored() -> None:
     agent = {b"CheckID": b"serfHealth", b"Name": b"Serf Health Status"}
     service = {b"ID": b"s", b"Service": b"s"}
     members = [
@@ -330,8 +322,21 @@ def test_only_nodes_without_an_agent_are_held_in_memory(monkeypatch: pytest.Monk
     found = loaded(state([*members, registered(b"db"), foreign]))
     assert [one.node.name for one in found.catalog] == ["db"]
     assert [(one.kind, one.count) for one in found.omissions] == [("service", 20)]
-    with pytest.raises(BadArchive, match="the limit is 10000 bytes"):
-        loaded(state([registered(b"db-%d" % number) for number in range(10)]))
+
+
+def test_records_are_not_held_in_memory(tmp_path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kvnode.backup.archive.scratch.CACHE_BYTES", 100_000)
+    services = [{b"ID": b"%d" % n, b"Service": b"s", b"Tags": [b"x" * 20_000]} for n in range(300)]
+    content = io.BytesIO(state([registered(b"db", Service=one) for one in services]))
+    reserved: list[int] = []
+    tracemalloc.start()
+    try:
+        found = load(content, scratch=Scratch(str(tmp_path), reserved.append))
+        assert sum(1 for node in found.catalog for _ in node.services) == 300
+        assert tracemalloc.get_traced_memory()[1] < 3_000_000 < sum(reserved)
+    finally:
+        tracemalloc.stop()
+    assert not list(tmp_path.iterdir())
 
 
 @pytest.mark.parametrize(
