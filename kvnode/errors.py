@@ -41,6 +41,7 @@
         ├── ClusterReplaced         a recovered cluster has replaced this node's cluster
         ├── RecoveryUnfinished      ``kvnode operator recover`` was interrupted
         └── InvariantBroken         an internal invariant was violated (RC-75)
+            ├── CommitConflict      the leader's log contradicts a committed entry (RC-24)
             └── VersionTooOld       the log contains an entry for a newer version (RC-29)
 
 A write has three possible outcomes: applied, definitely not applied, and *unknown* (RC-58). ``NotNow``
@@ -274,7 +275,7 @@ class VolumeRolledBack(CorruptLog):
 
 
 class StateDiverged(CorruptLog):
-    """This node's data differs from that of a majority of the voters at the same index (RC-74)."""
+    """This node's data differs from that of a majority of the voters at the same index (RC-74, RC-77)."""
 
 
 class DirectoryInUse(MustStop):
@@ -312,6 +313,10 @@ class RecoveryUnfinished(MustStop):
 
 class InvariantBroken(MustStop):
     """An internal invariant was violated. Continuing could destroy data (RC-75)."""
+
+
+class CommitConflict(InvariantBroken):
+    """The leader's log contradicts an entry that this node has committed (RC-24)."""
 
 
 class VersionTooOld(InvariantBroken):

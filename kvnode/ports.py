@@ -174,6 +174,10 @@ class IdentityRecord(NamedTuple):
     """The highest feature level that the data may use (``kvnode.feature_levels``)."""
     promise_ms: int = 0
     """The longest lease promise that this node may have given a leader (``kvnode.raft.lease``)."""
+    superseded_by: str = ""
+    """The ID of the cluster to which this node's cluster has yielded, if any (RC-76)."""
+    tentative_index: int = 0
+    """The data index at which this node was recovered without ``--force``; otherwise 0."""
 
 
 class IdentityStore(Protocol):
@@ -205,6 +209,10 @@ class IdentityStore(Protocol):
 
     def promise(self, promise_ms: int, done: Callable[[KvnodeError | None], None]) -> None:
         """Store ``record.promise_ms`` durably."""
+        ...
+
+    def supersede(self, winner: str, done: Callable[[KvnodeError | None], None]) -> None:
+        """Store ``record.superseded_by`` durably."""
         ...
 
     def fence(self, text: str, done: Callable[[KvnodeError | None], None]) -> None:
@@ -342,8 +350,8 @@ class TransportHandler(Protocol):
         """Handle a member's report that its cluster has removed this incarnation (RC-47).
 
         The cluster is this node's own, or any cluster if the node has none. Called for every connection
-        that is rejected for this reason, and also when a cluster recovered from this node's cluster has
-        replaced it (``kvnode.net.cluster_ids``).
+        that is rejected for this reason, and also when a cluster that was recovered from this node's
+        cluster is too old to compare standings with it (``kvnode.replica.membership.precedence``).
         """
         ...
 
@@ -382,6 +390,8 @@ class Transport(Protocol):
     """Returns whether an incarnation is barred from ever rejoining (RC-47)."""
     is_rolled_back: Callable[[Hello], bool]
     """Returns whether a handshake comes from a node running on an old copy of its volume (RC-54)."""
+    is_witness: Callable[[str], bool]
+    """Returns whether a node's report that this node was rolled back counts. The ID is empty if unknown."""
 
     def set_peers(self, peers: Mapping[NodeId, tuple[str, ...]]) -> None:
         """Set the peers to stay connected to, each with its ``host:port`` addresses, best first.

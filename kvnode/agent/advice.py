@@ -46,6 +46,12 @@ def advice(error: MustStop, config: Config) -> str:
                 f"check the volume of {config.data_dir} (free space, kernel log), then start the node "
                 "again. It verifies its data at startup"
             )
+        case CorruptLog() if config.heal_corruption:
+            return (
+                f"the node quarantines its data inside {config.data_dir} and joins as a new member if the "
+                "other nodes have a leader. Otherwise it logs healing_refused with the reason; keep the "
+                "files then, because they may be the only copy"
+            )
         case CorruptLog():
             return (
                 "if the other nodes have a leader, start this node with --heal-corruption. It quarantines "
@@ -63,9 +69,9 @@ def advice(error: MustStop, config: Config) -> str:
             return "use the --node-name that the directory belongs to, or another --data-dir"
         case ClusterReplaced():
             return (
-                f"to join the recovered cluster, move the contents of {config.data_dir} elsewhere (in "
-                "Kubernetes: delete the pod's volume claim) and start the node again. They may hold writes "
-                "that the recovered cluster lacks: see docs/operations/disaster-recovery.md"
+                f"keep a copy of {config.data_dir}, because it may hold writes that the recovered cluster "
+                "lacks. To join that cluster, start the node with an empty data directory. If the recovery "
+                "was a mistake, see Two clusters in docs/operations/disaster-recovery.md"
             )
         case RecoveryUnfinished():
             return f"run kvnode operator recover --data-dir {config.data_dir} again, then start the node"

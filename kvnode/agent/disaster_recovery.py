@@ -153,11 +153,11 @@ class Survivor:
         self._last = entries[-1].id if entries else base.last
         self._unapplied = [entry for entry in entries if entry.index > store.applied_index]
         changes = [entry for entry in entries if entry.kind == EntryKind.MEMBERSHIP]
-        self._membership = Membership.decode(changes[-1].data) if changes else base.membership
+        self.membership = Membership.decode(changes[-1].data) if changes else base.membership
 
     def findings(self) -> SurvivorReport:
         """Describe the directory, so that an operator can choose a survivor and knows what is lost."""
-        record, membership, meta = self._identity.record, self._membership, self._store.meta
+        record, membership, meta = self._identity.record, self.membership, self._store.meta
         others = [member for member in membership.members if member.name != record.name]
         agents = {member.name for member in others if member.node_id in membership.read_replicas}
         return SurvivorReport(
@@ -175,11 +175,12 @@ class Survivor:
             is_interrupted=bool(self._identity.recovery_index),
         )
 
-    def recover(self, bump_index: int) -> RecoveredCluster:
+    def recover(self, bump_index: int, *, is_forced: bool = False) -> RecoveredCluster:
         """Run the steps that the module describes, or finish an interrupted run. Call it once.
 
         Args:
             bump_index: How many indexes to skip. An interrupted run keeps the number that it started with.
+            is_forced: Whether the new cluster replaces the old one even if that has a leader (RC-76).
 
         Raises:
             MustStop: The disk failed or is full. The recovery can be run again.
@@ -201,7 +202,10 @@ class Survivor:
         base = LogBase(LogId(Index(store.applied_index), term), self._new_membership())
         self._journal.run([Save(HardState(term, None), ()), Reset(base)])
         record = self._identity.record
-        record = record._replace(level=max(record.level, store.level()))
+        record = record._replace(
+            level=max(record.level, store.level()),
+            tentative_index=0 if is_forced else store.data_index,
+        )
         write_identity(self._fs, self._path, StoredIdentity(record, log_made=True, set_aside=False))
         return RecoveredCluster(record.cluster_id, store.data_index, store.count())
 
@@ -212,7 +216,7 @@ class Survivor:
                 "this cluster has been recovered too often for its ID to fit into a handshake; "
                 "restore a backup into a new cluster instead"
             )
-        record = self._identity.record._replace(cluster_id=cluster_id, peers=())
+        record = self._identity.record._replace(cluster_id=cluster_id, peers=(), superseded_by="")
         self._identity = StoredIdentity(
             record, log_made=True, set_aside=False, recovery_index=target
         )
@@ -259,7 +263,7 @@ class Survivor:
         the leader deregisters a node that is not a member, so they keep their services in the catalog until
         an empty node of the same name joins and replaces them.
         """
-        record, old = self._identity.record, self._membership
+        record, old = self._identity.record, self.membership
         own = old.member(record.node_id) or Member(record.node_id, record.name, "")
         others = [member for member in old.members if member.name != record.name]
         learners = frozenset(member.node_id for member in others)

@@ -103,6 +103,11 @@ class RaftCollector(Collector):
             value=float(bool(self._replica.write_refusal)),
         )
         yield GaugeMetricFamily(
+            "kvnode_raft_history_conflict",
+            "1 while this node knows of a second cluster, or of a member with a different history.",
+            value=float(bool(self._replica.history_conflict)),
+        )
+        yield GaugeMetricFamily(
             "kvnode_raft_requests_pending",
             "Reads and writes that wait for a leader, a commit or the store.",
             value=pending.count,

@@ -11,16 +11,10 @@ from kvnode.process.repeats import RepeatFilter
 
 _LOG = structlog.get_logger("kvnode.agent")
 
-_ERRORS: Final = frozenset(
-    {
-        "cluster_replaced",
-        "completion_failed",
-        "corruption_found",
-        "digest_mismatch",
-        "no_leader",
-        "volume_rolled_back",
-    }
-)
+_ERRORS: Final = frozenset({
+    "cluster_replaced", "cluster_superseded", "completion_failed", "corruption_found", "digest_mismatch",
+    "history_forked", "no_leader", "second_cluster_found", "volume_rolled_back",
+})  # fmt: skip
 _WARNINGS: Final = frozenset({
     "clock_skewed", "corrupt_leader_replaced", "purge_incomplete", "scrub_failed",
     "disk_slow", "disk_stalled", "loop_stalled", "lost_quorum", "member_lost", "member_stuck",
@@ -36,6 +30,9 @@ _RETRIED: Final = frozenset({
 _PROGRESS: Final = frozenset({"cluster_joined", "leader_known", "snapshot_sent"})
 _DETAILS: Final = {
     "became_pre_candidate": "no leader is known, so this node asks the voters for an election",
+    "cluster_superseded": "this node has stopped serving in favor of a second cluster, and keeps its "
+    "data; see Two clusters in docs/operations/disaster-recovery.md",
+    "second_cluster_found": "kvnode status shows which cluster serves, and what to do",
     "lost_quorum": "this leader cannot reach a majority of the voters, so it steps down",
 }
 

@@ -18,6 +18,8 @@ _LAG_MAX: Final = 1000
 _FREE_FRACTION_MIN: Final = 0.1
 _FREE_BYTES_ENOUGH: Final = 10 * 2**30
 _ADDRESSES_MAX: Final = 16
+_YIELDED: Final = "in favor of a second cluster"
+"""Part of the problem that a node reports after its cluster has yielded to another one."""
 _TLS_WORDS: Final = ("certificate", "speak TLS", "HTTPS server")
 """Parts of the messages that mean a server responded, but not with the expected TLS setup."""
 
@@ -100,6 +102,8 @@ def problems_from_probe(address: str, report: str, error: KvnodeError) -> Iterat
     ]
     if failures:
         action = "Check that a majority of the voters is running and can reach each other."
+        if _YIELDED in report:
+            action = "See Two clusters in docs/operations/disaster-recovery.md."
         yield Problem(f"{address}: {'; '.join(failures)}.", action, is_outage=True)
     if failures or isinstance(error, PermissionDenied):
         action = "With ACLs, set KVNODE_HTTP_TOKEN to a token with operator:read."
@@ -120,6 +124,12 @@ def analyze(pods: Sequence[Pod]) -> Diagnosis:
     leaders = [node for node in up if node["role"] == "leader"]
     leader = max(leaders, key=lambda node: node["term"])["name"] if leaders else ""
     has_quorum = 2 * len(up) > total
+    if conflict := _second_cluster(nodes):
+        # The usual remedy for a missing leader, a recovery, would do harm here.
+        leader = leader if has_quorum else ""
+        others = [p for node in members for p in _node_problems(node, True, has_quorum=False)]
+        others = [problem for problem in others if "a second cluster" not in problem.summary]
+        return Diagnosis(nodes, [conflict._replace(is_outage=not leader), *others], leader)
     problems = [
         *_quorum_problems(total, voters, up, leader),
         *(p for node in nodes for p in _node_problems(node, bool(total), has_quorum=has_quorum)),
@@ -137,6 +147,38 @@ def is_voter(node: Pod) -> bool:
     """Whether a node counts toward the quorum."""
     default = "" if node["role"] == "read-replica" else "voter"
     return bool(node.get("membership", default) == "voter")
+
+
+def _second_cluster(nodes: list[Pod]) -> Problem | None:
+    """Explain that the nodes form several clusters, or that some have yielded to another cluster."""
+    clusters: dict[str, list[Pod]] = {}
+    for node in nodes:
+        if node.get("cluster_id"):
+            clusters.setdefault(node["cluster_id"], []).append(node)
+    yielded = ", ".join(node["name"] for node in nodes if _YIELDED in node.get("problem", ""))
+    if len(clusters) < 2 and not yielded:
+        return None
+    serving: list[str] = []
+    idle: list[str] = []
+    for members in clusters.values():
+        has_leader = any(node["role"] == "leader" for node in members)
+        (serving if has_leader else idle).append(", ".join(node["name"] for node in members))
+    states = [f"the one on {names} serves" for names in serving]
+    states += [f"the one on {names} does not serve" for names in idle]
+    if yielded and len(serving) == 1:
+        action = (
+            f"Save the keys that you need from {yielded} with kvnode kv export --stale. Then "
+            "restart each of those nodes with an empty data directory."
+        )
+    else:
+        action = (
+            "Delete no data yet. Start all servers, so that the clusters can decide which one continues. "
+            "If they are meant to be separate, correct --retry-join."
+        )
+    return Problem(
+        f"There is more than one cluster: {'; '.join(states)}.",
+        f"{action} See Two clusters in docs/operations/disaster-recovery.md.",
+    )
 
 
 def _quorum_problems(

@@ -49,6 +49,8 @@ _FIELDS = {
     "log_made": bool,
     "set_aside": bool,
 }
+_OPTIONAL_FIELDS = {"promise_ms": int, "superseded_by": str, "tentative_index": int}
+"""Fields of the record that earlier versions ignore. They are omitted while they are empty."""
 
 
 class StoredIdentity(NamedTuple):
@@ -153,8 +155,9 @@ def _encode(identity: StoredIdentity) -> bytes:
     }
     if identity.recovery_index:
         content |= {"format": FORMAT_RECOVERING, "recovery_index": identity.recovery_index}
-    if not identity.record.promise_ms:
-        del content["promise_ms"]  # version 0.1.0 does not have this field
+    for name in _OPTIONAL_FIELDS:
+        if not content[name]:
+            del content[name]
     return (
         json.dumps({"identity": content, "crc32": _checksum(content)}, indent=2) + "\n"
     ).encode()
@@ -187,16 +190,17 @@ def _read(fs: FileSystem, path: str) -> StoredIdentity:
             f"{path}: data format {content.get('format')}; this version of kvnode reads {FORMAT} to "
             f"{FORMAT_RECOVERING}. Start the version that wrote it"
         )
-    level, promise_ms = content.get("level", 0), content.get("promise_ms", 0)
-    recovery_index = content.get("recovery_index", 0)
-    if any(type(number) is not int for number in (level, promise_ms, recovery_index)):
+    level, recovery_index = content.get("level", 0), content.get("recovery_index", 0)
+    if any(type(number) is not int for number in (level, recovery_index)):
         raise CorruptLog(corrupt_message)
     if level > LEVEL:
         raise DirectoryTooNew(
             f"{path}: data of feature level {level}, which only kvnode {release_of(level)} understands. "
             f"Nothing was changed"
         )
-    if any(type(content.get(name)) is not kind for name, kind in _FIELDS.items()):
+    content = {name: kind() for name, kind in _OPTIONAL_FIELDS.items()} | content
+    fields = _FIELDS | _OPTIONAL_FIELDS
+    if any(type(content.get(name)) is not kind for name, kind in fields.items()):
         raise CorruptLog(corrupt_message)
     peers, runs = _read_peers(content.get("peers", [])), content.get("runs", [])
     if peers is None or not isinstance(runs, list) or any(type(run) is not int for run in runs):
@@ -210,7 +214,7 @@ def _read(fs: FileSystem, path: str) -> StoredIdentity:
         runs=tuple(runs),
         peers=peers,
         level=level,
-        promise_ms=promise_ms,
+        **{name: content[name] for name in _OPTIONAL_FIELDS},
     )
     return StoredIdentity(record, content["log_made"], content["set_aside"], recovery_index)
 

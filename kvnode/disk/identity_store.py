@@ -55,6 +55,11 @@ class IdentityFile:
         record = self._newest.record._replace(promise_ms=promise_ms)
         self._write(self._newest._replace(record=record), done)
 
+    def supersede(self, winner: str, done: Callable[[KvnodeError | None], None]) -> None:
+        """Durably store ``IdentityRecord.superseded_by``, then call ``done``."""
+        record = self._newest.record._replace(superseded_by=winner)
+        self._write(self._newest._replace(record=record), done)
+
     def fence(self, text: str, done: Callable[[KvnodeError | None], None]) -> None:
         """Write the corruption marker, unless another process has started on the directory, then call
         ``done``.

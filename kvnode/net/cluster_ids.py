@@ -2,7 +2,7 @@
 
 ``kvnode operator recover`` gives the survivor a new cluster ID, so that it and the old nodes reject each
 other. The new ID is the old one with a random suffix. Every handshake carries the cluster ID, so
-a node of the old cluster learns from any node of the new one that its cluster has been replaced.
+any two nodes know whether one's cluster was recovered from the other's.
 """
 
 from __future__ import annotations
@@ -21,3 +21,13 @@ def new_successor_id(cluster_id: str) -> str:
 def is_successor(candidate: str, cluster_id: str) -> bool:
     """Return whether ``candidate`` was recovered from ``cluster_id``, by one recovery or by several."""
     return bool(cluster_id) and candidate.startswith(cluster_id + _SEPARATOR)
+
+
+def is_related(one: str, other: str) -> bool:
+    """Return whether two clusters go back to the same bootstrap."""
+    return one.partition(_SEPARATOR)[0] == other.partition(_SEPARATOR)[0]
+
+
+def are_different(one: str, other: str) -> bool:
+    """Return whether the IDs name two clusters. An empty ID means that a node has no cluster yet."""
+    return bool(one and other) and one != other

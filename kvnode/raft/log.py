@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from operator import attrgetter
 from typing import Final
 
-from kvnode.errors import InvariantBroken
+from kvnode.errors import CommitConflict, InvariantBroken
 from kvnode.raft.types import Entry, EntryKind, Index, LogId, Membership, Term
 from kvnode.wire_limits import ENTRY_OVERHEAD
 
@@ -184,13 +184,13 @@ class RaftLog:
         last position that both sides have.
 
         Raises:
-            InvariantBroken: The leader lacks a committed entry, or this node has a wrong one (RC-24).
+            CommitConflict: The leader lacks a committed entry, or this node has a wrong one (RC-24).
         """
         overlap = min(len(entries), self.commit_index - prev.index)
         last = entries[overlap - 1].id if overlap > 0 else prev
         mine = self.term_at(last.index)
         if mine is not None and mine != last.term:
-            raise InvariantBroken(
+            raise CommitConflict(
                 f"entry {last.index}@{mine} is committed, but the leader has {last}"
             )
 

@@ -267,6 +267,10 @@ class RawNode:
         if self.role is Role.FOLLOWER and core.may_campaign and not core.has_promised:
             election.campaign(core)
 
+    def forget_leader(self) -> None:
+        """Become a follower that knows no leader. A leader steps down."""
+        self._core.become_follower(self._core.term, None)
+
     def propose(self, commands: Sequence[bytes]) -> LogId:
         """Append commands to the log, in order.
 

@@ -104,8 +104,8 @@ class Status(NamedTuple):
     voters: int
     members: tuple[MemberStatus, ...]
     state: str
-    """One of ``starting``, ``bootstrapping``, ``joining``, ``running``, ``stopping``, ``removed`` and
-    ``failed``.
+    """One of ``starting``, ``bootstrapping``, ``joining``, ``running``, ``suspended``, ``stopping``,
+    ``removed`` and ``failed``.
     """
     reason: str
     """A sentence for the operator on why the node is not ``running``, or on a problem of a running

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from kvnode.errors import STOPPING, KvnodeError, MustStop, NoLeader
+from kvnode.errors import STOPPING, CommitConflict, KvnodeError, MustStop, NoLeader
 from kvnode.ports import Hello
 from kvnode.raft.messages import AppendEntries, InstallSnapshot, Message
 from kvnode.raft.types import NodeId, SnapshotMeta
@@ -14,6 +14,7 @@ from kvnode.replica.membership.removal import Removal
 from kvnode.replica.membership.rollback import RollbackDetector
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.service import PeerService
+from kvnode.replica.state.fork_check import ForkCheck
 from kvnode.replica.state.snapshot_receiver import SnapshotReceiver
 
 
@@ -28,6 +29,7 @@ class TransportListener:
         receiver: SnapshotReceiver,
         removal: Removal,
         rollback: RollbackDetector,
+        forks: ForkCheck,
         on_stepped: Callable[[], None],
         on_hello: Sequence[Callable[[Hello], None]],
     ) -> None:
@@ -38,6 +40,7 @@ class TransportListener:
         self._contact = contact
         self._service = service
         self._receiver = receiver
+        self._forks = forks
         self._on_stepped = on_stepped
         self._on_hello = on_hello
         self.on_removed = removal.removed
@@ -48,8 +51,10 @@ class TransportListener:
     def on_messages(self, sender: Hello, messages: Sequence[Message]) -> None:
         """Pass Raft messages from a peer of this cluster to the core."""
         node = self._node
-        if node.stopped or not node.cluster_id:
+        if not self._listens_to(sender):
             return
+        if not self._forks.is_verified(sender.node_id):
+            messages = self._forks.screen(messages)
         # The core receives a snapshot only once it is complete and durable, never from this message.
         # Without space (RC-70) or without a state (RC-79), entries are dropped as if lost in transit.
         drops_entries = node.is_volume_full or node.store.is_discarded
@@ -58,12 +63,21 @@ class TransportListener:
             for message in messages:
                 if not isinstance(message, ignored):
                     node.raft.step(message)
+        except CommitConflict as conflict:
+            self._forks.stop(str(conflict))
+            return
         except MustStop as error:
             node.fail(error)
             return
         if sender.node_id == node.raft.leader_id:
             self._contact.heard()
         self._on_stepped()
+
+    def _listens_to(self, sender: Hello) -> bool:
+        node = self._node
+        if node.stopped or node.is_suspended or not node.cluster_id:
+            return False
+        return sender.node_id not in self._forks.forked
 
     def on_request(
         self,
@@ -98,7 +112,6 @@ class TransportListener:
 
     def on_snapshot_begin(self, sender: Hello, term: int, meta: SnapshotMeta) -> bool:
         """Return whether to accept a snapshot stream from a peer."""
-        node = self._node
-        if node.stopped or not node.cluster_id:
+        if not self._listens_to(sender):
             return False
         return self._receiver.begin(sender, term, meta)

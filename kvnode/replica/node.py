@@ -10,7 +10,7 @@ import random
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from kvnode.errors import DiskFailed, InvariantBroken, KvnodeError, MustStop
+from kvnode.errors import DiskFailed, InvariantBroken, KvnodeError, MustStop, Removed
 from kvnode.ports import IdentityStore, Journal, LogBase, Scheduler, Transport, Worker
 from kvnode.raft import RaftConfig, RawNode
 from kvnode.raft.types import Entry, HardState, Index, Member, NodeId, Role
@@ -71,6 +71,8 @@ class NodeContext:
         self.stopped = False
         self.volume: Volume = UNLIMITED
         """Set by the agent."""
+        self.is_suspended = False
+        """Whether the node has stopped taking part in Raft, although its process still runs."""
         self.write_refusal = ""
         """Why writes that add data are rejected (RC-70); empty if they are accepted. Set by the agent."""
         self.is_volume_full = False
@@ -126,6 +128,32 @@ class NodeContext:
             self.state, self.reason = "failed", str(error)
         self._on_fatal(error)
 
+    def suspend(self, reason: str) -> None:
+        """Stop taking part in Raft for the rest of this process. Only stale reads succeed afterwards."""
+        self.is_suspended = True
+        if self.state == "running":
+            self.state, self.reason = "suspended", reason
+        self.raft.forget_leader()
+        self.wake()
+
+    def fail_permanently(self, error: MustStop) -> None:
+        """Stop the node, and mark its data so that no later process starts on it (decision 0008)."""
+        if self.stopped or self.is_suspended:
+            return
+
+        def marked(failure: KvnodeError | None) -> None:
+            self.fail(failure if isinstance(failure, MustStop) else error)
+
+        self.suspend(str(error))
+        self.identity.fence(str(error), marked)
+
+    def rejoin(self, reason: str) -> None:
+        """Stop this read replica, so that its next process quarantines the data and joins as a new member."""
+        if self.stopped or self.is_suspended:
+            return
+        self.suspend(reason)
+        self.identity.set_aside(self.if_durable(lambda: self.fail(Removed(reason, served=False))))
+
     def fail_disk(self, error: KvnodeError) -> None:
         """Stop the node because a write to disk failed."""
         self.fail(error if isinstance(error, MustStop) else DiskFailed(str(error)))
@@ -164,6 +192,11 @@ class NodeContext:
     def is_leader(self) -> bool:
         """Whether this node is the leader."""
         return self.raft.role is _LEADER
+
+    @property
+    def is_read_replica(self) -> bool:
+        """Whether this node is configured as a read replica, and no quorum depends on its data."""
+        return self.settings.read_replica and self.raft.id not in self.raft.membership.voters
 
     @property
     def stall_timeout_s(self) -> float:

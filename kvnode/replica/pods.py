@@ -11,6 +11,7 @@ from typing import Any
 
 from kvnode.errors import KvnodeError, PeerUnreachable
 from kvnode.feature_levels import version_of
+from kvnode.net.cluster_ids import are_different
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Membership, NodeId
 from kvnode.replica.facade import Consistency, PodStatus, PodValue, ReadView
@@ -56,9 +57,9 @@ def query(
         node_id = NodeId(row.node_id)
         if not row.reachable and address in members:  # it cannot report its name
             node_id, row = members[address].node_id, row._replace(name=members[address].name)
-        rows[address] = row._replace(
-            membership=_membership(membership, node_id), voters=len(membership.voters)
-        )
+        is_foreign = are_different(row.cluster_id, node.cluster_id)  # a recovery keeps the node id
+        role = "" if is_foreign else _membership(membership, node_id)
+        rows[address] = row._replace(membership=role, voters=len(membership.voters))
         if len(rows) == len(wanted):
             _compare(node, [rows[known] for known in wanted], done)
 
@@ -135,7 +136,7 @@ def _compare(node: NodeContext, rows: list[PodStatus], done: Done[list[PodStatus
     newest = max(row.applied_index for row in ours)
     digests: dict[str, str] = {}
     reports: dict[str, Any] = {own_address: node.report()}
-    reporting = [r for r in ours if r.level >= LEVELS["report"] and r.node_id != node.raft.id]
+    reporting = [row for row in unique[1:] if row.cluster_id and row.level >= LEVELS["report"]]
     expected = len(reports) + len(reporting)
 
     def finish_if_complete() -> None:

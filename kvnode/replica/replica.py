@@ -66,9 +66,11 @@ from kvnode.replica.membership.parameters import autopilot_configuration
 from kvnode.replica.membership.peers import PeerFinder, serve_where
 from kvnode.replica.membership.quorum_check import QuorumCheck
 from kvnode.replica.membership.removal import Removal
+from kvnode.replica.membership.rivals import RivalSearch
 from kvnode.replica.membership.rollback import RollbackDetector
 from kvnode.replica.membership.scaling import Scaling
 from kvnode.replica.membership.step_down import StepDownMonitor
+from kvnode.replica.membership.supersession import Supersession
 from kvnode.replica.membership.upgrade import Upgrade
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.dispatcher import Dispatcher
@@ -81,6 +83,7 @@ from kvnode.replica.requests.service import Method, PeerService
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.replica.state.applier import Applier
 from kvnode.replica.state.digest_check import DigestChecker
+from kvnode.replica.state.fork_check import ForkCheck
 from kvnode.replica.state.history import HistoryTrimmer
 from kvnode.replica.state.housekeeping import Housekeeper
 from kvnode.replica.state.recovery import recover
@@ -167,6 +170,7 @@ class Replica:
         self._build_intake(node, lease_clock or scheduler.time)
         self._build_discovery(node, discover, tried)
         self._build_membership(node, scale)
+        self.rivals = RivalSearch(node, self.book, self.lag, self.supersession, discover)
         self._build_expiry(node)
         self.wall_clock = WallClock(node, wall_clock or scheduler.time, self.book.hello_of)
         self._build_dispatch(node, self.wall_clock.time)
@@ -257,6 +261,8 @@ class Replica:
             write_first=self._bootstrap_cluster,
         )
         self.rollback = RollbackDetector(node)
+        self.forks = ForkCheck(node)
+        self.supersession = Supersession(node, self.book)
         self.outage = OutageReport(node, self.contact)
 
     def _build_membership(self, node: NodeContext, scale: ScaleSource | None) -> None:
@@ -270,7 +276,7 @@ class Replica:
             node, self.book, self.leadership, self.membership_manager, self.scaling
         )
         self.lag = LagMonitor(node, self.intake.read, lambda peer: self.sender.busy_with == peer)
-        self.removal = Removal(node, self.formation, self.lag)
+        self.removal = Removal(node, self.formation, self.lag, self.supersession)
         self.scrubber = Scrubber(node, self.autopilot.query)
         self.quorum_check = QuorumCheck(node, self.book, self.autopilot.query)
         self.departure = Departure(
@@ -324,6 +330,7 @@ class Replica:
             wall_clock=wall_clock,
             has_lease=self.lease.holds,
         )
+        self.dispatcher.may_forward_to = self.forks.is_verified
 
     def _build_health_checks(self, node: NodeContext) -> None:
         """Build the timers that update the catalog, and attach all timers to the leader's clock."""
@@ -384,16 +391,19 @@ class Replica:
             self.receiver,
             self.removal,
             self.rollback,
+            self.forks,
             on_stepped=self.driver.wake_if_needed,
             on_hello=(
                 self.peers.on_hello,
                 self.rollback.on_hello,
+                self.forks.on_hello,
                 self.upgrade.on_hello,
                 self.formation.on_hello,
             ),
         )
         transport.is_removed = node.is_removed
         transport.is_rolled_back = self.rollback.is_rolled_back
+        transport.is_witness = self.rollback.is_witness
 
     def _bind_facade(self, node: NodeContext) -> None:
         """Bind the ``ReplicaFacade`` methods directly to components, which saves a call per request."""
@@ -443,6 +453,9 @@ class Replica:
             "offer_snapshot": self.snapshot_space.serve_offer,
             "request_snapshot": self.sender.serve_request,
             "restore_fits": partial(serve_fits, self.await_restore_prepared),
+            "has_entry": self.forks.serve_has_entry,
+            "standing": self.rivals.serve_standing,
+            "superseded": self.supersession.serve_superseded,
             "has_room": self.step_down_monitor.serve_has_space,
             "prepare": self.precomputer.serve_prepare,
             "prepare_command": self.precomputer.serve_prepare_command,
@@ -555,6 +568,11 @@ class Replica:
         leader = None if raft.leader_id is None else raft.membership.member(raft.leader_id)
         return "" if leader is None else current_address(self.node, self.book, leader)
 
+    @property
+    def history_conflict(self) -> str:
+        """A message for the operator while this node knows of a second history; otherwise empty."""
+        return self.rivals.problem or self.forks.problem or self.digest_checker.alarm
+
     def status(self) -> Status:
         """Return this node's current status."""
         node = self.node
@@ -566,7 +584,7 @@ class Replica:
             self.lag,
             copying=copying,
             problems=(
-                self.digest_checker.alarm,
+                self.history_conflict,
                 self.scrubber.problem,
                 VOLUME_FULL if node.is_volume_full else "",
                 node.write_refusal,
@@ -589,8 +607,9 @@ class Replica:
             self.receiver.discard_loaded()
         self.peers.refresh()
         self.formation.start()
+        self.supersession.start()
         if node.raft.membership.voters == {node.raft.id}:
-            node.raft.campaign()
+            self.rivals.before_serving(self._campaign)
         self._ticked_at = node.scheduler.time()
         node.scheduler.call_later(node.settings.tick_s, self._tick)
         node.wake()
@@ -610,7 +629,10 @@ class Replica:
     def _run_jobs(self, now: float) -> None:
         """Run the jobs that are due on every tick, on every sweep, and about once a second."""
         node = self.node
-        node.raft.tick()
+        if not node.is_suspended and not self.rivals.delays_startup:
+            node.raft.tick()
+        self.rivals.poll(now)
+        self.forks.poll()
         self.lease.tick()
         self.applier.apply_soon()
         self._watch_loop(now)
@@ -632,8 +654,9 @@ class Replica:
             self.lag.tick(SWEEP_TICKS, stalled_s)
             self._watch_disk(stalled_s)
             self._watch_isolation(stalled_s)
-            if node.cluster_id:
+            if node.cluster_id and not node.is_suspended:
                 self.outage.poll()
+                self.rollback.poll()
                 self.upgrade.run()
                 self.membership_manager.run(now)
                 self.autopilot.run(now)
@@ -767,14 +790,16 @@ class Replica:
         node.journal.save(hard_state, entries, node.if_durable(saved))
 
     def _campaign(self) -> None:
-        if not self.node.stopped and self.node.raft.leader_id is None:
-            self.node.raft.campaign()
-            self.node.wake()
+        node = self.node
+        if not node.stopped and not node.is_suspended and node.raft.leader_id is None:
+            node.raft.campaign()
+            node.wake()
 
     def step_snapshot(self, message: InstallSnapshot) -> None:
         """Pass a fully received, durable snapshot to the core, and act on its decision immediately."""
         try:
-            self.node.raft.step(message)
+            if not self.node.is_suspended:
+                self.node.raft.step(message)
         except MustStop as error:
             self.node.fail(error)
             return

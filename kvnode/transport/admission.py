@@ -6,12 +6,14 @@ from collections import OrderedDict
 from typing import Final
 
 from kvnode.feature_levels import version_too_old_message
-from kvnode.net.cluster_ids import is_successor
-from kvnode.ports import Hello
+from kvnode.net.cluster_ids import are_different, is_successor
+from kvnode.ports import Hello, TransportHandler
 from kvnode.raft.types import NodeId
-from kvnode.transport.handshake import PROTOCOL_OLDEST, Greeting, Lane, RejectReason
+from kvnode.transport.handshake import PROTOCOL_OLDEST, Greeting, Lane, RefusedFrame, RejectReason
 
 BOOTS_MAX: Final = 4096
+STANDING_LEVEL: Final = 3
+"""From this feature level on, nodes of different clusters may query each other on the ask lane (RC-76)."""
 
 
 def check_peer(
@@ -42,10 +44,11 @@ def check_peer(
             RejectReason.PROTOCOL,
             f"protocol {theirs.protocol}, oldest supported {PROTOCOL_OLDEST}",
         )
+    if are_different(ours.cluster_id, theirs.cluster_id):
+        may_query = lane is Lane.ASK and min(ours.level, theirs.level) >= STANDING_LEVEL
+        return None if may_query else (RejectReason.CLUSTER, _other_cluster(ours, theirs))
     if theirs.node_id == ours.node_id:
         return _check_own_id(ours, theirs, lane)
-    if ours.cluster_id and theirs.cluster_id and ours.cluster_id != theirs.cluster_id:
-        return RejectReason.CLUSTER, _other_cluster(ours, theirs)
     if removed:
         return RejectReason.REMOVED, "this node id was removed from the cluster"
     if rolled_back:
@@ -68,8 +71,8 @@ def _other_cluster(ours: Hello, theirs: Hello) -> str:
     """
     if is_successor(ours.cluster_id, theirs.cluster_id):
         return (
-            f"the cluster of {theirs.name} was replaced by kvnode operator recover; to join the "
-            f"recovered cluster, restart {theirs.name} with an empty data directory"
+            f"{ours.name} has left the cluster of {theirs.name} by kvnode operator recover; only if "
+            f"that cluster has lost its quorum for good, restart {theirs.name} with an empty data directory"
         )
     return f"cluster {theirs.cluster_id}, ours is {ours.cluster_id}"
 
@@ -103,6 +106,25 @@ def check_expected_node(ours: Hello, greeting: Greeting) -> tuple[RejectReason, 
     if greeting.expected and greeting.expected != ours.node_id:
         return RejectReason.IDENTITY, f"found node {ours.node_id}, expected {greeting.expected}"
     return None
+
+
+def obey_rejection(
+    handler: TransportHandler, ours: Hello, refused: RefusedFrame, lane: Lane, *, by_witness: bool
+) -> None:
+    """Report an authenticated rejection to the driver if it requires this node to stop.
+
+    "removed" and "rolled back" count only from this node's cluster, or from any cluster while it has none
+    (RC-47). A recovered cluster that is too old to compare standings replaces this one unconditionally.
+    """
+    theirs, reason = refused.cluster_id, refused.refusal
+    if is_successor(theirs, ours.cluster_id):
+        if lane is Lane.ASK and reason is RejectReason.CLUSTER:
+            handler.on_removed(theirs)
+    elif theirs and ours.cluster_id in ("", theirs):
+        if reason is RejectReason.REMOVED:
+            handler.on_removed(theirs)
+        elif reason is RejectReason.ROLLED_BACK and by_witness:
+            handler.on_rolled_back()
 
 
 class _LatestBoot:

@@ -10,7 +10,7 @@ from collections.abc import Callable
 import structlog
 
 from kvnode.errors import RemoteProtocolError
-from kvnode.net.cluster_ids import is_successor
+from kvnode.net.cluster_ids import is_related
 from kvnode.ports import Hello
 from kvnode.process.repeats import RepeatFilter
 from kvnode.raft.types import NodeId
@@ -98,8 +98,8 @@ class Reports:
 
     def other_cluster(self, host: str, theirs: str, ours: str) -> None:
         """Report that a node of another cluster is listening where a member was expected."""
-        # A recovered cluster expects to meet the nodes that it replaced, so the advice does not apply.
-        if not is_successor(ours, theirs) and self._may_log(f"other cluster {theirs}"):
+        # After a recovery, the nodes decide themselves which cluster continues.
+        if not is_related(ours, theirs) and self._may_log(f"other cluster {theirs}"):
             advice = (
                 "if this node's cluster was replaced by that one, move this node's data directory aside "
                 "and restart it (docs/operations/disaster-recovery.md); otherwise check --retry-join"

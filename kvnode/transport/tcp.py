@@ -19,13 +19,13 @@ from kvnode.errors import (
     RemoteProtocolError,
 )
 from kvnode.net.addresses import Address, parse_address
-from kvnode.net.cluster_ids import is_successor
+from kvnode.net.cluster_ids import are_different
 from kvnode.ports import Done, Hello, Timer, TransportHandler
 from kvnode.raft.messages import AppendEntries, InstallSnapshot, Message
 from kvnode.raft.types import NodeId, SnapshotMeta
 from kvnode.tls.listener import TlsListener
 from kvnode.tls.plain import PlainListener
-from kvnode.transport.admission import BootTracker, check_expected_node, check_peer
+from kvnode.transport.admission import BootTracker, check_expected_node, check_peer, obey_rejection
 from kvnode.transport.codec import TAGS, decode_message, encode_message
 from kvnode.transport.connection import PeerConnection
 from kvnode.transport.dialing import Dialer
@@ -58,7 +58,7 @@ class TcpTransport:
 
     Attributes:
         handler: The driver. Must be set before ``start``.
-        is_removed, is_rolled_back: Cheap checks of a peer, set by the driver (RC-47, RC-54).
+        is_removed, is_rolled_back, is_witness: Cheap checks of a peer, set by the driver (RC-47, RC-54).
         metrics: Counters.
         secrets: The peer secrets. A change applies to new connections only.
         tls: The TLS configuration, or None.
@@ -109,6 +109,7 @@ class TcpTransport:
         self.metrics = self.reports.metrics
         self.is_removed: Callable[[NodeId], bool] = _never_removed
         self.is_rolled_back: Callable[[Hello], bool] = lambda _hello: False
+        self.is_witness: Callable[[str], bool] = lambda _node_id: True
         self.port = 0
         check_hello(hello)
         self._hello = hello
@@ -192,13 +193,14 @@ class TcpTransport:
         if hello == self._hello:
             return
         check_hello(hello)
+        has_joined = hello.cluster_id != self._hello.cluster_id
         self._hello = hello
         for connection in list(self._connections):
             if not connection.is_greeted:
                 continue
             peer = connection.peer
             assert peer is not None, "greeted"
-            if hello.cluster_id and peer.cluster_id not in {"", hello.cluster_id}:
+            if has_joined and self._is_foreign(peer):
                 connection.refuse(RejectReason.CLUSTER, f"our cluster is now {hello.cluster_id}")
             else:
                 connection.resend_hello()
@@ -379,7 +381,7 @@ class TcpTransport:
         self._strangers.pop(connection, None)
         if not connection.dialed:
             self._accepted -= 1
-        if connection.peer is not None:
+        if connection.peer is not None and not self._is_foreign(connection.peer):
             self._boots.leave(connection.peer)
 
     def greet(
@@ -398,7 +400,7 @@ class TcpTransport:
         )
         if self.tls is not None and not connection.dialed:  # a dialer has checked the name already
             rejection = self.tls.check_certificate(connection.certificate, theirs) or rejection
-        if rejection is None:
+        if rejection is None and not self._is_foreign(theirs):
             if connection.peer is None:
                 rejection = self._boots.enter(theirs)
             else:
@@ -413,6 +415,8 @@ class TcpTransport:
         assert theirs is not None, "greeted"
         self._strangers.pop(connection, None)
         connection.deadline = float("inf")
+        if self._is_foreign(theirs):
+            return  # a recovered node keeps its id, so it must not be mistaken for the member
         connection.counters = self.metrics.peer(theirs.node_id)
         for other in list(self._connections):
             if other.peer is not None and self._boots.is_outdated(other.peer):
@@ -430,25 +434,18 @@ class TcpTransport:
     def refused(self, connection: PeerConnection, refused: RefusedFrame, *, proven: bool) -> None:
         """Handle a rejection by a peer.
 
-        "removed" and "rolled back" are trusted only on connections that *this node* dialed, and only
-        from its own cluster, or from any cluster while it has none (RC-47). A node that merely
-        connects, or lacks the secret, therefore cannot make this one give up its data. Any rejection
-        from a cluster that was recovered from this node's cluster counts as "removed".
+        It is trusted only on a connection that *this node* dialed. A node that merely connects, or lacks
+        the secret, therefore cannot make this one give up its data.
         """
         self.reports.refused_by_peer(connection.host, connection.expected, refused)
-        their_cluster = refused.cluster_id if connection.dialed and proven else ""
-        if not their_cluster:
+        if not connection.dialed or not proven or self.handler is None:
             return
-        ours = self._hello.cluster_id
-        is_replaced = is_successor(their_cluster, ours)
-        if not is_replaced and ours not in ("", their_cluster):
-            self.reports.other_cluster(connection.host, their_cluster, ours)
-            return
-        assert self.handler is not None, "started"
-        if is_replaced or refused.refusal is RejectReason.REMOVED:
-            self.handler.on_removed(their_cluster)
-        elif refused.refusal is RejectReason.ROLLED_BACK:
-            self.handler.on_rolled_back()
+        ours, lane = self._hello, connection.lane
+        assert lane is not None, "dialed"
+        if are_different(ours.cluster_id, refused.cluster_id):
+            self.reports.other_cluster(connection.host, refused.cluster_id, ours.cluster_id)
+        by_witness = self.is_witness(connection.expected)
+        obey_rejection(self.handler, ours, refused, lane, by_witness=by_witness)
 
     def raft_frame(self, connection: PeerConnection, frame: tuple[Any, ...]) -> None:
         """Decode Raft messages and deliver them to the driver, unless they come from another cluster."""
@@ -501,6 +498,9 @@ class TcpTransport:
         return incoming
 
     # --- helpers ----------------------------------------------------------------------------------
+
+    def _is_foreign(self, peer: Hello) -> bool:
+        return are_different(self._hello.cluster_id, peer.cluster_id)
 
     def _accepts_raft_from(self, sender: Hello) -> bool:
         ours = self._hello.cluster_id

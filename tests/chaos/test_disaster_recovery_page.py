@@ -166,6 +166,9 @@ async def test_page_recovers_from_a_survivor_and_from_a_backup(tmp_path: Path) -
         for number in range(20):
             await cluster.write(n2, "app/lost", str(number))
         lost_token = await operator.fencing_token("n2", "other-lock")
+        recover = "kvnode operator recover --data-dir data --yes"
+        too_early = await asyncio.to_thread(operator.type, n1, recover, "")
+        assert (too_early.code, "quorum on n2, n3" in too_early.stderr) == (1, True), too_early
         n2.kill()
         n3.kill()
         n2.wipe()
@@ -207,3 +210,19 @@ async def test_page_recovers_from_a_survivor_and_from_a_backup(tmp_path: Path) -
         await operator.follow(restore[3:])
         await operator.check_data(token["SecretID"])
         assert await operator.fencing_token("a1", "other-lock") > lost_token
+
+
+async def test_page_restores_a_volume_snapshot_while_the_agent_runs(tmp_path: Path) -> None:
+    nodes = n1, _, _, a1 = machines(tmp_path)
+    async with running(nodes, ssl.create_default_context(cafile=tmp_path / "ca.crt")) as cluster:
+        operator = Operator(cluster, tmp_path)
+        await operator.complete()
+        await cluster.write(a1, "key", "kept")
+        assert await cluster.get(n1, "key") == "kept"
+        n1.snapshot_volume(n1.directory / "data.snapshot")
+        await cluster.write(a1, "key", "undone")
+        undone_token = await operator.fencing_token("a1", "lock")
+
+        await operator.follow(steps("Restore a volume snapshot"))
+        assert [await cluster.get(node, "key") for node in nodes] == ["kept"] * 4
+        assert await operator.fencing_token("a1", "lock") > undone_token

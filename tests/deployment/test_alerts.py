@@ -76,6 +76,7 @@ HEALTHY: Series = {
     'kvnode_http_requests_total{route="/health/leader",status="503"}': "0+600x90",
     "kvnode_http_rejected_total": "7x90",
     "kvnode_peers_identity_conflicts_total": "1x90",
+    "kvnode_raft_history_conflict": "0x90",
     "kvnode_peers_secret_refused_total": "3x90",
     "kvnode_peers_tls_refused_total": "3x90",
     "kvnode_tls_certificate_expiry_seconds": "5000000x90",
@@ -100,6 +101,7 @@ SCENARIOS = {
         {"kvnode_raft_is_leader": "0x90", "kvnode_raft_leader_lost_seconds": "60x90"},
         5, "NoLeader NodeWithoutLeader",
     ),
+    "two clusters": Scenario({"kvnode_raft_history_conflict": "1x90"}, 5, "HistoryConflict"),
     "an election": Scenario({"kvnode_raft_is_leader": "1 1 0 1"}, 2),
     "one of three is down": Scenario(
         size(members=3, voters=3, peers=1, voters_connected=2), 20, "MemberUnreachable NoFailureTolerated"

@@ -238,3 +238,31 @@ async def test_leader_label_follows_the_leader(tmp_path: Path) -> None:
         await pods.cluster.until(label_and_route_show_the_leader, "its successor")
         assert labelled() != [first]
         assert pods.api.labels(first)["kvnode/leader"] == "false"
+
+
+@pytest.mark.soak
+async def test_first_pod_that_bootstrapped_again_leaves_the_service(tmp_path: Path) -> None:
+    """``kubectl scale`` keeps ``--bootstrap-expect=1``, so one lost claim creates a second cluster."""
+    async with statefulset(tmp_path, 3, replicas=1, flags=["--majority-wait-s=0"]) as pods:
+        cluster, first = pods.cluster, pods[0]
+        await pods.scale(3, expect=1)
+        await pods.become(0, 1, 2)
+        await cluster.write(first, "old", "1")
+        await pods.scale(0)
+        first.wipe()
+        await pods.scale(1, expect=1)
+        await cluster.write(first, "alone", "2")
+        await pods.scale(3, expect=1)
+        await pods.ready(1, 2)
+        assert "not ready" in await pods.until_readiness_contains(first, "second cluster")
+        assert "kvnode_raft_history_conflict 1" in (await pods.probe(first, "/metrics"))[1]
+        for pod in (first, pods[1]):
+            _, output = await pods.run(pod, "status")
+            assert "the one on kvnode-0 does not serve" in " ".join(output.split())
+        assert '"alone"' in (await pods.run(first, "kv", "export", "--stale"))[1]
+
+        assert await pods.stop(first.name) == [0]
+        first.wipe()
+        pods.start(0, expect=1)
+        await pods.ready()
+        assert await cluster.dump(first) == {"old": b"1"}

@@ -25,11 +25,12 @@ from kvnode.errors import (
     RemoteProtocolError,
     Timeout,
 )
+from kvnode.net.cluster_ids import are_different
 from kvnode.ports import Done, Hello, TransportHandler
 from kvnode.raft.messages import AppendEntries, Message
 from kvnode.raft.types import NodeId, SnapshotMeta
 from kvnode.transport import framing
-from kvnode.transport.admission import BootTracker, check_expected_node, check_peer
+from kvnode.transport.admission import BootTracker, check_expected_node, check_peer, obey_rejection
 from kvnode.transport.codec import (
     decode_error,
     decode_message,
@@ -39,7 +40,7 @@ from kvnode.transport.codec import (
     encode_meta,
 )
 from kvnode.transport.framing import HEADER_BYTES, RAFT, pack_messages, pack_payload, unpack_frame
-from kvnode.transport.handshake import Greeting, Lane, RejectReason
+from kvnode.transport.handshake import Greeting, Lane, RefusedFrame, RejectReason
 from kvnode.transport.snapshot_stream import CHUNK_SLACK_BYTES
 from kvnode.wire_limits import FRAME_BYTES_MAX
 from tests.support.clock import Event, NodeClock, World
@@ -411,6 +412,7 @@ class SimTransport:
         self.handler: TransportHandler
         self.is_removed: Callable[[NodeId], bool] = lambda _node: False
         self.is_rolled_back: Callable[[Hello], bool] = lambda _hello: False
+        self.is_witness: Callable[[str], bool] = lambda _node_id: True
         self.boots = BootTracker()
         self.stopped = False
         self.impostor = False
@@ -446,6 +448,11 @@ class SimTransport:
             removed=removed,
             rolled_back=rolled_back,
         )
+
+    def enter(self, peer: Hello) -> tuple[RejectReason, str] | None:
+        """Track the boot number of a peer, unless it belongs to another cluster."""
+        is_foreign = are_different(self._hello.cluster_id, peer.cluster_id)
+        return None if is_foreign else self.boots.enter(peer)
 
     def listens_to(self, sender: Hello) -> bool:
         """Return whether the sender's Raft messages and snapshots are delivered."""
@@ -674,7 +681,7 @@ class SimTransport:
                 return
             greeting = Greeting(self._hello, lane, expected)
             rejection = check_expected_node(there.hello, greeting) or there.check(self._hello, lane)
-            rejection = rejection or there.boots.enter(self._hello)
+            rejection = rejection or there.enter(self._hello)
             if rejection is not None:
                 cluster = there.hello.cluster_id
                 back(lambda: rejected(rejection[0], cluster))
@@ -685,7 +692,7 @@ class SimTransport:
             back(lambda: at_dialler(connection))
 
         def rejected(reason: RejectReason, cluster: str) -> None:
-            self.refused(reason, cluster)
+            self.refused(reason, cluster, lane, expected)
             finish(None, PeerUnreachable(f"refused: {reason.value}", took_effect="no"))
 
         def back(then: Callable[[], None]) -> None:
@@ -697,7 +704,7 @@ class SimTransport:
                 connection.abort("the greeting was lost")
                 return
             theirs = connection.listener_hello
-            rejection = self.check(theirs, lane, expected) or self.boots.enter(theirs)
+            rejection = self.check(theirs, lane, expected) or self.enter(theirs)
             if rejection is not None:
                 self.refuse(connection, rejection[0])
                 finish(None, PeerUnreachable(f"refused: {rejection[0].value}", took_effect="no"))
@@ -709,6 +716,8 @@ class SimTransport:
 
     def greeted(self, theirs: Hello, *, inbound: bool) -> None:
         """Handle a completed handshake or an updated ``Hello``."""
+        if are_different(self._hello.cluster_id, theirs.cluster_id):
+            return
         for connection in self._connections():
             peer = connection.hello_of(connection.other(self))
             if self.boots.is_outdated(peer):
@@ -730,19 +739,16 @@ class SimTransport:
                 there.refused,
                 reason,
                 cluster,
+                connection.lane,
+                self._hello.node_id,
                 clock=there.clock,
             )
         connection.abort("refused")
 
-    def refused(self, reason: RejectReason, cluster_id: str) -> None:
-        """Handle a rejection. A cluster member trusts only rejections from its own cluster."""
-        ours = self._hello.cluster_id
-        if not cluster_id or ours not in ("", cluster_id):
-            return
-        if reason is RejectReason.REMOVED:
-            self.handler.on_removed(cluster_id)
-        elif reason is RejectReason.ROLLED_BACK:
-            self.handler.on_rolled_back()
+    def refused(self, reason: RejectReason, cluster_id: str, lane: Lane, by: str) -> None:
+        """Handle a rejection by the node with the ID ``by``, which is empty if it is unknown."""
+        frame = RefusedFrame(reason, "", cluster_id)
+        obey_rejection(self.handler, self._hello, frame, lane, by_witness=self.is_witness(by))
 
     def _sweep(self) -> None:
         self.clock.call_later(1.0, self._sweep)

@@ -7,6 +7,7 @@ import base64
 import json
 import os
 import shutil
+import signal
 import socket
 import ssl
 import subprocess
@@ -139,6 +140,14 @@ class Node:
     @property
     def node_id(self) -> str:
         return str(json.loads((self.data / "identity.json").read_text())["identity"]["node_id"])
+
+    def snapshot_volume(self, target: Path) -> Path:
+        """Copy the data directory while the process is paused, like an atomic snapshot of its volume."""
+        self.signal(signal.SIGSTOP)
+        try:
+            return shutil.copytree(self.data, target)
+        finally:
+            self.signal(signal.SIGCONT)
 
     def wipe(self) -> None:
         """Delete the data directory, as if the volume were lost."""

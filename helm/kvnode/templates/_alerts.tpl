@@ -236,6 +236,16 @@
     summary: {{`"{{ $labels.pod }} is rejecting requests"`}}
     description: >-
       The node reached its limit on connections or concurrent requests.
+- alert: KvnodeHistoryConflict
+  expr: kvnode_raft_history_conflict{ {{- $pods -}} } == 1
+  for: 1m
+  labels:
+    severity: critical
+  annotations:
+    summary: {{`"{{ $labels.pod }} has found a second cluster, or a member with different data"`}}
+    description: >-
+      Each side may hold writes that the other lacks, so delete no volume yet. `kvnode status` names the side that
+      serves. Save the other side's keys with `kvnode kv export --stale`, and then replace its volumes.
 - alert: KvnodeDataCorrupt
   expr: max_over_time(kvnode_scrub_corrupt{ {{- $pods -}} }[15m]) == 1
   labels:

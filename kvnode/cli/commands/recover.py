@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import sys
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -14,6 +15,7 @@ from kvnode.errors import KvnodeError
 
 if TYPE_CHECKING:
     from kvnode.agent.disaster_recovery import RecoveredCluster, SurvivorReport
+    from kvnode.raft.types import Membership
 
 BUMP_INDEX: Final = 10**12
 """More than a cluster writes in 100 days at 100,000 writes per second."""
@@ -41,6 +43,12 @@ def recover(
             help="Number of indexes to skip; more than the lost nodes can have issued.",
         ),
     ] = BUMP_INDEX,
+    force: Annotated[
+        bool,
+        typer.Option(
+            "--force", help="Recover even if the old cluster has a quorum. Its servers then stop."
+        ),
+    ] = False,
     output: OutputOption = Output.text,
 ) -> None:
     """Turn a stopped node into a new cluster, after the data of the majority is lost.
@@ -67,7 +75,9 @@ def recover(
             print_message(_describe(found))
             if not yes:
                 _confirm(found.name)
-            result = survivor.recover(bump_index)
+            if not force and not found.is_interrupted:
+                _check_cluster_is_down(found.cluster_id, survivor.membership)
+            result = survivor.recover(bump_index, is_forced=force)
     except KvnodeError as error:
         raise typer.Exit(report(error)) from None
     print_message(_next_steps(found, result))
@@ -90,6 +100,7 @@ Data:           {found.keys} keys and {found.sessions} sessions{unapplied}
 Other servers:  {_names(found.other_servers)}
 Agents:         {_names(found.agents)}
 
+Recover only one node. The other nodes then join it.
 If another node has a higher term, or the same term and a higher index, recover that node instead.
 If a majority of the servers can come back with their data, start them instead: nothing is lost then.
 
@@ -112,6 +123,23 @@ def _confirm(name: str) -> None:
     typed = sys.stdin.readline() if sys.stdin is not None else ""
     if typed.strip() != name.strip():
         fail("the recovery was not confirmed, so nothing was changed; scripts can pass --yes")
+
+
+def _check_cluster_is_down(cluster_id: str, membership: Membership) -> None:
+    """Exit if the old cluster still has a quorum, and warn if it has been recovered already."""
+    from kvnode.agent.recovery_probe import find_running_servers  # loads the transport
+
+    running = asyncio.run(find_running_servers(cluster_id, membership))
+    if running.quorum:
+        fail(
+            f"the cluster still has a quorum on {', '.join(running.quorum)}, so nothing was changed. Start "
+            "this node to rejoin it. With --force, those servers stop and their newer writes are lost"
+        )
+    if running.recovered:
+        print_message(
+            f"\nWarning: a recovered cluster already runs on {', '.join(running.recovered)}. If the two "
+            "meet, one stops serving. To join it, start this node with an empty data directory."
+        )
 
 
 def _next_steps(found: SurvivorReport, result: RecoveredCluster) -> str:

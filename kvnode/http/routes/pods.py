@@ -93,9 +93,15 @@ def _summary_line(pods: list[PodStatus]) -> str:
     """Return the summary line, which states whether the pods' data digests agree (RC-74)."""
     reachable = [pod for pod in pods if pod.reachable]
     digests = {pod.digest for pod in reachable if pod.digest}
+    if len({pod.cluster_id for pod in reachable if pod.cluster_id}) > 1:
+        return f"{len(reachable)} of {len(pods)} pods reachable; THEY FORM DIFFERENT CLUSTERS"
     if len(digests) > 1:
         return f"{len(reachable)} of {len(pods)} pods reachable; THE DATA DIFFERS"
     if not digests:
         return f"{len(reachable)} of {len(pods)} pods reachable; no common index to compare"
     index = max(pod.digest_index for pod in reachable)
+    if missing := ", ".join(pod.name for pod in reachable if pod.cluster_id and not pod.digest):
+        return (
+            f"{len(reachable)} of {len(pods)} pods reachable; no common index to compare {missing}"
+        )
     return f"{len(reachable)} of {len(pods)} pods reachable; data equal at index {index}"

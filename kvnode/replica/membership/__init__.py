@@ -6,6 +6,8 @@ Joining:
   bootstraps, and ``manual_joins`` holds the addresses passed to ``/agent/join``.
 - ``admission``: handles join requests.
 - ``rollback``: detects and rejects nodes that run on an old copy of their volume.
+- ``rivals``: searches for a second cluster. ``precedence`` decides which one keeps serving, and
+  ``supersession`` takes the other one out of service.
 
 Normal operation:
 

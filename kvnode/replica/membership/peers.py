@@ -44,7 +44,7 @@ class PeerFinder:
         membership = node.raft.membership
         needed = [n for n in self._peers if membership.member(n) is not None] or list(self._peers)
         missing = [peer for peer in needed if not connected.get(peer)]
-        if needed and not missing:
+        if needed and not missing and membership.members:
             return
         self._request_addresses(missing, [peer for peer in needed if connected.get(peer)])
         if not node.settings.has_discovery:
@@ -63,15 +63,14 @@ class PeerFinder:
         self._discover(on_discovered)
 
     def _repeat_join_request(self, addresses: list[str]) -> None:
-        """Repeat the join request if this node was admitted but has had no contact with the cluster
-        since.
+        """Repeat the join request if this node was admitted but no leader has contacted it since.
 
         Its log is empty, so it knows no member to dial. It may have been removed before any member
         dialed it, in which case the contacted node reports that (RC-47). If it is still a member, the
         request has no effect.
         """
         node = self._node
-        if node.raft.membership.members or any(node.transport.connected().values()):
+        if node.raft.membership.members or node.raft.leader_id is not None:
             return
         address = node.rng.choice(addresses)
         payload = join_request(node)

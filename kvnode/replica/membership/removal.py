@@ -1,18 +1,21 @@
-"""Stops a node that was removed from its cluster (RC-47), or whose cluster was replaced by a recovery."""
+"""Stops a node that was removed from its cluster (RC-47)."""
 
 from __future__ import annotations
 
-from kvnode.errors import ClusterReplaced, Removed
+from kvnode.errors import Removed
 from kvnode.net.cluster_ids import is_successor
 from kvnode.replica.membership.formation import Formation
 from kvnode.replica.membership.lag import LagMonitor
+from kvnode.replica.membership.supersession import Supersession
 from kvnode.replica.node import NodeContext
 
 
 class Removal:
     """Records that this node id is retired, so that the next start joins with a new one."""
 
-    def __init__(self, node: NodeContext, formation: Formation, lag: LagMonitor) -> None:
+    def __init__(
+        self, node: NodeContext, formation: Formation, lag: LagMonitor, supersession: Supersession
+    ) -> None:
         """Store the dependencies.
 
         ``formation`` decides whether an empty node may start over, and ``lag`` knows whether this node
@@ -21,6 +24,7 @@ class Removal:
         self._node = node
         self._formation = formation
         self._lag = lag
+        self._supersession = supersession
         self.is_known = False
         self.is_stored = False
         self.pending_leaves = 0
@@ -32,7 +36,7 @@ class Removal:
         if node.stopped or self.is_known:
             return
         if is_successor(cluster_id, node.cluster_id):
-            self._replaced(cluster_id)
+            self._supersession.yield_to(cluster_id)
             return
         if not node.cluster_id and not self._formation.may_start_over(cluster_id):
             return
@@ -44,22 +48,6 @@ class Removal:
         node.state, node.reason = "removed", "the cluster removed this node"
         node.trace("removed_from_cluster", {"term": node.raft.term})
         node.identity.set_aside(node.if_durable(lambda: self._end(served)))
-
-    def _replaced(self, successor: str) -> None:
-        """Leave a cluster that a disaster recovery has replaced.
-
-        A server stops, because the old majority must not accept writes alongside the new cluster. It
-        keeps its data, which may be the only copy of the lost writes. A read replica quarantines its
-        data and rejoins immediately.
-        """
-        node = self._node
-        text = f"kvnode operator recover has replaced this node's cluster with {successor}"
-        node.trace("cluster_replaced", {"successor": successor})
-        if not node.settings.read_replica or node.raft.id in node.raft.membership.voters:
-            node.fail(ClusterReplaced(text))
-            return
-        self.is_known = True
-        node.identity.set_aside(node.if_durable(lambda: node.fail(Removed(text, served=False))))
 
     def _leave(self) -> None:
         """Record a removal that this node has requested. ``leave`` or ``departure`` then continues."""

@@ -12,17 +12,17 @@ two ways:
 
 A member of its cluster rejects the node with that reason, and the node stops. A marker file prevents
 further starts until an operator empties the directory or ``--heal-corruption`` quarantines it (decision
-0008).
+0008). A read replica cannot stop a server. If a majority of the voters was rolled back, it rejoins instead.
 
-One case goes undetected: a copy taken during the node's latest run, if the node has acknowledged no
-newer entries to the current leader.
+One case goes undetected here: a copy taken during the node's latest run, if the node has acknowledged no
+newer entries to the current leader. If that loses committed entries, ``state.fork_check`` notices.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-from kvnode.errors import KvnodeError, MustStop, VolumeRolledBack
+from kvnode.errors import VolumeRolledBack
 from kvnode.ports import Hello, PeerBoot
 from kvnode.raft.types import NodeId
 from kvnode.replica.node import NodeContext
@@ -46,10 +46,18 @@ class RollbackDetector:
             peer.node_id: peer for peer in node.identity.record.peers
         }
         self._saving = False
-        self._fencing = False
+        self._rejected: frozenset[NodeId] = frozenset()
+        """The voters whose latest handshake came from an old copy."""
 
     def is_rolled_back(self, hello: Hello) -> bool:
         """Whether the sender of ``hello`` runs on an old copy of its volume."""
+        is_old = self._is_old_copy(hello)
+        sender = {hello.node_id}
+        rejected = self._rejected | sender if is_old else self._rejected - sender
+        self._rejected = rejected & self._node.raft.membership.voters
+        return is_old
+
+    def _is_old_copy(self, hello: Hello) -> bool:
         node = self._node
         if not node.cluster_id or hello.cluster_id != node.cluster_id:
             return False
@@ -114,12 +122,18 @@ class RollbackDetector:
     def on_rejected_as_rolled_back(self) -> None:
         """Mark the data directory and stop, because a member reported that this volume is an old copy."""
         node = self._node
-        if self._fencing or node.stopped:
-            return
-        self._fencing = True
-        node.trace("volume_rolled_back", {"term": node.raft.term})
+        if not node.stopped and not node.is_suspended:
+            node.trace("volume_rolled_back", {"term": node.raft.term})
+            node.fail_permanently(VolumeRolledBack(ROLLED_BACK))
 
-        def fenced(error: KvnodeError | None) -> None:
-            node.fail(error if isinstance(error, MustStop) else VolumeRolledBack(ROLLED_BACK))
+    def is_witness(self, node_id: str) -> bool:
+        """Whether a rejection by this peer stops this node. ``node_id`` is empty if the peer is unknown."""
+        membership = self._node.raft.membership
+        return node_id not in membership.read_replicas if node_id else not membership.members
 
-        node.identity.fence(ROLLED_BACK, fenced)
+    def poll(self) -> None:
+        """On a read replica, rejoin if it has no leader because it rejects a majority of the voters."""
+        node = self._node
+        is_stranded = node.is_read_replica and node.raft.leader_id is None
+        if is_stranded and 2 * len(self._rejected) > len(node.raft.membership.voters):
+            node.rejoin("a majority of the servers runs on old copies of their volumes")

@@ -11,7 +11,7 @@ from typing import Final
 from kvnode.catalog.growth import GrowthGuard
 from kvnode.errors import KvnodeError, NotLeader, NotNow, Overloaded
 from kvnode.ports import JOURNAL_CALLS_MAX, Done
-from kvnode.raft.types import Index
+from kvnode.raft.types import Index, NodeId
 from kvnode.replica.codec import MAY_BE_NEW, STAMP_LEVEL, encode, stamp_prefix
 from kvnode.replica.facade import LINEARIZABLE
 from kvnode.replica.node import NodeContext
@@ -113,6 +113,8 @@ class Dispatcher:
         self._wall_clock = wall_clock
         self.on_report: Callable[[Command, int], None] = lambda _command, _index: None
         """Called with each appended command that may update a health check, and its log index."""
+        self.may_forward_to: Callable[[NodeId], bool] = lambda _leader: True
+        """Whether a leader is known to continue this node's history (RC-77)."""
         self._growth = GrowthGuard(node.store)
         self._writes = Arrivals(node)
         self._reads = Arrivals(node)
@@ -143,7 +145,8 @@ class Dispatcher:
             # Expire overdue requests first. No deadline applies to a write in flight, so it could
             # otherwise be resent indefinitely.
             pending.sweep(node.scheduler.time(), raft.log.commit_index, has_leader=True)
-            self._forwarder.flush(leader)
+            if self.may_forward_to(leader):
+                self._forwarder.flush(leader)
 
     def propose_stragglers(self) -> None:
         """Propose the short writes that are waiting for a batch. Called on each tick, before timers

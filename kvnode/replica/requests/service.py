@@ -6,7 +6,8 @@ from collections.abc import Callable, Mapping
 from types import GeneratorType
 from typing import Any, Final
 
-from kvnode.errors import KvnodeError, NotLeader, RemoteProtocolError
+from kvnode.errors import KvnodeError, NotLeader, PeerUnreachable, RemoteProtocolError
+from kvnode.net.cluster_ids import are_different
 from kvnode.ports import Done, Hello
 from kvnode.replica.node import NodeContext
 from kvnode.scheduling.budget import WorkQueue
@@ -17,7 +18,9 @@ Method = Callable[[Hello, Any, Done[Any]], None]
 unvalidated. To build a large response in slices, pass the callback a generator that returns it.
 """
 
-FOR_ANY_NODE = frozenset({"who", "pledge", "join", "invite", "pod", "digest", "lead"})
+_FOR_OTHER_CLUSTERS = frozenset({"pod", "standing", "report"})
+"""Methods that only describe this node. They are also the only ones that a suspended node serves."""
+FOR_ANY_NODE = _FOR_OTHER_CLUSTERS | {"who", "pledge", "join", "invite", "digest", "lead"}
 FOR_MEMBERS = frozenset(
     {
         "write",
@@ -33,7 +36,8 @@ FOR_MEMBERS = frozenset(
         "upgrade",
         "has_room",
         "value",
-        "report",
+        "has_entry",
+        "superseded",
         "time",
         "prepare",
         "prepare_command",
@@ -60,6 +64,9 @@ LEVELS: Final = {
     "restore_fits": 3,
     "offer_snapshot": 3,
     "request_snapshot": 3,
+    "standing": 3,
+    "superseded": 3,
+    "has_entry": 3,
 }
 """The feature level of each method or behaviour that version 0.1.0 lacks. Use one only with peers whose
 ``Hello.level`` is high enough. "write of a large deletion" means that the peer allows extra time for a
@@ -91,6 +98,11 @@ class PeerService:
         if method is None:
             fail(RemoteProtocolError(f"unknown method {name!r}"))
         elif name in FOR_MEMBERS and (not node.cluster_id or sender.cluster_id != node.cluster_id):
+            fail(NotLeader(None))
+        elif name not in _FOR_OTHER_CLUSTERS and are_different(sender.cluster_id, node.cluster_id):
+            text = f"refused: cluster {sender.cluster_id}, ours is {node.cluster_id}"
+            fail(PeerUnreachable(text, took_effect="no"))
+        elif name not in _FOR_OTHER_CLUSTERS and node.is_suspended:
             fail(NotLeader(None))
         elif name in _BY_THE_LEADER and not node.is_leader:
             fail(NotLeader(node.raft.leader_id))

@@ -10,6 +10,7 @@
 - ``history``: trims the change history. ``purges``: removes purged values from the files.
 - ``scrubber``: verifies the files in the background.
 - ``digest_check``: verifies that all members have the same data.
+- ``fork_check``: detects that the cluster has lost entries that this node has committed.
 
 The store is never ahead of the log, and nothing is applied while a snapshot or a restore replaces the
 store (RC-38).

@@ -2,7 +2,7 @@
 
 The leader picks an index that it applied one interval ago, so that healthy members have applied it too,
 and requests each member's digest at that index. A member that differs from a majority of the voters
-stops with an error, even if it is the leader. If no digest has a majority, the correct one is unknown,
+stops for good, even if it is the leader. If no digest has a majority, the correct one is unknown,
 so the leader only raises an alarm.
 """
 
@@ -103,11 +103,10 @@ class DigestChecker:
                 if own is not None and own != digest:
                     node.trace("digest_mismatch", {"index": index, "member": node.raft.id})
                     self._stop(index)
-                    return
         done(True, None)
 
     def _stop(self, index: int) -> None:
-        self._node.fail(
+        self._node.fail_permanently(
             StateDiverged(
                 f"this node's data at index {index} differs from that of a majority of the voters"
             )

@@ -158,7 +158,6 @@ def test_node_responds_to_a_leader_whose_removal_was_rolled_back() -> None:
     assert peers(lonely) == ["n1", "n2"]
 
 
-@fails_with(PeerFinder.poll, "self._repeat_join_request(addresses)", "pass")
 def test_learner_removed_before_any_contact_learns_of_its_removal() -> None:
     """Its log is empty, so it knows no member to dial, and no member dials it any more.
 
@@ -180,6 +179,7 @@ def test_learner_removed_before_any_contact_learns_of_its_removal() -> None:
     cluster.until(lambda: new.stored_identity.set_aside, 20.0)
 
 
+@fails_with(PeerFinder.poll, "self._repeat_join_request(addresses)", "pass")
 def test_learner_whose_admission_was_rolled_back_joins_again() -> None:
     """The leader that admitted it was replaced, and the entry was overwritten (thesis §4.1)."""
     cluster = Cluster(3).found()

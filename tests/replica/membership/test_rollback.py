@@ -13,18 +13,7 @@ from kvnode.errors import CorruptLog, VolumeRolledBack
 from kvnode.replica.facade import Consistency
 from tests.support.cluster import Cluster, Machine
 from tests.support.disk import DATA
-
-
-def image(machine: Machine) -> tuple[Any, Any]:
-    """Return a copy of the machine's volume."""
-    return machine.disk.image(), machine.engines.copy_disk()
-
-
-def restore(machine: Machine, old: tuple[Any, Any]) -> None:
-    machine.kill()
-    machine.disk.restore(old[0])
-    machine.engines.restore(old[1])
-    machine.start()
+from tests.support.mistakes import image, restore
 
 
 def restart(cluster: Cluster, machine: Machine) -> None:

@@ -6,11 +6,13 @@ from typing import Any
 
 import pytest
 
-from kvnode.errors import StateDiverged
+from kvnode.errors import CorruptLog, StateDiverged
 from kvnode.ports import Hello
 from kvnode.raft.types import NodeId
+from kvnode.replica.state.digest_check import DigestChecker
 from kvnode.store.encoding.records import DIGEST_MASK
 from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.planted import fails_with
 
 pytestmark = pytest.mark.slow
 
@@ -53,6 +55,7 @@ def test_equal_data_raises_no_alarm() -> None:
         assert machine.replica.status().reason == ""
 
 
+@fails_with(DigestChecker._stop, "fail_permanently", "fail", pytest.fail.Exception)
 def test_follower_that_differs_from_the_majority_stops_with_an_error() -> None:
     cluster = start()
     wrong = cluster.machines[2]
@@ -63,6 +66,9 @@ def test_follower_that_differs_from_the_majority_stops_with_an_error() -> None:
     assert [e["member"] for e in cluster.machines[0].events("digest_mismatch")][:1] == ["n2"]
     assert wrong.replica.status().state == "failed"
     assert [machine.fatal for machine in cluster.machines[:2]] == [None, None]
+    wrong.kill()
+    with pytest.raises(CorruptLog, match="differs from that of a majority"):
+        wrong.start()
 
 
 def test_a_leader_that_differs_from_a_majority_stops() -> None:
@@ -137,5 +143,7 @@ def test_only_a_valid_report_from_the_leader_stops_a_node(payload: Any) -> None:
     cluster.machines[0].transport.request(NodeId("n1"), "diverged", payload, 1.0, completion)
     cluster.until(lambda: completion.calls)
     assert n1.fatal is None
-    assert not report_divergence(n1, leader, [index, "00"]).calls
+    report_divergence(n1, leader, [index, "00"])
+    assert n1.replica.status().state == "suspended"
+    cluster.until(lambda: n1.fatal)
     assert isinstance(n1.fatal, StateDiverged)

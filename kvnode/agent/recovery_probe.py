@@ -1,0 +1,77 @@
+"""Finds out whether the cluster that ``kvnode operator recover`` would replace still runs.
+
+The command has neither certificates nor the peer secret. A node that rejects it for that reason still
+reports its cluster ID, which is enough to count the running voters.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import uuid
+from functools import partial
+from typing import Final, NamedTuple
+
+from kvnode.errors import KvnodeError
+from kvnode.net.cluster_ids import is_related, is_successor
+from kvnode.ports import Hello
+from kvnode.raft.types import Member, Membership, NodeId
+from kvnode.replica.futures import wait_for
+from kvnode.transport.handshake import PROTOCOL, RefusedFrame
+from kvnode.transport.reports import Reports
+from kvnode.transport.tcp import TcpTransport
+
+QUERY_TIMEOUT_S: Final = 3.0
+
+
+class RunningServers(NamedTuple):
+    """The names of the servers that responded at their last known addresses."""
+
+    quorum: list[str]
+    """Servers of the survivor's cluster, if they include a leader or can elect one. Otherwise empty."""
+    recovered: list[str]
+    """Servers of a cluster that another recovery has created."""
+
+
+class _Rejection(Reports):
+    """Records the cluster ID in a rejection instead of logging it."""
+
+    cluster_id = ""
+
+    def refused_by_peer(self, host: str, expected: str, refused: RefusedFrame) -> None:
+        self.cluster_id = refused.cluster_id
+
+
+async def find_running_servers(cluster_id: str, membership: Membership) -> RunningServers:
+    """Query the servers in a survivor's membership."""
+    servers = [m for m in membership.members if m.node_id not in membership.read_replicas]
+    responses = list(zip(servers, await asyncio.gather(*map(_query, servers)), strict=True))
+    ours = {server: leads for server, (found, leads) in responses if found == cluster_id}
+    voters = {server.address for server in ours if server.node_id in membership.voters}
+    has_quorum = any(ours.values()) or 2 * len(voters) > len(membership.voters)
+    recovered = {
+        server.name
+        for server, (found, _) in responses
+        if is_related(found, cluster_id) and not is_successor(cluster_id, found)
+    }
+    names = {server.name for server in ours}
+    return RunningServers(sorted(names) if has_quorum else [], sorted(recovered - names))
+
+
+async def _query(server: Member) -> tuple[str, bool]:
+    """Return the ID of the cluster that a server takes part in, if any, and whether it is the leader."""
+    transport = TcpTransport(
+        Hello(PROTOCOL, "", NodeId(str(uuid.uuid4())), "recover", 1, "", "", 0)
+    )
+    transport.reports = rejection = _Rejection(transport.loop.time)
+    request = partial(transport.request_address, server.address)
+    cluster_id = ""
+    try:
+        async with asyncio.timeout(QUERY_TIMEOUT_S):
+            hello, _ = await wait_for(partial(request, "who", None, QUERY_TIMEOUT_S))
+            cluster_id = hello.cluster_id
+            await wait_for(partial(request, "lead", None, QUERY_TIMEOUT_S))
+    except (KvnodeError, TimeoutError):
+        return cluster_id or rejection.cluster_id, False
+    finally:
+        await transport.close()
+    return cluster_id, True

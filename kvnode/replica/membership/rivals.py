@@ -1,0 +1,247 @@
+"""Searches for a second cluster among the addresses at which this node expects its own (RC-76).
+
+A *round* queries each discovered address and each member's address at which no member is connected. If
+a node of another cluster responds, the two exchange their standings, and ``precedence`` decides on each
+side. A node that is the only voter completes a round before it serves, because no election delays it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
+
+from kvnode.errors import KvnodeError, RemoteProtocolError
+from kvnode.net.addresses import is_ip
+from kvnode.net.cluster_ids import are_different, is_related
+from kvnode.ports import Done, Hello
+from kvnode.raft.types import NodeId
+from kvnode.replica.membership.addresses import AddressBook
+from kvnode.replica.membership.lag import LagMonitor
+from kvnode.replica.membership.precedence import Standing, must_yield
+from kvnode.replica.membership.supersession import Supersession
+from kvnode.replica.node import NodeContext
+from kvnode.store.encoding.catalog import MEMBER_SERVICE
+
+QUERY_TIMEOUT_S: Final = 2.0
+QUERIES_MAX: Final = 16
+"""Maximum number of addresses per round. Further ones take turns."""
+INTERVAL_S: Final = 2.0
+IDLE_INTERVAL_S: Final = 30.0
+"""The interval between rounds while every address belongs to a connected member."""
+STARTUP_WAIT_S: Final = 3.0
+"""The longest time for which the first round delays the only voter."""
+
+
+class _Rival(NamedTuple):
+    """A node of another cluster."""
+
+    hello: Hello
+    is_listed: bool
+    """Whether discovery supplied its address."""
+
+
+class RivalSearch:
+    """Runs the rounds of one node, and responds to those of other clusters."""
+
+    def __init__(
+        self,
+        node: NodeContext,
+        book: AddressBook,
+        lag: LagMonitor,
+        supersession: Supersession,
+        discover: Callable[[Done[list[str]]], None],
+    ) -> None:
+        self._node = node
+        self._book = book
+        self._lag = lag
+        self._supersession = supersession
+        self._discover = discover
+        self._seeds: list[str] = []
+        self._owners: dict[str, NodeId] = {}
+        """The node of this cluster that last responded at each address."""
+        self._rivals: dict[str, _Rival] = {}
+        self._queried_at: dict[str, float] = {}
+        self._open = 0
+        """The number of lookups and queries that the current round waits for."""
+        self._round_at = float("-inf")
+        self._idle_until = 0.0
+        self._role = (False, False)
+        """Whether this node was serving, and whether it was the leader, at the start of the last round."""
+        self._after_round: Callable[[], None] | None = None
+
+    @property
+    def problem(self) -> str:
+        """A message for the operator while two clusters exist; otherwise empty."""
+        if self._supersession.problem or not self._rivals:
+            return self._supersession.problem
+        names = sorted({rival.hello.name for rival in self._rivals.values()})
+        return f"a second cluster runs on {', '.join(names)}"
+
+    @property
+    def delays_startup(self) -> bool:
+        """Whether the node must not campaign yet."""
+        return self._after_round is not None
+
+    def before_serving(self, then: Callable[[], None]) -> None:
+        """Call ``then`` after the first round, or after ``STARTUP_WAIT_S``."""
+        self._after_round = then
+        self._node.scheduler.call_later(STARTUP_WAIT_S, self._end_startup)
+        self.poll(self._node.scheduler.time())
+
+    def _end_startup(self) -> None:
+        then, self._after_round = self._after_round, None
+        if then is not None:
+            then()
+
+    def poll(self, now: float) -> None:
+        """Start a round if one is due. Called on every tick."""
+        node = self._node
+        if self._open or not node.cluster_id or node.is_suspended:
+            return
+        has_leader = node.raft.leader_id is not None
+        if has_leader and node.raft.id not in node.raft.membership.voters:
+            self._rivals.clear()  # hundreds of agents need not repeat the voters' search
+            return
+        role = (self._is_serving, node.is_leader)
+        if now < self._round_at + INTERVAL_S and (role == self._role or not self._rivals):
+            return
+        is_complete = has_leader and all(node.transport.connected().values())
+        if is_complete and now < self._idle_until:
+            self._round_at = now
+            return
+        self._round_at, self._role, self._open = now, role, 1
+        if node.settings.has_discovery:
+            self._discover(self._query_all)
+        else:
+            self._query_all([], None)
+
+    def _query_all(self, seeds: list[str] | None, _error: KvnodeError | None) -> None:
+        if self._node.stopped:
+            return
+        self._seeds = seeds or self._seeds
+        addresses = self._unexplained_addresses()
+        self._idle_until = 0.0 if addresses else self._round_at + IDLE_INTERVAL_S
+        self._rivals = {at: rival for at, rival in self._rivals.items() if at in addresses}
+        self._queried_at = {at: self._queried_at.get(at, float("-inf")) for at in addresses}
+        for address in sorted(addresses, key=self._queried_at.__getitem__)[:QUERIES_MAX]:
+            self._queried_at[address] = self._round_at
+            self._query(address, "pod", None, self._on_pod)
+        self._finish_step()
+
+    def _unexplained_addresses(self) -> list[str]:
+        """Return the addresses at which no connected member is known to listen, those of agents last."""
+        node, book = self._node, self._book
+        membership = node.raft.membership
+        agents = membership.read_replicas
+        present = {peer for peer, is_up in node.transport.connected().items() if is_up}
+        present |= agents if node.raft.id in agents else {node.raft.id}
+        members = sorted(membership.members, key=lambda member: member.node_id in agents)
+        addresses = dict.fromkeys([*self._seeds, *map(book.address, members)])
+        self._owners = {at: owner for at, owner in self._owners.items() if at in addresses}
+        explained = {node.transport.hello.address, ""}
+        explained |= {book.address(member) for member in members if member.node_id in present}
+        explained |= {at for at, owner in self._owners.items() if owner in present}
+        return [address for address in addresses if address not in explained]
+
+    def _query(
+        self, address: str, method: str, payload: Any, then: Callable[[str, Hello, Any], None]
+    ) -> None:
+        def on_response(value: tuple[Hello, Any] | None, _error: KvnodeError | None) -> None:
+            if value is None:
+                self._rivals.pop(address, None)
+            elif not self._node.stopped:
+                then(address, *value)
+            self._finish_step()
+
+        self._open += 1
+        self._node.transport.request_address(address, method, payload, QUERY_TIMEOUT_S, on_response)
+
+    def _finish_step(self) -> None:
+        self._open -= 1
+        if not self._open:
+            self._end_startup()
+
+    def _on_pod(self, address: str, hello: Hello, _status: Any) -> None:
+        node = self._node
+        known = self._rivals.pop(address, None)
+        if not are_different(hello.cluster_id, node.cluster_id):
+            self._owners[address] = hello.node_id
+            return
+        is_listed = address in self._seeds and not _is_misdirected(address, hello.address)
+        if not is_listed and not is_related(hello.cluster_id, node.cluster_id):
+            return  # a stranger has taken over the address of a member
+        self._rivals[address] = _Rival(hello, is_listed)
+        if known is None:
+            node.trace("second_cluster_found", {"name": hello.name, "cluster": hello.cluster_id})
+        self._query(address, "standing", tuple(self._standing(hello)), self._on_standing)
+
+    def _on_standing(self, _address: str, hello: Hello, payload: Any) -> None:
+        self._compare(hello, payload)
+
+    def serve_standing(self, sender: Hello, payload: Any, done: Done[Any]) -> None:
+        """Handle ``standing``: compare the sender's cluster with this one, and describe this one."""
+        if not self._compare(sender, payload):
+            done(None, RemoteProtocolError("malformed standing"))
+            return
+        ours = self._standing(sender)
+        self._idle_until = 0.0
+        if not ours.has_found_peer and sender.address in self._unexplained_addresses():
+            self._round_at = float("-inf")
+        lists_peer = ours.lists_peer or sender.address in self._seeds
+        done(tuple(ours._replace(lists_peer=lists_peer)), None)
+
+    def _compare(self, peer: Hello, payload: Any) -> bool:
+        """Yield to the peer's cluster if necessary. Return False if its standing is invalid."""
+        theirs = Standing.parse(payload)
+        if (
+            theirs is None
+            or theirs.cluster_id != peer.cluster_id
+            or not are_different(peer.cluster_id, self._node.cluster_id)
+        ):
+            return False
+        if must_yield(self._standing(peer), theirs):
+            self._supersession.yield_to(peer.cluster_id)
+        return True
+
+    @property
+    def _is_serving(self) -> bool:
+        raft = self._node.raft
+        has_caught_up = bool(self._lag.start_index) or raft.has_term_commit
+        return has_caught_up and raft.leader_id is not None and raft.id in raft.membership.voters
+
+    def _standing(self, peer: Hello) -> Standing:
+        node = self._node
+        raft, meta = node.raft, node.store.meta
+        voters = raft.membership.voters
+        is_alone = voters == {raft.id}
+        found = [r for r in self._rivals.values() if r.hello.cluster_id == peer.cluster_id]
+        # After a power failure, the store of a starting node may lack acknowledged writes.
+        may_have_writes = self.delays_startup and meta.applied_index < raft.log.last_index
+        recovered_at = node.identity.record.tentative_index
+        is_unchanged = max(meta.kv_index, meta.session_index, 1) <= recovered_at
+        services = node.store.catalog().services
+        return Standing(
+            cluster_id=node.cluster_id,
+            is_superseded=node.is_suspended,
+            is_serving=self._is_serving,
+            has_leader=raft.leader_id is not None,
+            is_read_replica=node.is_read_replica,
+            is_in_charge=is_alone or raft.has_term_commit,
+            # Only the survivor knows, so the nodes that are joining it assume the weaker standing.
+            is_tentative=is_unchanged if is_alone else len(voters) <= 1,
+            has_data=bool(meta.kv_index)
+            or may_have_writes
+            or any(service.name != MEMBER_SERVICE for service in services()),
+            voters=len(voters),
+            last_index=raft.log.last_index,
+            has_found_peer=bool(found),
+            lists_peer=any(rival.is_listed for rival in found),
+            has_peer_name=raft.membership.by_name(peer.name) is not None,
+        )
+
+
+def _is_misdirected(dialed: str, advertised: str) -> bool:
+    """Return whether a host name led to a node that has another name, as an outdated DNS record does."""
+    hosts = [address.rpartition(":")[0].strip("[].").lower() for address in (dialed, advertised)]
+    short, long = sorted(hosts, key=len)
+    return not any(map(is_ip, hosts)) and not f"{long}.".startswith(f"{short}.")

@@ -1,0 +1,78 @@
+"""Takes a node out of service for good, because another cluster has precedence over its own (RC-76).
+
+The decision is stored in the node's identity, so it also holds after a restart while the other cluster is
+unreachable. A server keeps its data, which may be the only copy of some writes. If the operator replaced its
+cluster by a recovery, it exits. Otherwise it keeps running without a leader, so that it can report the
+conflict and serve stale reads. A read replica quarantines its data and joins the other cluster.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from kvnode.errors import ClusterReplaced
+from kvnode.net.cluster_ids import are_different, is_successor
+from kvnode.ports import Done, Hello
+from kvnode.replica.membership.addresses import AddressBook
+from kvnode.replica.node import NodeContext
+from kvnode.replica.requests.service import LEVELS
+
+_CLUSTER_ID_LEN_MAX = 512
+
+
+class Supersession:
+    """Records and enforces that this node's cluster has yielded to another one."""
+
+    def __init__(self, node: NodeContext, book: AddressBook) -> None:
+        self._node = node
+        self._book = book
+        self.problem = ""
+        """A message for the operator once this node has yielded; otherwise empty."""
+
+    def start(self) -> None:
+        """Enforce the decision of an earlier process."""
+        if winner := self._node.identity.record.superseded_by:
+            self.yield_to(winner)
+
+    def yield_to(self, winner: str) -> None:
+        """Stop serving in favor of the cluster with the ID ``winner``. A leader notifies its members."""
+        node = self._node
+        if node.stopped or node.is_suspended:
+            return
+        if node.is_leader:
+            self._notify_members(winner)
+        is_replaced = is_successor(winner, node.cluster_id)
+        if is_replaced:
+            self.problem = f"kvnode operator recover has replaced this node's cluster with {winner}"
+            node.trace("cluster_replaced", {"successor": winner})
+        else:
+            self.problem = f"this node has stopped serving in favor of a second cluster, {winner}"
+            node.trace("cluster_superseded", {"cluster": winner})
+        if node.is_read_replica:
+            node.rejoin(self.problem)
+            return
+
+        def stored() -> None:
+            if is_replaced:
+                node.fail(ClusterReplaced(self.problem))
+
+        node.suspend(self.problem)
+        node.identity.supersede(winner, node.if_durable(stored))
+
+    def _notify_members(self, winner: str) -> None:
+        """Members that miss the message lack a quorum, or elect a leader that decides again."""
+        node = self._node
+        for member in node.raft.membership.nodes():
+            hello = self._book.hello_of(member)
+            if hello is not None and hello.level >= LEVELS["superseded"]:
+                timeout = node.settings.leader_wait_s
+                node.transport.request(member, "superseded", winner, timeout, lambda *_: None)
+
+    def serve_superseded(self, sender: Hello, payload: Any, done: Done[Any]) -> None:
+        """Handle ``superseded``: follow the decision of the current leader."""
+        node = self._node
+        is_id = isinstance(payload, str) and len(payload) <= _CLUSTER_ID_LEN_MAX
+        is_from_leader = sender.node_id == node.raft.leader_id
+        if is_id and is_from_leader and are_different(payload, node.cluster_id):
+            self.yield_to(payload)
+        done(True, None)

@@ -1,0 +1,239 @@
+"""Detects that the cluster has lost entries that this node has committed (RC-77).
+
+If a majority of the volumes is rolled back, those nodes elect a leader and continue from an earlier index
+under the same cluster ID. They may even reuse terms, so Raft's own log matching does not notice.
+
+When a node first meets a process of a peer, it therefore asks whether the peer has this node's newest
+committed entry. It ignores the Raft messages of a peer that has committed a different one, so that neither
+history overwrites the other. It forwards requests only to a leader that has the entry. If a leader with a
+quorum lacks the entry, this node is in the minority and stops.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final, NamedTuple
+from zlib import crc32
+
+from kvnode.errors import KvnodeError, RemoteProtocolError, StateDiverged
+from kvnode.ports import Done, Hello
+from kvnode.raft.log import RaftLog
+from kvnode.raft.messages import AppendEntries, Heartbeat, Message
+from kvnode.raft.types import Index, NodeId
+from kvnode.replica.node import NodeContext
+from kvnode.replica.requests.service import LEVELS
+
+RETRY_S: Final = 0.5
+"""The interval between queries to a peer that could not decide yet. The leader is queried on every tick."""
+PEERS_MAX: Final = 1024
+"""When this many peers are tracked, those that the transport no longer dials are dropped."""
+TAIL_ENTRIES_MAX: Final = 16
+TAIL_BYTES_MAX: Final = 1 << 20
+"""Limits on the uncommitted entries that are compared, in addition to the last one."""
+_COMPACTED: Final = -1
+
+
+class Fingerprint(NamedTuple):
+    """Identifies a log entry across histories."""
+
+    position: int
+    term: int
+    checksum: int
+    """The CRC of the entry's data, or ``_COMPACTED`` for the log's base."""
+
+
+def fingerprint(log: RaftLog, index: Index) -> Fingerprint:
+    """Return the fingerprint of an entry between the log's base and its end."""
+    if index == log.base.index:
+        return Fingerprint(index, log.base.term, _COMPACTED)
+    (entry,) = log.slice(index, Index(index + 1), 0)
+    return Fingerprint(index, entry.term, crc32(entry.data))
+
+
+def sample_tail(log: RaftLog) -> list[Fingerprint]:
+    """Return the fingerprints of the first entries after the commit index, and of the last entry.
+
+    A node that has just started does not know which of these entries were committed.
+    """
+    stop = Index(min(log.last_index, log.commit_index + TAIL_ENTRIES_MAX) + 1)
+    indexes = {
+        entry.index for entry in log.slice(Index(log.commit_index + 1), stop, TAIL_BYTES_MAX)
+    }
+    return [fingerprint(log, index) for index in sorted(indexes | {log.last_index})]
+
+
+def contradicts(log: RaftLog, other: Fingerprint) -> bool:
+    """Return whether the log has other data at the same index and term, which Raft rules out (§5.3)."""
+    if log.term_at(Index(other.position)) != other.term:
+        return False
+    own = fingerprint(log, Index(other.position))
+    return len({own.checksum, other.checksum} - {_COMPACTED}) > 1
+
+
+def has_entry(log: RaftLog, wanted: Fingerprint) -> bool | None:
+    """Return whether the log agrees with an entry that a peer has committed, or None if it may only lag."""
+    if wanted.position < log.base.index:
+        return wanted.term <= log.base.term
+    if log.term_at(Index(wanted.position)) == wanted.term:
+        return not contradicts(log, wanted)
+    committed_term = log.term_at(log.commit_index) or 0
+    return False if wanted.position <= log.commit_index or committed_term > wanted.term else None
+
+
+@dataclass(slots=True)
+class _Check:
+    """The comparison with one process of a peer."""
+
+    hello: Hello
+    entry: Fingerprint
+    """The newest entry that was committed before the process could send any."""
+    tail: list[Fingerprint]
+    is_open: bool = False
+    retry_at: float = 0.0
+
+
+class ForkCheck:
+    """Compares this node's committed log with that of each peer, once per process."""
+
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        self._processes: dict[NodeId, tuple[int, ...]] = {}
+        self._unverified: dict[NodeId, _Check] = {}
+        self.forked: set[NodeId] = set()
+        """The peers that have committed a different history."""
+
+    def is_verified(self, peer: NodeId) -> bool:
+        """Whether the peer has every entry that this node had committed when they met."""
+        return peer not in self._unverified
+
+    def screen(self, messages: Sequence[Message]) -> list[Message]:
+        """Drop the messages of an unverified peer that leads an earlier term.
+
+        A response would depose it before it could show that it has a quorum. This node might then win the
+        election, and replace the writes that the majority has acknowledged.
+        """
+        term = self._node.raft.term
+        return [
+            message
+            for message in messages
+            if message.term >= term or not isinstance(message, AppendEntries | Heartbeat)
+        ]
+
+    @property
+    def problem(self) -> str:
+        """A message for the operator while a connected peer has a different history; otherwise empty."""
+        connected = self._node.transport.connected() if self.forked else {}
+        names = sorted(self._unverified[p].hello.name for p in self.forked if connected.get(p))
+        if not names:
+            return ""
+        return f"the log of {', '.join(names)} has a different history, as after a disk rollback"
+
+    def on_hello(self, hello: Hello) -> None:
+        """Begin a comparison if the peer runs a process that this node has not met."""
+        node, peer, log = self._node, hello.node_id, self._node.raft.log
+        process = (hello.boot, *hello.runs[:1])
+        if self._processes.get(peer) != process:
+            self._forget(peer)
+            if len(self._processes) >= PEERS_MAX:
+                for gone in self._processes.keys() - node.transport.connected().keys():
+                    self._forget(gone)
+            self._processes[peer] = process
+            if log.last_index and hello.cluster_id:
+                committed = fingerprint(log, log.commit_index)
+                self._unverified[peer] = _Check(hello, committed, sample_tail(log))
+        if peer in self._unverified:
+            node.scheduler.call_soon(self.poll)
+
+    def _forget(self, peer: NodeId) -> None:
+        self._processes.pop(peer, None)
+        self._unverified.pop(peer, None)
+        self.forked.discard(peer)
+
+    def poll(self) -> None:
+        """Query the connected peers that are not verified yet. Called on every tick."""
+        node = self._node
+        if not self._unverified or node.stopped or node.is_suspended:
+            return
+        now, connected = node.scheduler.time(), node.transport.connected()
+        for peer, check in self._unverified.items():
+            is_due = now >= check.retry_at or peer == node.raft.leader_id
+            if check.is_open or not is_due or not connected.get(peer):
+                continue
+            check.retry_at = now + RETRY_S
+            if check.hello.level >= LEVELS["has_entry"]:
+                self._request(check, "has_entry", [tuple(e) for e in (check.entry, *check.tail)])
+            else:
+                self._on_verdict(check, None)
+
+    def _request(self, check: _Check, method: str, payload: Any) -> None:
+        node = self._node
+        check.is_open = True
+        timeout, done = (
+            node.settings.read_index_timeout_s,
+            partial(self._on_response, check, method),
+        )
+        node.transport.request(check.hello.node_id, method, payload, timeout, done)
+
+    def _on_response(
+        self, check: _Check, method: str, value: Any, error: KvnodeError | None
+    ) -> None:
+        check.is_open = False
+        is_current = self._unverified.get(check.hello.node_id) is check
+        if error is not None or not is_current or self._node.stopped:
+            return
+        if method == "has_entry":
+            self._on_verdict(check, value)
+        elif type(value) is int:
+            self._on_read_index(check, value)
+
+    def _on_verdict(self, check: _Check, verdict: Any) -> None:
+        node, peer = self._node, check.hello.node_id
+        if verdict is False and peer not in self.forked:
+            self.forked.add(peer)
+            node.trace("history_forked", {"member": peer, "index": check.entry.position})
+        if verdict is True and peer not in self.forked:
+            self._accept(peer)
+        elif node.raft.leader_id in (peer, None):
+            self._request(check, "read_index", None)  # succeeds only on a leader with a quorum
+
+    def _on_read_index(self, check: _Check, index: int) -> None:
+        hello, committed = check.hello, check.entry.position
+        if index < committed or hello.node_id in self.forked:
+            self.stop(
+                f"the leader {hello.name} does not continue this node's log at entry {committed}"
+            )
+        elif hello.level < LEVELS["has_entry"]:
+            self._accept(hello.node_id)
+
+    def _accept(self, peer: NodeId) -> None:
+        del self._unverified[peer]
+        self._node.wake()
+
+    def serve_has_entry(self, _sender: Hello, payload: Any, done: Done[Any]) -> None:
+        """Handle ``has_entry``, whose payload is a committed entry's fingerprint and a ``sample_tail``."""
+        rows = payload[: TAIL_ENTRIES_MAX + 2] if isinstance(payload, (list, tuple)) else ()
+        if not rows or not all(map(_is_fingerprint, rows)):
+            done(None, RemoteProtocolError("malformed fingerprint"))
+            return
+        log = self._node.raft.log
+        committed, *tail = [Fingerprint(*row) for row in rows]
+        is_forked = any(contradicts(log, entry) for entry in tail)
+        done(False if is_forked else has_entry(log, committed), None)
+
+    def stop(self, evidence: str) -> None:
+        """Stop this node for good, because the cluster follows another history. A read replica rejoins."""
+        node = self._node
+        text = (
+            f"{evidence}. The other servers were probably started on old copies of their volumes, so this "
+            "node may hold the only copy of some writes: see docs/operations/disaster-recovery.md"
+        )
+        if node.is_read_replica:
+            node.rejoin(text)
+        else:
+            node.fail_permanently(StateDiverged(text))
+
+
+def _is_fingerprint(row: Any) -> bool:
+    return isinstance(row, (list, tuple)) and tuple(map(type, row)) == (int, int, int)

@@ -1,0 +1,231 @@
+"""Of two clusters that are configured as one, at most one serves. A stray node stops none (RC-76)."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from kvnode.cli.diagnosis import analyze
+from kvnode.errors import ClusterReplaced, PeerUnreachable
+from kvnode.replica.membership import precedence
+from kvnode.replica.membership.precedence import Standing, must_yield
+from kvnode.replica.membership.rivals import RivalSearch
+from kvnode.replica.membership.supersession import Supersession
+from kvnode.replica.replica import Replica
+from kvnode.replica.requests.service import PeerService
+from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.mistakes import (
+    bootstrap_alone,
+    established,
+    image,
+    kill,
+    recover,
+    restart,
+    restore,
+    serving,
+    write_many,
+)
+from tests.support.planted import fails_with
+
+pytestmark = pytest.mark.slow
+
+
+def second_cluster(cluster: Cluster, size: int, writes: int) -> list[Machine]:
+    """Bootstrap another cluster on the same network. Neither lists the other's addresses."""
+    for machine in cluster.machines:
+        machine.seeds = cluster.addresses()
+    others = [cluster.add(f"other{number}") for number in range(size)]
+    for machine in others:
+        machine.settings = replace(machine.settings, bootstrap_expect=size)
+        machine.seeds = [other.address for other in others]
+        machine.start()
+    cluster.until(lambda: all(other.replica.raft.leader_id for other in others))
+    write_many(others[0], b"other", writes)
+    return others
+
+
+def restart_with_all_addresses(*machines: Machine) -> None:
+    for machine in machines:
+        machine.seeds = None
+    restart(*machines)
+
+
+@fails_with(Replica.start, "self.rivals.before_serving(self._campaign)", "self._campaign()")
+def test_node_that_was_recovered_from_a_healthy_cluster_never_serves() -> None:
+    cluster = established(has_agent=True)
+    *servers, agent = cluster.machines
+    recover(agent)
+    write = agent.write(b"k")
+    assert serving(cluster) == servers
+    assert write.value is None
+    assert agent.replica.store.get(b"old")
+
+
+@fails_with(must_yield, "ours.is_tentative and theirs.is_serving", "False")
+def test_unused_recovery_behind_a_partition_does_not_stop_the_cluster() -> None:
+    cluster = established()
+    n0, n1, n2 = cluster.machines
+    cluster.isolate(n2)
+    recover(n2)
+    cluster.until(lambda: n2.replica.is_leader)
+    n2.replica.rivals.poll = lambda _now: None  # the old cluster notices first
+    cluster.network.heal()
+    assert serving(cluster) == [n0, n1]
+
+
+def test_forced_recovery_replaces_a_healthy_cluster_and_its_agent_follows() -> None:
+    cluster = established(has_agent=True)
+    n0, n1, n2, agent = cluster.machines
+    recover(n2, is_forced=True)
+    assert serving(cluster) == [n2]
+    assert [type(machine.fatal) for machine in (n0, n1)] == [ClusterReplaced] * 2
+    restart(agent)
+    assert serving(cluster) == [n2, agent]
+
+
+@fails_with(Supersession.start, "self.yield_to(winner)", "pass")
+def test_replaced_servers_stay_stopped_while_the_recovered_cluster_is_down() -> None:
+    cluster = established()
+    n0, n1, n2 = cluster.machines
+    kill(n0, n1)
+    recover(n2)
+    cluster.until(lambda: n2.replica.is_leader)
+    restart(n0, n1)
+    cluster.until(lambda: n0.fatal and n1.fatal)
+    kill(n2)
+    restart(n0, n1)
+    assert serving(cluster) == []
+    recover(n0)
+    assert serving(cluster, 1.0) == [n0], "the operator can overrule the decision"
+
+
+def test_agent_follows_each_recovery_from_the_same_volume_snapshot() -> None:
+    cluster = established(1, has_agent=True)
+    n0, agent = cluster.machines
+    copy = image(n0)
+    for _ in range(2):
+        restore(n0, copy)
+        recover(n0)
+        cluster.until(lambda: agent.fatal)
+        restart(agent)
+        assert serving(cluster, 2.0) == [n0, agent]
+
+
+def test_recovery_by_an_earlier_version_replaces_the_cluster() -> None:
+    cluster = established(level=2)
+    n0, n1, n2 = cluster.machines
+    kill(n0, n1)
+    recover(n2)
+    n0.level = n1.level = 3
+    restart(n0, n1)
+    assert serving(cluster) == [n2]
+
+
+@fails_with(precedence._are_configured_as_one, "return ours.has_found_peer", "return False")
+def test_second_recovered_survivor_never_serves() -> None:
+    cluster = established()
+    n0, n1, n2 = cluster.machines
+    kill(n0, n1, n2)
+    recover(n1)
+    write_many(n1, b"k", 1)
+    recover(n2)
+    write = n2.write(b"k")
+    assert serving(cluster) == [n1]
+    assert write.value is None
+
+
+@pytest.mark.parametrize("lists_others", [True, False])
+def test_first_node_that_bootstrapped_again_yields_and_keeps_its_data(lists_others: bool) -> None:
+    cluster = established()
+    n0, n1, n2 = cluster.machines
+    kill(n1, n2)
+    bootstrap_alone(n0, writes=20)
+    n0.seeds = None if lists_others else n0.seeds
+    restart(n1, n2)
+    cluster.until(lambda: n1.replica.is_leader or n2.replica.is_leader)
+    assert serving(cluster, 0.1) == [n1, n2]
+    assert n0.replica.store.get(b"alone")
+    n0.replica.node.report = lambda: (
+        dict.fromkeys(("free_bytes", "volume_bytes", "reads", "writes", "errors"), 0)
+        | {"problem": n0.replica.status().reason, "latency": []}
+    )
+    for machine in cluster.machines:
+        assert "second cluster" in machine.replica.history_conflict
+        machine.replica.pods(tuple(cluster.addresses()), pods := Completion())
+        cluster.run(0.1)
+        (problem,) = analyze([pod._asdict() for pod in pods.value]).problems
+        assert "the one on n1, n2 serves; the one on n0 does not" in problem.summary
+        assert "from n0 with kvnode kv export" in problem.action
+    kill(n0)
+    n0.wipe()
+    restart_with_all_addresses(n0)
+    assert serving(cluster) == [n0, n1, n2]
+    assert not any(machine.replica.history_conflict for machine in cluster.machines)
+
+
+@fails_with(must_yield, "theirs.rank > ours.rank", "True")
+def test_nodes_that_ran_alone_leave_the_one_with_the_most_writes() -> None:
+    cluster = Cluster(3)
+    for machine, writes in zip(cluster.machines, (5, 10, 1), strict=True):
+        bootstrap_alone(machine, writes)
+    restart_with_all_addresses(*cluster.machines)
+    assert serving(cluster, 0.0) == [cluster.machines[1]]
+
+
+@fails_with(Standing.rank, "return is_used,", "return True,")
+def test_larger_empty_cluster_yields_as_a_whole() -> None:
+    cluster = established(1)
+    others = second_cluster(cluster, 3, writes=0)
+    restart_with_all_addresses(*cluster.machines)
+    assert serving(cluster) == cluster.machines[:1]
+    assert all(other.record.superseded_by for other in others)
+
+
+@fails_with(must_yield, "has_quorum and ", "")
+def test_leftover_of_a_larger_cluster_stops_no_node() -> None:
+    cluster = established(1)
+    leftover, *lost = second_cluster(cluster, 3, writes=9)
+    kill(*lost)
+    restart_with_all_addresses(cluster.machines[0], leftover)
+    assert serving(cluster) == cluster.machines[:1]
+
+
+@fails_with(
+    precedence._are_configured_as_one, "ours.lists_peer and theirs", "ours.lists_peer or theirs"
+)
+def test_wrong_address_on_one_side_is_only_reported() -> None:
+    cluster = established(2)
+    second_cluster(cluster, 3, writes=9)
+    restart_with_all_addresses(*cluster.machines[:2])
+    assert serving(cluster) == cluster.machines
+    assert "other0" in cluster.machines[0].replica.status().reason
+
+
+@fails_with(RivalSearch._on_pod, " and not _is_misdirected(address, hello.address)", "")
+def test_outdated_dns_record_stops_no_node() -> None:
+    cluster = established(1)
+    n0, (other,) = cluster.machines[0], second_cluster(cluster, 1, writes=9)
+    cluster.network.endpoints["n1:1"], n0.seeds = other.transport, ["n1:1"]
+    restart(n0)
+    assert serving(cluster, 1.0) == [n0, other]
+
+
+def request_across_clusters(method: str, payload: Any) -> Completion:
+    cluster = established(1)
+    (other,) = second_cluster(cluster, 1, writes=0)
+    other.transport.request_address("n0:1", method, payload, 1.0, response := Completion())
+    cluster.until(lambda: response.calls)
+    return response
+
+
+@fails_with(PeerService.handle, "are_different(sender.cluster_id, node.cluster_id)", "False")
+def test_node_of_another_cluster_cannot_join() -> None:
+    response = request_across_clusters("join", ["other0", "other0", "other0:1"])
+    assert isinstance(response.error, PeerUnreachable)
+
+
+@pytest.mark.parametrize("payload", [None, [], ["id"] * 13])
+def test_malformed_standing_is_rejected(payload: Any) -> None:
+    assert "malformed standing" in str(request_across_clusters("standing", payload).error)

@@ -1,0 +1,113 @@
+"""After a majority of the volumes was rolled back, the other nodes never serve the undone writes (RC-77)."""
+
+from __future__ import annotations
+
+from typing import Any
+from unittest import mock
+
+import pytest
+
+from kvnode.errors import CorruptLog, StateDiverged
+from kvnode.replica.listener import TransportListener
+from kvnode.replica.membership.rollback import RollbackDetector
+from kvnode.replica.state.fork_check import ForkCheck, contradicts
+from tests.support.cluster import Cluster, Machine
+from tests.support.mistakes import established, image, kill, restart, restore, serving, write_many
+from tests.support.planted import fails_with
+
+pytestmark = pytest.mark.slow
+
+
+def rolled_back(elections: int, new_writes: int, **settings: Any) -> tuple[Cluster, Machine]:
+    """Undo some elections and writes on two of three servers. Return the third, which is stopped."""
+    cluster = established(**settings)
+    n0, n1, n2 = cluster.machines
+    copies = image(n0), image(n1)
+    for number in range(elections):
+        cluster.transfer_leadership_to(1 + number % 2)
+    write_many(n0, b"undone", 20)
+    cluster.run(2.0)
+    kill(n0, n1, n2)
+    restore(n0, copies[0])
+    restore(n1, copies[1])
+    write_many(cluster.led_by(0), b"new", new_writes)
+    return cluster, n2
+
+
+def assert_only_the_minority_stops(cluster: Cluster, ahead: Machine) -> None:
+    ahead.start()
+    read = ahead.read()
+    assert serving(cluster, 3.0) == cluster.machines[:2]
+    assert read.value is None
+    assert isinstance(ahead.fatal, StateDiverged)
+    assert ahead.replica.store.get(b"undone")
+    with pytest.raises(CorruptLog, match="old copies"):
+        restart(ahead)
+
+
+@fails_with(ForkCheck.is_verified, "peer not in self._unverified", "True")
+def test_follower_that_is_ahead_of_a_leader_of_an_earlier_version_serves_no_read() -> None:
+    cluster, ahead = rolled_back(elections=1, new_writes=1, level=2)
+    with mock.patch.object(ForkCheck, "poll"):  # the client is faster than the check
+        ahead.start()
+        assert ahead not in serving(cluster, 0.5)
+    kill(ahead)
+    assert_only_the_minority_stops(cluster, ahead)
+
+
+@fails_with(contradicts, "> 1", "> 2")
+def test_entries_with_the_same_index_and_term_are_told_apart() -> None:
+    assert_only_the_minority_stops(*rolled_back(elections=1, new_writes=40))
+
+
+@fails_with(ForkCheck.serve_has_entry, "False if is_forked else ", "")
+def test_undone_entries_that_the_node_had_not_applied_are_noticed() -> None:
+    cluster = established()
+    n0, n1, n2 = cluster.machines
+    copies = [image(machine) for machine in cluster.machines]
+    write_many(cluster.transfer_leadership_to(1), b"undone", 3)
+    kill(n0, n1, n2)
+    restore(n0, copies[0])
+    restore(n1, copies[1])
+    write_many(cluster.led_by(0), b"new", 9)
+    n2.engines.restore(copies[2][1])  # a power failure loses the store's latest changes
+    n2.start()
+    assert serving(cluster, 1.0) == [n0, n1]
+    assert isinstance(n2.fatal, StateDiverged)
+
+
+@fails_with(ForkCheck.screen, "message.term >= term", "True")
+def test_minority_with_a_higher_term_does_not_depose_the_leader() -> None:
+    cluster, ahead = rolled_back(elections=3, new_writes=1, level=2)
+    n0 = cluster.machines[0]
+    term = n0.replica.raft.term
+    cluster.network.clogs["n1", "n0"] = cluster.world.now + 0.5  # delays the leader's read round
+    assert_only_the_minority_stops(cluster, ahead)
+    assert n0.replica.raft.term == term
+
+
+@fails_with(TransportListener._listens_to, "sender.node_id not in self._forks.forked", "True")
+def test_nodes_with_different_histories_elect_no_leader() -> None:
+    cluster, ahead = rolled_back(elections=3, new_writes=1)
+    n0, n1, _ = cluster.machines
+    kill(n1)
+    restart(n0, ahead)
+    assert serving(cluster) == []
+    assert n0.fatal is ahead.fatal is None
+    assert "n2 has a different history" in n0.replica.status().reason
+
+
+@fails_with(RollbackDetector.is_witness, "node_id not in membership.read_replicas", "True")
+def test_agent_that_knows_later_runs_of_the_servers_rejoins_instead_of_stopping_them() -> None:
+    cluster = established(has_agent=True)
+    *servers, agent = cluster.machines
+    copies = [image(server) for server in servers]
+    restart(*servers)
+    write_many(agent, b"undone", 1)
+    kill(*servers)
+    for server, copy in zip(servers, copies, strict=True):
+        restore(server, copy)
+    assert serving(cluster) == servers
+    restart(agent)
+    assert serving(cluster) == cluster.machines
+    assert agent.replica.store.get(b"undone") is None
