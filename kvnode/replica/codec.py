@@ -19,7 +19,7 @@ from kvnode.errors import BadRequest, InvariantBroken, RemoteProtocolError, Vers
 from kvnode.feature_levels import as_written, may_need_level
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.acl import Permitted
-from kvnode.store.commands.base import WRAPPERS, Command, check_command
+from kvnode.store.commands.base import WRAPPERS, Command, check_command, unwrap
 from kvnode.store.commands.idempotency import Idempotent
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.purge import PurgeHistory
@@ -112,9 +112,7 @@ def decode_purge(data: bytes) -> PurgeHistory | None:
     """Return the purge in a command entry, or None. Few other entries are decoded to decide that."""
     if data.find(_PURGE_START, 0, _WRAPPER_BYTES_MAX) < 0:
         return None
-    command = decode(data)
-    while isinstance(command, Idempotent | Permitted):
-        command = command.command
+    command = unwrap(decode(data))
     return command if isinstance(command, PurgeHistory) else None
 
 

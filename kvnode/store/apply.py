@@ -41,7 +41,7 @@ def apply_entries(
         expected: The log index that the first entry without a result must have.
         results: One result is appended for each applied entry.
         digests: A ring buffer, by log index, that receives the digest after each entry.
-        rows_max: No further entry is started once the batch has written more rows than this.
+        rows_max: See ``Batch.is_full``.
 
     Returns:
         The steps of the multi-step entry, which the caller must run before ``Batch.end_entry``, or None.
@@ -52,7 +52,7 @@ def apply_entries(
     ring_size = len(digests)
     offset = batch.index_offset
     for position in range(len(results), min(len(entries), len(results) + ENTRIES_PER_STEP)):
-        if len(batch.overlay) > rows_max:
+        if batch.is_full(rows_max):
             break
         index, command = entries[position]
         if index != expected or index < 1:

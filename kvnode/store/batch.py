@@ -11,7 +11,7 @@ from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Collection, Iterable
 from contextlib import closing
 from heapq import merge
-from itertools import islice
+from itertools import chain, islice
 from struct import Struct
 from typing import Any, Final
 
@@ -57,8 +57,9 @@ from kvnode.store.encoding.records import (
     named,
     order_key,
 )
-from kvnode.store.engine import Rows, RowSource, StagedBatch, Write
+from kvnode.store.engine import Rows, RowSource, Scratch, StagedBatch, Write
 from kvnode.store.results import Result
+from kvnode.store.spill import Spill
 
 _SUMS = ("count", "tree_tombstones", "sessions", "history_rows", "history_bytes")
 _INDEXES = ("kv_index", "tombstones_index", "session_index")
@@ -74,6 +75,11 @@ _FORGOTTEN_PER_STEP: Final = 8
 
 _ALIVE_MAX: Final = 256
 """A deleted range with more live rows than this is not reported to the engine as empty."""
+
+_ROW_OVERHEAD: Final = 150
+"""Bytes of memory per row of the overlay, in addition to its raw key and record."""
+_BYTES_PER_ROW: Final = 2048
+"""This many ``handled_bytes`` count as one row in ``is_full``."""
 
 _from_bytes: Final = int.from_bytes
 _order: Final = Struct(">Q").pack
@@ -135,8 +141,11 @@ class Batch:
 
     __slots__ = (
         "_engine_scan",
+        "_history_before",
         "_history_bytes_max",
         "_indexed_before",
+        "_measured_bytes",
+        "_measured_rows",
         "_sorted",
         "changes",
         "cleared",
@@ -145,6 +154,7 @@ class Batch:
         "emptied",
         "engine_get",
         "event_fired",
+        "handled_bytes",
         "history_base",
         "history_bytes",
         "history_floor",
@@ -153,12 +163,15 @@ class Batch:
         "index_offset",
         "inlined",
         "instances",
+        "is_pinned",
         "kv_index",
+        "open_fork",
         "overlay",
         "precomputed",
         "recording",
         "session_index",
         "sessions",
+        "spill",
         "staged_rows",
         "stamp",
         "tombstones_index",
@@ -213,32 +226,92 @@ class Batch:
         """Applies the precomputed command, if there is one (see ``precompute``)."""
         self.staged_rows: StagedBatch | None = None
         """Precomputed rows that the engine commits together with this batch (see ``adopt_precomputed``)."""
+        self.handled_bytes = 0
+        """The size of the records that were passed to ``put``, and of the results of transactions."""
+        self.open_fork: Batch | None = None
+        """The fork that the current entry writes to."""
+        self.spill: Spill | None = None
+        self.is_pinned = False
+        """Whether the overlay must not be spilled now, because it is being iterated."""
+        self._measured_rows = self._measured_bytes = 0
+        self._history_before = (self.history_rows, self.history_bytes)
+
+    def is_full(self, rows_max: int) -> bool:
+        """Whether no further entry may be started. A short entry can rewrite or return large values."""
+        weight = len(self.overlay) + self.handled_bytes // _BYTES_PER_ROW
+        return weight > rows_max or self.spill is not None
+
+    def memory_bytes(self) -> int:
+        """Estimate the memory of the overlay. Only the rows that are new since the last call are examined."""
+        overlay = self.overlay
+        if len(overlay) > self._measured_rows:
+            for raw in islice(reversed(overlay), len(overlay) - self._measured_rows):
+                self._measured_bytes += len(raw) + len(overlay[raw] or b"") + _ROW_OVERHEAD
+        self._measured_rows = len(overlay)
+        return self._measured_bytes
+
+    def spilling(self, create: Callable[[], Scratch]) -> Steps[None]:
+        """Move the overlay and the notifications to the batch's temporary file."""
+        spill = self.spill
+        if spill is None:
+            spill = self.spill = Spill(create(), self.engine_get, self._engine_scan)
+            self.read_from(spill)
+        yield from spill.take(self.overlay, self.changes)
+        self._sorted = None
+        self._measured_rows = self._measured_bytes = 0
 
     def fork(self) -> Batch:
         """Return a child batch that reads through this one. Its writes are discarded unless it is
         merged.
         """
-        fork = Batch(self, self.meta(0))
+        fork = self.open_fork = Batch(self, self.meta(0))
+        fork._engine_scan = self.scan_in_order
         fork.stamp = self.stamp
         return fork
 
     def begin_entry(self, stamp: bytes) -> None:
         """Start an entry with this encoded stamp, which is empty below feature level 2."""
         self.stamp = stamp
+        self._history_before = (self.history_rows, self.history_bytes)
         self._indexed_before = self.history_rows - self.inlined
 
     def end_entry(self, index: int) -> None:
         """Store the entry's stamp if it has recorded an indexed change."""
+        self._drop_fork()
         if self.stamp and self.history_rows - self.inlined > self._indexed_before:
             raw = stamp_key(index)
             self.overlay[raw] = encode_stamp_row(raw, self.stamp)
 
+    def _drop_fork(self) -> None:
+        """Break the reference cycle between this batch and its fork."""
+        if self.open_fork is not None:
+            self.open_fork._drop_fork()
+            self.open_fork = None
+
+    def _adopt_spill(self, spill: Spill, is_on_staged_rows: bool) -> None:
+        """Take over the spill of a fork. It lies below the overlay, but its writes are newer."""
+        assert self.spill is None, "an entry forks before it writes, and a spill ends the batch"
+        self.overlay = {
+            raw: row for raw, row in self.overlay.items() if not spill.scratch.find(raw)
+        }
+        self._sorted = None
+        spill.earlier_changes, self.changes = self.changes + spill.earlier_changes, []
+        if not is_on_staged_rows:
+            spill.get_below, spill.scan_below = self.engine_get, self._engine_scan
+        self.spill = spill
+        self.read_from(spill)
+
     def merge(self, part: Batch) -> None:
         """Adopt all writes and counters of a forked batch, which must not have trimmed the history."""
+        self._drop_fork()
+        if part.spill is not None:
+            self._adopt_spill(part.spill, part.staged_rows is not None)
+        self.handled_bytes += part.handled_bytes
         if self.overlay:
             self.overlay.update(part.overlay)
         else:
             self.overlay = part.overlay  # avoids copying a large overlay
+            self._measured_rows, self._measured_bytes = part._measured_rows, part._measured_bytes
         self.kv_index = part.kv_index
         self.tombstones_index = part.tombstones_index
         self.count = part.count
@@ -310,20 +383,21 @@ class Batch:
         overlay = self.overlay
         written = self._written(start, stop) if overlay else ()
         for raw in written:
-            record = overlay[raw]
+            record = self.get(raw)  # it may have been spilled meanwhile
             if record is not None:
                 yield raw, record
         with closing(self._engine_scan(start, stop)) as rows:
             if not written:
                 yield from rows
                 return
+            own = set(written)
             for pair in rows:
-                if pair[0] not in overlay:
+                if pair[0] not in own:
                     yield pair
 
     def has_written(self, start: bytes, stop: bytes) -> bool:
-        """Whether this batch has written or deleted anything in ``[start, stop)``."""
-        return bool(self._written(start, stop))
+        """Whether this batch may have written or deleted anything in ``[start, stop)``."""
+        return self.spill is not None or bool(self._written(start, stop))
 
     def _written(self, start: bytes, stop: bytes) -> list[bytes]:
         """Return the raw keys of the overlay in ``[start, stop)``, in order.
@@ -344,7 +418,8 @@ class Batch:
         ranges: list[tuple[bytes, bytes]] = []
         for start, stop in self.emptied:
             alive: list[bytes] = []
-            rows = iter(self.overlay.items())
+            spilled = () if self.spill is None else self.spill.scratch.scan(start, stop)
+            rows = chain(spilled, self.overlay.items())
             while len(alive) <= _ALIVE_MAX and (chunk := list(islice(rows, _ROWS_PER_STEP))):
                 alive += [raw for raw, row in chunk if row is not None and start <= raw < stop]
                 yield
@@ -363,6 +438,7 @@ class Batch:
             digest -= _from_bytes(old[:MARK_BYTES], "big")
         self.digest = digest & DIGEST_MASK
         self.overlay[raw] = record
+        self.handled_bytes += len(record)
 
     def remove(self, raw: bytes, old: bytes) -> None:
         """Delete a marked record and update the digest. ``old`` is the current record."""
@@ -393,7 +469,7 @@ class Batch:
         """
         overlay = self.overlay
         raw = b"c" + _order(index) + key
-        known = overlay.get(raw)
+        known = overlay.get(raw) if self.spill is None else self._recorded(raw)
         if known is not None:
             self._record_again(raw, known, cause)
             return True
@@ -406,6 +482,12 @@ class Batch:
         self.history_rows += 1
         self.history_bytes += 2 * len(raw) + _REVISION_BYTES + size + CHANGE_OVERHEAD
         return True
+
+    def _recorded(self, raw: bytes) -> bytes | None:
+        """Return a row of ``CHANGES`` if the current entry has written it."""
+        if self.spill is None:
+            return self.overlay.get(raw)
+        return None if self.spill.unrecorded else self.get(raw)
 
     def _write_change(self, raw: bytes, cause: int, old: bytes) -> None:
         if self.stamp and _INLINE_CAUSES >> cause & 1 and len(old) <= _INLINE_BYTES_MAX:
@@ -424,7 +506,7 @@ class Batch:
             self._write_change(raw, cause, decode_inline(raw, known).record)
             return
         by_key = _revision_key_of(raw)
-        revision = self.overlay[by_key]
+        revision = self.get(by_key)
         assert revision is not None, "an entry cannot trim its own changes"
         self.overlay[by_key] = encode_revision(by_key, cause, revision[_REVISION_BYTES:])
 
@@ -437,7 +519,7 @@ class Batch:
         size = self.history_bytes
         with closing(self.scan(start, stop)) as rows:
             for raw, old in rows:
-                if self.overlay and b"c" + at + raw[1:] in self.overlay:
+                if self._recorded(b"c" + at + raw[1:]):
                     continue
                 if size + len(old) > self._history_bytes_max:
                     yield from self.restart_history(index)
@@ -453,6 +535,12 @@ class Batch:
         """
         if self.history_floor >= index:
             return
+        if self.spill is not None:
+            self.spill.unrecorded = _order(index)
+            self.history_rows, self.history_bytes = self._history_before
+            self.history_floor = index
+            return
+        self.is_pinned = True
         start = b"c" + _order(index)
         recorded: list[bytes] = []
         rows = iter(self.overlay)
@@ -471,6 +559,7 @@ class Batch:
             self.history_bytes -= change_bytes(raw, decode_change(raw, row))
             yield
         self.history_floor = index
+        self.is_pinned = False
 
     def limit_history(self, recording: bool, limit: int) -> None:
         """Enable or disable the history, and set its size limit in bytes."""
@@ -547,13 +636,14 @@ class Batch:
         self.changes.append(TtlChange(key, 0, 0))
 
     def scan_in_order(self, start: bytes, stop: bytes) -> Rows:
-        """Like ``scan``, but entirely in byte order. It must not be called on a fork."""
+        """Like ``scan``, but entirely in byte order."""
         overlay = self.overlay
-        written = self._written(start, stop)
+        written = self._written(start, stop) if overlay else []
         own_rows = [(raw, record) for raw in written if (record := overlay[raw]) is not None]
         with closing(self._engine_scan(start, stop)) as rows:
             if written:
-                yield from merge(own_rows, filter(lambda pair: pair[0] not in overlay, rows))
+                own = set(written)
+                yield from merge(own_rows, filter(lambda pair: pair[0] not in own, rows))
             else:
                 yield from rows
 

@@ -6,10 +6,10 @@ the simulator). The same contract tests run against both.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Generator, Iterable, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Sequence
 from contextlib import closing
 from itertools import islice
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from kvnode.scheduling.steps import Steps
 
@@ -87,6 +87,44 @@ class StagedBatch(Protocol):
         ...
 
 
+class SortedWrites:
+    """A batch in byte order that is too large for memory. It can be read only once."""
+
+    def __init__(self, writes: Iterator[Write]) -> None:
+        self._writes = writes
+
+    def __iter__(self) -> Iterator[Write]:
+        return self._writes
+
+
+class Scratch(Protocol):
+    """Temporary storage for one large entry: an ordered map of writes, and a queue. A restart deletes it."""
+
+    def put(self, writes: Sequence[Write]) -> None:
+        """Add writes, replacing earlier ones of the same keys."""
+        ...
+
+    def find(self, key: bytes) -> Write | None:
+        """Return the write of a key, or None."""
+        ...
+
+    def scan(self, start: bytes, stop: bytes) -> Iterator[Write]:
+        """Yield the writes in ``[start, stop)`` in byte order. Other calls may be made in between."""
+        ...
+
+    def enqueue(self, item: object) -> None:
+        """Append an object to the queue."""
+        ...
+
+    def queued(self) -> Iterator[Any]:
+        """Yield the objects of the queue in order."""
+        ...
+
+    def close(self) -> None:
+        """Delete everything. Slow; any thread may call it."""
+        ...
+
+
 class BulkWriter(Protocol):
     """Fills an empty engine with rows in ascending order, without temporary space. Its methods block."""
 
@@ -139,7 +177,9 @@ class Engine(ReadableEngine, Protocol):
         """
         ...
 
-    def writing(self, batch: Collection[Write], staged: StagedBatch | None = None) -> Steps[None]:
+    def writing(
+        self, batch: Collection[Write] | SortedWrites, staged: StagedBatch | None = None
+    ) -> Steps[None]:
         """Like ``write``, but in steps, for a large batch.
 
         Nothing is visible or survives a crash before the last step, so abandoning the steps writes
@@ -154,6 +194,10 @@ class Engine(ReadableEngine, Protocol):
 
         Each step consumes a few rows, and staged rows use little memory.
         """
+        ...
+
+    def scratch(self) -> Scratch:
+        """Create empty temporary storage on the engine's volume. The caller must close it."""
         ...
 
     def bulk_writer(self) -> BulkWriter:

@@ -35,6 +35,8 @@ applied.
 """
 WRITTEN_MAX: Final = 100_000
 """Maximum number of rows that other entries may write while a command is precomputed."""
+MEMORY_BYTES_MAX: Final = 128 * 1024 * 1024
+"""A command whose writes need more memory is not precomputed, unless it is a tree delete."""
 _SLACK: Final = 256 * 1024
 """An upper bound on the history size of one key with an empty value."""
 _ROWS_PER_STEP: Final = 16
@@ -272,7 +274,16 @@ class PrecomputedCommand(PrecomputedEntry):
         written = self._written
         written.read_from(self._read)
         outcome = HANDLERS[type(self.command)](written, self._index, self.command)
-        self._result = outcome if isinstance(outcome, Result) else (yield from outcome)
+        while not isinstance(outcome, Result):
+            if written.memory_bytes() > MEMORY_BYTES_MAX:
+                outcome.close()
+                yield from self.free()
+                return None
+            try:
+                yield next(outcome)
+            except StopIteration as end:
+                outcome = end.value
+        self._result = outcome
         self.keys = len(written.changes)
         written.read_from(self._engine)
         return written.overlay.items() or None

@@ -40,7 +40,7 @@ from kvnode.store.encoding.records import (
     key_range,
     order_stop,
 )
-from kvnode.store.engine import Engine
+from kvnode.store.engine import Engine, Scratch, SortedWrites
 from kvnode.store.precompute import (
     PrecomputedCommand,
     PrecomputedEntry,
@@ -58,6 +58,9 @@ DIGESTS_KEPT: Final = 1 << 15
 
 SMALL_BATCH_ROWS_MAX: Final = 2000
 """Batches with more rows than this are written to the engine in steps."""
+
+SPILL_BYTES: Final = 64 * 1024 * 1024
+"""A batch that needs more memory than this is moved to a temporary file (see ``spill``)."""
 
 TRACKED_ROWS_FACTOR: Final = 10
 """A batch above this multiple of ``SMALL_BATCH_ROWS_MAX`` discards a pending precomputation, because checking
@@ -98,6 +101,7 @@ class Store(ReadableStore):
         "_ring",
         "_ring_first",
         "_ring_last",
+        "_scratches",
         "engine",
         "is_discarded",
         "leftovers",
@@ -121,6 +125,8 @@ class Store(ReadableStore):
         self.listeners: dict[type[Change], Callable[..., None]] = {}
         self.leftovers: deque[Steps[None]] = deque()
         self._precomputed: PrecomputedEntry | None = None
+        self._scratches: list[Scratch] = []
+        """The temporary files of the current batch, or of one that was abandoned."""
         self._ring: list[int] = [0] * DIGESTS_KEPT
         self._open(engine)
 
@@ -152,6 +158,7 @@ class Store(ReadableStore):
 
         All writes, the applied index and the digest are committed in one engine batch (RC-6), so a
         crash preserves all or none of them. Batch boundaries do not affect results, records or digests.
+        An entry that spills ends its batch early.
         After any error the batch has had no effect, and the node must stop.
 
         Args:
@@ -166,7 +173,9 @@ class Store(ReadableStore):
             CorruptLog: A stored record is corrupt.
             DiskFailed: The engine failed to write.
         """
-        results = finish(self.applying(entries, stamps=stamps))
+        results: list[Result] = []
+        while len(results) < len(entries):
+            results += finish(self.applying(entries[len(results) :], stamps=stamps))
         self.leftovers.clear()
         return results
 
@@ -197,7 +206,7 @@ class Store(ReadableStore):
         results: list[Result] = []
         digests = self._ring
         stamps = stamps or {}
-        while len(results) < len(entries) and len(batch.overlay) <= rows_max:
+        while len(results) < len(entries) and not batch.is_full(rows_max):
             if results:
                 yield
             steps = apply_entries(
@@ -208,7 +217,7 @@ class Store(ReadableStore):
             last, command = entries[len(results)]
             assert command is not None, "only commands return steps"
             try:
-                results.append((yield from steps))
+                results.append((yield from self._in_bounded_memory(batch, steps)))
             except UNSTORABLE as error:
                 raise unstorable(last, command, error) from error
             batch.end_entry(last + batch.index_offset)
@@ -226,6 +235,7 @@ class Store(ReadableStore):
             and last < precomputed.at
             and (
                 rows > TRACKED_ROWS_FACTOR * SMALL_BATCH_ROWS_MAX
+                or batch.spill is not None
                 or not precomputed.track_writes(batch.overlay)
             )
         ):
@@ -238,16 +248,39 @@ class Store(ReadableStore):
         if batch.event_fired:
             self._events = None
             batch.changes.append(EventFired(batch.event_fired))
-        yield from self._notify(batch.changes)
+        yield from self._announce(batch)
         if is_large:
             self.leftovers.append(free(batch.overlay))
         if precomputed is not None and is_precomputation_over:
             self.leftovers.append(precomputed.free())
         return results
 
+    def _in_bounded_memory(self, batch: Batch, steps: Steps[Result]) -> Steps[Result]:
+        """Run the steps of a handler, and spill its writes whenever they exceed ``SPILL_BYTES``."""
+        with closing(steps):
+            while True:
+                try:
+                    yield next(steps)
+                except StopIteration as end:
+                    result: Result = end.value
+                    return result
+                target = batch
+                while target.open_fork is not None:
+                    target = target.open_fork
+                if not target.is_pinned and target.memory_bytes() > SPILL_BYTES:
+                    yield from target.spilling(self._create_scratch)
+
+    def _create_scratch(self) -> Scratch:
+        self._scratches.append(self.engine.scratch())
+        return self._scratches[-1]
+
     def _write(self, batch: Batch, meta: Meta, empty: Sequence[tuple[bytes, bytes]]) -> Steps[None]:
         """Commit a batch to the engine. The commit and the range deletions share the last step."""
-        if len(batch.overlay) <= SMALL_BATCH_ROWS_MAX and batch.staged_rows is None:
+        if batch.spill is not None:
+            batch.writes(meta)
+            yield from batch.spilling(self._create_scratch)
+            yield from self.engine.writing(SortedWrites(batch.spill.writes()), batch.staged_rows)
+        elif len(batch.overlay) <= SMALL_BATCH_ROWS_MAX and batch.staged_rows is None:
             self.engine.write(list(batch.writes(meta)))
         else:
             yield from self.engine.writing(batch.writes(meta), batch.staged_rows)
@@ -261,6 +294,15 @@ class Store(ReadableStore):
             # Index 0 is the empty store. If the first entry is above 1, earlier digests are unknown.
             self._ring_first = 0 if first == 1 else first
         self._meta = meta
+
+    def _announce(self, batch: Batch) -> Steps[None]:
+        """Notify the listeners of a committed batch, and delete its temporary files."""
+        if batch.spill is not None:
+            for changes in batch.spill.changes():
+                yield from self._notify(changes)
+        yield from self._notify(batch.changes)
+        while self._scratches:
+            yield self._scratches.pop().close
 
     def _notify(self, changes: list[Change]) -> Steps[None]:
         """Notify the listeners of changes, a few per step."""
@@ -346,6 +388,8 @@ class Store(ReadableStore):
     def close(self) -> None:
         """Release the engine. Idempotent."""
         self.discard_precomputed()
+        while self._scratches:
+            self._scratches.pop().close()
         self.engine.close()
 
     def replace(self, engine: Engine) -> Engine:

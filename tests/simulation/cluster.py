@@ -162,6 +162,7 @@ class Simulation(Cluster):
         ahead = 20 if self.swarm.precompute_keys_min < 1000 else large_deletions.AHEAD_MIN
         with (
             mock.patch.object(store, "SMALL_BATCH_ROWS_MAX", self.swarm.write_at_once),
+            mock.patch.object(store, "SPILL_BYTES", 500 * (1 + self.swarm.write_at_once)),
             mock.patch.object(large_deletions, "AHEAD_MIN", ahead),
         ):
             return self._run()

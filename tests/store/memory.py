@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterable, Sequence
 
 from sortedcontainers import SortedDict
 
+from kvnode.disk.rocks.scratch import ScratchFile
 from kvnode.errors import InvariantBroken
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.restore import has_deferred_keys, move_keys
@@ -152,6 +153,10 @@ class MemoryEngine:
     def size_bytes(self) -> int:
         """Return the size of the rows, or 0 if the engine is closed."""
         return 0 if self._closed else sum(len(k) + len(v) for k, v in dict.items(self._rows))
+
+    def scratch(self) -> ScratchFile:
+        """Create temporary storage in memory."""
+        return ScratchFile(None, lambda error, _: error)
 
     def delete_range(self, start: bytes, stop: bytes) -> None:
         """Delete a range as a batch of its own, which a crash can lose."""

@@ -53,6 +53,7 @@ from kvnode.disk.rocks.milestones import INTERNAL_PREFIX, Milestones
 from kvnode.disk.rocks.priority import lower_compaction, yield_gil
 from kvnode.disk.rocks.reclaim import COMPACTION_FILES, next_step
 from kvnode.disk.rocks.row_cache import RowCache
+from kvnode.disk.rocks.scratch import ScratchFile
 from kvnode.disk.rocks.table import SstFile
 from kvnode.errors import (
     CorruptLog,
@@ -63,7 +64,7 @@ from kvnode.errors import (
     MustStop,
 )
 from kvnode.scheduling.steps import Steps
-from kvnode.store.engine import Rows, StagedBatch, Write
+from kvnode.store.engine import Rows, SortedWrites, StagedBatch, Write
 
 _MEMORY: Final = {
     "write_buffers": "rocksdb.size-all-mem-tables",
@@ -138,7 +139,7 @@ def _translate(error: Exception, what: str) -> MustStop:
     text = str(error)
     if "lock hold by" in text or "While lock file" in text:
         return DirectoryInUse(f"{what}: {text}")
-    if "No space left on device" in text or "quota exceeded" in text:
+    if "No space left on device" in text or "quota exceeded" in text or "disk is full" in text:
         return DiskFull(f"{what}: {text}")
     if text.startswith(("Corruption", "Invalid argument", "NotFound", "Not implemented")):
         return CorruptLog(f"{what}: {text}")
@@ -453,7 +454,9 @@ class RocksEngine:
         except Exception as error:
             raise self.failed(error, "the state engine could not be written") from error
 
-    def writing(self, batch: Collection[Write], staged: StagedBatch | None = None) -> Steps[None]:
+    def writing(
+        self, batch: Collection[Write] | SortedWrites, staged: StagedBatch | None = None
+    ) -> Steps[None]:
         """Apply a large batch in steps.
 
         RocksDB applies a batch in one call, which holds the GIL for about 1 µs per row. A very large
@@ -462,6 +465,9 @@ class RocksEngine:
         try:
             if isinstance(staged, SstFile):
                 yield from self._write_table(batch, staged)
+                return
+            if isinstance(batch, SortedWrites):
+                yield from self._write_table(batch)
                 return
             writes = WriteBatch(raw_mode=True)
             size = 0
@@ -493,7 +499,7 @@ class RocksEngine:
             raise self.failed(error, "the state engine could not be written") from error
         return table
 
-    def _write_table(self, batch: Collection[Write], *below: SstFile) -> Steps[None]:
+    def _write_table(self, batch: Iterable[Write], *below: SstFile) -> Steps[None]:
         """Write an SST file and ingest it in one step, on top of the files in ``below``.
 
         Earlier writes are flushed first, so a crash still cannot lose a batch in the middle.
@@ -515,6 +521,11 @@ class RocksEngine:
         self._db.ingest_external_file([str(path) for path in paths], options)
         self._gaps.forget()
         self._recent.forget()
+
+    def scratch(self) -> ScratchFile:
+        """Create temporary storage for a large entry; see ``Engine``."""
+        self._tables += 1
+        return ScratchFile(self.path / f"{TABLE_NAME}-{self._tables}", self.failed)
 
     def bulk_writer(self) -> SstBulkWriter:
         """Start to fill this empty engine; see ``Engine``."""

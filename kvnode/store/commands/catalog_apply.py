@@ -62,7 +62,7 @@ from kvnode.store.encoding.records import (
     key_range,
     named,
 )
-from kvnode.store.engine import Row
+from kvnode.store.engine import Rows
 from kvnode.store.results import RefusalReason, Refused, Result
 
 _NO_NODE = "Missing node registration"
@@ -166,14 +166,18 @@ def update_check(batch: Batch, index: int, command: UpdateCheck) -> Steps[Result
 # -- reading ----------------------------------------------------------------------------------------
 
 
-def _rows(batch: Batch, table: bytes, prefix: bytes) -> Steps[list[Row]]:
-    """Return the rows under a prefix in key order, reading one row per step."""
-    found: list[Row] = []
-    with closing(batch.scan(*key_range(table, prefix))) as rows:
-        for row in rows:
-            found.append(row)
+def _rows(batch: Batch, table: bytes, prefix: bytes) -> Rows:
+    """Yield the rows under a prefix in key order. The caller may change only those that it has received."""
+    return batch.scan_in_order(*key_range(table, prefix))
+
+
+def _raw_keys(batch: Batch, table: bytes, prefix: bytes) -> Steps[list[bytes]]:
+    """Return the raw keys under a prefix in order, reading one row per step."""
+    found: list[bytes] = []
+    with closing(_rows(batch, table, prefix)) as rows:
+        for raw, _ in rows:
+            found.append(raw)
             yield
-    found.sort()  # a batch scan returns the batch's own writes first
     return found
 
 
@@ -181,11 +185,12 @@ def _checks_of(batch: Batch, node: str, service_id: str) -> Steps[list[Check]]:
     """Return the checks of a service, ordered by ID."""
     prefix = fold(node, service_id) + b"\0"
     found: list[Check] = []
-    for row, _ in (yield from _rows(batch, BY_SERVICE, prefix)):
-        raw = CHECKS + fold(node) + b"\0" + row[len(BY_SERVICE) + len(prefix) :]
-        if (check := find(batch.get, raw, decode_check)) is not None:
-            found.append(check)
-        yield
+    with closing(_rows(batch, BY_SERVICE, prefix)) as rows:
+        for row, _ in rows:
+            raw = CHECKS + fold(node) + b"\0" + row[len(BY_SERVICE) + len(prefix) :]
+            if (check := find(batch.get, raw, decode_check)) is not None:
+                found.append(check)
+            yield
     return found
 
 
@@ -214,9 +219,10 @@ def _touch_services_of(batch: Batch, index: int, node: str) -> Steps[None]:
     if batch.touched_nodes.get(fold(node)) == index:
         return
     batch.touched_nodes[fold(node)] = index
-    for row in (yield from _rows(batch, SERVICES, fold(node) + b"\0")):
-        advance_index(batch, index, service_index_name(decode_service(*row).name))
-        yield
+    with closing(_rows(batch, SERVICES, fold(node) + b"\0")) as rows:
+        for row in rows:
+            advance_index(batch, index, service_index_name(decode_service(*row).name))
+            yield
 
 
 def _instance_removed(batch: Batch, index: int, name: str) -> Steps[None]:
@@ -229,8 +235,8 @@ def _instance_removed(batch: Batch, index: int, name: str) -> Steps[None]:
             known = next((raw for raw, _ in rows), None)
     elif batch.get(known) is None:
         # Cache the last row. A node's services are removed in order, so this scan runs only once.
-        left = yield from _rows(batch, BY_NAME, prefix)
-        known = left[-1][0] if left else None
+        left = yield from _raw_keys(batch, BY_NAME, prefix)
+        known = left[-1] if left else None
     if known is not None:
         batch.instances[start] = known
         advance_index(batch, index, service_index_name(name))
@@ -265,18 +271,19 @@ def _set_node(
     if found is not None and is_unchanged(node, found):
         return
     if node.node_id and (found is None or found.node_id != node.node_id):
-        for row in (yield from _rows(batch, NODES, b"")):
-            yield
-            other = decode_node(*row)
-            if fold(other.name) == fold(node.name):
-                if other.node_id and not forced and _is_healthy(batch, other.name):
-                    reason = _name_reserved_message(node, other)
-                    raise RegistrationError(reason, f"failed inserting node: {reason}")
-            elif other.node_id == node.node_id:
-                # The node was renamed. As in Consul, the old node is removed with its services and
-                # checks.
-                found = other
-                yield from remove_node(batch, index, other, keeps_unbound=False)
+        with closing(_rows(batch, NODES, b"")) as rows:
+            for row in rows:
+                yield
+                other = decode_node(*row)
+                if fold(other.name) == fold(node.name):
+                    if other.node_id and not forced and _is_healthy(batch, other.name):
+                        reason = _name_reserved_message(node, other)
+                        raise RegistrationError(reason, f"failed inserting node: {reason}")
+                elif other.node_id == node.node_id:
+                    # The node was renamed. As in Consul, the old node is removed with its services and
+                    # checks.
+                    found = other
+                    yield from remove_node(batch, index, other, keeps_unbound=False)
     create = found.create_index if found is not None else index
     _put(batch, node_key(node.name), with_indexes(node, create, index))
     advance_index(batch, index, NODE_INDEX)
@@ -398,11 +405,12 @@ def remove_node(batch: Batch, index: int, node: Node, *, keeps_unbound: bool) ->
     """Remove an existing node with its services and checks."""
     prefix = fold(node.name) + b"\0"
     # Read the checks first, because a later scan would skip all removed rows within a single step.
-    checks = yield from _rows(batch, CHECKS, prefix)
-    for row in (yield from _rows(batch, SERVICES, prefix)):
-        yield from remove_service(batch, index, decode_service(*row))
-    for raw, record in checks:
-        if batch.get(raw) is not None:
+    checks = yield from _raw_keys(batch, CHECKS, prefix)
+    with closing(_rows(batch, SERVICES, prefix)) as rows:
+        for row in rows:
+            yield from remove_service(batch, index, decode_service(*row))
+    for raw in checks:
+        if (record := batch.get(raw)) is not None:
             yield from remove_check(batch, index, decode_check(raw, record))
         yield
     _drop(batch, node_key(node.name))
@@ -414,7 +422,8 @@ def remove_node(batch: Batch, index: int, node: Node, *, keeps_unbound: bool) ->
 def _end_sessions(batch: Batch, index: int, node: str, check_id: str) -> Steps[None]:
     """Invalidate the sessions that are bound to a check, or to the node if ``check_id`` is empty."""
     prefix = fold(node, check_id) + b"\0"
-    for raw, _ in (yield from _rows(batch, BOUND, prefix)):
-        session_id = raw[len(BOUND) + len(prefix) :].decode("ascii")
-        yield from destroy_session(batch, index, SessionDestroy(session_id))
-        yield
+    with closing(_rows(batch, BOUND, prefix)) as rows:
+        for raw, _ in rows:
+            session_id = raw[len(BOUND) + len(prefix) :].decode("ascii")
+            yield from destroy_session(batch, index, SessionDestroy(session_id))
+            yield

@@ -231,17 +231,13 @@ def destroy_session(batch: Batch, index: int, command: SessionDestroy) -> Steps[
     assert old is not None, "it was just read"
     batch.remove(raw, old)
     delay_ns = min(session.lock_delay_ns, LOCK_DELAY_MAX_NS)
-    held: list[bytes] = []
-    with closing(batch.scan(*key_range(HELD, holder))) as rows:
+    with closing(batch.scan_in_order(*key_range(HELD, holder))) as rows:
         for row, _ in rows:
-            held.append(row[1 + len(holder) :])
+            key = row[1 + len(holder) :]
+            _release_or_delete(batch, index, key, session)
+            if delay_ns > 0:
+                batch.delay(key, index, delay_ns)
             yield
-    held.sort()
-    for key in held:
-        _release_or_delete(batch, index, key, session)
-        if delay_ns > 0:
-            batch.delay(key, index, delay_ns)
-        yield
     for row in bound_keys(session):
         batch.overlay[row] = None
     batch.sessions -= 1

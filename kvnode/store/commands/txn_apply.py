@@ -94,6 +94,7 @@ def evaluate(batch: Batch, index: int, command: Txn) -> Steps[TxnOutcome]:
             run.errors.append(TxnError(position, *reason))
         if position % _OPS_PER_STEP == _OPS_PER_STEP - 1 or op.record is not None:
             yield
+    batch.handled_bytes += command.read_bytes_max - run.bytes_left
     if run.errors:
         return TxnOutcome((), tuple(run.errors))
     return named(TxnOutcome, (tuple(run.pairs), (), tuple(run.records)))
@@ -110,9 +111,9 @@ class _Run:
     """The state of a running transaction."""
 
     __slots__ = (
-        "_bytes_left",
         "as_of",
         "batch",
+        "bytes_left",
         "errors",
         "hidden",
         "ids",
@@ -131,7 +132,7 @@ class _Run:
         self.errors: list[TxnError] = []
         self.ids: dict[bytes, bytes] = {}
         """The cache for ``find_by_id``."""
-        self._bytes_left = command.read_bytes_max
+        self.bytes_left = command.read_bytes_max
 
     def written(self, key: bytes) -> None:
         """Add a key to the results, without its value."""
@@ -142,16 +143,16 @@ class _Run:
 
     def read(self, pair: KVPair) -> _Failure | None:
         """Add a key and its value to the results, or fail if that exceeds the size limit."""
-        self._bytes_left -= len(pair.key) + len(pair.value) + PAIR_OVERHEAD
-        if self._bytes_left < 0:
+        self.bytes_left -= len(pair.key) + len(pair.value) + PAIR_OVERHEAD
+        if self.bytes_left < 0:
             return _fail(TxnErrorReason.TOO_LARGE)
         self.pairs.append(pair)
         return None
 
     def found(self, record: Record) -> _Failure | None:
         """Add a node, service or check to the results, or fail if that exceeds the size limit."""
-        self._bytes_left -= len(pack(as_written(record))) + PAIR_OVERHEAD
-        if self._bytes_left < 0:
+        self.bytes_left -= len(pack(as_written(record))) + PAIR_OVERHEAD
+        if self.bytes_left < 0:
             return _fail(TxnErrorReason.TOO_LARGE)
         self.records.append(TxnRecord(len(self.pairs), AnyRecord.of(record)))
         return None
