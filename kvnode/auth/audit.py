@@ -3,18 +3,29 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from itertools import islice
 from typing import Final, NamedTuple
 
 import structlog
 
+from kvnode.acl.models import BOOTSTRAP, KINDS, SECRET, Policy, Role, Token, from_row, hashed
 from kvnode.acl.permissions import Permission
 from kvnode.acl.rules import Access
+from kvnode.errors import KvnodeError
+from kvnode.ports import Done
+from kvnode.store.commands.acl import QUERY_KIND, AclRow
+from kvnode.store.commands.base import AuditRecord
+from kvnode.store.results import Refused, Result
 
 _LOG = structlog.get_logger("kvnode.audit")
 _ADMINISTRATIVE: Final = frozenset({"acl", "agent", "keyring", "operator", "query"})
 """Writes to these resources are logged unless the audit log is off."""
 _FIELD_CHARACTERS_MAX: Final = 1024
 """Longer fields are truncated, because clients control their length."""
+_OBJECTS_MAX: Final = 200
+"""Rows examined per command. Deleting an auth method can delete any number of tokens."""
+_UNLOGGED_KINDS: Final = (SECRET, QUERY_KIND, BOOTSTRAP[0])
+"""These ACL rows are internal, or their ID grants access."""
 _WARNINGS_MAX: Final = 10_000
 """Number of remembered ``access_would_be_refused`` events, which are not repeated."""
 
@@ -56,6 +67,34 @@ class AuditLog:
         if self._is_on:
             _LOG.info("access_granted", **_fields(caller, accessor=accessor, to=action, **fields))
 
+    def on_outcome(
+        self, caller: Caller, accessor: str, records: Iterable[AuditRecord], done: Done[Result]
+    ) -> Done[Result]:
+        """Wrap the callback of a write, so that its objects are logged unless it certainly had no effect."""
+        if not self._is_on:
+            return done
+        objects = [
+            _describe(one)
+            for one in islice(records, _OBJECTS_MAX)
+            if one.kind not in _UNLOGGED_KINDS
+        ]
+
+        def log(result: Result | None, error: KvnodeError | None) -> None:
+            if result is None:
+                outcome = "unknown" if getattr(error, "took_effect", "") == "unknown" else ""
+            else:
+                outcome = (
+                    "" if result.value is False or isinstance(result.value, Refused) else "applied"
+                )
+            for fields in objects if outcome else ():
+                _LOG.info(
+                    "object_changed",
+                    **_fields(caller, accessor=accessor, outcome=outcome, **fields),
+                )
+            done(result, error)
+
+        return log
+
     def denied(self, caller: Caller, accessor: str, lacks: str, **fields: str) -> None:
         """Log a denied request. ``accessor`` is empty if the token is unknown."""
         if self._is_on:
@@ -83,6 +122,18 @@ class AuditLog:
             self._warned.add(kind)
             lacks = str(Permission(resource, access, name))[:_FIELD_CHARACTERS_MAX]
             _LOG.warning("access_would_be_refused", accessor=accessor, lacks=lacks)
+
+
+def _describe(record: AuditRecord) -> dict[str, str]:
+    fields = {"action": record.action, "kind": record.kind, "id": record.name}
+    row = AclRow(record.name, record.document, 0, 0)
+    if record.kind == KINDS[Policy]:
+        fields["name"] = from_row(Policy, row).name
+    elif record.kind == KINDS[Role]:
+        fields["name"] = from_row(Role, row).name
+    elif record.kind == KINDS[Token] and from_row(Token, row).secret == hashed(record.name):
+        fields["id"] = ""  # the accessor ID is also the secret
+    return fields
 
 
 def _fields(caller: Caller, **fields: str) -> dict[str, str]:

@@ -28,6 +28,7 @@ from kvnode.auth.scope import idempotency_scope
 from kvnode.config import Config
 from kvnode.errors import BadRequest, PermissionDenied
 from kvnode.limits import HIDDEN_RANGES, LimitError
+from kvnode.ports import Done
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.commands.acl import AUTHOR_LEVEL, Permitted, read_acl_index
 from kvnode.store.commands.base import DECLARATIONS, Command, unwrap
@@ -248,7 +249,7 @@ class AccessControl:
             used = list(declared.permissions(inner, store.engine))
             for permission in used:
                 found.authorizer.require(permission)
-        if self.audit.logs_all_writes:
+        if self.audit.logs_all_writes or declared.audit:
             granted = [found.authorizer.as_granted(permission) for permission in used]
             self.audit.granted(caller, found.public_id, granted)
         if idempotent is not None:
@@ -277,6 +278,14 @@ class AccessControl:
             return self._find(secret).public_id
         except PermissionDenied:
             return ""
+
+    def propose(self, caller: Caller, command: Command, done: Done[Result]) -> None:
+        """Replicate an authorized command, and log the objects that it changes."""
+        audit = DECLARATIONS[type(inner := unwrap(command))].audit
+        if audit is not None:
+            records = audit(inner, self._replica.store.engine)
+            done = self.audit.on_outcome(caller, self.accessor(caller.secret), records, done)
+        self._replica.write(command, done)
 
     def refused(self, caller: Caller, denied: PermissionDenied) -> None:
         """Write a final denial to the audit log."""

@@ -376,6 +376,10 @@ class Runner:
             command = operation.command if stamp is None else stamp(operation.command)
             if self._access is not None and operation.retry is None:
                 self._write(self._access, caller, operation, command, respond)
+            elif self._access is not None:
+                self._access.propose(
+                    caller, command, self._result_callback(operation, respond, caller)
+                )
             else:
                 self._replica.write(command, self._result_callback(operation, respond, caller))
         else:
@@ -406,7 +410,7 @@ class Runner:
             respond(errors.error_response(error, v1=write.v1, write=True))
             return
         done = self._result_callback(write, respond, caller)
-        self._replica.write(permitted, partial(self._written, authorizer, retry, done))
+        access.propose(caller, permitted, partial(self._written, authorizer, retry, done))
 
     def _write_again(
         self, access: AccessControl, caller: Caller, write: Write, command: Command, respond: Respond,

@@ -95,8 +95,33 @@ async def test_logins_rejected_jwts_and_logouts_are_logged(start) -> None:
         ("access_granted", "POST /v1/acl/login", "login"),
         ("access_granted", "POST /v1/acl/logout", "logout"),
     ]
-    rejected, login, logout = lines
+    rejected, login, logout, deleted = lines
+    assert (deleted["action"], deleted["id"]) == ("delete", response.json["AccessorID"])
     assert (rejected["auth_method"], "signature" in rejected["reason"]) == ("ci", True)
     assert (login["auth_method"], login["identity"]) == ("ci", "value.name=job")
     assert login["accessor"] == logout["accessor"] == response.json["AccessorID"]
     assert not any(secret in repr(lines) for secret in (*bearers, response.json["SecretID"]))
+
+
+async def test_administrative_changes_name_their_object(start) -> None:
+    client = await start_with_acls(start)
+    secret = "44444444-4444-4444-8444-444444444444"
+    with capture_logs() as lines:
+        policy = (await client.make("policy", Name="a", Rules=""))["ID"]
+        await client.request("PUT", f"/v1/acl/policy/{policy}", b'{"Name": "b"}')
+        token = await client.make("token")
+        await client.make("token", AccessorID=secret, SecretID=secret)
+        for path in (f"token/{secret}", f"policy/{policy}", f"policy/{policy}"):
+            await client.request("DELETE", f"/v1/acl/{path}")
+        await client.request("DELETE", "/history/a/?recurse")
+    changes = [line for line in lines if line["event"] == "object_changed"]
+    assert [tuple(map(line.get, ("action", "kind", "id", "name"))) for line in changes] == [
+        ("create", "policy", policy, "a"),
+        ("update", "policy", policy, "b"),
+        ("create", "token", token["AccessorID"], None),
+        ("create", "token", "", None),
+        ("delete", "token", "", None),
+        ("delete", "policy", policy, "b"),
+        ("purge", "prefix", "a/", None),
+    ]
+    assert not any(each in repr(lines) for each in (secret, token["SecretID"]))

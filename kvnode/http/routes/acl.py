@@ -110,7 +110,7 @@ class AclRoutes:
 
         If ``access`` is None, ACLs are disabled and every route returns Consul's 401 error.
         """
-        self._rows = AclRows(replica)
+        self._rows = AclRows(replica, access)
         self._replica = replica
         self._is_on = access is not None
         self._access = access or AccessControl(replica, settings)

@@ -28,6 +28,7 @@ from kvnode.acl.models import (
     hashed,
     put,
 )
+from kvnode.auth.enforcer import AccessControl
 from kvnode.errors import PermissionDenied
 from kvnode.http.listing.json_stream import Document, Items
 from kvnode.http.messages import Response, dump_json, json_response
@@ -98,11 +99,17 @@ _ReadIndex = Callable[[Callable[[bytes], bytes | None]], int]
 class AclRows:
     """Unfiltered access to the ACL rows. The routes are responsible for authorization."""
 
-    def __init__(self, replica: ReplicaFacade, read_index: _ReadIndex = read_acl_index) -> None:
+    def __init__(
+        self,
+        replica: ReplicaFacade,
+        access: AccessControl | None,
+        read_index: _ReadIndex = read_acl_index,
+    ) -> None:
         """``read_index`` returns the index of the last change to the rows: ACL rows by default, or
         prepared queries.
         """
         self._read_index = read_index
+        self._access = access
         self._replica = replica
         self._in_thread = asyncio.Lock()
         """Allows one threaded job at a time, because each thread competes with the event loop for the
@@ -193,7 +200,10 @@ class AclRows:
                     else await slices.run(self._while_unchanged(found, replica.store.engine, as_of))
                 )
             if change is not None:
-                result = await wait_for(partial(replica.write, change.command(as_of)))
+                assert self._access is not None, "ACL routes exist only with ACLs"
+                result = await wait_for(
+                    partial(self._access.propose, request.caller, change.command(as_of))
+                )
                 if not isinstance(result.value, Refused):
                     return change.build_response(result)
 

@@ -85,7 +85,7 @@ class LoginRoutes:
         self, replica: ReplicaFacade, access: AccessControl, settings: HttpSettings
     ) -> None:
         self._replica = replica
-        self._rows = AclRows(replica)
+        self._rows = AclRows(replica, access)
         self._access = access
         self._authenticator = Authenticator(settings)
         self._tokens = TokenWriter(replica)

@@ -75,7 +75,7 @@ class QueryRoutes:
     ) -> None:
         """``access`` is None if ACLs are disabled."""
         self._replica = replica
-        self._rows = AclRows(replica, read_query_index)
+        self._rows = AclRows(replica, access, read_query_index)
         self._access = access
         self._settings = settings
 

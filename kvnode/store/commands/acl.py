@@ -21,6 +21,7 @@ from kvnode.store.commands.base import (
     DECLARATIONS,
     HANDLERS,
     INTERNAL,
+    AuditRecord,
     Command,
     applies,
 )
@@ -97,7 +98,17 @@ class AclWrite(NamedTuple):
     """The kind and ID of each row to remove."""
 
 
-@applies(AclWrite, 40, lambda *_: write("acl"))
+def _changed_rows(command: AclWrite, source: RowSource) -> Iterator[AuditRecord]:
+    for kind, row_id, document in command.puts:
+        yield AuditRecord(
+            "update" if source.get(_raw(kind, row_id)) else "create", kind, row_id, document
+        )
+    for kind, row_id in command.removals:
+        if row := read_acl_row(source.get, kind, row_id):
+            yield AuditRecord("delete", kind, row_id, row.document)
+
+
+@applies(AclWrite, 40, lambda *_: write("acl"), audit=_changed_rows)
 def write_acl(batch: Batch, index: int, command: AclWrite) -> Steps[Result]:
     """Write and remove rows. A row that is overwritten keeps its create index."""
     kinds = {row[0] for row in (*command.puts, *command.removals)}

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from typing import Any, Final, Generic, Protocol, Self, TypeVar
+from typing import Any, Final, Generic, NamedTuple, Protocol, Self, TypeVar
 
 from kvnode.errors import BadRequest
 from kvnode.scheduling.steps import Steps
@@ -30,6 +30,16 @@ class Command(Protocol):
 
     def __iter__(self) -> Iterator[object]: ...
     def _replace(self, *args: Any, **fields: Any) -> Self: ...
+
+
+class AuditRecord(NamedTuple):
+    """An object that a command changes."""
+
+    action: str
+    kind: str
+    name: str
+    document: bytes = b""
+    """The content of an ACL row, from which the audit log takes the object's name."""
 
 
 Handler = Callable[[Batch, int, Any], Result | Steps[Result]]
@@ -58,6 +68,8 @@ class Declaration(Generic[C]):
     """Returns the permissions that a client needs, given the unfiltered rows."""
     needs_fresh_rows: Callable[[C, RowSource], bool] | bool = False
     """Whether the permissions depend on stored records, so that a node must catch up first."""
+    audit: Callable[[C, RowSource], Iterable[AuditRecord]] | None = None
+    """Returns the objects that an administrative command changes, for the audit log."""
     adds_data: Callable[[C], bool] | bool = False
     """Whether it is rejected while disk space is low (RC-70). Commands that free space must stay allowed."""
     idempotent: bool = False

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from kvnode.feature_levels import since
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
-from kvnode.store.commands.base import applies
+from kvnode.store.commands.base import AuditRecord, applies
 from kvnode.store.commands.permissions import (
     write,
 )
@@ -42,7 +42,14 @@ class PurgeHistory(NamedTuple):
     """Treat ``key`` as a prefix."""
 
 
-@applies(PurgeHistory, 27, lambda purge, _: write("key", purge.key, purge.tree) + write("operator"))
+@applies(
+    PurgeHistory,
+    27,
+    lambda purge, _: write("key", purge.key, purge.tree) + write("operator"),
+    audit=lambda purge, _: [
+        AuditRecord("purge", "prefix" if purge.tree else "key", purge.key.decode(errors="replace"))
+    ],
+)
 def purge_history(batch: Batch, index: int, command: PurgeHistory) -> Steps[Result]:
     """Scan the whole history, which also finds the changes that await trimming."""
     erased = 0
