@@ -106,6 +106,10 @@ def _index(authorizer: Authorizer, raw: bytes, _: bytes) -> bool:
     return name in _SHARED_INDEXES
 
 
+def _quota(authorizer: Authorizer, _raw: bytes, _record: bytes) -> bool:
+    return authorizer.allows("operator", Access.READ)  # its usage includes hidden keys
+
+
 def _always(_authorizer: Authorizer, _raw: bytes, _record: bytes) -> bool:
     return True
 
@@ -131,6 +135,7 @@ _FILTERS: Final[dict[int, RowFilter]] = {
         records.SERVICES: _service,
         records.CHECKS: _check,
         records.INDEXES: _index,
+        records.QUOTAS: _quota,
         # These rows only refer to rows of the tables above, or contain no user data.
         records.BY_NAME: _always,
         records.BY_SERVICE: _always,

@@ -33,6 +33,7 @@ _PARTS: Final = {
     "operator autopilot": "autopilot:app",
     "operator recover": "recover:recover",
     "operator upgrade": "upgrade:app",
+    "quota": "quota:app",
     "render": "render:render",
     "snapshot": "snapshot:app",
     "sync": "sync:sync",

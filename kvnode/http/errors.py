@@ -226,6 +226,12 @@ def _describe_rejected(rejection: Refused, command: Command) -> tuple[int, str]:
                 f"nothing was changed: the copy of the key {key} would be empty or longer than "
                 f"{command.key_bytes_max} bytes (setting key_bytes_max)"
             )
+        case RefusalReason.KEYS_QUOTA | RefusalReason.BYTES_QUOTA:
+            unit = "keys" if rejection.reason == RefusalReason.KEYS_QUOTA else "bytes"
+            return 413, (
+                f"nothing was changed: the write would exceed the quota of {rejection.number} {unit} on the "
+                f"prefix {key}; delete keys or raise the quota (kvnode quota set)"
+            )
         case RefusalReason.REGISTRY:
             return 500, rejection.key.decode()
         case RefusalReason.OTHER_REQUEST:

@@ -11,7 +11,7 @@ from kvnode.errors import InvariantBroken
 from kvnode.scheduling.steps import Job, Steps
 from kvnode.store.batch import Batch
 from kvnode.store.changes import Change
-from kvnode.store.commands.base import Command
+from kvnode.store.commands.base import Command, execute
 from kvnode.store.commands.table import HANDLERS
 from kvnode.store.results import Result
 
@@ -64,6 +64,8 @@ def apply_entries(
             handler = HANDLERS.get(type(command))
             if handler is None:
                 raise InvariantBroken(f"entry {index} holds an unknown command: {command!r}")
+            if batch.quotas is not None:
+                handler = execute
             batch.begin_entry(stamps.get(index, b""))
             try:
                 outcome = handler(batch, index + offset, command)

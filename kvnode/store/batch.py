@@ -38,6 +38,7 @@ from kvnode.store.encoding.records import (
     KV,
     MARK_BYTES,
     META_KEY,
+    QUOTAS,
     SESSIONS,
     TOMBSTONES,
     TREE_TOMBSTONES,
@@ -58,6 +59,12 @@ from kvnode.store.encoding.records import (
     order_key,
 )
 from kvnode.store.engine import Rows, RowSource, Scratch, StagedBatch, Write
+from kvnode.store.quotas import (
+    Quota,
+    QuotaPrefixes,
+    Usage,
+    decode_quota,
+)
 from kvnode.store.results import Result
 from kvnode.store.spill import Spill
 
@@ -168,6 +175,7 @@ class Batch:
         "open_fork",
         "overlay",
         "precomputed",
+        "quotas",
         "recording",
         "session_index",
         "sessions",
@@ -177,9 +185,10 @@ class Batch:
         "tombstones_index",
         "touched_nodes",
         "tree_tombstones",
+        "usage",
     )
 
-    def __init__(self, below: RowSource, meta: Meta) -> None:
+    def __init__(self, below: RowSource, meta: Meta, quotas: QuotaPrefixes | None = None) -> None:
         """Start on the state that ``meta`` describes."""
         self.engine_get: Callable[[bytes], bytes | None] = below.get
         """The ``get`` method of the underlying source, for the hot path."""
@@ -226,6 +235,9 @@ class Batch:
         """Applies the precomputed command, if there is one (see ``precompute``)."""
         self.staged_rows: StagedBatch | None = None
         """Precomputed rows that the engine commits together with this batch (see ``adopt_precomputed``)."""
+        self.quotas = quotas
+        self.usage: Usage = {}
+        """The current entry's effect on the quotas, which ``end_entry`` stores."""
         self.handled_bytes = 0
         """The size of the records that were passed to ``put``, and of the results of transactions."""
         self.open_fork: Batch | None = None
@@ -264,7 +276,7 @@ class Batch:
         """Return a child batch that reads through this one. Its writes are discarded unless it is
         merged.
         """
-        fork = self.open_fork = Batch(self, self.meta(0))
+        fork = self.open_fork = Batch(self, self.meta(0), self.quotas)
         fork._engine_scan = self.scan_in_order
         fork.stamp = self.stamp
         return fork
@@ -276,11 +288,25 @@ class Batch:
         self._indexed_before = self.history_rows - self.inlined
 
     def end_entry(self, index: int) -> None:
-        """Store the entry's stamp if it has recorded an indexed change."""
+        """Store the entry's effect on quotas, and its stamp if it has recorded an indexed change."""
+        while self.usage:
+            prefix, (keys, size) = self.usage.popitem()
+            if keys or size:
+                raw, record = self.quota(prefix).plus(keys, size).row()
+                self.put(raw, record, self.get(raw))
         self._drop_fork()
         if self.stamp and self.history_rows - self.inlined > self._indexed_before:
             raw = stamp_key(index)
             self.overlay[raw] = encode_stamp_row(raw, self.stamp)
+
+    def quota(self, prefix: bytes) -> Quota:
+        """Return an existing quota, with its usage before the current entry."""
+        return decode_quota(QUOTAS + prefix, self.get(QUOTAS + prefix) or b"")
+
+    def _add_usage(self, usage: Usage) -> None:
+        for prefix, (keys, size) in usage.items():
+            before = self.usage.get(prefix, (0, 0))
+            self.usage[prefix] = before[0] + keys, before[1] + size
 
     def _drop_fork(self) -> None:
         """Break the reference cycle between this batch and its fork."""
@@ -324,6 +350,7 @@ class Batch:
         self.history_bytes = part.history_bytes
         self.inlined += part.inlined
         self.changes += part.changes
+        self._add_usage(part.usage)
         self.emptied += part.emptied
         if part.staged_rows is not None:
             self.staged_rows = part.staged_rows
@@ -349,6 +376,7 @@ class Batch:
             if getattr(written, name) != getattr(before, name):
                 setattr(self, name, getattr(written, name))
         self.changes += written.changes
+        self._add_usage(written.usage)
 
     def apply_precomputed(self, index: int, command: object) -> Steps[Result | None]:
         """Apply a command from its precomputed writes. Return None if there are none or they are
@@ -458,6 +486,9 @@ class Batch:
         """
         if self.recording and not self.record(index, key, old, cause):
             finish(self.restart_history(index))
+        if self.quotas is not None:
+            self.quotas.count(self.usage, key, old, -1)
+            self.quotas.count(self.usage, key, self.get(KV + key), 1)
         self.kv_index = index
         self.changes.append(named(KeyChange, (index, key, False)))
 

@@ -27,6 +27,9 @@ from kvnode.store.commands.kv import KvDeleteTree, delete_rows
 from kvnode.store.encoding.history import change_bytes, change_key, encode_change, revision_size
 from kvnode.store.encoding.records import DIGEST_MASK, KV, MARK_BYTES, Meta, key_range
 from kvnode.store.engine import Engine, EngineSnapshot, Rows, StagedBatch, Write, scan_in_chunks
+from kvnode.store.quotas import (
+    read_prefixes,
+)
 from kvnode.store.results import Result
 
 CHANGED_MAX: Final = 1000
@@ -87,7 +90,7 @@ class PrecomputedEntry(ABC):
         self.is_ready = self.is_due = False
         self._engine = engine
         self._before = meta
-        self._written = Batch(engine, meta)
+        self._written = Batch(engine, meta, read_prefixes(engine))
         """The batch that receives the command's writes."""
         self._rows: StagedBatch | None = None
         self._snapshot = engine.snapshot()
@@ -133,6 +136,9 @@ class PrecomputedEntry(ABC):
         batch itself.
         """
         if (index, command) != (self._index, self.command) or batch.staged_rows is not None:
+            return None
+        counted, quotas = self._written.quotas, batch.quotas
+        if (counted and counted.all) != (quotas and quotas.all):
             return None
         self.is_due = True
         if not self.is_ready:
@@ -225,6 +231,8 @@ class PrecomputedTree(PrecomputedEntry):
         for raw, old in self._changed.items():
             if old is not None:
                 deleted -= 1
+                if batch.quotas is not None:
+                    batch.quotas.count(batch.usage, raw[1:], old, 1)
                 mark = int.from_bytes(old[:MARK_BYTES], "big")
                 batch.digest = (batch.digest + mark) & DIGEST_MASK
                 if self._is_recorded:

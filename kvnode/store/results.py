@@ -32,8 +32,12 @@ class RefusalReason(IntEnum):
     """The write was executed at index ``Refused.number``, but its result was too large to store."""
     REGISTRY = 10
     """A catalog record is missing, unhealthy or in conflict. ``Refused.key`` is the error message."""
+    KEYS_QUOTA = 12
+    BYTES_QUOTA = 13
+    """``Refused.key`` is the prefix of the exceeded quota, and ``Refused.number`` is its limit."""
 
 
+@since(reason={RefusalReason.KEYS_QUOTA: 3, RefusalReason.BYTES_QUOTA: 3})
 class Refused(NamedTuple):
     """The result of a command that was rejected and changed nothing."""
 

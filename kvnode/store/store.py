@@ -47,6 +47,9 @@ from kvnode.store.precompute import (
     PrecomputedTree,
     extents_of,
 )
+from kvnode.store.quotas import (
+    read_prefixes,
+)
 from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Result
 from kvnode.store.snapshot import Dump
@@ -98,6 +101,7 @@ class Store(ReadableStore):
         "_level",
         "_meta",
         "_precomputed",
+        "_quotas",
         "_ring",
         "_ring_first",
         "_ring_last",
@@ -139,6 +143,7 @@ class Store(ReadableStore):
         last_restore = restore.read_restore_record(engine.get, restore.DONE_KEY)
         self.restored_index = last_restore.number if last_restore is not None else 0
         self._level = 0
+        self._quotas = read_prefixes(engine)
         self.is_discarded = False
         history.finish_trim(engine, self._meta)
         self.engine = engine
@@ -198,7 +203,7 @@ class Store(ReadableStore):
             return []
         meta = self._meta
         first = meta.applied_index + 1 if meta.applied_index else entries[0][0]
-        batch = Batch(self.engine, meta)
+        batch = Batch(self.engine, meta, self._quotas)
         precomputed = self._precomputed
         if precomputed is not None and precomputed.at == entries[0][0] and len(entries) == 1:
             batch.precomputed = precomputed.apply_to
@@ -245,6 +250,7 @@ class Store(ReadableStore):
         if is_precomputation_over:
             self.discard_precomputed()
         self._take_effect(meta, entries[0][0])
+        self._quotas = batch.quotas
         if batch.event_fired:
             self._events = None
             batch.changes.append(EventFired(batch.event_fired))

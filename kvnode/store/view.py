@@ -93,9 +93,9 @@ class View:
         """Yield raw keys and records with ``start <= key < stop``; other rows may be read in between."""
         return scan_in_chunks(self._snapshot.scan, start, stop)
 
-    def rows(self, table: bytes) -> Iterator[tuple[bytes, bytes]]:
+    def rows(self, table: bytes, prefix: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         """Yield the raw keys and records of one table, in byte order. Any single thread may call this."""
-        return self._snapshot.scan(*key_range(table, b""))
+        return self._snapshot.scan(*key_range(table, prefix))
 
     def close(self) -> None:
         """Release the view. Idempotent."""

@@ -29,6 +29,7 @@ from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombston
 from kvnode.store.commands.kv_extra import KvAdd, KvCopy, KvExpire
 from kvnode.store.commands.permissions import Access
 from kvnode.store.commands.purge import PurgeHistory
+from kvnode.store.commands.quota import SetQuota
 from kvnode.store.commands.restore import RestoreDrop, RestoreFinish, RestorePiece
 from kvnode.store.commands.sessions import (
     KvLock,
@@ -74,6 +75,7 @@ COMMANDS: list[Command] = [
     AutopilotSet(True, 200, 250, 3, -1, "zone", False, "ç", 7),
     EventFire(ID, "deploy", b"\xff", "web.*", "", "v1"),
     RaiseLevel(1),
+    SetQuota(b"a/", 0, None),
     RecordBackup(1_800_000_000_000),
     KvPut(b"k", b"v", 3, 0, ID, PutMode.LOCK, True, 30 * 10**9, 12),
     KvAdd(b"k", -(2**63), 7, 10**9),
@@ -141,6 +143,7 @@ def test_command_numbers_are_never_reused() -> None:
         8: "SessionDestroy",
         9: "ReapLockDelays",
         10: "Txn",
+        50: "SetQuota",
         20: "AutopilotSet",
         21: "EventFire",
         22: "RaiseLevel",

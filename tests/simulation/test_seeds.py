@@ -50,6 +50,7 @@ FAULT_EFFECTS = {
 WORKLOAD_EFFECTS = {
     "blocking queries": ["watchers poked"],
     "change feed": ["feed read", "past read", "purged value read", "history trimmed"],
+    "quotas": ["quota exceeded"],
     "restores": ["restored"],
     "sessions": ["lock taken", "session renewed", "session expired"],
 }

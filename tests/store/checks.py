@@ -67,9 +67,11 @@ from kvnode.store.encoding.records import (
     decode_order_key,
     decode_session,
     decode_tombstone,
+    key_range,
     mark_of,
     ttl_of,
 )
+from kvnode.store.quotas import read_quotas
 from kvnode.store.store import Store, read_meta
 from tests.store.catalog_checks import CatalogAudit
 
@@ -88,6 +90,10 @@ def check(store: Store) -> list[str]:
         with closing(store.engine.scan(b"", None)) as rows:
             for raw, record in rows:
                 audit.row(raw, record)
+        for quota in read_quotas(store.engine):
+            pairs = [decode_key(*row) for row in store.engine.scan(*key_range(KV, quota.prefix))]
+            if (quota.keys, quota.size) != (len(pairs), sum(len(p.key + p.value) for p in pairs)):
+                audit.problems.append(f"{quota} does not match its keys")
     except CorruptLog as error:
         audit.problems.append(str(error))
     audit.totals()

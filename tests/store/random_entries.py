@@ -11,6 +11,7 @@ from kvnode.store.commands.history import TrimHistory
 from kvnode.store.commands.idempotency import Idempotent, ReapIdempotencyKeys
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
 from kvnode.store.commands.kv_extra import KvCopy, KvExpire
+from kvnode.store.commands.quota import SetQuota
 from kvnode.store.commands.sessions import (
     KvLock,
     KvPut,
@@ -35,6 +36,10 @@ def entries(seed: int, count: int, level: int = 0) -> list[tuple[int, Command | 
     first += [RaiseLevel(level)] if level else []
     first += [Register(name, Node("", name, "10.0.0.1")) for name in NODES]
     drawn = [_draw(rng, index) for index in range(len(first) + 1, count + 1)]
+    for at in range(0, len(drawn), 20) if level >= 3 else ():
+        drawn[at] = SetQuota(
+            rng.choice(PREFIXES), rng.choice((None, 4, 99)), rng.choice((None, 300))
+        )
     return list(enumerate(first + drawn, 1))
 
 

@@ -22,6 +22,7 @@ from kvnode.http.routes.operator import OperatorRoutes
 from kvnode.http.routes.pods import PodsRoute
 from kvnode.http.routes.purge import PurgeRoute
 from kvnode.http.routes.queries import QueryRoutes
+from kvnode.http.routes.quotas import QuotaRoutes
 from kvnode.http.routes.registration import RegistrationRoutes
 from kvnode.http.routes.root_key import RootKeyRoutes
 from kvnode.http.routes.session import SessionRoutes
@@ -54,6 +55,7 @@ def build_routes(
         *AgentTokenRoute(settings.node_name, access.agent_tokens if access else None).routes(),
         *OperatorRoutes(replica, settings).routes(),
         *PodsRoute(context).routes(),
+        *QuotaRoutes(settings).routes(),
         *PurgeRoute(settings).routes(),
         *TimesRoute(context.changed_at).routes(),
         *HealthRoutes(context).routes(),

@@ -19,11 +19,11 @@ from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.commands.base import (
     DECLARATIONS,
-    HANDLERS,
     INTERNAL,
     AuditRecord,
     Command,
     applies,
+    execute,
 )
 from kvnode.store.commands.catalog_apply import advance_index
 from kvnode.store.commands.cluster import read_level
@@ -162,7 +162,7 @@ def run_permitted(batch: Batch, index: int, command: Permitted) -> Result | Step
         return Result(Refused(RULES_CHANGED, changed), index)
     if batch.stamp:
         batch.stamp += command.author
-    return HANDLERS[type(command.command)](batch, index, command.command)
+    return execute(batch, index, command.command)
 
 
 def read_acl_index(get: Callable[[bytes], bytes | None]) -> int:

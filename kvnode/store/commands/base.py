@@ -22,7 +22,7 @@ from kvnode.store.commands.permissions import Permission
 from kvnode.store.encoding.catalog import Check
 from kvnode.store.encoding.validation import checker
 from kvnode.store.engine import RowSource
-from kvnode.store.results import Result
+from kvnode.store.results import RefusalReason, Refused, Result
 
 
 class Command(Protocol):
@@ -72,6 +72,8 @@ class Declaration(Generic[C]):
     """Returns the objects that an administrative command changes, for the audit log."""
     adds_data: Callable[[C], bool] | bool = False
     """Whether it is rejected while disk space is low (RC-70). Commands that free space must stay allowed."""
+    sets_keys: bool = False
+    """Whether it can add keys or make values longer, so that quotas apply."""
     idempotent: bool = False
     """Whether clients may send it with an idempotency key."""
     locks: Callable[[C], dict[int, bytes]] | None = None
@@ -95,6 +97,31 @@ class Declaration(Generic[C]):
 
 
 applies = Declaration
+
+
+def execute(batch: Batch, index: int, command: Command) -> Result | Steps[Result]:
+    """Run the handler of a command, subject to the quotas."""
+    if batch.quotas is not None and DECLARATIONS[type(command)].sets_keys:
+        return _within_quotas(batch, index, command)
+    return HANDLERS[type(command)](batch, index, command)
+
+
+def _within_quotas(batch: Batch, index: int, command: Command) -> Steps[Result]:
+    """Run a command on a fork, and discard that if it increases a usage that ends above its limit."""
+    fork = batch.fork()
+    fork.precomputed = batch.precomputed
+    outcome = HANDLERS[type(command)](fork, index, command)
+    result = outcome if isinstance(outcome, Result) else (yield from outcome)
+    for prefix, (keys, size) in sorted(fork.usage.items()):
+        quota = batch.quota(prefix)
+        for reason, used, added, limit in (
+            (RefusalReason.KEYS_QUOTA, quota.keys, keys, quota.keys_max),
+            (RefusalReason.BYTES_QUOTA, quota.size, size, quota.bytes_max),
+        ):
+            if added > 0 and limit is not None and used + added > limit:
+                return Result(Refused(int(reason), limit, prefix), index)
+    batch.merge(fork)
+    return result
 
 
 def unwrap(command: Command, until: type[Command] | None = None) -> Command:

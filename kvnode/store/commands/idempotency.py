@@ -19,10 +19,10 @@ from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.commands.base import (
     DECLARATIONS,
-    HANDLERS,
     INTERNAL,
     Command,
     applies,
+    execute,
 )
 from kvnode.store.commands.sessions import SessionCreate
 from kvnode.store.encoding.records import (
@@ -192,7 +192,7 @@ def run_idempotent(batch: Batch, index: int, command: Idempotent) -> Steps[Resul
             return Result(Refused(RefusalReason.OTHER_REQUEST, stored.index), index)
         return Result(stored.value, stored.index, stored.modify_index)
     inner = command.command
-    outcome = HANDLERS[type(inner)](batch, index, inner)
+    outcome = execute(batch, index, inner)
     result = outcome if isinstance(outcome, Result) else (yield from outcome)
     if isinstance(inner, SessionCreate) and result.value is True:
         result = result._replace(value=inner.session_id)

@@ -52,7 +52,7 @@ class KvSet(NamedTuple):
     """Compare-and-set condition: the required ModifyIndex, 0 if the key must not exist, or None."""
 
 
-set_key = applies(KvSet, 1, write_key, adds_data=True, idempotent=True)(put)
+set_key = applies(KvSet, 1, write_key, adds_data=True, sets_keys=True, idempotent=True)(put)
 
 
 class KvDelete(NamedTuple):
@@ -141,6 +141,8 @@ def delete_rows(batch: Batch, index: int, rows: Iterable[tuple[bytes, bytes]]) -
     recording = batch.recording and index > batch.history_floor
     for raw, old in rows:
         batch.remove(raw, old)
+        if batch.quotas is not None:
+            batch.quotas.count(batch.usage, raw[1:], old, -1)
         if old[KEY_SESSION_SIZE_AT]:
             overlay[HELD + holder_of(old) + raw[1:]] = None
         if recording and not batch.record(index, raw[1:], old, _DELETE_TREE):

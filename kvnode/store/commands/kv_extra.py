@@ -43,7 +43,7 @@ class KvAdd(NamedTuple):
     """The new TTL. With 0, a running TTL continues."""
 
 
-@applies(KvAdd, 31, write_key, adds_data=True, idempotent=True)
+@applies(KvAdd, 31, write_key, adds_data=True, sets_keys=True, idempotent=True)
 def add_to_key(batch: Batch, index: int, command: KvAdd) -> Result:
     """Add to a counter. Adding 0 leaves the stored value unchanged."""
     key, delta, cas, ttl_ns = command
@@ -145,6 +145,7 @@ def _to_copy(command: KvCopy, _source: RowSource) -> Iterator[Permission]:
     extents=lambda copy: [(copy, key_range(KV, copy.source), 1)] if copy.tree else [],
     result_bytes=lambda copy: copy.key_bytes_max,
     adds_data=True,
+    sets_keys=True,
     idempotent=True,
 )
 def copy_keys(batch: Batch, index: int, command: KvCopy) -> Steps[Result]:

@@ -14,6 +14,7 @@ lowered. A node that is short of disk space *defers* the settled keys. They stay
 after the switch, and ``move_keys`` moves them before the store uses the new engine.
 
 Pieces hold rows of the tables in ``ORDER``, each table in byte order. Derived tables are computed here.
+Quotas are replaced together with the keys, and their usage is counted again.
 Cluster parameters, events and idempotency keys are never replaced, and the history of keys starts
 again.
 
@@ -69,6 +70,7 @@ from kvnode.store.encoding.records import (
     META_KEY,
     NODES,
     PARAMETERS,
+    QUOTAS,
     RESTORE,
     SERVICES,
     SESSION_ID_CHARACTERS,
@@ -91,6 +93,12 @@ from kvnode.store.encoding.records import (
 )
 from kvnode.store.encoding.validation import SessionId, one_of
 from kvnode.store.engine import Engine, EngineSnapshot, Row
+from kvnode.store.quotas import (
+    Quota,
+    QuotaPrefixes,
+    Usage,
+    decode_quota,
+)
 from kvnode.store.results import RefusalReason, Refused, Result
 from kvnode.store.snapshot import BatchedWriter, check_empty, read_chunk
 
@@ -120,7 +128,7 @@ LEVELS: Final = {"HEADER_KEY": 2, "_HEADER_VERSION": 2, "MOVE_KEY": 2, "_MOVE_VE
 """The feature level that introduced each format; see ``kvnode.feature_levels``."""
 _MERGED: Final = (ACL, NODES, SERVICES, CHECKS)
 """The tables that only a complete restore may stage."""
-ORDER: Final = (RESTORE, *_MERGED, SESSIONS, DELAYS, KV)
+ORDER: Final = (RESTORE, QUOTAS, *_MERGED, SESSIONS, DELAYS, KV)
 """The tables that pieces may hold, in the required order."""
 KEPT: Final = (PARAMETERS, EVENTS, IDEMPOTENCY_KEYS, IDEMPOTENCY_COUNT, IDEMPOTENCY_ORDER)
 """Tables that no restore changes. Idempotency keys stay so that a retried write is not executed again."""
@@ -328,6 +336,9 @@ class Rebuild:
         self._critical: set[bytes] = set()
         self._digest = 0
         self._keys = 0
+        self._quotas: dict[bytes, Quota] = {}
+        self._prefixes: QuotaPrefixes | None = None
+        self._usage: Usage = {}
         self._former = Meta()
 
     def prepare(self, source: EngineSnapshot, has_space: Callable[[], bool] = lambda: True) -> bool:
@@ -450,7 +461,7 @@ class Rebuild:
                 f"a restore holds rows of a table {table!r}, which this version does not know: "
                 f"upgrade this node"
             )
-        if self._highest is None and table in (RESTORE, *_MERGED):
+        if self._highest is None and table in (RESTORE, QUOTAS, *_MERGED):
             raise _Inconsistent(
                 f"the row {raw[:60]!r} requires a header at the start of the restore"
             )
@@ -460,6 +471,9 @@ class Rebuild:
         self._last = position
         if mark_of(raw, record[MARK_BYTES:]) != record[:MARK_BYTES]:
             raise _Inconsistent(f"the row {raw[:60]!r} does not match its checksum")
+        if table == QUOTAS:  # needed now, because ``prepare`` counts most keys
+            self._quotas[raw[1:]] = decode_quota(raw, record)._replace(keys=0, size=0)
+            self._prefixes = QuotaPrefixes(self._quotas)
 
     def _add(self, raw: bytes, record: bytes) -> None:
         """Convert and write a row that passed ``_check``.
@@ -488,13 +502,18 @@ class Rebuild:
 
     def _put_settled(self, raw: bytes, record: bytes) -> None:
         if self.defers_keys:
-            self._keys += 1
+            self._count_key(raw, record)
             self._digest += int.from_bytes(record[:MARK_BYTES], "big")
         else:
             self._put_key(raw, record)
 
-    def _put_key(self, raw: bytes, record: bytes) -> None:
+    def _count_key(self, raw: bytes, record: bytes) -> None:
         self._keys += 1
+        if self._prefixes is not None:
+            self._prefixes.count(self._usage, raw[1:], record, 1)
+
+    def _put_key(self, raw: bytes, record: bytes) -> None:
+        self._count_key(raw, record)
         self._put(raw, record)
 
     def _put(self, raw: bytes, record: bytes) -> None:
@@ -561,6 +580,8 @@ class Rebuild:
         index = self._index
         if self._catalog is not None:
             self._catalog.finish(index)
+        for prefix, quota in self._quotas.items():
+            self._put(*quota.plus(*self._usage.get(prefix, (0, 0))).row())
         self._batches.put(DONE_KEY, encode_restore_record(restore_id, index))
         self._batches.finish(
             Meta(

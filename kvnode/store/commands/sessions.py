@@ -84,6 +84,7 @@ applies(
     write_key,
     locks=lambda put: {0: put.key} if put.mode == PutMode.LOCK else {},
     adds_data=lambda put: put.mode != PutMode.UNLOCK,
+    sets_keys=True,
     idempotent=True,
 )(put_key)
 
@@ -106,9 +107,15 @@ class KvLock(NamedTuple):
     """
 
 
-applies(KvLock, 5, write_key, locks=lambda lock: {0: lock.key}, adds_data=True, idempotent=True)(
-    lock_key
-)
+applies(
+    KvLock,
+    5,
+    write_key,
+    locks=lambda lock: {0: lock.key},
+    adds_data=True,
+    sets_keys=True,
+    idempotent=True,
+)(lock_key)
 
 
 class KvUnlock(NamedTuple):
@@ -123,7 +130,7 @@ class KvUnlock(NamedTuple):
     flags: int = 0
 
 
-applies(KvUnlock, 6, write_key, idempotent=True)(unlock_key)
+applies(KvUnlock, 6, write_key, sets_keys=True, idempotent=True)(unlock_key)
 
 
 CHECKS_MAX: Final = 0xFFFF

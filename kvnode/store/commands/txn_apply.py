@@ -58,6 +58,7 @@ def _deleted_trees(command: Txn) -> list[Extent]:
     lambda txn, source: [one for each in of_operations(txn, source) for one in each],
     needs_fresh_rows=lambda txn, _: bool(_records(txn, WRITING_VERBS)),
     adds_data=lambda txn: any(op[0] in ADDING_VERBS for op in txn.ops),
+    sets_keys=True,
     idempotent=True,
     locks=lambda txn: {at: op.key for at, op in enumerate(txn.ops) if op[0] == _LOCK},
     registrations=lambda txn: [as_register(record) for record in _records(txn, ADDING_VERBS)],

@@ -97,12 +97,15 @@ from the sessions.
 ACL: Final = b"A"
 """ACL objects and prepared queries: ``A`` + kind + NUL + id -> document (see ``commands.acl``)."""
 
+QUOTAS: Final = b"l"
+"""Quotas: ``l`` + prefix -> limits and usage (see ``store.quotas``)."""
+
 RESTORE: Final = b"w"
 """Staged restore data and the last completed restore (see ``commands.restore``). These rows have no
 marks.
 """
 
-LEVELS: Final = {"ACL": 1, "STAMPS": 2, "META_OFFSET_VERSION": 2}
+LEVELS: Final = {"ACL": 1, "STAMPS": 2, "QUOTAS": 3, "META_OFFSET_VERSION": 2}
 """See ``kvnode.feature_levels``."""
 
 MARKED: Final = frozenset(
@@ -117,7 +120,7 @@ MARKED: Final = frozenset(
         IDEMPOTENCY_KEYS,
         IDEMPOTENCY_COUNT,
     }
-    | {NODES, SERVICES, CHECKS, INDEXES, ACL}
+    | {NODES, SERVICES, CHECKS, INDEXES, ACL, QUOTAS}
 )
 """Tables whose records start with a mark and are part of the digest."""
 TABLES: Final = (
@@ -422,6 +425,12 @@ def released(raw: bytes, record: bytes, index: int) -> bytes:
         raise CorruptLog(f"the record of key {raw[1:]!r} has an unknown format ({version})")
     head = KEY_BODY.pack(version, 0, create, index, lock, flags)
     return marked(raw, head + record[KEY_HEAD.size + size :])
+
+
+def stored_bytes(key: bytes, record: bytes) -> int:
+    """Return the length of a key plus that of its value. Its lock and TTL do not count."""
+    ttl_bytes: int = KEY_TTL.size if record[KEY_VERSION_AT] == KEY_TIMED else 0
+    return len(key) + len(record) - KEY_HEAD.size - record[KEY_SESSION_SIZE_AT] - ttl_bytes
 
 
 def holder_of(record: bytes) -> bytes:

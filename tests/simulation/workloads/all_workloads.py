@@ -11,6 +11,7 @@ from tests.simulation.workloads.control import Control
 from tests.simulation.workloads.keys import Keys
 from tests.simulation.workloads.kv_extensions import KvExtensions
 from tests.simulation.workloads.long_commands import LongCommands
+from tests.simulation.workloads.quotas import Quotas
 from tests.simulation.workloads.restores import Restores
 from tests.simulation.workloads.sessions import Sessions
 from tests.simulation.workloads.standing_watches import StandingWatches
@@ -31,4 +32,5 @@ WORKLOADS: tuple[type[Workload], ...] = (
     Control,
     Upgrades,
     Acls,
+    Quotas,
 )

@@ -1,0 +1,157 @@
+"""``/quotas`` and ``/usage/keys``: the limits and the size of the keys under a prefix."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from heapq import heappop, heappush
+from itertools import groupby
+from typing import Any, Final, NamedTuple
+
+from kvnode.acl.filtered_store import require_permissions
+from kvnode.http import errors
+from kvnode.http.conditions import SELECTORS
+from kvnode.http.context import HttpSettings
+from kvnode.http.listing.json_stream import Document, Items
+from kvnode.http.messages import Response, json_response
+from kvnode.http.operations import Listing, Read, Request, Write
+from kvnode.http.parameters import CONSISTENT, DC, NUMBER, STALE, Parameter
+from kvnode.http.route_permissions import OPERATOR_READ, data_permissions_only
+from kvnode.http.router import Route
+from kvnode.net.api_error import ApiError
+from kvnode.store.commands.permissions import Access, Permission
+from kvnode.store.commands.quota import SetQuota
+from kvnode.store.encoding.records import KV, QUOTAS, stored_bytes
+from kvnode.store.encoding.validation import INT64_MAX
+from kvnode.store.engine import Row
+from kvnode.store.quotas import QUOTAS_MAX, decode_quota
+from kvnode.store.readable import ReadableStore
+from kvnode.store.results import Result
+from kvnode.store.view import View
+
+CHILDREN_MAX: Final = 1000
+_READING: Final = (CONSISTENT, STALE, DC)
+_LIMITS: Final = (
+    Parameter("keys", "The maximum number of keys. Default: no limit.", NUMBER),
+    Parameter("bytes", "The maximum total length of keys and values. Default: no limit.", NUMBER),
+)
+_GROUPING: Final = (
+    Parameter("separator", "Group the keys up to this string. Default: a slash."),
+    Parameter(
+        "limit",
+        f"Return this many of the largest groups, at most {CHILDREN_MAX}. Default: 100.",
+        NUMBER,
+    ),
+)
+
+
+class QuotaRoutes:
+    """The handlers for quotas and for the usage of keys."""
+
+    def __init__(self, settings: HttpSettings) -> None:
+        self._settings = settings
+
+    def routes(self) -> tuple[Route, ...]:
+        """Return the routes."""
+        route = partial(Route, namespaced=True, needs=data_permissions_only)
+        return (
+            route("GET", "/quotas", self.read, _READING, needs=OPERATOR_READ),
+            route("PUT", "/quotas/", self.put, (*_LIMITS, DC), rejects=SELECTORS),
+            route("DELETE", "/quotas/", self.delete, (DC,), rejects=SELECTORS),
+            route("GET", "/usage/keys/", self.usage, (*_GROUPING, *_READING)),
+        )
+
+    def read(self, request: Request) -> Read:
+        """List the quotas with their usage."""
+        document = Document("quotas", lambda view: (view.meta.data_index, Items(_quotas(view))))
+        return Read(request.options.validated(), lambda *_: Listing(document), v1=False)
+
+    def put(self, request: Request) -> Write:
+        """Set the quota of a prefix."""
+        if len(request.rest) > self._settings.key_bytes_max:
+            raise ApiError(400, errors.key_too_long(len(request.rest), self._settings))
+        command = SetQuota(request.rest, _number(request, "keys"), _number(request, "bytes"))
+        if command.is_removal:
+            raise ApiError(400, "a quota needs a limit: add ?keys=, ?bytes= or both")
+        return Write(command, _stored, False)
+
+    def delete(self, request: Request) -> Write:
+        """Remove the quota of a prefix."""
+        return Write(SetQuota(request.rest), _stored, False)
+
+    def usage(self, request: Request) -> Read:
+        """Count the keys and bytes under a prefix, by folder."""
+        options, limit = request.options.validated(), _number(request, "limit")
+        separator = (options.first("separator") or "/").encode("utf-8", "surrogateescape")
+        query = _UsageQuery(
+            request.rest, separator, 100 if limit is None else min(limit, CHILDREN_MAX)
+        )
+        document = Document(
+            ("usage", query),
+            lambda view: (view.meta.kv_index, Items(query.fields(view), named=True)),
+        )
+
+        def respond(store: ReadableStore, *_: object) -> Listing:
+            require_permissions(store, [Permission("key", Access.LIST, query.prefix)])
+            return Listing(document)
+
+        return Read(options, respond, v1=False)
+
+
+def _number(request: Request, name: str) -> int | None:
+    text = request.options.first(name)
+    if text is None:
+        return None
+    if not (text.isascii() and text.isdigit() and len(text) < 20 and int(text) <= INT64_MAX):
+        raise ApiError(400, f"{name} must be an integer from 0 to {INT64_MAX}")
+    return int(text)
+
+
+def _stored(result: Result) -> Response:
+    if not result.value:
+        raise ApiError(
+            409, f"the cluster has {QUOTAS_MAX} quotas, which is the limit; delete one first"
+        )
+    return json_response(True)
+
+
+def _usage(prefix: bytes, keys: int, size: int) -> dict[str, Any]:
+    return {"Prefix": prefix.decode("utf-8", "replace"), "Keys": keys, "Bytes": size}
+
+
+def _quotas(view: View) -> Iterator[dict[str, Any]]:
+    for row in view.rows(QUOTAS):
+        prefix, keys_max, bytes_max, keys, size = decode_quota(*row)
+        yield _usage(prefix, keys, size) | {"MaxKeys": keys_max, "MaxBytes": bytes_max}
+
+
+class _UsageQuery(NamedTuple):
+    prefix: bytes
+    separator: bytes
+    limit: int
+
+    def child(self, row: Row) -> bytes:
+        """Return the folder directly below the prefix that holds a key, or else the key."""
+        at = row[0].find(self.separator, 1 + len(self.prefix))
+        return row[0][1:] if at < 0 else row[0][1 : at + len(self.separator)]
+
+    def fields(self, view: View) -> Iterator[tuple[str, Any] | None]:
+        """Yield None for each key, and then the fields of the response. Only the largest groups are held."""
+        largest: list[tuple[int, int, bytes, int]] = []
+        groups = total_keys = total_size = 0
+        for child, rows in groupby(view.rows(KV, self.prefix), self.child):
+            keys = size = 0
+            for raw, record in rows:
+                keys += 1
+                size += stored_bytes(raw[1:], record)
+                yield None
+            groups += 1
+            total_keys += keys
+            total_size += size
+            heappush(largest, (size, -groups, child, keys))
+            if groups > self.limit:
+                heappop(largest)
+        largest.sort(reverse=True)
+        yield from _usage(self.prefix, total_keys, total_size).items()
+        yield "Children", [_usage(child, keys, size) for size, _, child, keys in largest]
+        yield "Truncated", groups > self.limit
