@@ -36,6 +36,7 @@ from kvnode.store.commands.restore import header_row
 from kvnode.store.commands.restore_catalog import AclMode
 from kvnode.store.encoding.catalog import check_key, encode_record, node_key, service_key
 from kvnode.store.engine import Row
+from kvnode.store.quotas import QUOTA_LEVEL
 from kvnode.store.results import Refused
 from kvnode.store.view import View
 
@@ -68,6 +69,8 @@ async def restore(
     """
     with closing(Staging(replica)) as staging:
         await staging.catch_up()
+        if replica.store.level() < QUOTA_LEVEL:
+            loaded = _without_quotas(loaded)
         if replica.store.level() >= COMPLETE_LEVEL:
             if loaded.catalog.has_members and not options.bump_index:  # Consul has no feeds
                 members = {member.node_id for member in replica.status().members}
@@ -88,6 +91,15 @@ async def restore(
         )
     _log(report, loaded)
     return report
+
+
+def _without_quotas(loaded: LoadedArchive) -> LoadedArchive:
+    omissions = Omissions(loaded.omissions)
+    for quota in loaded.quotas:
+        omissions.add(
+            "quota", "the upgrade is not finalized", quota.prefix.decode(errors="replace")
+        )
+    return loaded._replace(quotas=(), omissions=omissions.all())
 
 
 class _Plan(NamedTuple):
@@ -138,6 +150,7 @@ def _plan(
 def _rows(highest: int, plan: _Plan, loaded: LoadedArchive) -> Iterator[Row]:
     """Yield the header, the ACL table and the catalog in the order in which they are staged."""
     yield header_row(highest)
+    yield from (quota.row() for quota in loaded.quotas)
     queries: Table[Row] = Table(loaded.queries.scratch)
     for query in loaded.queries:
         for row in rows_to_write(query):

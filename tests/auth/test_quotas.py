@@ -62,3 +62,19 @@ async def test_usage_counts_only_readable_keys(start) -> None:
     }
     for method, path in (("GET", ""), ("PUT", "/a/?keys=1"), ("DELETE", "/a/")):
         assert (await client.request(method, f"/quotas{path}", b"", secret)).status == 403
+
+
+@pytest.mark.real_time
+async def test_restore_replaces_the_quotas_and_counts_their_usage(start) -> None:
+    send = (await start_with_acls(start)).request
+    await send("PUT", "/quotas/?keys=2")
+    await send("PUT", "/v1/kv/a", b"1")
+    await send("PUT", "/v1/kv/b?ttl=1h", b"22")
+    archive = (await send("GET", "/v1/snapshot")).body
+    await send("DELETE", "/quotas/")
+    await send("PUT", "/quotas/other?bytes=1")
+    assert (await send("PUT", "/v1/snapshot", archive)).status == 200
+    assert (await send("GET", "/quotas")).json == [
+        {"Prefix": "", "Keys": 2, "Bytes": 5, "MaxKeys": 2, "MaxBytes": None}
+    ]
+    assert (await send("PUT", "/v1/kv/c")).status == 413

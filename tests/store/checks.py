@@ -50,6 +50,7 @@ from kvnode.store.encoding.records import (
     META_KEY,
     NODES,
     PARAMETERS,
+    QUOTAS,
     RESTORE,
     REVISIONS,
     SERVICES,
@@ -190,7 +191,7 @@ class _Audit:
             self._catalog.row(raw, record)
         elif table == RESTORE:
             self._restore[raw] = record
-        elif table != ACL:  # ACL rows are opaque, so only their mark is checked
+        elif table not in (ACL, QUOTAS):  # ACL rows are opaque, and ``check`` counts quotas
             index, ordered = decode_order_key(raw)
             (self._order if table == TOMBSTONE_ORDER else self._delay_order)[ordered] = index
 

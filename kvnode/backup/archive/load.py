@@ -23,6 +23,7 @@ from kvnode.backup.archive import state as records
 from kvnode.backup.archive.catalog import ArchivedCatalog, CatalogRecordReader
 from kvnode.backup.archive.omissions import Omission, Omissions
 from kvnode.backup.archive.queries import QueryReader
+from kvnode.backup.archive.quotas import archived_quotas
 from kvnode.backup.archive.scratch import Scratch, Table
 from kvnode.backup.archive.state import (
     ArchiveRecord,
@@ -54,6 +55,7 @@ from kvnode.store.encoding.records import (
     encode_session,
 )
 from kvnode.store.encoding.validation import INT64_MAX, is_name
+from kvnode.store.quotas import Quota
 from kvnode.store.snapshot import Row, encode_rows
 
 PIECE_BYTES: Final = 512 << 10
@@ -97,6 +99,7 @@ class LoadedArchive(NamedTuple):
     acls: access.ArchivedAcls
     catalog: ArchivedCatalog
     queries: Table[PreparedQuery]
+    quotas: tuple[Quota, ...] = ()
 
 
 def load(state: IO[bytes], index: int = 0, scratch: Scratch | None = None) -> LoadedArchive:
@@ -148,6 +151,7 @@ def _load(state: IO[bytes], index: int, scratch: Scratch) -> LoadedArchive:
         acls,
         catalog,
         queries,
+        archived_quotas(reader.header, KEY_BYTES_MAX),
     )
 
 

@@ -7,6 +7,7 @@ from typing import Final
 
 from kvnode.backup.archive.acls import acl_records
 from kvnode.backup.archive.catalog import catalog_records
+from kvnode.backup.archive.quotas import quota_fields
 from kvnode.backup.archive.state import (
     EXTRA,
     KV,
@@ -60,9 +61,10 @@ def state_chunks(view: View, datacenter: str = "dc1") -> Generator[bytes, None, 
 
 
 def _header(view: View) -> Fields:
-    """Return the header fields that only kvnode has: the lock-delays, if there are any."""
+    """Return the header fields that only kvnode has: the quotas and lock-delays, if there are any."""
     delays = [[raw[1:], decode_delay(raw, record)[1]] for raw, record in view.rows(DELAYS)]
-    return {EXTRA: {b"LockDelays": delays}} if delays else {}
+    fields = quota_fields(view) | ({b"LockDelays": delays} if delays else {})
+    return {EXTRA: fields} if fields else {}
 
 
 def _records(view: View, datacenter: str) -> Iterator[bytes]:

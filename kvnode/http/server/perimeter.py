@@ -20,6 +20,7 @@ _ALIASES: Final = (
     (b"/kv/", _KEYS),
     (b"/v1/watch/", _KEYS),
     (b"/history/", _KEYS),
+    (b"/usage/keys/", _KEYS),
     (b"/metrics", b"/v1/agent/metrics"),
     (_PREVIEWS, _KEYS),
     (b"/ui/api/nodes", b"/v1/catalog/nodes"),
