@@ -69,7 +69,7 @@ def assert_one_is_left(replica: ObservedReplica) -> None:
 async def delete(replica: Any, seen: Any = None) -> None:
     request = Request("DELETE", b"", b"", {}, b"", store=seen or (lambda: replica.store))
     plan = partial(acl_crud.plan_method_removal, "gone")
-    assert (await acl_crud.AclRows(replica).change_in_slices(request, plan)).status == 200
+    assert (await acl_crud.AclRows(replica, None).change_in_slices(request, plan)).status == 200
 
 
 async def test_tokens_of_a_method_are_scanned_in_slices_and_removed_in_one_entry(
@@ -153,7 +153,7 @@ async def test_written_rules_are_parsed_once_and_off_the_event_loop(
     readers = note_readers(monkeypatch)
     body = json.dumps({"Name": "p", "Rules": long_rules(last)}).encode()
     members = acl_requests.decode_body(body, "Policy")
-    writing = acl_crud.AclRows(replica).change_after(
+    writing = acl_crud.AclRows(replica, None).change_after(
         partial(acl_requests.read_ahead, members),
         Request("PUT", b"", b"", {}, body, store=lambda: replica.store),
         lambda engine: acl_crud.plan_put(

@@ -23,6 +23,7 @@ from kvnode.raft.types import NodeId
 from kvnode.replica.requests import large_deletions
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.store import store
+from kvnode.store.commands.base import Command, unwrap
 from tests.simulation.bench import Bench, Client
 from tests.simulation.checkers import Invariants, Violation
 from tests.simulation.nemesis import Nemesis
@@ -76,7 +77,7 @@ class Simulation(Cluster):
             kind(self.bench) for kind in WORKLOADS if self.swarm.workloads.get(kind.name)
         ]
         self._weights = [self.swarm.workloads[workload.name] for workload in self.workloads]
-        self.bench.on_committed.append(lambda _, command, __: self.note(type(command).__name__))
+        self.bench.on_committed.append(self._note_command)
         for workload in self.workloads:
             self.bench.on_committed.append(workload.committed)
             self.bench.on_membership.append(workload.members_changed)
@@ -194,6 +195,10 @@ class Simulation(Cluster):
             seconds=self.world.now,
             notes=dict(sorted(self.notes.items())),
         )
+
+    def _note_command(self, _index: int, command: Command, _value: object) -> None:
+        for kind in dict.fromkeys((type(command), type(unwrap(command)))):
+            self.note(kind.__name__)
 
     def start(self, node: SimNode) -> None:
         """Start a node, and retry if it crashes during startup."""

@@ -200,10 +200,9 @@ class AclRows:
                     else await slices.run(self._while_unchanged(found, replica.store.engine, as_of))
                 )
             if change is not None:
-                assert self._access is not None, "ACL routes exist only with ACLs"
-                result = await wait_for(
-                    partial(self._access.propose, request.caller, change.command(as_of))
-                )
+                access = self._access
+                write = replica.write if access is None else partial(access.propose, request.caller)
+                result: Result = await wait_for(partial(write, change.command(as_of)))
                 if not isinstance(result.value, Refused):
                     return change.build_response(result)
 
