@@ -5,7 +5,8 @@
 - RocksDB only appends to its files, so a pass compares their content with checksums from the previous pass.
   This covers the parts that an open engine never reads again: indexes, filters, cached blocks, the
   manifest and the write-ahead log.
-- A table has no such checksum in its first pass. All rows are then read, and RocksDB verifies their blocks.
+- All rows are read, so that RocksDB verifies their blocks. This finds corruption from before a file's first
+  pass, once the block is no longer cached.
 """
 
 from __future__ import annotations
@@ -51,10 +52,7 @@ class EngineVerifier:
                     continue  # a compaction has deleted it
                 except OSError as error:
                     raise DiskFailed(f"cannot read {path}: {error.strerror}") from error
-        has_new_table = any(
-            path.suffix == ".sst" and self._known.get(path) != current[path] for path in current
-        )
-        start: bytes | None = b"" if has_new_table else None
+        start: bytes | None = b""
         while start is not None:
             start, size = engine.verify_rows(start, STEP_BYTES)
             yield size
