@@ -325,6 +325,7 @@ class Agent:
             scheduler=self._loop,
             worker=disk.worker,
             measured=reclaimer.poll,
+            is_reclaiming=lambda: reclaimer.is_running,
         )
         self._stack.callback(space.stop)
         replica.housekeeper.purges.can_compact_store = lambda: (

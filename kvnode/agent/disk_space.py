@@ -73,6 +73,7 @@ class DiskSpaceMonitor:
         scheduler: Scheduler,
         worker: Worker,
         measured: Callable[[int], None],
+        is_reclaiming: Callable[[], bool] = bool,
     ) -> None:
         """Create the monitor. Polling begins with ``start``.
 
@@ -85,6 +86,7 @@ class DiskSpaceMonitor:
             scheduler: Schedules the next check.
             worker: Runs ``free_bytes``.
             measured: Called with the number of free bytes after each check.
+            is_reclaiming: Returns whether space is being reclaimed, which may borrow from the reserve.
         """
         self._free_bytes = free_bytes
         self._reserve = reserve
@@ -94,6 +96,7 @@ class DiskSpaceMonitor:
         self._worker = worker
         self._stopped = False
         self._measured = measured
+        self._is_reclaiming = is_reclaiming
         self._short_at = 0.0
         """The time of the latest check that found less than the reserve."""
         self.free: int | None = None
@@ -126,6 +129,12 @@ class DiskSpaceMonitor:
             log, event = (_LOG.error, "volume_full") if full else (_LOG.info, "volume_not_full")
             log(event, free_bytes=free)
             self._pause(full)
+        is_borrowed = self._is_reclaiming() and 0 < self._reserve - free <= self._reserve // 4
+        if not is_borrowed:
+            self._check_reserve(free)
+        self._measured(free)
+
+    def _check_reserve(self, free: int) -> None:
         now = self._scheduler.time()
         if free < self._reserve:
             self._short_at = now
@@ -140,4 +149,3 @@ class DiskSpaceMonitor:
             self.is_rejecting = False
             _LOG.info("volume_has_space_again", free_bytes=free)
             self._refuse("")
-        self._measured(free)

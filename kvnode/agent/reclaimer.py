@@ -58,7 +58,8 @@ class Reclaimer:
         self._worker = worker
         self._position: bytes | None = None
         """None between sweeps."""
-        self._is_running = False
+        self.is_running = False
+        """Whether a step is using temporary space. The free space is measured between any two steps."""
         self._not_before = self._began_at = 0.0
         self._swept = Usage(0, 0, 0)
         """The usage at the start of the latest sweep."""
@@ -72,13 +73,13 @@ class Reclaimer:
             return
         self._keys_max = max(self._keys_max, usage.keys)
         self._size_min = min(self._size_min, usage.size_bytes)
-        if self._is_running or now < self._not_before:
+        if self.is_running or now < self._not_before:
             return
         if self._position is None and self._is_due(usage, free):
             self._position, self._swept, self._began_at = b"", usage, now
             self._keys_max, self._size_min = usage.keys, usage.size_bytes
         if self._position is not None:
-            self._is_running = True
+            self.is_running = True
             self._worker.submit(partial(self._step, self._position), self._stepped)
 
     def _is_due(self, usage: Usage, free: int) -> bool:
@@ -104,4 +105,4 @@ class Reclaimer:
         elif position == self._position:
             # Begin again, because only the first step sees the deletes in the write buffer.
             position, self._not_before = b"", now + PAUSE_S
-        self._position, self._is_running = position, False
+        self._position, self.is_running = position, False

@@ -184,3 +184,14 @@ def test_space_is_reclaimed_when_that_may_help(
         loop.now += PAUSE_S
         reclaimer.poll(free)
     assert len(steps) == 1 + is_swept
+
+
+@pytest.mark.parametrize(("free", "is_rejecting"), [(75, False), (74, True)])
+def test_reclaiming_may_borrow_a_quarter_of_the_reserve(free: int, is_rejecting: bool) -> None:
+    loop = Loop()
+    monitor = DiskSpaceMonitor(
+        free_bytes=lambda: free, reserve=100, refuse=str, pause=bool, scheduler=loop, worker=loop,
+        measured=int, is_reclaiming=lambda: True,
+    )  # fmt: skip
+    monitor.start()
+    assert monitor.is_rejecting == is_rejecting

@@ -24,6 +24,10 @@ POLL_INTERVAL_S: Final = 2.0
 """Seconds between two rounds of ``has_space`` requests, and before the first one. If all volumes fill at
 the same rate, this gives the other voters time to notice that theirs are nearly full too.
 """
+RECOVERY_S: Final = 60.0
+"""A voter declines leadership for this long after it has rejected writes. Otherwise, leadership would circle
+among voters whose free space hovers around the reserve.
+"""
 COOLDOWN_S: Final = 60.0
 COOLDOWN_MAX_S: Final = 3600.0
 """After a transfer because of a slow disk, this node starts no other one for ``COOLDOWN_S``, doubling up to
@@ -39,6 +43,7 @@ class StepDownMonitor:
         self._leadership = leadership
         self.slow_disk = SlowDiskDetector(node)
         self._poll_at: float | None = None
+        self._rejected_at = float("-inf")
         self._cooldown_s = COOLDOWN_S
         self._cooldown_until = float("-inf")
 
@@ -55,6 +60,8 @@ class StepDownMonitor:
 
     def run(self, now: float) -> None:
         """Ask the candidates whether they have free space, if there are any and a round is due."""
+        if self._node.write_refusal:
+            self._rejected_at = now
         candidates = self._candidates()
         if not candidates:
             self._poll_at = None
@@ -92,4 +99,5 @@ class StepDownMonitor:
 
     def serve_has_space(self, _sender: Hello, _payload: Any, done: Done[Any]) -> None:
         """Handle ``has_space``: report whether this node is intact and would accept writes that add data."""
-        done(not self._node.write_refusal and not self._node.corruption, None)
+        has_recovered = self._node.scheduler.time() - self._rejected_at >= RECOVERY_S
+        done(has_recovered and not self._node.write_refusal and not self._node.corruption, None)

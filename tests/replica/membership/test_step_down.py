@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.errors import DiskNearlyFull
-from kvnode.replica.membership.step_down import POLL_INTERVAL_S
+from kvnode.replica.membership.step_down import POLL_INTERVAL_S, RECOVERY_S
 from kvnode.store.commands.catalog import Register, UpdateCheck
 from kvnode.store.commands.kv import KvDelete
 from kvnode.store.encoding.catalog import Check, CheckDefinition, Node
@@ -137,3 +137,15 @@ def test_leadership_is_not_transferred_to_a_lagging_or_0_1_0_voter() -> None:
     assert leader.replica.is_leader
     behind.replica.is_volume_full = False
     cluster.until(lambda: behind.replica.is_leader, 3 * POLL_INTERVAL_S)
+
+
+def test_leadership_does_not_move_to_a_voter_that_was_nearly_full_a_moment_ago() -> None:
+    cluster = start_cluster()
+    leader, other = cluster.led_by(0), cluster.machines[1]
+    for machine in cluster.machines:
+        machine.replica.write_refusal = FULL
+    cluster.run(1.0)
+    free_space(other)
+    cluster.run(RECOVERY_S - 1.0)
+    assert leader.replica.is_leader
+    cluster.until(lambda: other.replica.is_leader, 3 * POLL_INTERVAL_S)
