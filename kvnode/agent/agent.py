@@ -326,6 +326,7 @@ class Agent:
             worker=disk.worker,
             measured=reclaimer.poll,
             is_reclaiming=lambda: reclaimer.is_running,
+            backlog_bytes=lambda: _engine_of(replica).backlog_bytes(),
         )
         self._stack.callback(space.stop)
         replica.housekeeper.purges.can_compact_store = lambda: (

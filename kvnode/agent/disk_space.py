@@ -74,6 +74,7 @@ class DiskSpaceMonitor:
         worker: Worker,
         measured: Callable[[int], None],
         is_reclaiming: Callable[[], bool] = bool,
+        backlog_bytes: Callable[[], int] = int,
     ) -> None:
         """Create the monitor. Polling begins with ``start``.
 
@@ -87,6 +88,7 @@ class DiskSpaceMonitor:
             worker: Runs ``free_bytes``.
             measured: Called with the number of free bytes after each check.
             is_reclaiming: Returns whether space is being reclaimed, which may borrow from the reserve.
+            backlog_bytes: Returns the space that an overdue compaction needs, which does not count as free.
         """
         self._free_bytes = free_bytes
         self._reserve = reserve
@@ -97,6 +99,7 @@ class DiskSpaceMonitor:
         self._stopped = False
         self._measured = measured
         self._is_reclaiming = is_reclaiming
+        self._backlog_bytes = backlog_bytes
         self._short_at = 0.0
         """The time of the latest check that found less than the reserve."""
         self.free: int | None = None
@@ -123,15 +126,17 @@ class DiskSpaceMonitor:
         self.free = free
         is_low = free < _LOW_SPACE_RESERVES * self._reserve
         self._scheduler.call_later(_LOW_SPACE_INTERVAL_S if is_low else INTERVAL_S, self.start)
-        full = _is_below(free, full_bytes(self._reserve), self.full)
+        backlog = self._backlog_bytes()
+        full = _is_below(free - backlog, full_bytes(self._reserve), self.full)
         if full != self.full:
             self.full = full
             log, event = (_LOG.error, "volume_full") if full else (_LOG.info, "volume_not_full")
             log(event, free_bytes=free)
             self._pause(full)
         is_borrowed = self._is_reclaiming() and 0 < self._reserve - free <= self._reserve // 4
-        if not is_borrowed:
-            self._check_reserve(free)
+        if backlog or not is_borrowed:
+            # Half of the reserve is meant for compactions.
+            self._check_reserve(free - max(0, backlog - self._reserve // 2))
         self._measured(free)
 
     def _check_reserve(self, free: int) -> None:

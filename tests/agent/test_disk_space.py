@@ -195,3 +195,18 @@ def test_reclaiming_may_borrow_a_quarter_of_the_reserve(free: int, is_rejecting:
     )  # fmt: skip
     monitor.start()
     assert monitor.is_rejecting == is_rejecting
+
+
+@pytest.mark.parametrize(
+    ("backlog", "state"), [(250, (False, False)), (251, (True, False)), (289, (True, True))]
+)
+def test_space_for_an_overdue_compaction_is_kept_free(
+    backlog: int, state: tuple[bool, bool]
+) -> None:
+    loop = Loop()
+    monitor = DiskSpaceMonitor(
+        free_bytes=lambda: 300, reserve=100, refuse=str, pause=bool, scheduler=loop, worker=loop,
+        measured=int, backlog_bytes=lambda: backlog,
+    )  # fmt: skip
+    monitor.start()
+    assert (monitor.is_rejecting, monitor.full) == state

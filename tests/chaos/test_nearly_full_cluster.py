@@ -128,10 +128,12 @@ async def test_cluster_on_nearly_full_volumes_heals_itself(
         async with cluster.phase("fill"):
             await cluster.store(takewhile(lambda _: fullness(first) < 0.5, count()))
             # The log and running compactions take space only briefly, so the volume must stay that full.
-            for _ in range(40):
+            samples: list[float] = []
+            while len(samples) < 20 or max(samples[-20:]) - min(samples[-20:]) > 0.001:
                 while fullness(first) < 0.7:
                     await cluster.store([len(cluster.acknowledged)])
                 await asyncio.sleep(0.1 + mib / 2048)
+                samples.append(fullness(first))
         keys = list(cluster.acknowledged)
         overwritten = keys if mib >= 1024 else keys[::8]
         print(f"{len(keys)} keys")

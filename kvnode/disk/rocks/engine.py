@@ -51,7 +51,7 @@ from kvnode.disk.rocks.lock import open_anywhere
 from kvnode.disk.rocks.memory import spare_bytes
 from kvnode.disk.rocks.milestones import INTERNAL_PREFIX, Milestones
 from kvnode.disk.rocks.priority import lower_compaction, yield_gil
-from kvnode.disk.rocks.reclaim import COMPACTION_FILES, next_step
+from kvnode.disk.rocks.reclaim import COMPACTION_FILES, backlog_bytes, next_step
 from kvnode.disk.rocks.row_cache import RowCache
 from kvnode.disk.rocks.scratch import ScratchFile
 from kvnode.disk.rocks.table import SstFile
@@ -636,6 +636,12 @@ class RocksEngine:
         with suppress(DbClosedError):
             names = ("rocksdb.total-sst-files-size", "rocksdb.cur-size-all-mem-tables")
             return sum([self._db.property_int_value(name) or 0 for name in names])
+        return 0
+
+    def backlog_bytes(self) -> int:
+        """Return the temporary space that an overdue compaction needs, or 0 if there is none."""
+        with suppress(DbClosedError):
+            return backlog_bytes(self._db, _file_bytes(self._config))
         return 0
 
     def memory(self) -> dict[str, int]:

@@ -49,10 +49,20 @@ def next_step(database: Any, after: bytes, file_bytes: int) -> Step | None:
             ]
             needed.append(file.size + _size(overlap))
     if newest := [file for file in upper if not file.level]:  # level 0 is compacted as a whole
-        base = min((file.level for file in upper if file.level), default=None)
-        base_bytes = _size([file for file in upper if file.level == base])
-        needed.append(_size(newest) + min(base_bytes, needed[0]))
+        base = database.property_int_value("rocksdb.base-level")
+        needed.append(_size(newest) + _size([file for file in files if file.level == base]))
     return Step(key, min(max(needed), _size(files)))
+
+
+def backlog_bytes(database: Any, file_bytes: int) -> int:
+    """Return the size of the next compaction of level 0 if that has fallen behind, and otherwise 0.
+
+    It rewrites level 0 and the next level as a whole, and no option limits its size.
+    """
+    rows = database.property_value("rocksdb.levelstats").splitlines()[2:]  # level, files, MiB
+    base = database.property_int_value("rocksdb.base-level")
+    size = sum(int(rows[level].split()[2]) << 20 for level in (0, base))
+    return size if size > 2 * COMPACTION_FILES * file_bytes else 0
 
 
 def _size(files: list[_File]) -> int:

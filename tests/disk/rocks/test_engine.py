@@ -749,6 +749,19 @@ def test_reclaim_needs_less_space_than_the_remaining_rows(
     assert sweep(engine, 2_000_000), "a restore may have replaced the engine"
 
 
+def test_backlog_is_the_size_of_an_overdue_compaction(tmp_path: Path) -> None:
+    with closing(
+        RocksEngineFactory(tmp_path, Config(write_buffer_bytes=256 << 10)).open_current()
+    ) as engine:
+        assert engine.backlog_bytes() == 0
+        engine._db.set_options({"disable_auto_compactions": "true"})
+        engine.write([(b"%d" % number, os.urandom(1 << 20)) for number in range(5)])
+        engine.write([(b"starts a flush", b"")])
+        block_until(lambda: engine.backlog_bytes() == 5 << 20, "the flush")
+        assert sweep(engine, 1 << 30)
+        assert engine.backlog_bytes() == 0
+
+
 def test_only_compaction_threads_get_a_lower_priority(tmp_path: Path) -> None:
     factory(tmp_path).open_current().close()
     nice = {
