@@ -41,12 +41,14 @@ async def last_backup(cluster: Cluster, node: Node) -> float:
 
 
 async def write_until_70_percent_full(cluster: Cluster, node: Node) -> None:
-    rng = Random(0)
-    while free_bytes(node) > 0.3 * (VOLUME_MIB << 20):
+    """The values alone take 38%, because the node can reclaim the space of its log and compactions."""
+    rng, stored = Random(0), 0
+    while stored < 256 or free_bytes(node) > 0.3 * (VOLUME_MIB << 20):
         url = f"{node.url}/v1/kv/{rng.getrandbits(64)}"
         async with cluster.session.put(url, data=rng.randbytes(50_000)) as response:
             # Only a compaction that briefly takes the reserve may reject a write.
             assert response.status == 200 or "nearly full" in await response.text()
+            stored += response.status == 200
 
 
 async def test_backup_of_a_full_volume_restores_into_a_new_cluster(tmp_path: Path) -> None:
