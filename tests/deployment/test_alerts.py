@@ -82,6 +82,8 @@ HEALTHY: Series = {
     "kvnode_tls_certificate_expiry_seconds": "5000000x90",
     "kvnode_tls_ca_expiry_seconds": "90000000x90",
     RELOADS: "1x90",
+    "kvnode_scrub_corrupt": "0x90",
+    "kvnode_clock_skew_seconds": "1x90",
     "kvnode_acl_peer_port_unprotected": "0x90",
     "kvnode_acl_weaker_members": "0x90",
 }
@@ -145,6 +147,8 @@ SCENARIOS = {
     "writes fail in one election": Scenario({"kvnode_raft_writes_failed_total": "0x16 500x9"}, 20),
     "requests fail": Scenario({"kvnode_http_client_errors_total": "0+10x90"}, 15, "Errors"),
     "requests are rejected": Scenario({"kvnode_http_rejected_total": "0+1x90"}, 15, "Overloaded"),
+    "a corrupt file": Scenario({"kvnode_scrub_corrupt": "0 1 0x9"}, 5, "DataCorrupt"),
+    "a slow clock": Scenario({"kvnode_clock_skew_seconds": "-60x90"}, 10, "ClockSkew"),
     "a copied volume": Scenario({"kvnode_peers_identity_conflicts_total": "0 0 1"}, 2, "IdentityConflict"),
     "an old certificate": Scenario(
         {"kvnode_tls_certificate_expiry_seconds": "500000x90"}, 70, "CertificateExpires"
