@@ -409,7 +409,7 @@ class _Feed:
                         if self._is_evicted:
                             raise StreamAborted
                         if self._output:
-                            await self._feeds.wait_for_time()
+                            await self._feeds.wait_for_budget()
         except Compacted as error:
             document = {
                 "Error": str(error),
