@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from urllib.request import urlopen
 
@@ -74,13 +75,13 @@ import gevent.monkey, runpy
 gevent.monkey.patch_all()
 post_worker_init = runpy.run_path("gunicorn.conf.py")["post_worker_init"]
 """,
-    "celeryconfig.py": """
-broker_url = "filesystem://"
-broker_transport_options = {"data_folder_in": "queue", "data_folder_out": "queue"}
-worker_enable_remote_control = False
-""",
 }
-SEND_TASKS = "import celery; app = celery.Celery(); [app.send_task('shop.sell') for _ in range(6)]"
+SEND_TASKS = """
+import celery
+app = celery.Celery()
+for result in [app.send_task("shop.sell") for _ in range(4)]:
+    result.get(timeout=120)  # otherwise a task could still be running when the outage begins
+"""
 
 
 @pytest.fixture
@@ -95,7 +96,15 @@ def python(tmp_path: Path) -> Path:
     python = tmp_path / "env/bin/python"
     run("hatchling", "build", "-t", "wheel", "-d", tmp_path)
     run("venv", "--without-pip", tmp_path / "env")
-    packages = ["gunicorn", "gevent", "packaging", "django", "celery", "uvicorn", "starlette"]
+    packages = [
+        "gunicorn",
+        "gevent",
+        "packaging",
+        "django",
+        "celery[redis]",
+        "uvicorn",
+        "starlette",
+    ]
     run(
         "pip",
         "--python",
@@ -109,19 +118,31 @@ def python(tmp_path: Path) -> Path:
     return python
 
 
+@contextmanager
+def broker(port: int) -> Iterator[None]:
+    """Run Redis. With the filesystem broker, Celery itself can deadlock after a SIGTERM to its group."""
+    command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
+    with subprocess.Popen(command) as process:
+        try:
+            yield
+        finally:
+            process.kill()
+
+
 class Server:
     """One server with two workers. Its keys and its service have its name instead of "shop"."""
 
     def __init__(self, name: str, port: int, python: Path, folder: Path, cluster: Cluster) -> None:
         self.name, self.port, self.python, self.kv = name, port, python, cluster.client
-        (folder / "queue").mkdir(parents=True)
+        folder.mkdir()
         page = (ROOT / "docs/reference/python-servers.md").read_text()
         recipes = dict(re.findall(r"```python\n# (\S+)\n(.*?)```", page, re.DOTALL))
         for file, text in (recipes | FILES).items():
             (folder / file).write_text(text.replace('"shop', f'"{name}'))
         variables = {
             "KVNODE_HTTP_ADDR": ",".join(cluster.addresses).replace("127.0.0.1", "localhost"),
-            "CELERY_CONFIG_MODULE": "celeryconfig",
+            "CELERY_BROKER_URL": f"redis://127.0.0.1:{port}",
+            "CELERY_RESULT_BACKEND": f"redis://127.0.0.1:{port}",
             "HOME": str(folder),
             "TMPDIR": str(folder),
         }
@@ -158,8 +179,7 @@ class Server:
 
         def both_sell() -> bool:
             if self.name == "celery":
-                if not any((self.log.parent / "queue").glob("*.celery.msg")):
-                    subprocess.run([self.python, "-c", SEND_TASKS], check=True, **self.options)
+                subprocess.run([self.python, "-c", SEND_TASKS], check=True, **self.options)
             else:
                 with ThreadPoolExecutor() as pool:
                     for response in pool.map(urlopen, [f"http://127.0.0.1:{self.port}"] * 2):
@@ -199,12 +219,15 @@ class Server:
         self.process.wait()
 
 
+@pytest.mark.skipif(not shutil.which("redis-server"), reason="needs redis-server")
 def test_recipes_survive_a_worker_restart_an_outage_and_sigterm(
     python: Path, tmp_path: Path
 ) -> None:
     with Cluster(tmp_path / "cluster") as cluster, ExitStack() as stack:
         servers = []
         for name, port in zip(COMMANDS, free_ports(len(COMMANDS)), strict=True):
+            if name == "celery":
+                stack.enter_context(broker(port))
             servers.append(server := Server(name, port, python, tmp_path / name, cluster))
             stack.callback(server.kill)
             server.leader()  # one at a time, because each has a time limit for starting its workers
