@@ -85,6 +85,26 @@ def parse_stored_rules(text: str) -> ParsedRules:
         ValueError: The text is neither HCL nor JSON. ``lookup.rules_of`` rejects every token that has
             such a policy.
     """
+    parsed = _parse(text)
+    if text.count("\r") > text.count("\r\n") and _has_hidden_rules(text, parsed):
+        problem = (
+            "Failed to parse ACL rules: a comment hides the rules after it, because its line ends with "
+            "CR; save the policy with LF or CRLF line endings"
+        )
+        return ParsedRules(parsed.rules, (problem, *parsed.problems))
+    return parsed
+
+
+def _has_hidden_rules(text: str, parsed: ParsedRules) -> bool:
+    """In HCL, only LF ends a comment. The hidden rules stay inactive, so no stored policy gains any."""
+    try:
+        intended = _parse(text.replace("\r\n", "\n").replace("\r", "\n"))
+    except ValueError:
+        return False
+    return not set(intended.rules) <= set(parsed.rules)
+
+
+def _parse(text: str) -> ParsedRules:
     try:
         if text.lstrip().startswith("{"):
             document = json.loads(text, object_pairs_hook=tuple)

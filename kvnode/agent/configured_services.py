@@ -16,8 +16,8 @@ from typing import Any, Final
 
 import structlog
 
+from kvnode.agent.checks import placeholders
 from kvnode.catalog import definitions as bodies
-from kvnode.catalog.field_rules import NO_SCRIPTS
 from kvnode.config import Definition
 from kvnode.disk.atomic_file import write_atomically
 from kvnode.disk.files import OsFileSystem
@@ -58,6 +58,8 @@ class ConfiguredServices:
         self._changed = asyncio.Event()
         self._invalid: set[Named] = set()
         """The definitions that this node or the cluster has rejected."""
+        self._substitutes: list[Definition] = []
+        """The placeholders of invalid checks."""
         self._attempted = asyncio.Event()
         """Set when the first attempt to apply the current definitions has ended."""
         self._rejections: list[str] = []
@@ -129,6 +131,11 @@ class ConfiguredServices:
         level_error: LevelTooLow | None = None
         for pending in waiting.copy():
             definition, command = pending
+            if definition in self._substitutes:
+                await catch_up(self._replica)
+                if self._has_working_check(command):  # the earlier registration stays in place
+                    waiting.remove(pending)
+                    continue
             try:
                 result = await wait_for(partial(self._replica.write, command))
             except LevelTooLow as error:  # retried after the upgrade; the others need not wait
@@ -159,6 +166,10 @@ class ConfiguredServices:
         if level_error is not None:
             raise level_error
 
+    def _has_working_check(self, command: Register) -> bool:
+        check = self._replica.store.catalog().check(self._node, command.checks[0].check_id)
+        return check is not None and check.type != placeholders.TYPE
+
     def _is_invalid(self, kind: str, row_id: str) -> bool:
         """Whether a definition, or that of a check's service, is invalid.
 
@@ -177,15 +188,26 @@ class ConfiguredServices:
         them.
         """
         self._invalid.clear()
+        self._substitutes.clear()
         for definition in sorted(self._definitions, key=lambda one: one.kind != "service"):
             try:
                 command = registration_of(definition, self._node)
             except (BadRequest, TypeError, ValueError) as error:
-                no_scripts = "script checks are not implemented"
-                self._reject(definition, no_scripts if str(error) == NO_SCRIPTS else str(error))
-            else:
-                # Restarting the node does not change the service's health.
-                yield definition, command._replace(keep_status=True)
+                self._reject(definition, str(error))
+                if substitute := placeholders.replace_invalid(definition, str(error)):
+                    self._substitutes.append(substitute)
+                    with suppress(BadRequest, TypeError, ValueError):  # even its ID is invalid
+                        command = registration_of(substitute, self._node)
+                        yield substitute, command._replace(keep_status=False)
+                continue
+            # Restarting the node does not change the service's health.
+            yield definition, command._replace(keep_status=True)
+            for check in placeholders.placeholders_in(command):
+                name, file, reason = check.check_id, definition.where, check.output
+                _LOG.warning("check_not_registered", name=name, file=file, reason=reason)
+                self._rejections.append(f"the check {name} in {file} stays critical: {reason}")
+                # Unlike other checks, it does not keep the status of its predecessor.
+                yield definition, Register(self._node, checks=(check,))
 
     def _reject(self, definition: Definition, reason: str) -> None:
         """Report a definition that was not registered. The node keeps running, because it holds data."""
@@ -216,6 +238,10 @@ def registration_of(definition: Definition, node: str) -> Register:
     Raises:
         BadRequest, TypeError, ValueError: The definition is invalid.
     """
+    return placeholders.replace_unsupported(definition, partial(_parse, node=node))
+
+
+def _parse(definition: Definition, node: str) -> Register:
     if definition.kind == "service":
         command = bodies.service_registration(definition.body, node, replace_checks=False)
     else:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from kvnode.agent.checks.placeholders import placeholders_in
 from kvnode.agent.configured_services import registration_of
 from kvnode.agent.security import read_secrets, tls_files
 from kvnode.agent.settings import peer_address
@@ -28,9 +29,14 @@ def value_problems(loaded: LoadedConfig) -> list[str]:
             findings.errors.append(str(error))
     for definition in loaded.definitions:
         try:
-            registration_of(definition, "node")
+            command = registration_of(definition, "node")
         except (BadRequest, TypeError, ValueError) as error:
             findings.errors.append(f"invalid {definition.kind} in {definition.where}: {error}")
+            continue
+        findings.errors += [
+            f"the check {check.check_id} in {definition.where} would stay critical: {check.output}"
+            for check in placeholders_in(command)
+        ]
     return findings.errors
 
 

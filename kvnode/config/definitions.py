@@ -32,16 +32,23 @@ def take_definitions(document: dict[str, Any], where: str) -> list[Definition]:
     for name in [name for name in document if name.lower() in KINDS_BY_KEY]:
         kind = KINDS_BY_KEY[name.lower()]
         bodies = _as_list(document.pop(name))
-        found += [Definition(kind, _with_list_of_checks(body), where) for body in bodies]
+        found += [Definition(kind, _as_request(body), where) for body in bodies]
     return found
 
 
-def _with_list_of_checks(body: Any) -> Any:
+def _as_request(body: Any) -> Any:
+    """Apply the rules in which a file differs from a request."""
     if not isinstance(body, dict):
         return body
-    return {
-        name: _as_list(value) if name.lower() == "checks" else value for name, value in body.items()
-    }
+    request = dict(body)
+    for name, value in body.items():
+        if name.lower() == "checks":
+            request[name] = _as_list(value)
+        elif name.lower() == "weights" and isinstance(value, dict):
+            # A missing weight is 1 in a file, but 0 in a request.
+            weights = {key.lower(): weight for key, weight in value.items() if weight is not None}
+            request[name] = {"passing": 1, "warning": 1} | weights
+    return request
 
 
 def _as_list(value: Any) -> list[Any]:

@@ -44,7 +44,8 @@ def read_file_keys(
         setting, rank = _BY_KEY.get(key, (None, 0))
         if setting is None:
             if not consul.is_silent(key, raw) and not has_requirement(key):
-                notice = Notice("member_ignored", f"{place} has no effect here")
+                advice = consul.REPLACEMENTS.get(key.partition(".")[0], "")
+                notice = Notice("member_ignored", f"{place} has no effect here{advice}")
                 findings.unknown.append(UnknownName(key, raw, place, notice))
             continue
         with findings.collecting():

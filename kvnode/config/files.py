@@ -75,7 +75,7 @@ def read_document(path: Path, form: str, notices: list[Notice]) -> dict[str, Any
     except OSError as error:
         raise _unreadable(path, error) from error
     if not content.strip():
-        notices.append(Notice("config_file_empty", str(path)))
+        notices.append(Notice("config_file_empty", f"{path} is empty"))
     return parse_document(content, str(path), _format_of(path, form))
 
 

@@ -56,7 +56,7 @@ def validate_string(setting: Setting, raw: str, where: str) -> str:
         )
     if not is_unicode(text):
         raise SettingError(f"{where}: {raw!r} is not valid UTF-8")
-    if not text.isprintable():
+    if not text.isprintable() and setting.form != "pair":  # Consul allows any value in metadata
         raise SettingError(f"{where}: {raw!r} contains a line break or an invisible character")
     if setting.form == "url":
         return _url(text, where)

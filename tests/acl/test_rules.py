@@ -118,3 +118,11 @@ def test_lone_surrogate_in_a_name_becomes_the_replacement_character(text):
 
 def test_empty_policy_has_no_rules():
     assert parse_rules(" \n") == ()
+
+
+def test_rules_that_a_cr_comment_hides_are_reported() -> None:
+    rule = 'key "a" {\rpolicy = "read"\r}\r'
+    assert parse_rules(rule + "# comment\r") == parse_rules("# a\rb\n" + rule) != ()
+    with pytest.raises(ValueError, match="line endings"):
+        parse_rules("# comment\r" + rule)
+    assert parse_stored_rules("# comment\r" + rule).rules == ()

@@ -36,8 +36,8 @@ service { name = "meshed" connect { sidecar_service {} } }
 check { id = "disk" name = "room on the disk" ttl = "1h" status = "passing" }
 checks = [{ id = "lost", name = "of nothing", ttl = "1h", service_id = "none" }]
 """
-IDS = {"web-1", "db"}
-CHECKS = {"service:web-1", "service:db:1", "service:db:2", "disk"}
+IDS = {"web-1", "db", "scripted"}
+CHECKS = {"service:web-1", "service:db:1", "service:db:2", "service:scripted", "disk"}
 
 
 def read(text: str, directory: Path) -> tuple[Definition, ...]:
@@ -157,7 +157,11 @@ async def test_reload_waits_for_the_registrations_and_reports_failures(
         services.change(read(HCL, tmp_path))
         rejected = await services.wait(10)
         assert found(replica) == (IDS, CHECKS)
-        assert sorted(message.split()[2] for message in rejected) == ["lost", "meshed", "scripted"]
+        assert sorted(message.split()[2] for message in rejected) == [
+            "lost",
+            "meshed",
+            "service:scripted",
+        ]
         replica.write_error = NoLeader("no leader", took_effect="no")
         services.change(())
         assert "keeps trying" in (await services.wait(10))[0]
@@ -184,3 +188,36 @@ async def test_definition_that_the_cluster_rejects_changes_nothing(
         services.change(read(good.replace("own", "renamed"), tmp_path))
         (message,) = await services.wait(10)  # a second message would be from deregistering "own"
         assert message.endswith("was not registered: too many checks")
+
+
+SEPARATE = (
+    'service { name = "db" } check { id = "c" name = "c" service_id = "db" status = "passing" %s }'
+)
+EMBEDDED = 'service { name = "db" check { id = "c" status = "passing" %s } }'
+
+
+@pytest.mark.parametrize(
+    ("text", "fields", "reason", "after_edit"),
+    [
+        (SEPARATE, 'args = ["true"]', "script checks are not supported", "critical"),
+        (EMBEDDED, 'args = ["true"] docker_container_id = "a"', "Docker checks", "critical"),
+        (SEPARATE, 'tcp = "127.0.0.1:9"', "Interval must be > 0", "passing"),
+    ],
+)
+async def test_check_that_cannot_run_is_critical(
+    replica, tmp_path, text, fields, reason, after_edit
+):
+    async def reload(content: str) -> Check:
+        services.change(read(content, tmp_path))
+        await services.wait(10)
+        return replica.store.catalog().check(NODE, "c")
+
+    services = ConfiguredServices(replica, NODE, str(tmp_path), ())
+    async with background(services.run(), "services"):
+        check = await reload(text % fields)
+        assert (check.service_id, check.status) == ("db", "critical")
+        assert reason in check.output
+        assert (await reload(text % 'ttl = "1h"')).type == "ttl"
+        assert await reload('service { name = "db" }') is None
+        assert (await reload(text % 'ttl = "1h"')).status == "passing"
+        assert (await reload(text % fields)).status == after_edit, "a typo keeps a working check"

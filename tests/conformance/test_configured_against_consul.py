@@ -26,12 +26,13 @@ services {
   address = "10.1.1.1"
   tags = ["a"]
   meta { team = "x" }
-  weights { passing = 3, warning = 1 }
+  weights { passing = 3 }
   enable_tag_override = true
   check { id = "c", http = "http://127.0.0.1:9/", interval = "1h", header { X = ["y"] } }
 }
 services {
   name = "db"
+  weights { warning = 0 }
   checks { ttl = "1h", status = "passing" }
   checks { tcp = "127.0.0.1:9", interval = "1h", name = "tcp", notes = "n" }
 }

@@ -74,7 +74,9 @@ class Dialer:
     ) -> AsyncIterator[Streams]:
         """Open a TCP connection to the first IP address of the host that accepts one."""
         context = await self._tls_context(definition, protocol) if use_tls else None
-        name = (definition.tls_server_name or address.host) if use_tls else None
+        host = definition.tls_server_name or address.host
+        # Certificates and SNI omit the final dot of an absolute name (RFC 6066 §3).
+        name = (host.removesuffix(".") or host) if use_tls else None
         reader, writer = await _first_success(
             await self.resolve(address),
             lambda ip: asyncio.open_connection(*ip, ssl=context, server_hostname=name),

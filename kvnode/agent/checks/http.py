@@ -37,6 +37,13 @@ _FRAMING_HEADERS: Final = ("content-length", "transfer-encoding")
 _PASSWORD: Final = re.compile(r"^([^/?#]*//[^/?#:]*:)[^/?#]*@")
 _UNESCAPED_PASSWORD: Final = re.compile(r"^([^/?#]*//[^/?#:\[]*:)(?![0-9]*[/?#])(?![^/?#]*@).*@")
 """A password with ``/``, ``?`` or ``#``, whose start the URL parser would take for an invalid port."""
+_STATUS_LINE: Final = re.compile(rb"HTTP/\d\.\d +(\d{3})(?: (.*))?\r?\n")
+_END_OF_HEAD: Final = re.compile(rb"\n\r?\n")
+_LINE_WITHOUT_COLON: Final = re.compile(rb"\n[^\s:][^:\n]*+\n")
+_RELEVANT_HEADER: Final = re.compile(
+    rb"\n(location|content-encoding|content-length|transfer-encoding):(.*(?:\n[ \t].*)*)",
+    re.IGNORECASE,
+)
 _is_token: Final = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII).fullmatch
 _has_control_character: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]").search
 
@@ -172,6 +179,8 @@ class _Request(NamedTuple):
 class _Response:
     """Reads one response. The ``on_`` methods are the parser's callbacks.
 
+    The parser rejects many heads that Go accepts, so it gets only the body and its framing.
+
     Attributes:
         code: The status code, or 0 until the headers of the final response have been read.
         tail: The last ``OUTPUT_MAX`` bytes of the body.
@@ -190,7 +199,6 @@ class _Response:
         self._parser = httptools.HttpResponseParser(self)
         self._parser.set_dangerous_leniencies(
             lenient_headers=True,
-            lenient_chunked_length=True,
             lenient_optional_cr_before_lf=True,
             lenient_spaces_after_chunk_size=True,
         )
@@ -205,14 +213,50 @@ class _Response:
         return quote(self.headers.get(b"location", b""), punctuation) if is_redirect else ""
 
     async def read_head(self, reader: asyncio.StreamReader) -> None:
-        received = 0
+        received, buffer = 0, b""
         while not self.code:
             if received > HEAD_BYTES_MAX:
                 raise ValueError(f"the response headers are larger than {HEAD_BYTES_MAX} bytes")
             if not (data := await reader.read(_READ_BYTES)):
                 raise ConnectionError("the server closed the connection without a response")
             received += len(data)
-            await self._feed(data)
+            searched, buffer = max(0, len(buffer) - 2), buffer + data
+            while not self.code:
+                buffer = buffer.lstrip(b"\r\n")
+                if not b"HTTP/".startswith(buffer[:5]):
+                    raise ValueError("the response is not valid HTTP: it has no status line")
+                if not (end := _END_OF_HEAD.search(buffer, searched)):
+                    break
+                self._parse_head(buffer[: end.end()])
+                searched, buffer = 0, buffer[end.end() :]
+            await _yield_if_full(data)
+        self._feed(b"HTTP/1.1 %d \r\n%b\r\n%b" % (self.code, self._framing(), buffer))
+
+    def _parse_head(self, head: bytes) -> None:
+        status = _STATUS_LINE.match(head)
+        if status is None or _LINE_WITHOUT_COLON.search(head):
+            raise ValueError("the response is not valid HTTP: malformed status line or header")
+        code = int(status[1])
+        if code < 200 and code != 101:  # an interim response
+            return
+        self.code, self.reason = code, status[2] or b""
+        for name, value in _RELEVANT_HEADER.findall(head):
+            first = self.headers.setdefault(name.lower(), value.strip())
+            if name.lower() == b"content-length" and not (
+                first.isdigit() and first == value.strip()
+            ):
+                raise ValueError(
+                    "the response is not valid HTTP: invalid or conflicting Content-Length"
+                )
+        if self._decompress and self.headers.get(b"content-encoding", b"").lower() == b"gzip":
+            self._inflater = zlib.decompressobj(16 + zlib.MAX_WBITS)
+
+    def _framing(self) -> bytes:
+        """Return the header that delimits the body, if there is one."""
+        if self.headers.get(b"transfer-encoding", b"").lower().endswith(b"chunked"):
+            return b"Transfer-Encoding: chunked\r\n"
+        length = self.headers.get(b"content-length")
+        return b"Content-Length: %b\r\n" % length if length else b""
 
     async def read_body(self, reader: asyncio.StreamReader, until: float | None) -> None:
         """Read as much of the body as is valid and arrives in time."""
@@ -224,37 +268,14 @@ class _Response:
                     if not data:
                         return
                     received += len(data)
-                    await self._feed(data)
+                    self._feed(data)
+                    await _yield_if_full(data)
 
-    async def _feed(self, data: bytes) -> None:
+    def _feed(self, data: bytes) -> None:
         try:
             self._parser.feed_data(data)
-        except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
-            if not self.code:
-                raise ValueError(f"the response is not valid HTTP: {error}") from None
+        except (httptools.HttpParserError, httptools.HttpParserUpgrade):
             self._is_done = True
-        if len(data) == _READ_BYTES:
-            # Reading buffered data never yields, and tiny chunks parse slowly.
-            await asyncio.sleep(0)
-
-    def on_status(self, part: bytes) -> None:
-        if not self.code:
-            self.reason += part
-
-    def on_header(self, name: bytes, value: bytes) -> None:
-        if not self.code and name.lower() in (b"location", b"content-encoding"):
-            self.headers.setdefault(name.lower(), value.strip())
-
-    def on_headers_complete(self) -> None:
-        if self.code:
-            return
-        code = self._parser.get_status_code()
-        if code < 200 and code != 101:  # an interim response
-            self.reason, self.headers = b"", {}
-            return
-        self.code = code
-        if self._decompress and self.headers.get(b"content-encoding", b"").lower() == b"gzip":
-            self._inflater = zlib.decompressobj(16 + zlib.MAX_WBITS)
 
     def on_body(self, data: bytes) -> None:
         if self._is_done:
@@ -266,4 +287,10 @@ class _Response:
         self._is_done = self._remaining <= 0
 
     def on_message_complete(self) -> None:
-        self._is_done = bool(self.code)
+        self._is_done = True
+
+
+async def _yield_if_full(data: bytes) -> None:
+    """Reading buffered data never yields, and tiny chunks or interim responses parse slowly."""
+    if len(data) == _READ_BYTES:
+        await asyncio.sleep(0)

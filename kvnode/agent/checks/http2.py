@@ -6,7 +6,7 @@ gRPC runtime nor a protobuf library. See https://grpc.io/docs/guides/health-chec
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from typing import Final
 from urllib.parse import unquote
@@ -24,6 +24,8 @@ RECEIVED_BYTES_MAX: Final = 32 * 1024
 """A probe fails if the server sends more than this. It is below the initial flow-control window."""
 _READ_BYTES: Final = 1024
 """Parsed in one step. A read may hold a frame for every nine bytes."""
+_FRAME_HEADER_BYTES: Final = 9
+_GOAWAY: Final = 7
 _STREAM: Final = 1
 _SERVING_STATUSES: Final = dict(enumerate(("UNKNOWN", "SERVING", "NOT_SERVING", "SERVICE_UNKNOWN")))
 _STATUS_CODES: Final = {
@@ -42,7 +44,9 @@ class _Client:
     def __init__(self, streams: Streams) -> None:
         self._reader, self._writer = streams
         self._received = 0
-        self.h2 = H2Connection(H2Configuration(client_side=True))
+        self._buffer = b""
+        # Go accepts headers that h2 would reject, such as a proxy's ``connection``.
+        self.h2 = H2Connection(H2Configuration(client_side=True, validate_inbound_headers=False))
         self.h2.initiate_connection()
 
     def flush(self) -> None:
@@ -59,7 +63,26 @@ class _Client:
         self._received += len(data)
         if self._received > RECEIVED_BYTES_MAX:
             raise ValueError(f"the response is larger than {RECEIVED_BYTES_MAX} bytes")
-        return self.h2.receive_data(data)
+        self._buffer += data
+        frames = [frame for frame in self._take_frames() if not self._is_graceful_goaway(frame)]
+        return self.h2.receive_data(b"".join(frames))
+
+    def _take_frames(self) -> Iterator[bytes]:
+        while len(self._buffer) >= _FRAME_HEADER_BYTES:
+            size = _FRAME_HEADER_BYTES + int.from_bytes(self._buffer[:3])
+            if size > RECEIVED_BYTES_MAX:
+                raise ValueError("the response is not HTTP/2; check the port and the use of TLS")
+            if size > len(self._buffer):
+                return
+            frame, self._buffer = self._buffer[:size], self._buffer[size:]
+            yield frame
+
+    def _is_graceful_goaway(self, frame: bytes) -> bool:
+        """Whether the server will still respond (RFC 9113 §6.8). h2 rejects all frames after a GOAWAY."""
+        payload = frame[_FRAME_HEADER_BYTES:]
+        last_stream, error_code = int.from_bytes(payload[:4]) & 0x7FFFFFFF, payload[4:8]
+        is_accepted = last_stream >= self.h2.highest_outbound_stream_id
+        return frame[3] == _GOAWAY and error_code == bytes(4) and is_accepted
 
     def close(self) -> None:
         if not self._writer.is_closing():

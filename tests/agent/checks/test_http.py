@@ -221,3 +221,25 @@ async def test_invalid_method_or_header_is_not_sent(
     result = await prober.probe(check("http", target.url, **fields))
     assert (result.status, target.requests) == ("critical", [])
     assert "invalid" in result.output
+
+
+@pytest.mark.parametrize(
+    ("head", "status"),
+    [
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\ncontent-length:  2 ", "passing"),
+        (b"HTTP/1.1 200 OK\r\nContent-Length:\r\n 2", "passing"),
+        (b"HTTP/1.1 200 OK\r\nX Y : z\r\n\tfolded", "passing"),
+        (b"HTTP/1.2  200", "passing"),
+        (b"HTTP/1.1 103 Hints\n\nHTTP/1.0 200 OK\nA: b", "passing"),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nContent-Length: 3", "critical"),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: -2", "critical"),
+        (b"HTTP/1.1 200 OK\r\nno colon", "critical"),
+        (b"HTTP/1.1 2000 OK", "critical"),
+    ],
+)
+async def test_head_is_accepted_if_go_accepts_it(
+    prober: Prober, target: Target, head: bytes, status: str
+) -> None:
+    target.response, target.rest = head + b"\r\n\r", b"\nok"
+    result = await prober.probe(check("http", target.url))
+    assert (result.status, result.output.endswith("Output: ok")) == (status, status == "passing")

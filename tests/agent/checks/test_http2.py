@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from hpack import Encoder
+from hyperframe.frame import DataFrame, GoAwayFrame, HeadersFrame, SettingsFrame
 
 from kvnode.agent.checks.prober import Prober
 from tests.agent.checks.conftest import Target, check
@@ -67,3 +69,22 @@ async def test_tls_must_match_the_server_and_is_verified(
 @pytest.mark.parametrize("kind", ["grpc", "h2ping"])
 async def test_http1_server_is_critical(prober: Prober, target: Target, kind: str) -> None:
     assert (await prober.probe(check(kind, f"127.0.0.1:{target.port}"))).status == "critical"
+
+
+@pytest.mark.parametrize(
+    ("last_stream", "code", "status"), [(1, 0, "passing"), (0, 0, "critical"), (1, 2, "critical")]
+)
+async def test_graceful_goaway_lets_the_request_finish(
+    prober: Prober, target: Target, last_stream: int, code: int, status: str
+) -> None:
+    encode = Encoder().encode
+    frames = [
+        SettingsFrame(),
+        GoAwayFrame(last_stream_id=last_stream, error_code=code),
+        HeadersFrame(1, encode({":status": "200", "connection": "close"}), flags=["END_HEADERS"]),
+        DataFrame(1, b"\0\0\0\0\2\x08\1"),
+        HeadersFrame(1, encode({"grpc-status": "0"}), flags=["END_HEADERS", "END_STREAM"]),
+    ]
+    data = b"".join(frame.serialize() for frame in frames)
+    target.response, target.rest, target.hangs = data[:20], data[20:], True
+    assert (await prober.probe(check("grpc", f"127.0.0.1:{target.port}"))).status == status

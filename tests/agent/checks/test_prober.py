@@ -88,6 +88,7 @@ async def test_certificate_is_verified_against_the_configured_name(
 
     assert await status() == "critical"
     assert await status(tls_server_name="db.example") == "passing"
+    assert await status(tls_server_name="db.example.") == "passing"
     assert await status(tls_skip_verify=True) == "passing"
     rejected = check(kind, address, tcp_use_tls=True, tls_server_name="other.example")
     result, output = await prober.probe(rejected)

@@ -55,3 +55,21 @@ def test_every_problem_of_files_and_variables_is_reported(tmp_path: Path) -> Non
         "Missing service name", "--peer-secret", "retry-join", "KVNODE_ACL_ENABLE:",
     )  # fmt: skip
     assert (done.exit_code, [text for text in expected if text not in done.output]) == (1, [])
+
+
+@pytest.mark.parametrize(
+    ("content", "code", "message"),
+    [
+        ("", 0, "a.hcl is empty"),
+        ('node_meta { rack = "row\\u00a01" }', 0, "is valid"),
+        ('watches = [{ type = "key", key = "a", args = ["true"] }]', 0, "consul watch"),
+        ('check { name = "c" args = ["true"] }', 1, "would stay critical: script checks"),
+    ],
+)
+def test_migrated_file_gets_a_useful_message(
+    tmp_path: Path, content: str, code: int, message: str
+) -> None:
+    (tmp_path / "a.hcl").write_text(content)
+    (tmp_path / "b.hcl").write_text('data_dir = "/data"')
+    done = CliRunner().invoke(app, ["validate", str(tmp_path)])
+    assert (done.exit_code, message in done.output) == (code, True), done.output
