@@ -6,7 +6,7 @@ import logging
 import math
 import time
 import uuid
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -25,6 +25,7 @@ from kvnode.client.transport import Transport
 from kvnode.errors import (
     BadRequest,
     KvnodeError,
+    NodeFailed,
     NotNow,
     PeerUnreachable,
     PermissionDenied,
@@ -64,6 +65,8 @@ class Requester:
         self._timeout_s = timeout_s
         self.connect_timeout_s = connect_timeout_s
         self._patient = patient
+        self.node_failure: Callable[[], str] = lambda: ""
+        """Returns why an embedded node has stopped permanently, which ends all retries."""
         self._idempotent = idempotent
         self._detecting = runtime.OneAtATime()
         self._logs_retries = True
@@ -236,6 +239,7 @@ class Requester:
                 outcome_unknown = outcome_unknown or error.took_effect == "unknown"
                 if outcome_unknown:
                     error.took_effect = "unknown"  # regardless of the outcome of this last attempt
+                self._raise_if_node_failed(error)
                 may_retry = safe or not outcome_unknown or (once and self._is_kvnode is not False)
                 if not may_retry or time.monotonic() + pause_s >= deadline:
                     raise
@@ -253,6 +257,12 @@ class Requester:
     async def ask(self, *args: Any, missing_is_an_answer: bool = False, **options: Any) -> Reply:
         """Call ``request`` under its name in version 0.2.0, which had no ``KvnodeClient.request``."""
         return await self.request(*args, allow_missing=missing_is_an_answer, **options)
+
+    def _raise_if_node_failed(self, error: NotNow) -> None:
+        if failure := self.node_failure():
+            if error.took_effect == "unknown":
+                raise error  # NodeFailed would hide that the write may have been applied
+            raise NodeFailed(failure) from error
 
     def _log_outage(self, error: NotNow, waited_s: float, left_s: float) -> None:
         """Log why requests are waiting, once until one of them succeeds."""

@@ -247,7 +247,9 @@ class SyncKvnodeClient:
         process = os.getpid()
         calls = self._processes.get(process)
         if calls is None:
-            calls = self._processes.setdefault(process, Calls(self._make().requester))
+            requester = self._make().requester
+            requester.node_failure = self._client.requester.node_failure
+            calls = self._processes.setdefault(process, Calls(requester))
         self._client.requester = calls.requester
         return calls
 

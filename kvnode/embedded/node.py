@@ -10,6 +10,7 @@ from types import TracebackType
 from typing import Any, Self
 
 from kvnode.client import KvnodeClient, SyncKvnodeClient
+from kvnode.client.durations import Duration, limit_seconds, seconds
 from kvnode.embedded.process import FROZEN_AFTER_S, POLL_S, NodeProcess
 from kvnode.embedded.settings import client_options, node_settings
 from kvnode.errors import NodeFailed, SettingError
@@ -27,7 +28,7 @@ class _BaseNode:
         token: str | None = None,
         restart: bool = False,
         shared: bool = False,
-        frozen_after_s: float = FROZEN_AFTER_S,
+        frozen_after_s: Duration = FROZEN_AFTER_S,
         **settings: Any,
     ) -> None:
         """Validate the settings without starting the node.
@@ -53,7 +54,8 @@ class _BaseNode:
         validated = node_settings(address, peers, settings, dict(os.environ))
         if shared and not validated.loaded.config.data_dir:
             raise SettingError("data_dir: a shared node needs a directory")
-        if not frozen_after_s > 0:
+        frozen_after_s = seconds("frozen_after_s", frozen_after_s)
+        if frozen_after_s <= 0:
             raise SettingError("frozen_after_s: it must be above 0; math.inf disables the transfer")
         self._process = NodeProcess(
             validated, restart=restart, shared=shared, frozen_after_s=frozen_after_s
@@ -150,6 +152,7 @@ class Node(_BaseNode):
         try:
             await self._wait_until(lambda: self._process.is_listening)
             async with KvnodeClient(**self._client_options()) as self.client, block:
+                self.client.requester.node_failure = lambda: self._process.failure
                 self._raise_failure()
                 yield
         except TimeoutError:
@@ -184,6 +187,7 @@ class SyncNode(_BaseNode):
         try:
             self._process.wait_until(lambda: self._process.is_listening)
             self.client = SyncKvnodeClient(**self._client_options())
+            self.client._client.requester.node_failure = lambda: self._process.failure
         except BaseException:
             self._process.stop()
             raise
@@ -203,10 +207,10 @@ class SyncNode(_BaseNode):
         if not isinstance(error, NodeFailed | KeyboardInterrupt):
             self._raise_failure()
 
-    def wait_until_leader(self, timeout_s: float | None = None) -> None:
+    def wait_until_leader(self, timeout_s: Duration | None = None) -> None:
         """Wait until this node is the leader. Raises ``TimeoutError`` after ``timeout_s``."""
-        self._process.wait_until(lambda: self.is_leader, timeout_s)
+        self._process.wait_until(lambda: self.is_leader, limit_seconds("timeout_s", timeout_s))
 
-    def wait_until_follower(self, timeout_s: float | None = None) -> None:
+    def wait_until_follower(self, timeout_s: Duration | None = None) -> None:
         """Wait until this node is not the leader. Raises ``TimeoutError`` after ``timeout_s``."""
-        self._process.wait_until(lambda: not self.is_leader, timeout_s)
+        self._process.wait_until(lambda: not self.is_leader, limit_seconds("timeout_s", timeout_s))

@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Any, ClassVar, Final
 
 from kvnode.client import KvnodeClient
+from kvnode.client.durations import seconds
 from kvnode.embedded.process import POLL_S, NodeProcess
 from kvnode.embedded.settings import client_options
 from kvnode.errors import NodeFailed
@@ -34,7 +35,7 @@ class Node:
         self.process = NodeProcess(
             settings_of(address, cluster),
             restart=config.restart,
-            frozen_after_s=config.frozen_after_s,
+            frozen_after_s=seconds("frozen_after_s", config.frozen_after_s),
         )
         self.client: KvnodeClient | None = None
         self._task: asyncio.Task[None] | None = None
@@ -47,6 +48,7 @@ class Node:
             self.process.check()
             await asyncio.sleep(POLL_S)
         self.client = KvnodeClient(**client_options(self.process.settings, self.process.http_port))
+        self.client.requester.node_failure = lambda: self.process.failure
         self._task = asyncio.create_task(self._follow_role(self.client))
 
     def stop(self) -> None:

@@ -90,3 +90,11 @@ def test_node_ignores_stop_signals_and_restarts_after_a_failure(
         assert node.client.get("checkpoint").value == b"1"
         assert "node_stopping" not in caplog.text
     assert "node_stopped" in caplog.text
+
+
+def test_requests_to_a_dead_node_are_not_retried(tmp_path: Path) -> None:
+    node = SyncNode(tmp_path / "data", pid_file=tmp_path / "pid").start()
+    os.kill(int((tmp_path / "pid").read_text()), signal.SIGKILL)
+    for call in (lambda: node.client.get("a"), lambda: node.client.put("a", "1"), node.close):
+        with pytest.raises(NodeFailed, match="signal 9"):
+            call()
