@@ -12,7 +12,9 @@ from collections import deque
 from collections.abc import AsyncIterable, AsyncIterator, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from http.client import HTTPException, HTTPResponse
+from http.cookiejar import CookieJar
 from typing import TYPE_CHECKING, Final, cast
+from urllib.request import Request
 
 from multidict import CIMultiDict
 from yarl import URL
@@ -56,6 +58,9 @@ class BlockingPool:
         self._login = login
         self._idle: _Idle = {}
         self._is_closed = False
+        self._cookies = CookieJar()
+        """A load balancer may use a cookie to keep a client on one node."""
+        self._has_cookies = False
         weakref.finalize(self, _close_all, self._idle)
 
     async def send(self, request: Outgoing, timeout_s: float) -> Reply:
@@ -84,9 +89,12 @@ class BlockingPool:
             except Expired:
                 raise Timeout(f"{origin}: not connected in time", took_effect="no") from None
             channel.deadline, channel.silence_s = deadline, silence_s
-            exchange = _Exchange(channel, request, origin)
+            exchange = _Exchange(channel, self._with_cookies(request), origin)
             try:
                 response = await exchange.begin(token, upload)
+                if "Set-Cookie" in response.headers:
+                    self._cookies.extract_cookies(exchange.response, _cookie_request(request))
+                    self._has_cookies = True
                 if self._login is not None and response.status == 403:
                     exchange.unread = await response.read_all()
                     if exchange.unread == UNKNOWN_TOKEN:
@@ -105,6 +113,12 @@ class BlockingPool:
         """Close the idle connections, and each of the others when its request ends."""
         self._is_closed = True
         _close_all(self._idle)
+
+    def _with_cookies(self, request: Outgoing) -> Outgoing:
+        if not self._has_cookies:
+            return request
+        self._cookies.add_cookie_header(carrier := _cookie_request(request))
+        return request._replace(headers={**carrier.unredirected_hdrs, **request.headers})
 
     def _reuse(self, origin: str) -> Channel | None:
         with suppress(LookupError):  # none is left
@@ -152,7 +166,7 @@ class _Exchange:
         self._channel = channel
         self._request = request
         self._origin = origin
-        self._response = HTTPResponse(cast(socket.socket, channel), method=request.method)
+        self.response = HTTPResponse(cast(socket.socket, channel), method=request.method)
         self.unread = b""
         """Bytes of the body for the next read to return."""
         self.is_reusable = False
@@ -169,9 +183,9 @@ class _Exchange:
                 if not self._send(piece):
                     break
         with self._translating_errors():
-            self._response.begin()
-        self._channel.may_end = self._response.length is None and not self._response.chunked
-        return Stream(self._response.status, CIMultiDict(self._response.getheaders()), self._read)
+            self.response.begin()
+        self._channel.may_end = self.response.length is None and not self.response.chunked
+        return Stream(self.response.status, CIMultiDict(self.response.getheaders()), self._read)
 
     def _send(self, data: bytes) -> bool:
         """Return False if the server has closed the connection. It may have sent its reason first."""
@@ -183,8 +197,8 @@ class _Exchange:
     async def _read(self) -> bytes:
         data, self.unread = self.unread, b""
         with self._translating_errors():
-            data = data or self._response.read1(PIECE_BYTES)
-        self.is_reusable = not data and not self._response.will_close
+            data = data or self.response.read1(PIECE_BYTES)
+        self.is_reusable = not data and not self.response.will_close
         return data
 
     @contextmanager
@@ -202,6 +216,10 @@ class _Exchange:
             ) from error
         except HTTPException as error:
             raise InvalidHttp(f"{origin}: invalid HTTP response: {error!r:.200}") from error
+
+
+def _cookie_request(request: Outgoing) -> Request:
+    return Request(str(request.url.with_user(None)))
 
 
 def _is_from_signal_handler(error: Exception) -> bool:

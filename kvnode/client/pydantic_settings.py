@@ -63,6 +63,7 @@ class KvnodeSettingsSource(EnvSettingsSource):
         *,
         client: SyncKvnodeClient | None = None,
         typed: bool | None = None,
+        keep_case: bool | None = None,
     ) -> None:
         """Read the keys.
 
@@ -73,6 +74,8 @@ class KvnodeSettingsSource(EnvSettingsSource):
             client: The client for reading a prefix. By default the environment variables configure one.
             typed: Whether ``80`` and ``true`` are a number and a boolean where a string also fits, as in
                 ``Any``. Keys do not record that. By default they stay strings, with a warning.
+            keep_case: Whether dictionary keys keep their case, as in a file. By default they are lowercased
+                like variables, with a warning, unless the class is ``case_sensitive``.
         """
         if isinstance(keys, str):
             with (
@@ -88,7 +91,7 @@ class KvnodeSettingsSource(EnvSettingsSource):
                 if value or not settings_cls.model_config.get("env_ignore_empty")
             ]
         )
-        self._typed = typed
+        self._typed, self._keep_case = typed, keep_case
         super().__init__(settings_cls)
 
     def __call__(self) -> dict[str, Any]:
@@ -129,6 +132,14 @@ class KvnodeSettingsSource(EnvSettingsSource):
     def _fold(self, name: str) -> str:
         return name if self.case_sensitive else name.lower()
 
+    def _key(self, name: str, *, is_read: bool) -> str:
+        """Return the dictionary key for a name that is not a field."""
+        if self._keep_case is None and is_read and name != self._fold(name):
+            logging.getLogger("kvnode.client").warning(
+                "the dictionary key %s is lowercased; pass keep_case= to KvnodeSettingsSource", name
+            )
+        return name if self._keep_case else self._fold(name)
+
     def _children(
         self, entries: _Entries, parent: Expected
     ) -> dict[str, tuple[Expected, _Entries]]:
@@ -144,7 +155,11 @@ class KvnodeSettingsSource(EnvSettingsSource):
                     first,
                     [(each, False) for each in below] + rest,
                 )  # "db/host: x" in a file
-            name = spellings.get(name) or spellings.get(self._fold(name), name)
+            name = (
+                spellings.get(name)
+                or spellings.get(self._fold(name))
+                or self._key(name, is_read=bool(other.kinds))
+            )
             groups.setdefault(name, []).append((rest, item))
         return {
             name: (Expected.any_of([each for own, each in fields if own == name] or [other]), group)

@@ -10,6 +10,7 @@ import ssl
 import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing, suppress
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
@@ -146,3 +147,25 @@ def test_error_of_a_signal_handler_propagates_and_the_feed_resumes(address: str)
             assert next(feed).key == "a"
     finally:
         signal.signal(signal.SIGUSR1, previous)
+
+
+def test_cookie_of_a_load_balancer_is_sent_back() -> None:
+    cookies = []
+
+    class Balancer(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            cookies.append(self.headers["Cookie"])
+            self.send_response(200)
+            self.send_header("Set-Cookie", "backend=2; Path=/")
+            self.send_header("X-Kvnode-Node", "n2")
+            self.end_headers()
+            self.wfile.write(b'"n2:8300"')
+
+    with HTTPServer(("127.0.0.1", 0), Balancer) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        try:
+            with SyncKvnodeClient(f"127.0.0.1:{server.server_port}") as kv:
+                assert kv.leader() == kv.leader() == "n2:8300"
+        finally:
+            server.shutdown()
+    assert cookies == [None, "backend=2"]

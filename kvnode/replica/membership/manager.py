@@ -241,7 +241,7 @@ class MembershipManager:
         if unchanged or not remaining.voters or has_majority(remaining.voters, able):
             self._change("member_removed", node_id, remaining, done)
         elif raft.ticks - queried_at > node.settings.election_ticks:
-            message = "a majority of the remaining voters is not responding or is behind"
+            message = "a majority of the remaining voters is not responding"
             done(None, MembershipRefused(message))
         else:
             retry = self._remove_when_safe
