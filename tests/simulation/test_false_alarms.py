@@ -77,7 +77,7 @@ def test_single_bootstrapper_does_not_bootstrap_again_on_a_wiped_volume() -> Non
     assert not node.record.cluster_id
 
 
-@fails_with(Nemesis._membership, "if not node.outdated", "")
+@fails_with(Nemesis._membership, "node.outdated or ", "")
 def test_no_volume_is_wiped_while_another_has_an_undetected_rollback() -> None:
     simulation = running(3)
     simulation.machines[1].outdated = True

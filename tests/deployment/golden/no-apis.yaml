@@ -415,6 +415,31 @@ spec:
       for: 10m
       labels:
         severity: warning
+    - alert: KvnodeHistoryConflict
+      annotations:
+        description: Each side may hold writes that the other lacks, so delete no volume yet. `kvnode status` names the side
+          that serves. Save the other side's keys with `kvnode kv export --stale`, and then replace its volumes.
+        summary: '{{ $labels.pod }} has found a second cluster, or a member with different data'
+      expr: kvnode_raft_history_conflict{namespace="default",pod=~"kvnode-[0-9]+"} == 1
+      for: 1m
+      labels:
+        severity: critical
+    - alert: KvnodeDataCorrupt
+      annotations:
+        description: Check its disk. If `kvnode status` still reports the corruption, run `kvnode leave` in the pod, which
+          then restarts and copies the data from the leader.
+        summary: '{{ $labels.pod }} found a corrupt file'
+      expr: max_over_time(kvnode_scrub_corrupt{namespace="default",pod=~"kvnode-[0-9]+"}[15m]) == 1
+      labels:
+        severity: critical
+    - alert: KvnodeClockSkew
+      annotations:
+        description: Check NTP on its host. The node may reject valid certificates and logins.
+        summary: the clock of {{ $labels.pod }} is off by {{ $value | humanizeDuration }}
+      expr: abs(kvnode_clock_skew_seconds{namespace="default",pod=~"kvnode-[0-9]+"}) > 5
+      for: 5m
+      labels:
+        severity: warning
     - alert: KvnodeIdentityConflict
       annotations:
         description: A volume was copied, or a pod was force-deleted while its host was partitioned. Stop one of the two processes.

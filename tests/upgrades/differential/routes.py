@@ -50,6 +50,7 @@ _TARGETS: Final = {
     r"\{kind\}": "agent",
     r"(templated-policy/\w+/).*": r"\1builtin/service",
     r"(maintenance.*)": r"\1?enable=true",
+    r"(PUT /quotas/.*)": r"\1?keys=1000",
     r"/times": "/times?indexes=1",
 }
 """Substitutions that turn a route into a valid request. Other placeholders name a sample record."""
