@@ -194,7 +194,7 @@ class KvExtensions(Workload):
                 self._times.pop(key, None)
             case KvExpire(keys):
                 self._expired(index, keys, value)
-            case KvCopy():
+            case KvCopy(source=source) if source.startswith(b"m/"):
                 self.bench.note("prefix moved" if value == len(NAMES) else "move refused")
                 if value is True or (isinstance(value, int) and value != len(NAMES)):
                     raise Violation(f"{index}: {command} moved {value}")
