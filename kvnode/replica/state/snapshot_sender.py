@@ -7,7 +7,6 @@ follower can make space or decline.
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Any, Final
 
 from kvnode.errors import DiskNearlyFull, KvnodeError, MustStop, PeerUnreachable
@@ -20,6 +19,7 @@ from kvnode.replica.state.applier import Applier
 from kvnode.replica.volume import Volume
 from kvnode.store.snapshot import Dump
 
+_RECONNECT_S: Final = 10.0
 _OFFER_TIMEOUT_S: Final = 5.0
 _PAUSE_FACTOR_MAX: Final = 32
 """The pause doubles with each stream that fails midway, up to this multiple of ``snapshot_pause_s``."""
@@ -75,8 +75,27 @@ class SnapshotSender:
         if node.store.level() < LEVELS["offer_snapshot"]:
             self._stream(follower, term, None, None)
             return
+        self._offer(follower, term, now + _RECONNECT_S)
+
+    def _offer(self, follower: NodeId, term: Term, retry_until: float) -> None:
+        """Announce the snapshot's size, waiting for the connection to a follower that is alive.
+
+        An entry that the follower rejects breaks that connection, and a reported failure would resend it.
+        """
+        node = self._node
+        if obstacle := self._obstacle(term):
+            self._stream(follower, term, None, obstacle)
+            return
+
+        def on_response(response: object, error: KvnodeError | None) -> None:
+            is_broken = isinstance(error, PeerUnreachable) and follower in node.raft.reachable()
+            if is_broken and node.scheduler.time() < retry_until:
+                pause_s = node.settings.tick_s
+                node.scheduler.call_later(pause_s, self._offer, follower, term, retry_until)
+            else:
+                self._stream(follower, term, response, error)
+
         offer = [term, *self._position(), node.store.engine.size_bytes()]
-        on_response = partial(self._stream, follower, term)
         node.transport.request(follower, "offer_snapshot", offer, _OFFER_TIMEOUT_S, on_response)
 
     def _position(self) -> LogId:
