@@ -16,7 +16,8 @@ pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
 
 REJECTIONS = {
     "0.1.0": "data format 2; this version of kvnode reads 1",
-    "0.2.0": "data of feature level 2, which only kvnode newer than 0.2.0 understands",
+    "0.2.0": f"data of feature level {LEVEL}, which only kvnode newer than 0.2.0 understands",
+    "0.3.0": f"data of feature level {LEVEL}, which only kvnode newer than 0.3.0 understands",
 }
 """The error with which each release rejects a data directory of the current feature level."""
 
@@ -102,7 +103,10 @@ async def test_level_rises_after_the_last_upgrade_and_old_nodes_are_then_rejecte
 
         async def is_rejected() -> bool:
             _, text = await send_request(cluster, first, "GET", "/health/ready")
-            return f"does not let this node in yet: {too_old}" in text  # the old node's wording
+            wording = (
+                "rejected the join request" if old_level > 1 else "does not let this node in yet"
+            )
+            return f"{wording}: {too_old}" in text
 
         async def is_up_and_rejected() -> bool:
             try:
