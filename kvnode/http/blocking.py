@@ -1,13 +1,13 @@
 """Blocking queries: reads that wait until their result has changed (RC-65).
 
-A query is evaluated inside the completion callback of a read. If nothing has changed, it is parked in
+A query is evaluated after a replica read has completed. If nothing has changed, it is parked in
 the same call, so no change can be missed. A parked query is a small object with one timer, and has no
 task or thread.
 
 One change can wake thousands of queries. They are queued, and each event-loop iteration evaluates them
-for a few milliseconds, so that heartbeats, probes and other requests run in between (RC-69). The
-queries of one iteration share one replica read. Leadership is thus confirmed before every evaluation
-without a round trip per query, and each response reflects the state of its own iteration.
+for a few milliseconds, so that heartbeats, probes and other requests run in between (RC-69). They
+share one replica read, so confirming the leadership costs one round trip however many have woken. Each
+response reflects the state of its own iteration, which is never older than the confirmed one.
 
 No change wakes a query on an isolated node (``replica.isolation``), so isolation itself does. A
 linearizable query then repeats its read, which fails unless a leader is back in time, as in Consul. A
@@ -34,7 +34,6 @@ from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
 from kvnode.replica.watches import Watcher
 from kvnode.scheduling import budget_table
 from kvnode.scheduling.budget import TimeBudget
-from kvnode.scheduling.steps import drain
 
 _DEFERRED_COST_S = 0.00005
 """The estimated CPU time that a response uses in later iterations, in the aiohttp server's tasks. It is
@@ -336,15 +335,33 @@ class BlockingQueryManager:
     def _woken(
         self, consistency: Consistency, view: ReadView | None, error: KvnodeError | None
     ) -> None:
-        """Evaluate queued queries for one time budget. The rest get a new read, or the same error."""
+        """Evaluate the queries that were queued when a read completed."""
+        self._run_slice(consistency, len(self._due[consistency]), view, error)
+
+    def _run_slice(
+        self, consistency: Consistency, count: int, view: ReadView | None, error: KvnodeError | None
+    ) -> None:
+        """Evaluate up to ``count`` queries for one time budget. Later ones get a new read, or the error."""
         due = self._due[consistency]
         try:
-            if self._has_time():
-                drain(due, lambda parked: self._look(parked, view, error), self._has_time)
+            while count and self._has_time():
+                count -= 1
+                self._look(due.popleft(), view, error)
         finally:
             if not due:
                 del self._due[consistency]
-            elif error is None:
-                self._read(consistency)
-            else:
+            elif error is not None:
                 self._loop.call_soon(self._woken, consistency, None, error)
+            elif count and consistency is not Consistency.STALE:
+                self._loop.call_soon(self._continue, consistency, count, view)
+            else:
+                self._read(
+                    consistency
+                )  # a stale view states the age of the data, so it is not reused
+
+    def _continue(self, consistency: Consistency, count: int, view: ReadView | None) -> None:
+        """Run the next slice under the same confirmation, unless the node has lost its leader or its data."""
+        if self._replica.isolation.is_isolated or self._replica.store.is_discarded:
+            self._read(consistency)
+        else:
+            self._run_slice(consistency, count, view, None)

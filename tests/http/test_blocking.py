@@ -258,3 +258,43 @@ async def test_query_keeps_waiting_if_a_leader_returns_in_time(server, replica):
     assert (await read_wire_response(streams[0][0])).json[0]["Value"] == "Mg=="
     assert server.admission_control.parked == replica.watches.count == 0
     await close(streams)
+
+
+async def wake_slowly(replica, after_each) -> list[Exception | None]:
+    """Wake ten queries, of which each iteration serves one, and return their errors."""
+    admission_control = AdmissionControl(connections_max=1, requests_max=99, bytes_max=1)
+    blocking = BlockingQueryManager(
+        replica, admission_control, ListBuilder(HttpSettings(node_name="n")), budget_s=0.0
+    )
+    options = NO_OPTIONS._replace(index=await put(replica, b"a", b"0"))
+    errors = []
+
+    def done(_view, error):
+        errors.append(error)
+        after_each()
+
+    for _ in range(10):
+        admission_control.enter()
+        blocking.start(options, WatchCondition(KEYS, b"a", False, lambda *_: False), done)
+    await until(lambda: replica.watches.count == 10)
+    replica.reads.clear()
+    await put(replica, b"a", b"1")
+    await until(lambda: len(errors) == 10)
+    return errors
+
+
+async def test_queries_that_need_many_iterations_share_one_read(replica):
+    assert await wake_slowly(replica, lambda: None) == [None] * 10
+    assert replica.reads == [Consistency.DEFAULT]
+
+
+@pytest.mark.parametrize("loss", ["leader", "data"])
+async def test_confirmation_is_not_reused_after_a_loss(replica, loss):
+    error = NoLeader("No cluster leader")
+
+    def lose():
+        replica.read_error = error
+        replica.isolation.update(loss == "leader")
+        replica.store.is_discarded = loss == "data"
+
+    assert await wake_slowly(replica, lose) == [None] + [error] * 9

@@ -135,3 +135,5 @@ class FastPathExchange:
         except BaseException:
             connection.abort()  # otherwise the client would mistake the next response for this one
             raise
+        if self.parked is not None:
+            context.batches.begin()  # the same change may have woken thousands
