@@ -130,10 +130,10 @@ class CatalogReader:
         """Like ``services``, but yield None for each hidden row."""
         return self._decoded(SERVICES, _under(node), decode_service)
 
-    def each_service_named(self, node: str, name: str) -> Iterator[Service | None]:
-        """Yield a node's instances of the named service, ordered by ID."""
+    def each_service_named(self, node: str | None, name: str) -> Iterator[Service | None]:
+        """Yield the instances of the named service on one node or on all nodes, ordered by node and ID."""
         begin = len(BY_NAME + fold(name)) + 1
-        for row in self._rows(BY_NAME, fold(name, node) + b"\0"):
+        for row in self._rows(BY_NAME, fold(name) + b"\0" + _under(node)):
             yield None if row is None else self._get(SERVICES + row[0][begin:], decode_service)
 
     def checks(self, node: str | None = None) -> Iterator[Check]:

@@ -6,7 +6,7 @@ only on changes to its instances and to the checks and nodes that they depend on
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import chain
 from operator import attrgetter
@@ -29,6 +29,7 @@ from kvnode.http.context import HttpSettings
 from kvnode.http.listing.catalog_lists import CatalogList, Encoding, encode_item
 from kvnode.http.listing.json_stream import Document, Items
 from kvnode.http.listing.list_builder import ListQuery, ListResult
+from kvnode.http.listing.service_names import InstanceCriteria, service_names_query
 from kvnode.http.messages import JSON_TYPE, Response, json_response
 from kvnode.http.operations import (
     CATALOG_WATCHES,
@@ -58,6 +59,7 @@ from kvnode.store.encoding.catalog import (
     fold,
 )
 from kvnode.store.encoding.records import CHECKS, NODES
+from kvnode.store.lists.service_names import ServiceNames
 from kvnode.store.lists.sources import Instances, Records
 from kvnode.store.readable import ReadableStore
 from kvnode.store.view import View
@@ -76,6 +78,8 @@ class CatalogQuery(NamedTuple):
     """The required node metadata."""
     near: bytes
     """The folded name of the node whose items are listed first; empty for the usual order."""
+    expression: str
+    """The text of ``matches``, which identifies it in cache keys."""
     matches: Filter | None
     """The filter expression, which is applied to each item of the response."""
 
@@ -93,12 +97,12 @@ class CatalogQuery(NamedTuple):
 
     def encoding(self, document: Callable[[Any, CatalogQuery], Json | None]) -> Encoding:
         """Return the encoding of a cached list. Requests that differ in filter or order share the list."""
-        criteria = self._replace(near=b"", matches=None)
+        criteria = self._replace(near=b"", expression="", matches=None)
         return Encoding(document, criteria, criteria != self)
 
 
 Scan = Callable[[CatalogReader, CatalogQuery], Items]
-Selection = Instances | Records | Scan
+Selection = Instances | Records | ServiceNames | Scan
 """A list whose items are cached, or a function that reads all items again after each change."""
 
 
@@ -142,33 +146,11 @@ def _node_document(node: Node, wanted: CatalogQuery) -> Json | None:
     return node_json(node, wanted.datacenter) if wanted.takes(node) else None
 
 
-def _services(catalog: CatalogReader, wanted: CatalogQuery) -> Items:
-    return Items(_names(catalog, wanted), named=True)
-
-
-def _names(catalog: CatalogReader, wanted: CatalogQuery) -> Iterator[tuple[str, list[str]] | None]:
-    """Yield each service name with its tags, after collecting all of them."""
-    found: dict[str, dict[str, None]] = {}
-    matching: dict[bytes, Node] = {}
-    for node in catalog.each_node():
-        if node is not None and wanted.takes(node):
-            matching[fold(node.name)] = node
-        yield None
-    for service in catalog.each_service():
-        yield None
-        if service is None:
-            continue
-        its_node = matching.get(fold(service.node))
-        if its_node is None and wanted.node_meta:
-            continue
-        # A hidden node does not hide the names of its services. A filter sees it without any data.
-        if its_node is None:
-            its_node, service = Node("", "", ""), service._replace(node="")
-        instance = Instance(its_node, service, ())
-        if wanted.matches is None or wanted.matches(instance_json(instance, wanted.datacenter)):
-            found.setdefault(service.name, {}).update(dict.fromkeys(service.tags))
-    for name, tags in sorted(found.items()):
-        yield name, list(tags)
+def _services(wanted: CatalogQuery) -> Selection:
+    criteria = InstanceCriteria(
+        wanted.datacenter, wanted.node_meta, wanted.expression, wanted.matches
+    )
+    return ServiceNames(criteria if wanted.node_meta or wanted.matches else None)
 
 
 def _service(wanted: CatalogQuery) -> Selection:
@@ -329,8 +311,8 @@ KINDS: Final = (
     CatalogRead("/v1/catalog/nodes", "List the nodes",
          _nodes, NODE, _of(NODE_INDEX), _on(NODE_INDEX), _NODES),
     CatalogRead("/v1/catalog/services", "List the service names with their tags",
-         _scan(_services), INSTANCE, _index_by_meta(NODE_INDEX, SERVICE_INDEX), _on(SERVICE_INDEX),
-         (_META, *_ANY, _CACHED), version="services_version"),
+         _services, INSTANCE, _index_by_meta(NODE_INDEX, SERVICE_INDEX), _on(SERVICE_INDEX),
+         (_META, *_ANY, _CACHED)),
     CatalogRead("/v1/catalog/service/", "List a service's instances",
          _service, INSTANCE, _service_index, _on_service, (*_INSTANCES, _CACHED), _SERVICE),
     CatalogRead("/v1/catalog/connect/", "List mesh-capable instances (always empty)",
@@ -421,10 +403,10 @@ class CatalogRoutes:
         options, name = request.options.validated(), request.rest
         if kind.missing and not name:
             raise ApiError(400, f"Missing {kind.missing}")
-        expression = options.first("filter")
+        expression = options.first("filter") or ""
         matches = parse_filter(expression, kind.item) if expression else None
         if options.first("peer"):  # there is no cluster peering, so nothing is imported
-            name, matches = _NO_SUCH_NAME, lambda _item: False
+            name, expression, matches = _NO_SUCH_NAME, _NO_MATCH, lambda _item: False
         if _is_cached(kind, options):
             options = options._replace(consistency=Consistency.STALE, effective=b"stale")
         passing = options.first("passing") if kind.select is _health_service else None
@@ -438,6 +420,7 @@ class CatalogRoutes:
             tuple([tag.lower() for tag in options.values.get("tag", ()) if tag]),
             tuple([_meta_pair(item) for item in options.values.get("node-meta", ()) if item]),
             fold(self._node_name if near == "_agent" else near),
+            expression,
             matches,
         )
         watch = None
@@ -453,7 +436,11 @@ class CatalogRoutes:
 
 def _list_query(kind: CatalogRead, wanted: CatalogQuery, options: QueryOptions) -> ListQuery:
     selection = kind.select(wanted)
-    question = (kind.path, wanted[:-1], options.first("filter"), options.first("peer"))
+    question = (kind.path, wanted[:-1])
+    if isinstance(selection, ServiceNames):
+        return service_names_query(
+            selection, lambda catalog: kind.index_of(catalog, wanted), pretty=options.pretty
+        )
     if isinstance(selection, (Instances, Records)):
         describe = partial(_describe, kind, wanted, isinstance(selection, Instances))
         return CatalogList(selection, question, describe, _passes(wanted), pretty=options.pretty)
@@ -511,7 +498,7 @@ def _describe(
 def _read(kind: CatalogRead, scan: Scan, wanted: CatalogQuery, view: View) -> tuple[int, Items]:
     catalog = view.catalog()
     items = scan(catalog, wanted)
-    if scan is not _services and (passes := _passes(wanted)):
+    if passes := _passes(wanted):
         parts = [scan(catalog, wanted).kept(matches).each for matches in passes]
         items = items._replace(each=chain(*parts))
     return kind.index_of(catalog, wanted), items
@@ -540,6 +527,8 @@ def _is_cached(kind: CatalogRead, options: QueryOptions) -> bool:
 
 _NO_SUCH_NAME: Final = b"\0"
 """A name that no node, service or check state can have."""
+_NO_MATCH: Final = "("
+"""Identifies the filter that rejects every item. It is not a valid expression, so no client's equals it."""
 
 
 def _meta_pair(item: str) -> tuple[str, str]:

@@ -2,7 +2,7 @@
 
 Changes are derived from the rows that the batch writes, so a command cannot forget to report one. The
 instances of a service are identified by their ``BY_NAME`` rows, and also change with their node and their
-checks.
+checks. A service's name changes with its instances and their nodes, but not with their checks.
 """
 
 from __future__ import annotations
@@ -26,15 +26,17 @@ from kvnode.store.encoding.records import (
     TREE_TOMBSTONES,
     key_range,
 )
-from kvnode.store.engine import RowSource
+from kvnode.store.engine import Row, RowSource
 
 PREFIX_BYTES_MAX: Final = 256
 """The longest prefix that can be watched. Each distinct length costs one lookup per written row."""
+SERVICE_NAMES: Final = SERVICES
+"""The prefix of the list of service names. Names have no rows, so a change is this plus the folded name."""
 _CHANGE_UNIT_BYTES: Final = 128
 """A longer raw key counts as several changes."""
 _SERVICES_PER_NODE_MAX: Final = 256
-"""A change to a node with more services discards all lists of instances, because finding them takes too
-long.
+"""A change to a node with more services discards all lists of instances and names, because finding them
+takes too long.
 """
 _SERVICE_INDEX: Final = INDEXES + b"service."
 
@@ -116,6 +118,7 @@ class RowWatches:
         if not self._by_prefix:
             return []
         has_instances = _BY_NAME in self._lengths
+        has_names = _SERVICES in self._lengths
         for raw, record in written.items():
             table = raw[0]
             if table == _KV:
@@ -134,6 +137,8 @@ class RowWatches:
                     self._change(raw, index)
                 if has_instances:
                     self._change_instances(raw, record, index, state)
+                if has_names:
+                    self._change_names(raw, record, index, state)
         lost = list(self._lost)
         self._lost.clear()
         return lost
@@ -158,14 +163,29 @@ class RowWatches:
             # The index of a service can advance without a change to an instance.
             self._change(BY_NAME + raw[len(_SERVICE_INDEX) :] + b"\0", index)
 
+    def _change_names(self, raw: bytes, record: bytes | None, index: int, state: RowSource) -> None:
+        """Mark the service names that depend on a row."""
+        table = raw[0]
+        if table == _BY_NAME:
+            self._change(SERVICE_NAMES + raw[1:].partition(b"\0")[0], index)
+        elif table == _SERVICES and record is not None:
+            self._change(SERVICE_NAMES + fold(decode_service(raw, record).name), index)
+        elif table == _NODES:
+            for service in self._services_of(raw[1:], state, SERVICE_NAMES):
+                self._change_names(service[0], service[1], index, state)
+
     def _change_node(self, node: bytes, index: int, state: RowSource) -> None:
+        for raw, record in self._services_of(node, state, BY_NAME):
+            self._change_instance(raw, record, index)
+
+    def _services_of(self, node: bytes, state: RowSource, watched: bytes) -> list[Row]:
+        """Return the services of a node. If it has too many, lose the watches below ``watched`` instead."""
         with closing(state.scan(*key_range(SERVICES, node + b"\0"))) as rows:
             services = list(islice(rows, _SERVICES_PER_NODE_MAX + 1))
         if len(services) > _SERVICES_PER_NODE_MAX:
-            self._lose_below(BY_NAME)
-            return
-        for raw, record in services:
-            self._change_instance(raw, record, index)
+            self._lose_below(watched)
+            return []
+        return services
 
     def _change_instance(self, raw: bytes, record: bytes | None, index: int) -> None:
         if record is not None:

@@ -1,1 +1,4 @@
-"""Lists that are read through the read cache. ``sources`` defines their kinds, and ``reading`` reads them."""
+"""Lists that are read through the read cache.
+
+``sources`` and ``service_names`` define their kinds, and ``reading`` reads them.
+"""

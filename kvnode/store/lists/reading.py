@@ -121,7 +121,7 @@ def _merging(view: View, source: Source, old: ListItems, changed: list[bytes]) -
     highest, copied = old.index, 0
     last: bytes | None = None
     for raw in changed:
-        key, sized, index = source.reread(view, raw)
+        key, sized, index = yield from source.reread(view, raw)
         highest = max(highest, index)
         if key != last:  # several rows can belong to one item
             last, at = key, bisect_left(old.keys, key, copied)
@@ -132,7 +132,6 @@ def _merging(view: View, source: Source, old: ListItems, changed: list[bytes]) -
                 copied += 1
             if sized is not None:
                 _append(new, key, sized)
-        yield
     _copy(old, copied, len(old.keys), new)
     new.index = source.own_index(view, highest)
     return new

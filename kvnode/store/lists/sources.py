@@ -48,8 +48,8 @@ class Source(Protocol):
         """Read all items in order, and return the highest index of their rows."""
         ...
 
-    def reread(self, view: View, raw: bytes) -> Reread:
-        """Read the item that contains a changed row."""
+    def reread(self, view: View, raw: bytes) -> Steps[Reread]:
+        """Read the item that contains a changed row, in at least one step."""
         ...
 
     def own_index(self, view: View, highest: int) -> int:
@@ -82,8 +82,9 @@ class Keys(NamedTuple):
         """See ``Source``."""
         return view.walk_own(self.prefix, _KeyLoader(self, add).visit)
 
-    def reread(self, view: View, raw: bytes) -> Reread:
+    def reread(self, view: View, raw: bytes) -> Steps[Reread]:
         """See ``Source``."""
+        yield
         record, index = view.get(raw), _NO_INDEX
         if record is not None:
             index = decode_key(raw, record).modify_index
@@ -147,8 +148,9 @@ class Instances(NamedTuple):
             yield
         return _NO_INDEX
 
-    def reread(self, view: View, raw: bytes) -> Reread:
+    def reread(self, view: View, raw: bytes) -> Steps[Reread]:
         """See ``Source``."""
+        yield
         key = raw[len(self.watched()) :]
         instance = view.catalog().instance(self.name, key, checks=self.checks)
         return key, None if instance is None else self.convert(instance, self.options), _NO_INDEX
@@ -186,8 +188,9 @@ class Records(NamedTuple):
             yield
         return _NO_INDEX
 
-    def reread(self, view: View, raw: bytes) -> Reread:
+    def reread(self, view: View, raw: bytes) -> Steps[Reread]:
         """See ``Source``."""
+        yield
         record = view.get(raw)
         item = None if record is None else self.convert(self.decode(raw, record), self.options)
         return raw, item, _NO_INDEX

@@ -4,6 +4,7 @@ entries.
 
 from __future__ import annotations
 
+import json
 import random
 from contextlib import closing
 
@@ -20,8 +21,11 @@ from kvnode.http.operations import Request
 from kvnode.http.routes.catalog import KINDS, CatalogRoutes
 from kvnode.scheduling.steps import finish
 from kvnode.store.cache.watches import RowWatches
+from kvnode.store.commands.catalog import Deregister, Register
 from kvnode.store.commands.kv import KvDelete
+from kvnode.store.encoding.catalog import Check, Node, Service
 from kvnode.store.store import Store
+from tests.store.applying import apply
 from tests.store.memory import MemoryEngine
 from tests.store.random_entries import PREFIXES, entries
 
@@ -159,3 +163,65 @@ def test_comparison_catches_a_planted_bug(monkeypatch, owner, name, seed):
     monkeypatch.setattr(owner, name, lambda *_: None)
     with pytest.raises(AssertionError):
         compare(seed)
+
+
+def draw_catalog_change(rng):
+    node, service_id = rng.choice(("n1", "N1", "n2")), rng.choice("xyz")
+    if rng.random() < 0.2:
+        return Deregister(node, rng.choice(("", service_id, service_id)))
+    name, tags = rng.choice(("web", "Web", "api")), tuple(rng.sample("abc", rng.randrange(3)))
+    service = rng.choice((None, Service(node, service_id, name, tags)))
+    return Register(node, Node("", node, "10.0.0.1", meta=(("rack", rng.choice("12")),)), service)
+
+
+def compare_names(seed):
+    rng, store = random.Random(seed), Store(MemoryEngine())
+    tokens = [None, *[(draw_rules(rng), str(number)) for number in range(2)]]
+    options = (
+        "",
+        "pretty",
+        "node-meta=rack:1",
+        "filter=a+in+ServiceTags",
+        "filter=Node==n2",
+        "peer=p",
+    )
+    for _ in range(100):
+        apply(store, *[draw_catalog_change(rng) for _ in range(rng.randint(1, 2))])
+        for option in rng.sample(options, 3):
+            token, query = rng.choice(tokens), catalog_query(f"catalog/services/?{option}")
+            expected = finish(reading(seen_by(Store(copy_of(store)), token), query))
+            assert finish(reading(seen_by(store, token), query)) == expected
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_cached_service_names_equal_fresh_ones(seed):
+    compare_names(seed)
+
+
+@pytest.mark.parametrize("name", ["_change_names", "_services_of"])
+@pytest.mark.interpreted
+def test_comparison_of_names_catches_a_planted_bug(monkeypatch, name):
+    monkeypatch.setattr(RowWatches, name, lambda *_: [])
+    with pytest.raises(AssertionError):
+        compare_names(0)
+
+
+@pytest.mark.parametrize("option", ["", "filter=ServicePort==0"])
+def test_service_names_are_read_again_only_for_the_changed_service(option):
+    store, node = Store(MemoryEngine()), Node("", "n1", "10.0.0.1")
+
+    def read():
+        job = _Job(store, catalog_query(f"catalog/services/?{option}"), SETTINGS, [])
+        return len(list(job.steps())), list(json.loads(job.result()[0].body).items())
+
+    apply(store, *[Register("n1", node, Service("n1", str(n), "api")) for n in range(200)])
+    assert read()[0] > 200
+    apply(
+        store,
+        Register("n1", node, Service("n1", "x", "web", ("b", "a"))),
+        Register("n1", node, Service("n1", "y", "Web")),
+        Register("n1", node, None, (Check("n1", "up", "up", service_id="7"),)),
+    )
+    steps, names = read()
+    assert names == [("Web", []), ("api", []), ("web", ["b", "a"])]
+    assert steps < 20

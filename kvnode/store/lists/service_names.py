@@ -1,0 +1,81 @@
+"""The cached list of service names. After a change, only the instances of that service are read again."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Final, NamedTuple
+
+from kvnode.scheduling.steps import Steps
+from kvnode.store.cache.watches import SERVICE_NAMES
+from kvnode.store.encoding.catalog import Node, Service, fold
+from kvnode.store.lists.sources import Add, Reread, Sized
+from kvnode.store.readable import ReadableStore
+from kvnode.store.view import View
+
+Spellings = dict[str, dict[str, None]]
+"""An item: the tags of each spelling of one name, in the order of their first use."""
+
+_SPELLING_BYTES: Final = 450
+_TAG_BYTES: Final = 90
+"""The memory of a spelling and of a tag, in addition to their characters."""
+
+
+class ServiceNames(NamedTuple):
+    """The names of all services, with the tags of their instances."""
+
+    takes: Callable[[Service, Node | None], bool] | None
+    """Selects the instances that count, unless all do. A hidden node is passed as None."""
+
+    def watched(self) -> bytes:
+        """See ``Source``."""
+        return SERVICE_NAMES
+
+    def table_index(self, store: ReadableStore) -> int:
+        """See ``Source``."""
+        return store.services_version.index
+
+    def load(self, view: View, add: Add) -> Steps[int]:
+        """See ``Source``."""
+        items = yield from self._collecting(view, view.catalog().each_service())
+        for key in sorted(items):
+            add(key, _sized(items[key]))
+            yield
+        return 0
+
+    def reread(self, view: View, raw: bytes) -> Steps[Reread]:
+        """See ``Source``."""
+        yield
+        key = raw[len(SERVICE_NAMES) :]
+        services = view.catalog().each_service_named(None, key.decode("utf-8", "surrogateescape"))
+        items = yield from self._collecting(view, services)
+        return key, _sized(items[key]) if key in items else None, 0
+
+    def own_index(self, view: View, highest: int) -> int:
+        """See ``Source``."""
+        return 0
+
+    def _collecting(
+        self, view: View, services: Iterator[Service | None]
+    ) -> Steps[dict[bytes, Spellings]]:
+        items: dict[bytes, Spellings] = {}
+        catalog, takes = view.catalog(), self.takes
+        node: Node | None = None
+        for service in services:
+            yield
+            if service is None:
+                continue
+            if takes is not None:
+                if node is None or node.name != service.node:
+                    node = catalog.node(service.node)
+                if not takes(service, node):
+                    continue
+            tags = items.setdefault(fold(service.name), {}).setdefault(service.name, {})
+            tags.update(dict.fromkeys(service.tags))
+        return items
+
+
+def _sized(item: Spellings) -> Sized:
+    size = 0
+    for name, tags in item.items():
+        size += _SPELLING_BYTES + len(name) + _TAG_BYTES * len(tags) + sum(map(len, tags))
+    return item, size
