@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from itertools import starmap
 from typing import Any, Final, NamedTuple
 
 from kvnode.backup.archive.omissions import Omissions
@@ -32,7 +33,6 @@ from kvnode.backup.archive.state import (
     write_record,
 )
 from kvnode.errors import BadArchive, BadRequest
-from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.commands.base import check_command
 from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import (
@@ -44,9 +44,13 @@ from kvnode.store.encoding.catalog import (
     Node,
     Pairs,
     Service,
+    decode_check,
+    decode_service,
     fold,
 )
+from kvnode.store.encoding.records import CHECKS, SERVICES, key_range
 from kvnode.store.encoding.validation import INT64_MAX
+from kvnode.store.engine import Row
 from kvnode.store.view import View
 
 _MEMBER: Final = {EXTRA: {b"Member": True}}
@@ -64,9 +68,27 @@ _UNSUPPORTED_CHECKS: Final = (b"OSService", b"ScriptArgs")
 # --- saving -----------------------------------------------------------------------------------
 
 
+class _RowsByNode:
+    """Reads the services or the checks in one pass, because a seek for each node costs more than its rows."""
+
+    def __init__(self, view: View, table: bytes) -> None:
+        self._table = table
+        self._rows = view.scan(*key_range(table, b""))
+        self._next = next(self._rows, None)
+
+    def of(self, node: str) -> Iterator[Row]:
+        """Yield the rows of a node. Nodes must be requested in the order of their folded names."""
+        start, stop = key_range(self._table, fold(node) + b"\0")
+        while (row := self._next) is not None and row[0] < stop:
+            self._next = next(self._rows, None)
+            if row[0] >= start:
+                yield row
+
+
 def catalog_records(view: View, datacenter: str) -> Iterator[bytes]:
     """Yield a record for each node, service and check."""
-    catalog = CatalogReader(view)
+    catalog = view.catalog()
+    services, checks = _RowsByNode(view, SERVICES), _RowsByNode(view, CHECKS)
     for node in filter(None, catalog.each_node()):
         head: Fields = {
             b"ID": node.node_id,
@@ -79,9 +101,9 @@ def catalog_records(view: View, datacenter: str) -> Iterator[bytes]:
             **(_MEMBER if catalog.check(node.name, MEMBER_CHECK) is not None else {}),
         }
         yield write_record(REGISTER, head)
-        for service in catalog.services(node.name):
+        for service in starmap(decode_service, services.of(node.name)):
             yield write_record(REGISTER, {**head, b"Service": _service_fields(service)})
-        for check in catalog.checks(node.name):
+        for check in starmap(decode_check, checks.of(node.name)):
             # After a restore, neither Consul nor an earlier release would ever remove this check.
             if not (check.is_local and check.check_id == UNREACHABLE_CHECK):
                 yield write_record(REGISTER, {**head, b"Check": _check_fields(check)})

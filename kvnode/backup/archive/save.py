@@ -106,14 +106,15 @@ def _key(raw: bytes, record: bytes) -> Fields:
 
 
 def _fields(pair: KVPair) -> Fields:
+    key, value, flags, create_index, modify_index, lock_index, session = pair
     return {
-        b"CreateIndex": pair.create_index,
-        b"Flags": pair.flags,
-        b"Key": pair.key,
-        b"LockIndex": pair.lock_index,
-        b"ModifyIndex": pair.modify_index,
-        b"Session": pair.session.encode(),
-        b"Value": pair.value or None,
+        b"CreateIndex": create_index,
+        b"Flags": flags,
+        b"Key": key,
+        b"LockIndex": lock_index,
+        b"ModifyIndex": modify_index,
+        b"Session": session.encode(),
+        b"Value": value or None,
     }
 
 

@@ -8,6 +8,7 @@ writes the old one.
 from __future__ import annotations
 
 import json
+import threading
 from collections.abc import Iterator
 from typing import IO, Any, Final, NamedTuple
 
@@ -90,9 +91,7 @@ def pack(value: object) -> bytes:
 
     A lone surrogate is written as its three bytes, and an integer beyond 64 bits as a string.
     """
-    data: bytes = msgpack.packb(
-        value, use_bin_type=False, unicode_errors="surrogatepass", default=_large_integer
-    )
+    data: bytes = _PACKER.pack(value)
     return data
 
 
@@ -102,9 +101,22 @@ def _large_integer(value: object) -> str:
     return str(value)
 
 
+class _ThreadPacker(threading.local):
+    """One packer for each thread. Creating a packer costs more than encoding a record."""
+
+    def __init__(self) -> None:
+        self.pack = msgpack.Packer(
+            use_bin_type=False, unicode_errors="surrogatepass", default=_large_integer
+        ).pack
+
+
+_PACKER: Final = _ThreadPacker()
+
+
 def write_record(kind: int, fields: Fields) -> bytes:
     """Encode one record."""
-    return bytes((kind,)) + pack(fields)
+    data: bytes = kind.to_bytes() + _PACKER.pack(fields)
+    return data
 
 
 def indexes(value: Any) -> Fields:
