@@ -400,7 +400,7 @@ def many_clients(cluster: LargeKvnode, port: int, watchers: Sequence[int]) -> li
     for count in watchers:
         call("PUT", url + path, b"old")
         with observed(cluster, f"wake {count:,} watchers", steps):
-            asyncio.run(time_wakeup(url, f"{path}?raw", Request("PUT", path, b"new"), count))
+            time_wakeup(url, f"{path}?raw", Request("PUT", path, b"new"), count)
     load(port, puts("followed/", 100), "true", timeout_s=_TIMEOUT_S)
     with observed(cluster, f"{_FOLLOWERS:,} clients follow a list", steps):
         asyncio.run(follow_together(port))

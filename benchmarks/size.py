@@ -9,7 +9,6 @@ from a write or a check's change to its watchers, and the time until a killed no
 from __future__ import annotations
 
 import argparse
-import asyncio
 import json
 import subprocess
 import sys
@@ -93,8 +92,7 @@ def watch(cluster: Kvnode, what: str, path: str, changes: Iterator[Request]) -> 
     """Report the time from a write until the last watcher on a follower has its response."""
     url = cluster.url((cluster.leader() + 1) % cluster.nodes)
     times = [
-        asyncio.run(time_wakeup(url, path, change, _WATCHERS)) * 1000
-        for change in islice(changes, _CHANGES)
+        time_wakeup(url, path, change, _WATCHERS) * 1000 for change in islice(changes, _CHANGES)
     ]
     report(cluster, f"{_WATCHERS} watchers of {what}: {median(times):.0f} ms, max {max(times):.0f}")
 
@@ -104,6 +102,15 @@ def failing_checks(first: int, hosts: int) -> Iterator[Request]:
         check = {"CheckID": f"i{number}", "Name": "up", "ServiceID": f"i{number}"}
         body = {"Node": f"host{number % hosts}", "SkipNodeUpdate": True}
         document = {**body, "Check": {**check, "Status": "critical"}}
+        yield Request("PUT", "/v1/catalog/register", json.dumps(document).encode())
+
+
+def new_tags() -> Iterator[Request]:
+    """Yield registrations that each add an instance with a new tag to one of the small services."""
+    for number in range(_CHANGES):
+        name = f"new{number}"
+        instance = {"ID": name, "Service": service(_SERVICE_SIZES[1]), "Tags": [name]}
+        document = {"Node": "host0", "SkipNodeUpdate": True, "Service": instance}
         yield Request("PUT", "/v1/catalog/register", json.dumps(document).encode())
 
 
@@ -128,6 +135,7 @@ def measure_catalog(cluster: Kvnode, hosts: int) -> None:
         began = time.monotonic()
         call("GET", f"{cluster.url(0)}/v1/{path}", timeout_s=_TIMEOUT_S)
         report(cluster, f"{path}: {(time.monotonic() - began) * 1000:.0f} ms")
+    watch(cluster, "the service names", "/v1/catalog/services?", new_tags())
 
 
 def measure_restart(cluster: Kvnode) -> None:

@@ -5,11 +5,16 @@ from __future__ import annotations
 import asyncio
 import re
 import resource
+import select
+import socket
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing
+from http.client import HTTPConnection
 from statistics import median
 
+from httptools import HttpResponseParser
+from isal.isal_zlib import crc32
 from yarl import URL
 
 from benchmarks.loader import read_body
@@ -18,6 +23,7 @@ from benchmarks.processes import HarnessError
 from benchmarks.stats import Throughput
 
 CONNECTIONS_MAX = 100_000
+_RECEIVE_BYTES = 64 * 1024
 _SETTLE_S = 0.5
 _TIMEOUT_S = 120.0
 
@@ -74,32 +80,78 @@ class Client:
         self._writer.transport.abort()
 
 
-async def time_wakeup(url: str, path: str, change: Request, count: int) -> float:
-    """Return the seconds from sending ``change`` until ``count`` watchers of ``path`` have a new body.
+class _Watcher:
+    """One blocking query. With a task and a stream for each, the client would be slower than the servers."""
+
+    def __init__(self, connection: socket.socket) -> None:
+        self._connection = connection
+        self._parser = HttpResponseParser(self)
+        self.checksum = 0
+        self.is_complete = False
+
+    def on_body(self, chunk: bytes) -> None:
+        self.checksum = crc32(chunk, self.checksum)
+
+    def on_message_complete(self) -> None:
+        self.is_complete = True
+
+    def receive(self) -> None:
+        data = self._connection.recv(_RECEIVE_BYTES)
+        self._parser.feed_data(data)
+        if not data or (self.is_complete and self._parser.get_status_code() != 200):
+            raise HarnessError(f"a blocking query failed: {data[:400]!r}")
+
+
+def _request(connection: HTTPConnection, request: Request) -> tuple[str | None, bytes]:
+    """Return the index and the body of a successful response."""
+    connection.request(request.method, request.path, request.body or None)
+    response = connection.getresponse()
+    body = response.read()
+    if response.status != 200:
+        raise HarnessError(f"status {response.status}: {body[:200]!r}")
+    return response.getheader("X-Consul-Index"), body
+
+
+def _receive_all(poller: select.epoll, watchers: dict[int, _Watcher]) -> None:
+    waiting = len(watchers)
+    while waiting:
+        ready = poller.poll(_TIMEOUT_S)
+        if not ready:
+            raise HarnessError(f"{waiting} watchers received no response")
+        for descriptor, _ in ready:
+            watchers[descriptor].receive()
+            waiting -= watchers[descriptor].is_complete
+
+
+def time_wakeup(url: str, path: str, change: Request, count: int) -> float:
+    """Return the seconds from sending ``change`` until ``count`` watchers of ``path`` have the new body.
 
     ``path`` must have a query string.
 
     Raises:
-        HarnessError: A request failed, or a watcher received the old body.
+        HarnessError: A request failed, or a watcher received another body.
+        OSError: A connection failed.
     """
-    port = URL(url).port or 80
+    address = "127.0.0.1", URL(url).port or 80
     with ExitStack() as stack:
-        writer = stack.enter_context(closing(await Client(port).open()))
-        headers, before = await writer.request("GET", path)
-        watchers = []
+        writer = stack.enter_context(closing(HTTPConnection(*address, timeout=_TIMEOUT_S)))
+        index, before = _request(writer, Request("GET", path))
+        poller, watchers = stack.enter_context(select.epoll()), {}
         for _ in range(count):
-            watchers.append(stack.enter_context(closing(await Client(port).open())))
-            watchers[-1].send("GET", f"{path}&index={headers['x-consul-index']}")
-        await asyncio.sleep(_SETTLE_S)
-        with closing(await Client(port).open()) as last:  # by now the node has read the others
-            await last.request("GET", "/v1/status/leader")
-        responses = asyncio.gather(*(watcher.read_response() for watcher in watchers))
-        await asyncio.sleep(0)  # starts the tasks before the clock
+            connection = stack.enter_context(socket.create_connection(address, _TIMEOUT_S))
+            connection.sendall(Request("GET", f"{path}&index={index}").encode())
+            connection.setblocking(False)
+            poller.register(connection, select.EPOLLIN)
+            watchers[connection.fileno()] = _Watcher(connection)
+        time.sleep(_SETTLE_S)
+        writer.close()  # a new connection is served after the node has read the others
+        _request(writer, Request("GET", "/v1/status/leader"))
         began = time.perf_counter()
-        await writer.request(change.method, change.path, change.body)
-        bodies = [body for _, body in await responses]
+        _request(writer, change)
+        _receive_all(poller, watchers)
         seconds = time.perf_counter() - began
-    if before in bodies:
+        _, after = _request(writer, Request("GET", path))
+    if after == before or {each.checksum for each in watchers.values()} != {crc32(after)}:
         raise HarnessError("a watcher did not receive the change")
     return seconds
 
@@ -112,6 +164,6 @@ def run_watchers(
     end, times = time.monotonic() + seconds, []
     while not times or time.monotonic() < end:
         unique = change._replace(body=b"%b%d" % (change.body, len(times)))
-        times.append(asyncio.run(time_wakeup(url, f"{change.path}?raw", unique, connections)))
+        times.append(time_wakeup(url, f"{change.path}?raw", unique, connections))
     slowest_ms = max(times) * 1e3
     return Throughput(connections * len(times), sum(times), median(times) * 1e3, slowest_ms)
