@@ -113,7 +113,8 @@ def digest() -> str:
 
     document = tomllib.loads((ROOT / "pyproject.toml").read_text())
     declared = {name: document[name] for name in ("build-system", "project")}
-    text = json.dumps([sys.version, declared], sort_keys=True)
+    # With .venv/bin on the PATH, this script may run under another build than the first time.
+    text = json.dumps([sys.version_info[:2], declared], sort_keys=True)
     return hashlib.sha256(text.encode()).hexdigest()
 
 

@@ -48,3 +48,9 @@ def test_optimized_build_on_the_path_is_preferred(install, tmp_path, monkeypatch
     monkeypatch.setenv("PATH", f"{tmp_path / 'missing'}:{tmp_path}")
     monkeypatch.setattr(install, "IS_OPTIMIZED", "raise SystemExit(1)")
     assert install.find_optimized_python() == (str(other) if is_chosen else sys.executable)
+
+
+def test_another_build_of_the_same_python_does_not_reinstall(install, monkeypatch):
+    before = install.digest()
+    monkeypatch.setattr(sys, "version", f"{sys.version} (optimized)")
+    assert install.digest() == before
