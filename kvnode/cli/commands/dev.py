@@ -163,6 +163,8 @@ def dev(
     running = running_cluster(data_dir)
     if secure and running and not running.token_file:
         fail(f"a cluster without ACLs is running on {data_dir}; stop it first with kvnode dev stop")
+    if tls and running and not running.ca_file:
+        fail(f"a cluster without TLS is running on {data_dir}; stop it first with kvnode dev stop")
     secure = secure or (data_dir / TOKEN_FILE).exists()
     plan = DevClusterPlan(
         nodes=count,
@@ -378,6 +380,7 @@ def _detached(plan: DevClusterPlan, *, is_dns_optional: bool) -> int:
         down = [name for name in state.names if down_file(plan.data_dir, name).exists()]
         again = f"; starting {', '.join(down)} again" if down else ""
         print_message(f"already running on {plan.data_dir}{again}")
+        print_message("it keeps its options; to change them, stop it first with kvnode dev stop")
         for name in down:
             down_file(plan.data_dir, name).unlink(missing_ok=True)
         wake(state)

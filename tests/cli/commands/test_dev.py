@@ -98,6 +98,17 @@ def test_one_supervisor_per_directory(tmp_path: Path) -> None:
     assert running_cluster(tmp_path) is None
 
 
+@pytest.mark.parametrize(("flag", "missing"), [("--tls", "TLS"), ("--secure", "ACLs")])
+def test_protection_that_the_running_cluster_lacks_is_an_error(
+    tmp_path: Path, flag: str, missing: str
+) -> None:
+    with lock_directory(plan(tmp_path)):
+        done = kvnode("dev", flag, f"--data-dir={tmp_path}")
+    assert done.returncode == 1
+    assert f"a cluster without {missing} is running" in done.stderr
+    assert not (tmp_path / "tls").exists()
+
+
 def test_state_file_of_a_killed_supervisor_is_ignored(tmp_path: Path) -> None:
     """Its process ID may have been reused, so ``stop`` must not signal it."""
     (tmp_path / "dev.json").write_text(json.dumps({"pid": os.getpid(), "names": [], "urls": []}))
@@ -175,6 +186,8 @@ def test_cluster_keeps_its_data_across_a_restart(cluster: tuple[str, ...], tmp_p
     again = kvnode("dev", "--detach", *cluster)
     assert again.returncode == 0
     assert "already running" in again.stderr
+    assert "it keeps its options" in again.stderr
+    assert kvnode("dev", "--detach", "--tls", *cluster).returncode == 1
     dig = f"dig @127.0.0.1 -p {int(http) + 6} consul.service.consul SRV"
     assert dig in first.stderr
     assert dig in again.stderr
