@@ -100,6 +100,20 @@ async def test_token_for_keys_alone_lands_on_the_keys(site: Site) -> None:
     await site.tab.until("document.getElementById('keys-view').checkVisibility()")
 
 
+async def test_token_name_does_not_cover_the_health_on_a_phone(site: Site) -> None:
+    await site.tab.set_viewport(360)
+    await sign_in(site, MANAGEMENT, "")
+    await site.tab.wait_for_text("Initial Management Token")
+    edges = await site.tab.run("""(() => {
+      document.getElementById('health').textContent = '12 services degraded';
+      return ['health', 'access', 'refresh']
+        .map((id) => document.getElementById(id).getBoundingClientRect())
+        .flatMap(({ left, right }) => [left, right]);
+    })()""")
+    assert edges == sorted(edges)
+    assert edges[-1] <= 360
+
+
 async def test_policy_role_and_token_are_created_with_the_keyboard(site: Site) -> None:
     tab, text = site.tab, "<b>deploy</b>"
     await sign_in(site, MANAGEMENT, "#acls/policies")
