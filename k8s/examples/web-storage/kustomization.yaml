@@ -7,7 +7,7 @@
 #   kubectl exec web-0 -- kvnode kv put index.html '<h1>web</h1>'
 #   kubectl delete pod web-0 && kubectl wait --for=condition=Ready pod/web-0 --timeout 5m
 #   kubectl exec web-0 -- kvnode kv get index.html                  # still there
-#   kubectl patch statefulset web --type merge -p '{"spec":{"updateStrategy":{"rollingUpdate":{"partition":0}}}}'
+#   kubectl patch statefulset web --type merge -p '{"spec":{"updateStrategy":{"rollingUpdate":null}}}'
 #
 # Without a provisioner, use volumes-by-hand.yaml. Create its directories for user 10001 first.
 apiVersion: kustomize.config.k8s.io/v1beta1

@@ -24,7 +24,7 @@ spec:
   updateStrategy:
     type: RollingUpdate
     rollingUpdate:
-      # Only web-2 is updated. Lower this to 0 once that pod is healthy.
+      # Only web-2 is updated. Remove `rollingUpdate` once that pod is healthy.
       partition: 2
   selector:
     matchLabels:
