@@ -58,7 +58,7 @@ Now recreate the StatefulSet with the new size:
 revision has the old size. Upgrade with its values instead:
 
     helm get values RELEASE --namespace $namespace --revision N --output yaml |
-        helm upgrade RELEASE helm/kvnode --namespace $namespace --values -
+        helm upgrade RELEASE helm/kvnode --namespace $namespace --reset-values --values -
 
 If "kubectl describe pvc" shows FileSystemResizePending, the volumes cannot be expanded while in use.
 In that case, restart the pods: kubectl --namespace $namespace rollout restart statefulset $name

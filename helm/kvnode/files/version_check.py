@@ -31,7 +31,8 @@ def main() -> str:
         return ""
     return (
         f"kvnode {__version__} cannot open the data, because feature level {level} is final. "
-        "No pod was changed. To go back, restore a snapshot into a new release."
+        "No pod was changed. To go back, restore a snapshot into a new release. "
+        "If Helm now reports pending-rollback, roll back to the newer revision."
     )
 
 

@@ -141,7 +141,8 @@ helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 
 {{/*
 A hook Job. Arguments: (dict "root" $ "name" name "component" name "hook" events "retries" number "deadline" seconds
-"pod" yaml), and optionally "weight" number, "keep" true to retain its log, and "input" for data that it reads from elsewhere.
+"pod" yaml), and optionally "weight" number, "keep" true to retain its log, "showsLog" true to print it on failure, and
+"input" for data that it reads from elsewhere.
 
 `kubectl apply` neither replaces a Job nor runs it again. Its Jobs therefore have a hash in their names, and delete themselves
 so that a return to earlier values runs them again.
@@ -157,6 +158,8 @@ so that a return to earlier values runs them again.
 {{- $deletion := .keep | empty | ternary "before-hook-creation,hook-succeeded" "before-hook-creation" -}}
 {{- $annotations := dict "helm.sh/hook" .hook "helm.sh/hook-delete-policy" $deletion -}}
 {{- with .weight }}{{ $_ := set $annotations "helm.sh/hook-weight" (toString .) }}{{ end -}}
+{{- /* Helm's own error names only the Job. Helm 3.17 ignores this annotation. */ -}}
+{{- if .showsLog }}{{ $_ := set $annotations "helm.sh/hook-output-log-policy" "hook-failed" }}{{ end -}}
 apiVersion: batch/v1
 kind: Job
 metadata:

@@ -5,7 +5,7 @@ runs the hooks of the revision that it returns to. `kubectl apply` cannot wait f
 */ -}}
 {{- if and .Values.versionCheck.enabled (not (include "kvnode.isOffline" .)) }}
 {{- $name := include "kvnode.named" (list . "version-check") }}
-{{ include "kvnode.hookJob" (dict "root" . "name" $name "component" "version-check" "hook" "pre-upgrade,pre-rollback" "weight" -5 "retries" 0 "deadline" 240 "pod" (include "kvnode.versionCheckPod" .)) }}
+{{ include "kvnode.hookJob" (dict "root" . "name" $name "component" "version-check" "hook" "pre-upgrade,pre-rollback" "weight" -5 "retries" 0 "deadline" 240 "showsLog" true "pod" (include "kvnode.versionCheckPod" .)) }}
 {{- end }}
 
 {{- define "kvnode.versionCheckPod" -}}

@@ -817,6 +817,7 @@ metadata:
   annotations:
     helm.sh/hook: pre-upgrade,pre-rollback
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
     helm.sh/hook-weight: '-5'
   labels:
     app.kubernetes.io/component: version-check
@@ -856,7 +857,8 @@ spec:
           is unknown, so it was not checked\\n\")\n        return \"\"\n    level = json.loads(status.stdout)[\"level\"]\n
           \   if level <= image_level():\n        return \"\"\n    return (\n        f\"kvnode {__version__} cannot open the
           data, because feature level {level} is final. \"\n        \"No pod was changed. To go back, restore a snapshot into
-          a new release.\"\n    )\n\n\nsys.exit(main() or 0)\n"
+          a new release. \"\n        \"If Helm now reports pending-rollback, roll back to the newer revision.\"\n    )\n\n\nsys.exit(main()
+          or 0)\n"
         env:
         - name: CONSUL_HTTP_ADDR
           value: https://kvnode:8500
