@@ -108,7 +108,7 @@ soak: install-dev ## new seeds, fuzzing, long runs and the full conformance matr
 .PHONY: test-kubernetes
 test-kubernetes: install-dev system-packages tools ## test the chart on a three-node Kubernetes (needs root and micromamba)
 	@tests/deployment/kubernetes.sh install
-	KVNODE_TEST_KUBERNETES=$${KVNODE_TEST_KUBERNETES:-1} $(BIN)/pytest -v -m "" tests/deployment/live $(PYTEST_ARGS)
+	KVNODE_TEST_KUBERNETES=$${KVNODE_TEST_KUBERNETES:-1} $(BIN)/pytest -v -n 4 --dist worksteal -m "" tests/deployment/live $(PYTEST_ARGS)
 
 .PHONY: test-ecosystem
 test-ecosystem: install-dev ## test Vault, Nomad, Traefik, Prometheus and OpenTofu from conda-forge (needs micromamba)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import json
 import re
 import shutil
@@ -147,6 +148,17 @@ class Namespace:
     def secret(self, name: str, key: str) -> str:
         return self.sh(f"kubectl get secret {name} -o jsonpath={{.data.{key}}} | base64 -d")
 
+    @contextmanager
+    def cordoned(self, host: str) -> Iterator[None]:
+        """Keep new pods off a host. Tests take turns, so that none ends another's cordon."""
+        with (STATE / "cordon.lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            self.sh(f"kubectl cordon {host}")
+            try:
+                yield
+            finally:
+                self.sh(f"kubectl uncordon {host}")
+
     def await_members(self, voters: int, readers: int = 0) -> None:
         """Wait until all pods are current and ready, and the Raft configuration has exactly these."""
         expected = {f"{SET}-{n}": True for n in range(voters)}
@@ -216,14 +228,15 @@ class Writer:
         )  # fmt: skip
         self.acknowledged = self.failed = 0
 
-    def stop(self) -> None:
+    def stop(self, pod: str = f"{SET}-0", options: str = "") -> None:
         """Stop writing, and assert that no acknowledged write is lost."""
         output, _ = self.process.communicate()
         self.acknowledged, self.failed = map(int, output.split())
         print(f"{self.acknowledged} writes acknowledged, {self.failed} attempts failed")
         assert self.acknowledged > 0
-        self.assert_present(f"{SET}-0")
+        self.assert_present(pod, options)
 
-    def assert_present(self, pod: str) -> None:
-        stored = {pair["key"] for pair in json.loads(self.namespace.kvnode("kv export w/", pod))}
+    def assert_present(self, pod: str, options: str = "") -> None:
+        exported = self.namespace.kvnode(f"kv export {options} w/", pod)
+        stored = {pair["key"] for pair in json.loads(exported)}
         assert {f"w/{number}" for number in range(self.acknowledged)} <= stored

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 
@@ -15,20 +16,23 @@ MODE = os.environ.get("KVNODE_TEST_KUBERNETES", "")
 collect_ignore_glob = [] if MODE else ["test_*.py"]
 
 
-@pytest.fixture(scope="session")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+@pytest.hookimpl(wrapper=True)
+def pytest_runtestloop(session: pytest.Session) -> Generator[None, object, object]:
+    """Run one cluster for all workers. A session fixture would start one in each."""
+    if not MODE or session.config.option.collectonly or hasattr(session.config, "workerinput"):
+        return (yield)
     assert not lacks_containers()
-    with kubernetes(tmp_path_factory.mktemp("images"), compiled=MODE == "compiled"):
-        yield
+    with TemporaryDirectory() as images, kubernetes(Path(images), compiled=MODE == "compiled"):
+        return (yield)
 
 
 @pytest.fixture
-def kv(cluster: None, tmp_path: Path) -> Iterator[Namespace]:
+def kv(tmp_path: Path) -> Iterator[Namespace]:
     yield from restricted_namespace(tmp_path)
 
 
 @pytest.fixture
-def second(cluster: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Namespace]:
+def second(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Namespace]:
     yield from restricted_namespace(tmp_path_factory.mktemp("second"))
 
 

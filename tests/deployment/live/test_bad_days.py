@@ -8,6 +8,7 @@ import re
 import pytest
 
 from tests.deployment.live.cluster import IMAGE, SET, UPGRADE, Namespace, Writer, guide, until
+from tests.upgrades import released
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(3600)]
 INSTALL = "helm install kv helm/kvnode --wait"
@@ -33,7 +34,7 @@ def test_mistyped_tag_costs_one_pod(kv: Namespace) -> None:
     assert "pre-upgrade hooks failed" in kv.sh(checked, check=False)
     assert images(kv) == [good] * 3
 
-    kv.sh(f"{NO_WAIT} --set image.tag=typo")
+    assert "before you delete any pod" in kv.sh(f"{NO_WAIT} --set image.tag=typo")
     until(lambda: images(kv) == [good, good, "typo"], "the failed rollout")
     kv.sh(f"kubectl delete pod {SET}-0 --grace-period=5")
     until(lambda: len(images(kv)) == 3, "the recreated pod")
@@ -50,6 +51,13 @@ def test_mistyped_tag_costs_one_pod(kv: Namespace) -> None:
     writer.stop()
 
 
+@pytest.mark.parametrize("helm", ["helm", "helm3"])
+def test_upgrade_removes_the_partition_of_a_released_chart(kv: Namespace, helm: str) -> None:
+    chart = f"{released.tree('0.3.0')}/helm/kvnode"
+    kv.sh(f"HELM={helm}; helm install kv {chart} --set replicas=0; {NO_WAIT}")
+    assert kv.get(f"statefulset {SET}")["spec"]["updateStrategy"] == {"type": "RollingUpdate"}
+
+
 def test_rollback_past_finalization_is_rejected(kv: Namespace) -> None:
     kv.sh(f"{INSTALL} --set replicas=1,versionCheck.enabled=true,image.tag=0.3.0-dev")
     assert "helm rollback" in kv.sh(f"{UPGRADE} --set image.tag={IMAGE.rpartition(':')[2]}")
@@ -57,8 +65,9 @@ def test_rollback_past_finalization_is_rejected(kv: Namespace) -> None:
     writer = Writer(kv)
     kv.kvnode("operator upgrade finalize")
     before = images(kv)
-    assert "version-check" in kv.sh("helm rollback kv 1", check=False)
-    assert "cannot open the data" in kv.sh(f"kubectl logs job/{SET}-version-check")
+    rejection = kv.sh("helm rollback kv 1", check=False)
+    assert "version-check" in rejection
+    assert "cannot open the data" in rejection
     assert images(kv) == before
     print(kv.sh("helm history kv"))
     kv.sh(f"helm rollback kv 2; {UPGRADE}")
@@ -83,16 +92,30 @@ def test_restoring_release_rejects_clients_and_backups(kv: Namespace) -> None:
     assert curl(kv, "/v1/kv/beat", "kv2-kvnode", "-X PUT") == "true"
 
 
-def test_data_survives_scaling_to_zero_and_a_rollback_past_an_expansion(kv: Namespace) -> None:
+def test_data_survives_scaling_to_zero(kv: Namespace) -> None:
     kv.sh(f"{INSTALL} --set replicas=1,persistence.perPod.retention.whenScaled=Delete")
     writer = Writer(kv)
     kv.sh(f"{NO_WAIT} --set replicas=0; kubectl wait --for=delete pod/{SET}-0 --timeout 5m")
     kv.sh(f"{UPGRADE} --set replicas=1")
-    grow = f"{UPGRADE} --set persistence.perPod.size=5Gi"
-    assert "grow-volumes.sh" in kv.sh(grow, check=False)
-    kv.sh(f"{guide('Expand volumes')[0].splitlines()[0]}; {grow}")
-    assert "Forbidden" in kv.sh("helm rollback kv 1", check=False)
-    assert "they keep 5Gi" in kv.sh(f"{UPGRADE} --set persistence.perPod.size=1Gi")
+    kv.await_members(1)
+    writer.stop()
+
+
+@pytest.mark.parametrize("helm", ["helm", "helm3"])
+def test_release_returns_to_a_revision_before_an_expansion(kv: Namespace, helm: str) -> None:
+    def sh(commands: str, *, check: bool = True) -> str:
+        return kv.sh(f"HELM={helm}; {commands}", check=check)
+
+    sh(f"{INSTALL} --set replicas=1")
+    writer = Writer(kv)
+    expand, go_back = guide("Expand volumes")
+    grow = f"{UPGRADE} --set persistence.perPod.size=5Gi,minReadySeconds=1"
+    assert "grow-volumes.sh" in sh(grow, check=False)
+    assert "a revision before 2 fails" in sh(f"{expand.splitlines()[0]}; {grow}")
+    assert "Forbidden" in sh("helm rollback kv 1", check=False)
+    assert "they keep 5Gi" in sh(go_back)
+    assert kv.get(f"statefulset {SET}")["spec"]["minReadySeconds"] == 5
+    sh(f"{UPGRADE}; helm rollback kv 2")
     kv.await_members(1)
     writer.stop()
 
@@ -112,22 +135,25 @@ def test_rendered_manifests_work_with_kubectl_apply(kv: Namespace) -> None:
     assert "allow-none" not in kv.secret(f"{SET}-peer-secret", "secret")
     assert f"{SET}-test" not in kv.sh("kubectl get pods")
     until(lambda: '"second"' in policies(), "the policies")
+    writer = Writer(kv, kv.secret(f"{SET}-acl", "management"))
     apply("first")
     until(lambda: '"first"' in (now := policies()) and '"second"' not in now, "the removal")
     account = f"system:serviceaccount:{kv.name}:{SET}-secrets"
     can_create = f"kubectl auth can-i create secrets --as {account}"
     until(lambda: kv.sh(can_create, check=False).startswith("no"), "the end of the permission")
+    writer.stop()
     apply("first", tag="0.3.0-dev")
 
 
 def test_stale_reads_work_through_the_service_without_a_quorum(kv: Namespace) -> None:
     readers = "readReplicas.enabled=true,readReplicas.replicas=1"
     kv.sh(f"{INSTALL} --set persistence.perPod.storageClass=local,spread.hosts=hard,{readers}")
+    writer = Writer(kv)
     kv.kvnode("kv put kept yes")
     until(lambda: curl(kv, "/v1/kv/kept?stale&raw", f"{SET}-read") == "yes", "the read replica")
-    # The recreated pods cannot start, because their identity is unreadable.
-    for number in (1, 2):
-        kv.sh(f"kubectl exec {SET}-{number} -- sh -c 'echo corrupt > /data/identity.json'")
+    # The quota keeps the deleted pods from being recreated.
+    kv.sh("kubectl create quota outage --hard pods=0")
+    kv.sh("kubectl wait quota/outage --for=jsonpath={.status.hard.pods}=0 --timeout 5m")
     kv.sh(f"kubectl delete pod {SET}-1 {SET}-2 --grace-period=1")
 
     def has_outlasted_the_probe() -> bool:
@@ -138,6 +164,10 @@ def test_stale_reads_work_through_the_service_without_a_quorum(kv: Namespace) ->
     for service in (SET, f"{SET}-read"):
         assert curl(kv, "/v1/kv/kept?stale&raw", service) == "yes"
         assert curl(kv, "/health/ready", service).startswith("not ready")
+    # The annotation ends the controller's backoff.
+    kv.sh(f"kubectl delete quota outage; kubectl annotate statefulset {SET} outage=over")
+    kv.await_members(3, readers=1)
+    writer.stop()
 
 
 def test_lost_host_with_local_volumes_that_are_70_percent_full(kv: Namespace) -> None:
@@ -156,12 +186,9 @@ def test_lost_host_with_local_volumes_that_are_70_percent_full(kv: Namespace) ->
     count = kv.kvnode("kv list --count fill/")
     host = kv.get(f"pod {SET}-1")["spec"]["nodeName"]
     # The kubelet of a deleted node would have to be restarted, so the host is only made unavailable.
-    kv.sh(f"kubectl cordon {host}")
-    try:
+    with kv.cordoned(host):
         kv.sh(guide("Lost host")[1])
         kv.await_members(3)
-    finally:
-        kv.sh(f"kubectl uncordon {host}")
     assert kv.get(f"pod {SET}-1")["spec"]["nodeName"] != host
     assert kv.kvnode("kv list --stale --count fill/", f"{SET}-1") == count
     writer.stop()
@@ -185,6 +212,9 @@ def test_example_scales_both_ways(kv: Namespace, folder: str, name: str, port: i
         return kv.kvnode(f"{command} --http-addr localhost:{port}", f"{name}-0", check=False)
 
     kv.sh(f"kubectl apply -k k8s/examples/{folder}")
+    kv.await_ready(name)
+    kv.sh(f"kubectl expose pod {name}-0 --name {SET} --port 8500 --target-port {port}")
+    writer = Writer(kv)
     for pods in (4, 2):
         kv.sh(f"kubectl scale statefulset {name} --replicas {pods}")
 
@@ -197,3 +227,4 @@ def test_example_scales_both_ways(kv: Namespace, folder: str, name: str, port: i
         until(is_scaled, f"{pods} voters")
         run(f"kv put size/{pods} stored")
     assert run("kv get size/4") == run("kv get size/2") == "stored"
+    writer.stop(f"{name}-0", f"--http-addr localhost:{port}")

@@ -101,17 +101,19 @@ def test_tls_with_a_shared_claim(kv: Namespace) -> None:
     command, client = guide("TLS and the peer secret")
     kv.sh(f"{command.strip()} --set persistence.mode=shared")
     assert f"{SET}-2" in kv.sh(client)
+    kv.sh(f"kubectl exec {SET}-0 -- python3 -m kvnode.cli.container_probe")  # the HEALTHCHECK
     assert "kept" in kv.run_cron_job(f"{SET}-secrets")
 
 
 def test_drain_and_lost_pods(kv: Namespace) -> None:
-    kv.sh("helm install kv helm/kvnode --wait")
+    own = f"test={kv.name}"  # the drain must spare the pods of concurrent tests
+    kv.sh(f"helm install kv helm/kvnode --wait --set podLabels.{own}")
     writer = Writer(kv)
     host = kv.get(f"pod {SET}-0")["spec"]["nodeName"]
-    try:
-        kv.sh(guide("Drains")[0].replace("HOST", host))
-    finally:
-        kv.sh(f"kubectl uncordon {host}")
+    with kv.cordoned(host):
+        assert "evicted" in kv.sh(
+            guide("Drains")[0].replace("HOST", f"{host} --pod-selector {own}")
+        )
     kv.await_members(3)
     kv.sh(f"kubectl delete pod {SET}-0 {SET}-1 {SET}-2 --force --grace-period=0")
     kv.await_members(3)
