@@ -239,3 +239,14 @@ def test_kubectl_parses_the_plain_examples() -> None:
             "kubectl-1.37", "label", "--local", "-f", str(ROOT / "k8s" / place), "a=b", "-o", "name"
         )
         assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.parametrize(
+    "file", ["post-and-get/kubia.yaml", "web-storage/web.yaml", "configmap/node.yaml"]
+)
+def test_example_requests_cpu_and_tolerates_a_slow_start(file: str) -> None:
+    objects = parsed((ROOT / "k8s/examples" / file).read_text())
+    (pods,) = (each for each in objects if each["kind"] == "StatefulSet")
+    node = pods["spec"]["template"]["spec"]["containers"][0]
+    assert node["resources"]["requests"]["cpu"]
+    assert "startupProbe" in node or "livenessProbe" not in node

@@ -71,6 +71,9 @@ spec:
               valueFrom: {configMapKeyRef: {name: node-literals, key: datacenter}}
           ports:
             - {name: http, containerPort: 8500}
+          # Without a request, a busy host gives the pod almost no CPU time.
+          resources:
+            requests: {cpu: 100m}
           readinessProbe:
             httpGet: {path: /health/ready, port: http}
           securityContext:

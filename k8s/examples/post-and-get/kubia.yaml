@@ -67,6 +67,13 @@ spec:
             # Listed first, because the API server's pod proxy uses the first port.
             - {name: http, containerPort: 8080}
             - {name: raft, containerPort: 8300}
+          # Without a request, a busy host gives the pod almost no CPU time.
+          resources:
+            requests: {cpu: 100m}
+          startupProbe:
+            httpGet: {path: /health/startup, port: http}
+            periodSeconds: 2
+            failureThreshold: 300
           readinessProbe:
             httpGet: {path: /health/ready, port: http}
             periodSeconds: 3

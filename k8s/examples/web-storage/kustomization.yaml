@@ -5,7 +5,9 @@
 #   kubectl rollout status statefulset web
 #   kubectl get pods -l app=web                                     # web-0, web-1, web-2
 #   kubectl exec web-0 -- kvnode kv put index.html '<h1>web</h1>'
-#   kubectl delete pod web-0 && kubectl wait --for=condition=Ready pod/web-0 --timeout 5m
+#   kubectl delete pod web-0
+#   until kubectl get pod web-0; do sleep 1; done                   # the controller recreates it
+#   kubectl wait --for=condition=Ready pod/web-0 --timeout 5m
 #   kubectl exec web-0 -- kvnode kv get index.html                  # still there
 #   kubectl patch statefulset web --type merge -p '{"spec":{"updateStrategy":{"rollingUpdate":null}}}'
 #

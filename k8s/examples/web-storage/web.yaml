@@ -60,6 +60,13 @@ spec:
           ports:
             - {name: http, containerPort: 8500}
             - {name: raft, containerPort: 8300}
+          # Without a request, a busy host gives the pod almost no CPU time.
+          resources:
+            requests: {cpu: 100m}
+          startupProbe:
+            httpGet: {path: /health/startup, port: http}
+            periodSeconds: 2
+            failureThreshold: 300
           readinessProbe:
             httpGet: {path: /health/ready, port: http}
           livenessProbe:
