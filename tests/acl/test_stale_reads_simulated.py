@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-from typing import Any, cast
 
 import pytest
 
@@ -12,14 +11,13 @@ from kvnode.auth import enforcer, freshness
 from kvnode.auth.audit import Caller
 from kvnode.feature_levels import LEVEL
 from kvnode.http.context import HttpSettings
-from kvnode.http.listing.list_builder import ListBuilder
 from kvnode.http.messages import Response
 from kvnode.http.operations import Read
 from kvnode.http.query_options import parse_options
 from kvnode.http.routes.acl_crud import rows_of
-from kvnode.http.runner import Runner
 from kvnode.store.commands.acl import AclWrite, read_acl_index, read_acl_row
 from kvnode.store.commands.cluster import RaiseLevel
+from tests.http.runners import runner_for
 from tests.support.cluster import Cluster, Machine
 
 AGE_S = 2.0
@@ -37,13 +35,7 @@ class StaleReader:
         self._clock = machine.clock
         control = enforcer.AccessControl(machine.replica, settings, machine.clock.time)
         control.freshness.start(machine.clock)
-        self._runner = Runner(
-            machine.replica,
-            ListBuilder(settings, machine.clock),
-            cast("Any", None),
-            settings,
-            control,
-        )
+        self._runner = runner_for(machine.replica, settings, control, machine.clock)
         self.results: list[tuple[float, bool]] = []
         """The time of each request, and whether it was allowed."""
 

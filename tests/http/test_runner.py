@@ -8,21 +8,20 @@ from collections.abc import Callable
 import aiohttp
 
 from kvnode.http import HttpSettings
-from kvnode.http.listing.list_builder import ListBuilder
 from kvnode.http.messages import Response
 from kvnode.http.operations import Write
-from kvnode.http.runner import Runner
 from kvnode.net.api_error import ApiError
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.results import Result
+from tests.http.runners import runner_for
 from tests.support.replicas import ObservedReplica
 
 
 async def write(end: Callable[[], Response]) -> tuple[list[Response], list[int]]:
     """Build a write's response in five steps. Return the responses and the iteration of each step."""
     settings = HttpSettings(node_name="n", list_budget_s=0.0)
-    runner = Runner(ObservedReplica(), ListBuilder(settings), None, settings)  # type: ignore[arg-type]
+    runner = runner_for(ObservedReplica(), settings)
     sent: list[Response] = []
     iterations: list[int] = []
     iteration = 0

@@ -11,14 +11,13 @@ from hypothesis import strategies as st
 
 from kvnode.http import HttpSettings
 from kvnode.http.kv_serializers import entry_json
-from kvnode.http.listing.list_builder import ListBuilder
 from kvnode.http.messages import Response, json_string, prettify
 from kvnode.http.operations import Operation, Read, Write
 from kvnode.http.query_options import NO_OPTIONS, parse_options
-from kvnode.http.runner import Runner
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.encoding.records import KVPair
 from tests.http.kv_requests import parse_kv
+from tests.http.runners import runner_for
 from tests.support.replicas import ObservedReplica
 from tests.support.waiting import until
 
@@ -113,7 +112,7 @@ async def test_store_exception_becomes_an_error_response() -> None:
         get = staticmethod(explode)
 
     replica.store = Broken()  # type: ignore[assignment]
-    runner = Runner(replica, ListBuilder(SETTINGS), None, SETTINGS)  # type: ignore[arg-type]
+    runner = runner_for(replica, SETTINGS)
     runner.start(operation, responses.append)
     await until(lambda: responses)
     assert (responses[0].status, responses[0].body) == (500, b"internal error")

@@ -1,0 +1,15 @@
+"""Builds a runner without the server around it."""
+
+from __future__ import annotations
+
+from kvnode.http.admission import AdmissionControl
+from kvnode.http.blocking import BlockingQueryManager
+from kvnode.http.listing.list_builder import ListBuilder
+from kvnode.http.runner import Runner
+
+
+def runner_for(replica, settings, access=None, clock=None) -> Runner:
+    lists = ListBuilder(settings, clock)
+    admission_control = AdmissionControl(connections_max=1, requests_max=1, bytes_max=1)
+    blocking = BlockingQueryManager(replica, admission_control, lists, clock)
+    return Runner(replica, lists, blocking, settings, access)
