@@ -181,13 +181,12 @@ class HeadParser:
         return RequestHead(known, headers)
 
     def _parse_line(self, line: bytes) -> _RequestLine | Response:
-        is_http10 = line.endswith(b" HTTP/1.0")
-        is_supported = is_http10 or line.endswith(b" HTTP/1.1")
-        if not is_supported or 10 in line or not self._is_valid(line):  # 10 is the line feed
+        is_http10 = not line.endswith(b" HTTP/1.1")
+        if is_http10 or 10 in line or not self._is_valid(line):  # 10 is the line feed
             error = check_start(line + b"\r\n")
             if error is not None:
                 return error
-            if not is_supported:
+            if is_http10 and not line.endswith(b" HTTP/1.0"):
                 return bad_request("the protocol must be HTTP/1.1 or HTTP/1.0")
         words = line.split()
         target = words[1]
@@ -199,9 +198,9 @@ class HeadParser:
         return _RequestLine(words[0].decode(), target, is_http10, self.router)
 
     def _is_valid(self, line: bytes) -> bool:
-        """Check a request line as an HTTP/1.1 request without headers, after which the parser is reusable."""
+        """Check an HTTP/1.1 request line as a request without headers."""
         try:
-            self._line_parser.feed_data(line[:-1] + b"1\r\n\r\n")
+            self._line_parser.feed_data(line + b"\r\n\r\n")
         except (HttpParserError, HttpParserUpgrade):
             self._line_parser = HttpRequestParser(None)
             return False
