@@ -115,8 +115,7 @@ _PACKER: Final = _ThreadPacker()
 
 def write_record(kind: int, fields: Fields) -> bytes:
     """Encode one record."""
-    data: bytes = kind.to_bytes() + _PACKER.pack(fields)
-    return data
+    return kind.to_bytes() + pack(fields)
 
 
 def indexes(value: Any) -> Fields:
