@@ -341,7 +341,7 @@ class BlockingQueryManager:
     def _run_slice(
         self, consistency: Consistency, count: int, view: ReadView | None, error: KvnodeError | None
     ) -> None:
-        """Evaluate up to ``count`` queries for one time budget. Later ones get a new read, or the error."""
+        """Evaluate up to ``count`` queries for one time budget. Schedule the rest of the queue."""
         due = self._due[consistency]
         try:
             while count and self._has_time():
@@ -355,9 +355,8 @@ class BlockingQueryManager:
             elif count and consistency is not Consistency.STALE:
                 self._loop.call_soon(self._continue, consistency, count, view)
             else:
-                self._read(
-                    consistency
-                )  # a stale view states the age of the data, so it is not reused
+                # A stale read reports the age of the data, so each slice needs a new one.
+                self._read(consistency)
 
     def _continue(self, consistency: Consistency, count: int, view: ReadView | None) -> None:
         """Run the next slice under the same confirmation, unless the node has lost its leader or its data."""

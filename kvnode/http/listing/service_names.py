@@ -59,7 +59,7 @@ def _read(source: ServiceNames, index_of: IndexOf, view: View) -> tuple[int, Ite
 
 
 def _sorted(steps: Steps[int], tags: Spellings) -> Iterator[tuple[str, list[str]] | None]:
-    """Run the steps that fill ``tags``, and yield its items. Unlike in the cache, their order heeds case."""
+    """Run the steps that fill ``tags``, and yield its items in case-sensitive order."""
     for _ in steps:
         yield None
     for name in sorted(tags):

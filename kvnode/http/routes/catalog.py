@@ -528,7 +528,7 @@ def _is_cached(kind: CatalogRead, options: QueryOptions) -> bool:
 _NO_SUCH_NAME: Final = b"\0"
 """A name that no node, service or check state can have."""
 _NO_MATCH: Final = "("
-"""Identifies the filter that rejects every item. It is not a valid expression, so no client's equals it."""
+"""The cache key of the filter that rejects every item. Its invalid syntax prevents collisions."""
 
 
 def _meta_pair(item: str) -> tuple[str, str]:

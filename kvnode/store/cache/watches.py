@@ -2,7 +2,7 @@
 
 Changes are derived from the rows that the batch writes, so a command cannot forget to report one. The
 instances of a service are identified by their ``BY_NAME`` rows, and also change with their node and their
-checks. A service's name changes with its instances and their nodes, but not with their checks.
+checks. The list of service names depends on instances and their nodes, but not on checks.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from kvnode.store.engine import Row, RowSource
 PREFIX_BYTES_MAX: Final = 256
 """The longest prefix that can be watched. Each distinct length costs one lookup per written row."""
 SERVICE_NAMES: Final = SERVICES
-"""The prefix of the list of service names. Names have no rows, so a change is this plus the folded name."""
+"""The prefix that the list of service names watches. A change is recorded under it by folded name."""
 _CHANGE_UNIT_BYTES: Final = 128
 """A longer raw key counts as several changes."""
 _SERVICES_PER_NODE_MAX: Final = 256

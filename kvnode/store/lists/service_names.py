@@ -13,7 +13,7 @@ from kvnode.store.readable import ReadableStore
 from kvnode.store.view import View
 
 Spellings = dict[str, dict[str, None]]
-"""An item: the tags of each spelling of one name, in the order of their first use."""
+"""Maps names that differ only in letter case to their tags, in the order of first use."""
 
 _SPELLING_BYTES: Final = 450
 _TAG_BYTES: Final = 90
@@ -24,7 +24,7 @@ class ServiceNames(NamedTuple):
     """The names of all services, with the tags of their instances."""
 
     takes: Callable[[Service, Node | None], bool] | None
-    """Selects the instances that count, unless all do. A hidden node is passed as None."""
+    """Filters the instances; None includes all of them. A hidden node is passed to the filter as None."""
 
     def watched(self) -> bytes:
         """See ``Source``."""

@@ -136,4 +136,4 @@ class FastPathExchange:
             connection.abort()  # otherwise the client would mistake the next response for this one
             raise
         if self.parked is not None:
-            context.batches.begin()  # the same change may have woken thousands
+            context.batches.begin()  # batch the responses of the other woken queries
