@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import shutil
 import subprocess
 import sys
 from collections.abc import Callable
@@ -37,6 +36,7 @@ from kvnode.store.encoding.records import KV, encode_key
 from kvnode.store.snapshot import encode_rows
 from kvnode.store.store import Store
 from tests.store.restores import key_row, pieces
+from tests.support.engine_files import copy_open
 from tests.support.processes import running
 from tests.upgrades import released
 from tests.upgrades.volumes import Record, nodes_on, unpack
@@ -168,7 +168,7 @@ def test_unapplied_restore_needs_no_space_for_a_second_copy_of_the_keys(
 
     def switch(engines: RocksEngineFactory, real: Any = RocksEngineFactory.switch_to_next) -> None:
         real(engines)
-        images.append(shutil.copytree(data, tmp_path / "killed"))
+        images.append(copy_open(data, tmp_path / "killed"))
 
     with monkeypatch.context() as patch:
         patch.setattr(RocksEngineFactory, "switch_to_next", switch)
@@ -194,7 +194,7 @@ def test_recovery_that_is_killed_at_any_step_ends_the_same(
     images: list[Path] = []
 
     def take_image() -> None:
-        images.append(shutil.copytree(data, tmp_path / f"image-{len(images)}"))
+        images.append(copy_open(data, tmp_path / f"image-{len(images)}"))
 
     def apply_batch(store: Store, entries: Any, *stamps: Any, real: Any = Store.apply_batch) -> Any:
         take_image()

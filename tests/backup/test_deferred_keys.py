@@ -25,6 +25,7 @@ from kvnode.store.commands.restore import (
 from kvnode.store.store import Store
 from tests.store.memory import MemoryEngine
 from tests.store.restores import HOLDER, apply, key_row, pieces, session_row
+from tests.support.engine_files import copy_open
 
 VALUE_BYTES = 100_000
 ROWS = [
@@ -56,14 +57,12 @@ def expected_rows() -> list[tuple[bytes, bytes]]:
     return list(store.engine.scan(b"", None))
 
 
-def test_next_start_completes_a_move_that_was_interrupted_at_any_step(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_next_start_completes_a_move_that_was_interrupted_at_any_step(tmp_path: Path) -> None:
     old, new = switched(tmp_path / "state")
     crashes: list[Path] = []
 
     def crash() -> None:
-        crashes.append(shutil.copytree(tmp_path / "state", tmp_path / str(len(crashes))))
+        crashes.append(copy_open(tmp_path / "state", tmp_path / str(len(crashes))))
 
     class Crashing:
         """Copies the files after every write, as a killed process would leave them."""
@@ -75,7 +74,6 @@ def test_next_start_completes_a_move_that_was_interrupted_at_any_step(
             new.write(batch)
             crash()
 
-    monkeypatch.setattr(RocksEngine, "compact", lambda *_: None)  # it deletes files during a copy
     target: Any = Crashing()
     while has_deferred_keys(new):
         crash()

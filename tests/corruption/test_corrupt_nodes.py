@@ -12,6 +12,7 @@ import aiohttp
 import pytest
 
 from tests.chaos.guarantees import digests_equal
+from tests.support.engine_files import newest_file
 from tests.support.processes import Cluster, Node, Writers, check_no_write_lost, running_cluster
 from tests.support.seeds import BASE_SEED
 from tests.support.tiers import soak
@@ -60,13 +61,13 @@ def corrupt_identity(node: Node) -> None:
 
 
 def corrupt_manifest(node: Node) -> None:
-    [manifest] = (node.data / "state" / "1").glob("MANIFEST-*")
+    manifest = newest_file(node.data / "state" / "1", "MANIFEST-*")
     flip(manifest, manifest.stat().st_size // 2)
 
 
 def corrupt_record_type(node: Node) -> None:
     """Flip the manifest bit that would make RocksDB loop forever."""
-    [manifest] = (node.data / "state" / "1").glob("MANIFEST-*")
+    manifest = newest_file(node.data / "state" / "1", "MANIFEST-*")
     size = int.from_bytes(manifest.read_bytes()[4:6], "little")
     flip(manifest, 7 + size + 6, 2)
 

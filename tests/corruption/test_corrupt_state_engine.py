@@ -25,6 +25,7 @@ from kvnode.store.commands.kv import KvSet
 from kvnode.store.store import Store
 from tests.store.checks import check
 from tests.store.reads import list_pairs
+from tests.support.engine_files import copy_open, newest_file
 from tests.support.seeds import BASE_SEED
 
 SMALL = Config(write_buffer_bytes=64 * 1024)
@@ -47,28 +48,9 @@ def crashed(tmp_path_factory: pytest.TempPathFactory) -> Path:
     write(engine, 1, BATCHES)
     engine.flush()
     # A copy taken now equals what the page cache would hold after a kill.
-    copy_still(root / "state", root / "crashed")
+    copy_open(root / "state", root / "crashed")
     engine.close()
     return root / "crashed"
-
-
-def copy_still(source: Path, target: Path) -> None:
-    """Copy an open engine's files while background work is not changing them."""
-
-    def facts() -> list[tuple[str, int, int]]:
-        found = [path for path in source.rglob("*") if path.is_file()]
-        return sorted((str(p), p.stat().st_size, p.stat().st_mtime_ns) for p in found)
-
-    for _ in range(100):
-        shutil.rmtree(target, ignore_errors=True)
-        try:
-            before = facts()
-            shutil.copytree(source, target)
-            if facts() == before:
-                return
-        except (OSError, shutil.Error):
-            continue
-    raise AssertionError("the engine's files kept changing")
 
 
 def damaged(rng: random.Random, source: Path, target: Path, name: str) -> str:
@@ -127,7 +109,7 @@ def attack(crashed: Path, scratch: Path, seed: int, names: list[str], cases: int
 @pytest.mark.slow
 def test_truncated_manifest_is_rejected_or_harmless(crashed: Path, tmp_path: Path) -> None:
     """Without milestones, one in three truncations leaves current indexes but missing data."""
-    [manifest] = (crashed / "1").glob("MANIFEST-*")
+    manifest = newest_file(crashed / "1", "MANIFEST-*")
     size = manifest.stat().st_size
     for at in range(0, size, max(1, size // 40)):
         scratch = tmp_path / "cut"
@@ -153,7 +135,7 @@ def test_ingested_table_missing_from_the_manifest_is_detected(
     """An ingested batch and the writes after it have separate milestones."""
     engine = RocksEngineFactory(tmp_path / "state", SMALL).open_current()
     engine.write([(b"a", b"1")])
-    [manifest] = engine.path.glob("MANIFEST-*")
+    manifest = newest_file(engine.path, "MANIFEST-*")
     monkeypatch.setattr(rocks_engine, "TABLE_BYTES", 0)
     size = 0
     for job in engine.writing({b"large": b"2"}.items()):
@@ -161,7 +143,7 @@ def test_ingested_table_missing_from_the_manifest_is_detected(
             job()
             size = manifest.stat().st_size
     engine.write([(b"small", b"3")])
-    copy_still(tmp_path / "state", tmp_path / "copy")
+    copy_open(tmp_path / "state", tmp_path / "copy")
     engine.close()
     with (tmp_path / "copy" / "1" / manifest.name).open("r+b") as file:
         assert 0 < size < file.seek(0, 2)

@@ -36,9 +36,9 @@ from kvnode.store.commands.kv import KvDeleteTree, KvSet
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
-from tests.disk.rocks.copies import copy_open
 from tests.store.checks import check
 from tests.store.reads import list_pairs, prefix_index
+from tests.support.engine_files import copy_open, newest_file
 from tests.support.waiting import block_until
 
 pytestmark = pytest.mark.slow
@@ -523,12 +523,7 @@ def test_sst_file_can_be_abandoned_while_it_is_being_completed(tmp_path: Path) -
 def after_a_crash(path: Path) -> dict[bytes, bytes]:
     """Return the rows that a restart would find if the process died now."""
     copy = path / "crashed"
-    while True:
-        try:
-            shutil.copytree(path / "state", copy / "state")
-            break
-        except shutil.Error:  # RocksDB deleted a file during the copy
-            shutil.rmtree(copy)
+    copy_open(path / "state", copy / "state")
     engine = factory(copy).open_current()
     found = dict(engine.scan(b"", None))
     engine.close()
@@ -548,7 +543,7 @@ def test_a_torn_write_ahead_log_gives_a_prefix_of_the_batches(tmp_path: Path, cu
         )
     copy_open(tmp_path / "state", tmp_path / "crashed" / "state")
     engine.close()
-    log = max((tmp_path / "crashed" / "state" / "1").glob("*.log"), key=lambda p: p.stat().st_size)
+    log = newest_file(tmp_path / "crashed" / "state" / "1", "*.log")
     os.truncate(log, log.stat().st_size - cut)
     engine = factory(tmp_path / "crashed").open_current()
     store = Store(engine)
@@ -566,7 +561,7 @@ def test_corrupt_record_in_the_write_ahead_log_ends_the_replay(tmp_path: Path) -
         store.apply_batch([(index, KvSet(b"%d" % index, bytes(200)))])
     copy_open(tmp_path / "state", tmp_path / "crashed" / "state")
     engine.close()
-    log = max((tmp_path / "crashed" / "state" / "1").glob("*.log"), key=lambda p: p.stat().st_size)
+    log = newest_file(tmp_path / "crashed" / "state" / "1", "*.log")
     with log.open("r+b") as file:
         file.seek(log.stat().st_size // 2)
         file.write(b"\xff\x00\xff")
@@ -711,7 +706,7 @@ def test_next_generation_of_a_killed_process_can_be_adopted(tmp_path: Path) -> N
         writer.add([(b"k", b"v")])
         writer.finish()
         following.flush()
-        shutil.copytree(tmp_path / "running", tmp_path / "killed")
+        copy_open(tmp_path / "running", tmp_path / "killed")
     for _ in range(2):
         engines = RocksEngineFactory(tmp_path / "killed")
         engines.adopt_next()

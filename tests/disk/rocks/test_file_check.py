@@ -17,7 +17,7 @@ from kvnode.disk.rocks.file_check import check_records
 from kvnode.errors import CorruptLog
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.store import Store
-from tests.disk.rocks.copies import copy_open
+from tests.support.engine_files import copy_open, newest_file
 
 STRANGE = (5, 6, 7, 8, 9, 10, 11, 0x81)
 
@@ -100,8 +100,8 @@ for folder in sys.argv[1:]:
 def test_no_record_type_makes_opening_hang(tmp_path: Path) -> None:
     """This runs in a child process, because an endless loop in RocksDB cannot be interrupted."""
     files = crashed(tmp_path)
-    [manifest] = files.glob("MANIFEST-*")
-    [log] = files.glob("*.log")
+    manifest = newest_file(files, "MANIFEST-*")
+    log = newest_file(files, "*.log")
     folders = []
     for path in (manifest, log):
         second = 7 + struct.unpack_from("<IHB", path.read_bytes())[1]

@@ -13,6 +13,7 @@ from kvnode.config import Config
 from kvnode.disk.rocks import RocksEngine
 from kvnode.disk.rocks.scrub import EngineVerifier
 from kvnode.errors import CorruptLog
+from tests.support.engine_files import newest_file
 
 
 def fill(engine: RocksEngine) -> None:
@@ -32,7 +33,7 @@ def engine(tmp_path: Path) -> Iterator[RocksEngine]:
 
 
 def flip(engine: RocksEngine, pattern: str, fraction: float) -> str:
-    path = max(engine.path.glob(pattern), key=lambda path: path.stat().st_size)
+    path = newest_file(engine.path, pattern)
     data = bytearray(path.read_bytes())
     data[int(fraction * len(data))] ^= 1
     path.write_bytes(data)

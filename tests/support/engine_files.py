@@ -1,0 +1,28 @@
+"""Access to the files of an open or killed RocksDB engine, which deletes obsolete files in the background."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+from pathlib import Path
+
+
+def newest_file(directory: Path, pattern: str) -> Path:
+    """Return the matching file with the highest number. Its predecessors may await deletion."""
+    return max(directory.glob(pattern))
+
+
+def copy_open(source: Path, target: Path) -> Path:
+    """Copy an open engine's files as they were at one instant, as a killed process would leave them."""
+
+    def versions() -> dict[Path, tuple[int, int]]:
+        return {path: (path.stat().st_size, path.stat().st_mtime_ns) for path in source.rglob("*")}
+
+    for _ in range(1000):
+        with contextlib.suppress(FileNotFoundError, shutil.Error):
+            before = versions()
+            shutil.copytree(source, target)
+            if versions() == before:
+                return target
+        shutil.rmtree(target, ignore_errors=True)
+    raise AssertionError(f"the files in {source} kept changing")
