@@ -692,6 +692,13 @@ class Config:
         unit="ms",
         bounds=(3, 600_000),
     )
+    commit_delay_ms: int = _timing(
+        10,
+        "While reads keep a node busy, concurrent writes wait for about this long, so that they "
+        "share one sync. A single writer does not wait. 0 disables the delay.",
+        unit="ms",
+        bounds=(0, 100),
+    )
     read_mode: str = _timing(
         "quorum",
         "How the leader keeps default reads linearizable. quorum confirms its leadership with a "

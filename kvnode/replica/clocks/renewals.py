@@ -39,7 +39,7 @@ from kvnode.raft.types import Index
 from kvnode.replica.clocks.ending_sessions import EndingSessions
 from kvnode.replica.clocks.leader_clock import LeaderClock
 from kvnode.replica.node import NodeContext
-from kvnode.replica.requests.dispatcher import Arrivals
+from kvnode.replica.requests.batching import Arrivals
 from kvnode.store.commands.base import check_command
 from kvnode.store.commands.sessions import SessionCreate
 from kvnode.store.encoding.records import Session

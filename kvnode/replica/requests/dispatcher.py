@@ -15,6 +15,7 @@ from kvnode.raft.types import Index, NodeId
 from kvnode.replica.codec import MAY_BE_NEW, STAMP_LEVEL, encode, stamp_prefix
 from kvnode.replica.facade import LINEARIZABLE
 from kvnode.replica.node import NodeContext
+from kvnode.replica.requests.batching import FEW, Arrivals, CommitDelay
 from kvnode.replica.requests.forwarding import Forwarder
 from kvnode.replica.requests.large_deletions import LargeDeletions
 from kvnode.replica.requests.pending import (
@@ -42,35 +43,8 @@ STRAGGLER_RATIO: Final = 4
 """Queued writes are stragglers if at least this many times as many writes are in flight."""
 STRAGGLER_IN_FLIGHT_MAX: Final = 256
 """Stragglers do not wait if more than this many writes are in flight."""
-_FEW: Final = 3
-"""Up to this many requests are dispatched without waiting for more."""
-_GATHERING_CYCLES_MAX: Final = 4
 _READS_PER_STEP: Final = 8
 """The number of reads served between checks of the time budget."""
-
-
-class Arrivals:
-    """Delays a batch while more requests keep arriving.
-
-    A batch of twenty requests costs about as much as a batch of one, and many clients send at about the
-    same time. The batch therefore waits as long as each event-loop iteration adds requests, which takes
-    microseconds.
-    """
-
-    def __init__(self, node: NodeContext) -> None:
-        self._node = node
-        self._seen = 0
-        self._cycles = 0
-
-    def should_wait(self, waiting: int) -> bool:
-        """Whether to delay the ``waiting`` requests. If so, another cycle has been scheduled."""
-        if waiting > max(self._seen, _FEW) and self._cycles < _GATHERING_CYCLES_MAX:
-            self._seen = waiting
-            self._cycles += 1
-            self._node.wake()
-            return True
-        self._seen = self._cycles = 0
-        return False
 
 
 class Dispatcher:
@@ -118,6 +92,7 @@ class Dispatcher:
         self._growth = GrowthGuard(node.store)
         self._writes = Arrivals(node)
         self._reads = Arrivals(node)
+        self._delay = CommitDelay(node, pending)
         self._responses = WorkQueue(node.settings.reads_budget_s, node.scheduler)
         self._long: list[tuple[int, int]] = []
         """The log index and weight of each long write that may still be unapplied."""
@@ -128,11 +103,12 @@ class Dispatcher:
         deletions = self._deletions
         if not pending.has_queued and not deletions.count:
             return
-        raft = node.raft
+        raft, delay = node.raft, self._delay
+        delay.count_reads()
         if node.is_leader and not raft.is_transferring:
             if deletions.count:
                 self._propose_deletion()
-            if not self._are_stragglers and not self._writes.should_wait(len(pending.writes)):
+            if not self._writes_wait and not self._writes.should_wait(len(pending.writes)):
                 self._propose(pending.take_writes(self._capacity_for_long_writes()))
             if self._can_read and not self._reads.should_wait(len(pending.reads)):
                 self._confirm(pending.take_reads(IN_CORE))
@@ -146,7 +122,10 @@ class Dispatcher:
             # otherwise be resent indefinitely.
             pending.sweep(node.scheduler.time(), raft.log.commit_index, has_leader=True)
             if self.may_forward_to(leader):
-                self._forwarder.flush(leader)
+                sends_writes = bool(pending.writes) and not delay.holds_writes
+                self._forwarder.flush(leader, with_short_writes=sends_writes)
+                if sends_writes:
+                    delay.dispatched()
 
     def propose_stragglers(self) -> None:
         """Propose the short writes that are waiting for a batch. Called on each tick, before timers
@@ -182,7 +161,7 @@ class Dispatcher:
     def can_dispatch(self) -> bool:
         """Whether a leader could dispatch any of the queued requests now."""
         pending = self._pending
-        writes = pending.writes and not self._are_stragglers
+        writes = pending.writes and not self._writes_wait
         return bool(writes) or self._can_read or self._capacity_for_long_writes() > 0
 
     @property
@@ -193,7 +172,11 @@ class Dispatcher:
         more are arriving.
         """
         waiting, in_flight = len(self._pending.reads), self._node.raft.read_load
-        return bool(waiting) and (waiting + in_flight <= _FEW or not in_flight or self._has_lease())
+        return bool(waiting) and (waiting + in_flight <= FEW or not in_flight or self._has_lease())
+
+    @property
+    def _writes_wait(self) -> bool:
+        return self._delay.holds_writes or self._are_stragglers
 
     @property
     def _are_stragglers(self) -> bool:
@@ -262,6 +245,7 @@ class Dispatcher:
             pending.proposed(Index(first + offset), last.term, request)
             if type(request.command) in _CHECK_UPDATES:
                 self.on_report(request.command, first + offset)
+        self._delay.dispatched()
 
     def _stamped(self, commands: list[bytes]) -> list[bytes]:
         """Prefix encoded commands with the current time, if the feature level allows it."""

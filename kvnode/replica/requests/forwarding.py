@@ -162,11 +162,11 @@ class Forwarder:
             request.may_have_run = True
         self._pending.put_back(requests)
 
-    def flush(self, leader: NodeId) -> None:
+    def flush(self, leader: NodeId, *, with_short_writes: bool = True) -> None:
         """Send queued requests to the leader, as far as the window allows."""
         self.follow(leader)
         pending, window = self._pending, self._window
-        while pending.writes and window.is_open:
+        while with_short_writes and pending.writes and window.is_open:
             self._send_writes(window, leader, self._take_batch(leader, pending.writes))
         while pending.long_writes and window.is_open and window.long_writes < LONG_REQUESTS_MAX:
             self._send_writes(window, leader, self._take_batch(leader, pending.long_writes), long=1)

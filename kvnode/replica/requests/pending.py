@@ -140,6 +140,9 @@ class PendingRequests:
         self._long_bytes = long_bytes
         self.count = 0
         self.bytes = 0
+        self.write_count = 0
+        """The part of ``count`` that are writes."""
+        self.reads_admitted = 0
         self.writes_failed = 0
         self.writes: deque[WriteRequest] = deque()
         """Short writes that have not been proposed or forwarded. A requeued write may be completed by a
@@ -183,10 +186,12 @@ class PendingRequests:
         self._has_local_only |= request.local_only
         self._earliest = min(self._earliest, request.deadline)
         if isinstance(request, WriteRequest):
+            self.write_count += 1
             self.bytes += len(request.data)
             if queued:
                 self._queue_of(request).append(request)
         else:
+            self.reads_admitted += 1
             self.reads.append(request)
 
     def finish(self, request: PendingRequest, value: Any, error: KvnodeError | None = None) -> None:
@@ -200,6 +205,7 @@ class PendingRequests:
         self.count -= 1
         self.bytes -= REQUEST_OVERHEAD
         if isinstance(request, WriteRequest):
+            self.write_count -= 1
             self.bytes -= len(request.data)
             if request.may_have_run:
                 value, error = _after_uncertain_attempt(value, error)
