@@ -29,7 +29,7 @@ from kvnode.store.encoding.records import KVPair, named
 from kvnode.store.encoding.validation import checker, constructor, is_session_id
 from kvnode.store.results import Refused, Result, TxnError, TxnOutcome, TxnRecord
 
-PAIRS_PER_STEP: Final = 2000
+PAIRS_PER_STEP = 2000
 """Key-value pairs of a transaction result to process per step. Decoding this many takes 2 ms."""
 
 STAMP_LEVEL: Final = 2
@@ -239,6 +239,7 @@ def _pair(fields: Any) -> KVPair:
     return named(KVPair, fields)
 
 
-def _is_txn_error(error: TxnError) -> bool:
+def _is_txn_error(error: tuple[object, ...]) -> bool:
+    """Validate a ``TxnError``. With that annotation, compiled code would raise on a field's wrong type."""
     op, reason, detail = error
     return type(op) is int and type(reason) is int and type(detail) in (int, str)

@@ -28,6 +28,7 @@ def short_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(codec, "PAIRS_PER_STEP", SLICE)
 
 
+@pytest.mark.interpreted
 def test_neither_node_handles_more_than_one_slice_per_iteration(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
