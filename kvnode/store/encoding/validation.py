@@ -166,5 +166,5 @@ def _fields(kind: Any) -> tuple[Any, ...]:
 
 
 def _non_none_type(hints: tuple[Any, ...]) -> Any:
-    (kind,) = (hint for hint in hints if hint is not NoneType)
+    (kind,) = [hint for hint in hints if hint is not NoneType]
     return kind
