@@ -4,15 +4,22 @@ from __future__ import annotations
 
 import _thread
 import asyncio
+import atexit
+import os
 import threading
+import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 from kvnode.client.runtime import poll
 from kvnode.client.scope import Scope
 
 Work = Callable[[], Coroutine[Any, Any, None]]
+
+_EXIT_WAIT_S: Final = 5.0
+_STARTING: Final[dict[ThreadJob, int]] = {}
+"""The jobs whose threads have not begun to run, with the ID of their process. A fork copies no thread."""
 
 
 class Job(Protocol):
@@ -32,10 +39,16 @@ class ThreadJob:
         self._scope = Scope()
         self._thread = 0
         self._is_done = False
-        # Thread.start would wait for the thread, which is unsafe in a fork handler or a finalizer.
-        _thread.start_new_thread(self._run, (work,))
+        _STARTING[self] = os.getpid()
+        try:
+            # Thread.start would wait for the thread, which is unsafe in a fork handler or a finalizer.
+            _thread.start_new_thread(self._run, (work,))
+        except RuntimeError:
+            del _STARTING[self]
+            raise
 
     def _run(self, work: Work) -> None:
+        del _STARTING[self]
         self._thread = threading.get_ident()
         try:
             with suppress(asyncio.CancelledError):
@@ -50,6 +63,14 @@ class ThreadJob:
         self.cancel()
         if self._thread != threading.get_ident():
             await poll(lambda: self._is_done)
+
+
+@atexit.register
+def _await_starting_threads() -> None:
+    """Wait for new threads, because Python 3.11 can crash if one begins after the interpreter has exited."""
+    deadline = time.monotonic() + _EXIT_WAIT_S
+    while os.getpid() in _STARTING.values() and time.monotonic() < deadline:
+        time.sleep(0.001)
 
 
 class TaskJob:
