@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import random
 import re
@@ -112,11 +111,6 @@ async def test_random_tokens_have_the_same_permissions_as_in_consul(consul, star
     node = await start(
         acl_enabled=True, acl_default_policy="deny", acl_initial_management=MANAGEMENT
     )
-    for _ in range(200):  # wait until Consul has created its configured token
-        shown = {"X-Consul-Token": MANAGEMENT}
-        if (await consul("GET", "/v1/acl/tokens", headers=shown)).status == 200:
-            break
-        await asyncio.sleep(0.1)
     rng = random.Random(18)
     compared = rejected = 0
     differences = []

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 from collections.abc import AsyncIterator
 from typing import Any
@@ -31,10 +30,6 @@ def consul_settings() -> dict[str, Any]:
 
 @pytest.fixture
 async def theirs(consul: Wire) -> AsyncIterator[Wire]:
-    """A Consul whose leader has left the legacy ACL mode, in which it has no policies."""
-    async with asyncio.timeout(30):
-        while (await consul("GET", "/v1/acl/policies", headers=SHOWN)).status != 200:  # noqa: ASYNC110
-            await asyncio.sleep(0.1)
     yield consul
     await consul.close()
 
@@ -79,9 +74,8 @@ async def test_acls_migrate_from_consul_and_back(theirs: Wire, start: Start) -> 
 
     back = (await ours.request("GET", "/v1/snapshot")).body
     assert (await send("PUT", "/v1/snapshot", back)).status == 200
-    async with asyncio.timeout(30):  # Consul's leader recreates its configured token after a delay
-        while (moved := await send("GET", f"/v1/acl/token/{token['AccessorID']}")).status != 200:  # noqa: ASYNC110
-            await asyncio.sleep(0.1)
+    # Consul's leader recreates its configured token after a delay.
+    moved = await theirs.until(f"/v1/acl/token/{token['AccessorID']}", headers=SHOWN)
     assert moved.json["ExpirationTime"][:19] == token["ExpirationTime"][:19]
     assert (await send("GET", "/v1/kv/shop/x", secret=moved.json["SecretID"])).status == 200
     assert (await send("GET", "/v1/kv/other", secret=moved.json["SecretID"])).status == 403

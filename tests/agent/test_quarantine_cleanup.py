@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 from pathlib import Path
 
@@ -70,9 +69,7 @@ async def test_data_is_deleted_as_soon_as_the_node_has_caught_up(
     async with background(
         QuarantineCleaner(str(tmp_path), 0, is_complete, lambda *_: True).run(), "old data"
     ):
-        async with asyncio.timeout(10):
-            for _ in iter((old / "identity.json").exists, False):
-                await asyncio.sleep(0.001)
+        await until(lambda: not (old / "identity.json").exists())
     assert request_count > 20
 
 

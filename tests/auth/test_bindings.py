@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import uuid
 
@@ -116,10 +115,6 @@ async def test_selectors_and_bind_names(acl_client):
 
 @pytest.mark.integration
 async def test_consul_agrees_with_the_tables(consul):
-    async with asyncio.timeout(30):
-        headers = {"X-Consul-Token": MANAGEMENT}
-        while (await consul("PUT", "/v1/acl/token", b"{}", headers=headers)).status != 200:  # noqa: ASYNC110
-            await asyncio.sleep(0.1)
     await check_tables(consul)
     for selector, expected in STRICTER_THAN_CONSUL.items():
         assert await selected(consul, selector) == f"absent null {expected}"

@@ -72,12 +72,10 @@ async def check_steps(wire) -> None:
         body = "" if document is None else json.dumps(document)
         return await wire(method, f"/v1/{path}", body, headers={"X-Consul-Token": MANAGEMENT})
 
-    while (await manage("GET", "acl/tokens")).status != 200:  # noqa: ASYNC110  # Consul is starting
-        await asyncio.sleep(0.1)
     for path, document in SETUP:
         assert (await manage("PUT", path, document)).status == 200
-    while not (await manage("GET", "event/list")).json:  # noqa: ASYNC110  # Consul gossips it
-        await asyncio.sleep(0.1)
+    # Consul gossips the event.
+    await wire.until("/v1/event/list", lambda events: events.json, {"X-Consul-Token": MANAGEMENT})
     secrets = {}
     for number, rules in enumerate((WRITER, READER, OTHER)):
         await manage("PUT", "acl/policy", {"Name": f"p{number}", "Rules": rules})

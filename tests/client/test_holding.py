@@ -46,10 +46,12 @@ async def test_waiter_acquires_the_lock_after_its_release(kv: KvnodeClient) -> N
         async with kv.lock("deploy", wait_s=5) as lock:
             return lock.index
 
+    async def has_two_sessions() -> bool:
+        return (await kv.requester.request("GET", "/v1/session/list")).body.count(b"LockDelay") == 2
+
     async with kv.lock("deploy") as lock:
         waiting = asyncio.create_task(wait())
-        while (await kv.requester.request("GET", "/v1/session/list")).body.count(b"LockDelay") < 2:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await until(has_two_sessions)
     assert await waiting > lock.index
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
 
 from tests.conformance.wire import Wire, WireResponse
@@ -58,13 +57,10 @@ class Side:
 
 async def synchronised(consul: Wire) -> None:
     """Wait until Consul's agent has synchronized its own node, because that advances the indexes."""
-    async with asyncio.timeout(60):
-        while True:
-            found = (await consul("GET", "/v1/catalog/node/kvnode-0")).json
-            await consul.close()
-            if found and found["Node"]["TaggedAddresses"]:
-                return
-            await asyncio.sleep(0.1)
+    await consul.until(
+        "/v1/catalog/node/kvnode-0", lambda node: node.json and node.json["Node"]["TaggedAddresses"]
+    )
+    await consul.close()
 
 
 INDEX = re.compile(rb'("CreateIndex"|"ModifyIndex"): ?(\d+)')

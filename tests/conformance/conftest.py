@@ -10,7 +10,7 @@ import json
 import subprocess
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import pytest
 
@@ -20,6 +20,7 @@ from tests.consul_clients.programs import find_consul
 from tests.support import processes
 from tests.support.ports import free_ports
 from tests.support.replicas import ObservedReplica
+from tests.support.waiting import HANG_S, until
 
 
 class Target(NamedTuple):
@@ -146,7 +147,7 @@ def consul_settings() -> dict[str, object]:
 
 
 @pytest.fixture
-def consul(tmp_path: Path, consul_settings: dict[str, object]) -> Iterator[Wire]:
+def consul(tmp_path: Path, consul_settings: dict[str, Any]) -> Iterator[Wire]:
     """Start a new single-node Consul server, because a reused one would have tombstones.
 
     It does not use ``-dev``, which would indent all JSON.
@@ -180,26 +181,26 @@ def consul(tmp_path: Path, consul_settings: dict[str, object]) -> Iterator[Wire]
     try:
         wire = Wire("127.0.0.1", http)
         wire.dns_port = dns
-        asyncio.run(asyncio.wait_for(_started(wire), 30))
+        token = consul_settings.get("acl", {}).get("tokens", {}).get("master")
+        asyncio.run(until(lambda: _is_ready(wire, token), (tmp_path / "log").read_text))
         yield wire
     finally:
         process.kill()
-        process.wait(10)
+        process.wait(HANG_S)
 
 
-async def _started(wire: Wire) -> None:
-    while True:
-        try:
-            response = await wire("PUT", "/v1/kv/ready", b"1")
-            if response.body == b"true":
-                await wire("DELETE", "/v1/kv/ready")
-            if response.status in {200, 403}:  # with ACLs, the write is denied
-                return
-        except OSError:
-            pass
-        finally:
-            await wire.close()
-        await asyncio.sleep(0.1)
+async def _is_ready(consul: Wire, token: str | None) -> bool:
+    """Whether Consul has a leader and, with ACLs, has left the legacy mode and created its token."""
+    try:
+        if token:
+            policies = await consul("GET", "/v1/acl/policies", headers={"X-Consul-Token": token})
+            return policies.status == 200
+        is_stored = (await consul("PUT", "/v1/kv/ready", b"1")).status == 200
+        return is_stored and (await consul("DELETE", "/v1/kv/ready")).status == 200
+    except OSError:
+        return False
+    finally:
+        await consul.close()
 
 
 @pytest.fixture

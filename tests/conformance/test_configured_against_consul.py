@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 from pathlib import Path
 from typing import Any
@@ -69,7 +68,8 @@ async def test_configured_services_and_checks_match_consul(
     file.write_text(json.dumps(parse_hcl(HCL)))
     definitions = load(["--dev", f"--config-file={file}"], {}).definitions
     services = ConfiguredServices(ours.replica, NODE_NAME, str(tmp_path), definitions)
-    async with background(services.run(), "services"), asyncio.timeout(10):
-        while len((await registered(ours))[1]) < 5:  # noqa: ASYNC110  # they are registered one by one
-            await asyncio.sleep(0.01)
+    async with background(services.run(), "services"):
+        await ours.until(
+            "/v1/agent/checks", lambda checks: len({*checks.json} - {"serfHealth"}) >= 5
+        )
     assert await registered(ours) == theirs

@@ -8,9 +8,12 @@ import asyncio
 import contextlib
 import json
 import uuid
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 from urllib.parse import quote
+
+from tests.support.waiting import until
 
 
 @dataclass(frozen=True)
@@ -105,6 +108,22 @@ class Wire:
             writer.close()
             self._streams = None
         return response
+
+    async def until(
+        self,
+        target: str,
+        accepts: Callable[[WireResponse], object] = lambda response: response.status == 200,
+        headers: dict[str, str] | None = None,
+    ) -> WireResponse:
+        """Repeat a GET request, and return the first response that ``accepts`` is true for."""
+        response = None
+
+        async def poll() -> WireResponse | None:
+            nonlocal response
+            response = await self("GET", target, headers=headers)
+            return response if accepts(response) else None
+
+        return await until(poll, lambda: f"{target}, which last returned {response}")
 
     async def close(self) -> None:
         self._streams = None
