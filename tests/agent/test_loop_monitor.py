@@ -93,12 +93,21 @@ async def test_idle_loop_has_no_stalls() -> None:
     assert lines == []
 
 
+class SlowGarbage:
+    """A reference cycle whose collection takes the same CPU time on every machine."""
+
+    def __init__(self) -> None:
+        self.cycle = self
+
+    def __del__(self) -> None:
+        work(0.2)
+
+
 @pytest.mark.usefixtures("_enabled_collector")
 async def test_garbage_collection_is_reported_as_its_own_cause() -> None:
     """Otherwise an operator would search kvnode's code for the cause."""
     gc.disable()
-    kept = [[number] for number in range(1_000_000)]
+    SlowGarbage()
     monitor, lines = await watched(gc.collect)
-    assert len(kept) == 1_000_000
     assert counts(monitor)["garbage collection"] >= 1
     assert "garbage collection" in [line["cause"] for line in lines]

@@ -11,6 +11,7 @@ import pytest
 
 from benchmarks.processes import HarnessError
 from benchmarks.wrk import parse_result, run_wrk
+from tests.support.waiting import HANG_S
 
 
 def output(**changed: int) -> str:
@@ -60,13 +61,13 @@ def serving(body: bytes) -> Iterator[int]:
     started, done = threading.Event(), asyncio.Event()
     thread = threading.Thread(target=lambda: asyncio.run(run()))
     thread.start()
-    assert started.wait(5)
+    assert started.wait(HANG_S)
     port, loop, done = found[0]
     try:
         yield port
     finally:
         loop.call_soon_threadsafe(done.set)
-        thread.join(5)
+        thread.join(HANG_S)
 
 
 @pytest.mark.integration

@@ -9,6 +9,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Thread
 from urllib.parse import urlsplit
 
+from tests.support.waiting import HANG_S
+
 PAGE = b"<html><head><title>404 Not Found</title></head><body>nginx</body></html>"
 
 
@@ -26,7 +28,7 @@ def proxied(node: str, below: str = "/consul") -> Iterator[str]:
             if not self.path.startswith(f"{below}/"):
                 self._respond(404, [("Content-Type", "text/html")], PAGE)
                 return
-            connection = HTTPConnection(urlsplit(node).netloc, timeout=20)
+            connection = HTTPConnection(urlsplit(node).netloc, timeout=HANG_S)
             try:
                 connection.request(self.command, self.path.removeprefix(below), body)
                 response = connection.getresponse()

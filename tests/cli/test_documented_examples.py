@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 import pytest
 
 from tests.cli.examples import run_example
+from tests.support.waiting import HANG_S
 
 ROOT = Path(__file__).parents[2]
 
@@ -148,7 +149,7 @@ def run_page(page: str, address: str, folder: Path) -> list[str]:
 def _store_keys(address: str) -> None:
     body = json.dumps([{"KV": {"Verb": "set", "Key": key, "Value": "MQ=="}} for key in KEYS])
     request = urllib.request.Request(f"{address}/v1/txn", body.encode(), method="PUT")
-    urllib.request.urlopen(request, timeout=20).close()
+    urllib.request.urlopen(request, timeout=HANG_S).close()
 
 
 def _ids(text: str) -> list[str]:

@@ -12,6 +12,7 @@ import pytest
 from kvnode.client import KvnodeClient
 from kvnode.http import HttpContext, HttpServer, HttpSettings
 from tests.support.replicas import ObservedReplica
+from tests.support.waiting import HANG_S
 
 
 async def serve() -> HttpServer:
@@ -48,5 +49,5 @@ def shared_server() -> Iterator[str]:
 def address(shared_server: str) -> str:
     """The address of the shared server, after deleting all its keys."""
     everything = Request(f"http://{shared_server}/v1/kv/?recurse", method="DELETE")
-    urlopen(everything, timeout=5).close()
+    urlopen(everything, timeout=HANG_S).close()
     return shared_server

@@ -18,6 +18,7 @@ import pytest
 from kvnode.client import KvnodeClient, SyncKvnodeClient
 from kvnode.client.background import ThreadJob
 from kvnode.errors import BadRequest, LockLost, Timeout, TransactionFailed
+from tests.support.waiting import HANG_S
 
 
 @pytest.fixture
@@ -78,7 +79,7 @@ def test_a_lost_lock_ends_its_block_with_an_error(kv: SyncKvnodeClient) -> None:
     def lose() -> None:
         with kv.lock("deploy", on_lost=reported.set) as lock:
             kv.delete(lock.key)
-            assert reported.wait(10)
+            assert reported.wait(HANG_S)
             with pytest.raises(LockLost):
                 lock.check()
 

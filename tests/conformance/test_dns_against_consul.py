@@ -24,6 +24,7 @@ from tests.conformance.comparison import synchronised
 from tests.conformance.wire import Wire
 from tests.support.replicas import ObservedReplica
 from tests.support.seeds import BASE_SEED
+from tests.support.waiting import HANG_S
 
 pytestmark = pytest.mark.integration
 
@@ -114,7 +115,7 @@ def question(chance: random.Random) -> tuple[bytes, bool]:
 def send_request(port: int, message: bytes, *, is_tcp: bool) -> bytes:
     kind = socket.SOCK_STREAM if is_tcp else socket.SOCK_DGRAM
     with socket.socket(type=kind) as client:
-        client.settimeout(10)
+        client.settimeout(HANG_S)
         client.connect(("127.0.0.1", port))
         if not is_tcp:
             client.send(message)

@@ -17,6 +17,8 @@ import aiohttp
 import pytest
 import yaml
 
+from tests.support.waiting import HANG_S
+
 TTL_S = 20
 """The smallest TTL that Patroni allows. The session TTL is half of it."""
 
@@ -137,7 +139,7 @@ class Server:
                 with suppress(ProcessLookupError):
                     os.kill(process, signal.SIGKILL)
         if self._process is not None:
-            self._process.wait(10)
+            self._process.wait(HANG_S)
 
     def _patroni_pid(self) -> int | None:
         return (

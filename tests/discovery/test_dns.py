@@ -10,6 +10,7 @@ import pytest
 from kvnode.discovery.dns import candidate_names, code_text, look_up, read_search
 from tests.support.dns_server import RCODE
 from tests.support.ports import free_ports
+from tests.support.waiting import HANG_S
 
 DNSMASQ = shutil.which("dnsmasq", path="/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/sbin")
 
@@ -203,7 +204,7 @@ async def test_discovery_works_with_dnsmasq(tmp_path, settings):
         assert (nobody.seeds, nobody.failed) == ([], False)
     finally:
         process.terminate()
-        process.wait(5)
+        process.wait(HANG_S)
 
 
 async def start_dnsmasq(tmp_path, settings):

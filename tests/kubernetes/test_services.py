@@ -106,6 +106,7 @@ class Lists:
         return self.services if path.endswith("/services") else []
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_rejected_service_does_not_block_others(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kubernetes_services, "INTERVAL_S", 0.005)
     replica = ObservedReplica()

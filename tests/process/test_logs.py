@@ -15,6 +15,7 @@ import pytest
 import structlog
 
 from kvnode.process.logs import FOLLOWER_LINES_MAX, Logs
+from tests.support.waiting import HANG_S
 
 _LOG = structlog.get_logger("kvnode.test")
 
@@ -48,7 +49,7 @@ async def test_follower_has_its_own_level(logs: Logs, tmp_path: Path) -> None:
         task = await begin(lines)
         _LOG.debug("looked", term=3)
         _LOG.warning("stumbled", why="a 'stone'")
-        text = (await asyncio.wait_for(task, 5)).decode()
+        text = (await asyncio.wait_for(task, HANG_S)).decode()
         first, second = text.splitlines()
         assert first.endswith("[DEBUG] looked: term=3")
         assert second.endswith("[WARN] stumbled: why=\"a 'stone'\"")
@@ -77,7 +78,7 @@ async def test_peer_name_is_logged_with_its_id(logs: Logs) -> None:
     async with aclosing(logs.follow("info", as_json=True)) as lines:
         task = await begin(lines)
         _LOG.info("peer_lost", peer="6f1c", to="elsewhere")
-        found: dict[str, Any] = json.loads(await asyncio.wait_for(task, 5))
+        found: dict[str, Any] = json.loads(await asyncio.wait_for(task, HANG_S))
         assert (found["peer"], found["peer_name"]) == ("6f1c", "kvnode-2")
         assert "to_name" not in found
 
@@ -87,7 +88,7 @@ async def test_json_lines_are_objects(logs: Logs) -> None:
         task = await begin(lines)
         _LOG.debug("too fine")
         _LOG.info("looked", data=b"\xff")
-        found: dict[str, Any] = json.loads(await asyncio.wait_for(task, 5))
+        found: dict[str, Any] = json.loads(await asyncio.wait_for(task, HANG_S))
         assert (found["event"], found["level"], found["node"]) == ("looked", "info", "n1")
 
 
@@ -117,7 +118,7 @@ async def test_standard_library_loggers_reach_followers(logs: Logs, tmp_path: Pa
     async with aclosing(logs.follow("info", as_json=False)) as lines:
         task = await begin(lines)
         logging.getLogger("elsewhere").info("said %s", "something")
-        assert b"[INFO] said something: logger='elsewhere'" in await asyncio.wait_for(task, 5)
+        assert b"[INFO] said something: logger='elsewhere'" in await asyncio.wait_for(task, HANG_S)
     assert written(tmp_path) == []
 
 
@@ -126,7 +127,7 @@ async def test_slow_follower_gets_the_number_of_dropped_lines(logs: Logs) -> Non
         task = await begin(lines)
         for number in range(FOLLOWER_LINES_MAX + 5):
             _LOG.info("counted", number=number)
-        text = (await asyncio.wait_for(task, 5)).decode()
+        text = (await asyncio.wait_for(task, HANG_S)).decode()
         assert len(text.splitlines()) == FOLLOWER_LINES_MAX + 1
         assert "5 lines were missed" in text.splitlines()[-1]
 
@@ -135,4 +136,4 @@ async def test_lines_of_other_threads_arrive(logs: Logs) -> None:
     async with aclosing(logs.follow("info", as_json=False)) as lines:
         task = await begin(lines)
         await asyncio.to_thread(_LOG.info, "from afar")
-        assert b"from afar" in await asyncio.wait_for(task, 5)
+        assert b"from afar" in await asyncio.wait_for(task, HANG_S)

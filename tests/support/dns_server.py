@@ -15,6 +15,8 @@ from types import TracebackType
 
 from dnslib import AAAA, NS, QTYPE, RCODE, RR, SOA, SRV, A, DNSRecord
 
+from tests.support.waiting import HANG_S
+
 
 class DnsServer:
     """Use it as ``with DnsServer() as server: server.pods("kvnode", 3)``.
@@ -57,7 +59,7 @@ class DnsServer:
         trace: TracebackType | None,
     ) -> None:
         self._stop_in.send(b"x")
-        self._thread.join(5)
+        self._thread.join(HANG_S)
         for sock in (self._tcp, self._udp, self._stop_in, self._stop_out):
             sock.close()
 

@@ -12,6 +12,7 @@ from kvnode.agent.startup_probe import StartupProbeServer
 from kvnode.tls.listener import TlsListener
 from kvnode.tls.plain import PlainListener
 from tests.support.ports import free_ports
+from tests.support.waiting import HANG_S
 
 needs_ipv6 = pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="this host has no IPv6")
 
@@ -75,7 +76,7 @@ def test_startup_probes_are_served_on_both_families() -> None:
     probes.open()
     try:
         for host in ("127.0.0.1", "::1"):
-            with socket.create_connection((host, port), timeout=10) as client:
+            with socket.create_connection((host, port), timeout=HANG_S) as client:
                 client.sendall(b"GET /health/live HTTP/1.1\r\nHost: n0\r\n\r\n")
                 assert client.recv(100).startswith(b"HTTP/1.1 200")
     finally:

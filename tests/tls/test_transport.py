@@ -12,7 +12,7 @@ import pytest
 
 from kvnode.tls.contexts import TlsFiles, build
 from kvnode.tls.listener import HandshakeRejection, TlsListener
-from tests.support.waiting import until
+from tests.support.waiting import HANG_S, until
 from tests.tls.conftest import Files
 from tests.tls.half_open import CLOSINGS, HalfOpen
 
@@ -67,7 +67,7 @@ async def serve(
     )
     await listener.start("127.0.0.1", 0)
     try:
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(HANG_S):
             yield listener.port, rejected
     finally:
         listener.close()

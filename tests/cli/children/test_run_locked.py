@@ -11,6 +11,7 @@ import pytest
 
 from kvnode.cli.children.child import Child
 from kvnode.cli.children.user_command import Program
+from tests.support.waiting import HANG_S
 
 pytestmark = pytest.mark.integration
 
@@ -28,6 +29,6 @@ async def test_signal_during_start_is_forwarded_to_the_command(
         return child
 
     monkeypatch.setattr(Child, "start", start)
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(HANG_S):
         await program.start(os.environ)
         assert await program.ended() == 128 + signal.SIGTERM

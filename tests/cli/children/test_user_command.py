@@ -203,7 +203,7 @@ def test_command_gets_its_session_and_a_rising_fencing_token(
 @pytest.mark.parametrize("ending", ["SIGINT", "SIGTERM", "timeout"])
 def test_waiting_ends_although_no_node_responds(start: Start, tmp_path: Path, ending: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
-        silent.settimeout(20)
+        silent.settimeout(HANG_S)
         flags = [f"--http-addr=127.0.0.1:{silent.getsockname()[1]}", "--timeout=1h"]
         flags += ["--acquire-timeout=0.2"] if ending == "timeout" else []
         process = start("lock", *flags, "run/nowhere", "true")

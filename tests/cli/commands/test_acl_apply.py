@@ -18,6 +18,7 @@ from kvnode.client import SyncKvnodeClient
 from kvnode.tls import authority
 from tests.cli.conftest import Node
 from tests.deployment.charts import HERE, render, the
+from tests.support.waiting import HANG_S
 
 pytestmark = pytest.mark.slow
 
@@ -88,7 +89,7 @@ def test_chart_tokens_have_only_the_permissions_they_need(url: str, tmp_path: Pa
 def status(url: str, token: str) -> int:
     request = urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"})
     try:
-        with urllib.request.urlopen(request, timeout=10) as response:
+        with urllib.request.urlopen(request, timeout=HANG_S) as response:
             return int(response.status)
     except urllib.error.HTTPError as error:
         error.close()
@@ -106,7 +107,7 @@ def test_a_narrower_binding_rule_replaces_the_wide_one(url: str, tmp_path: Path)
     request = urllib.request.Request(
         f"{url}/v1/acl/binding-rules", headers={"X-Consul-Token": MANAGEMENT}
     )
-    with urllib.request.urlopen(request, timeout=10) as response:
+    with urllib.request.urlopen(request, timeout=HANG_S) as response:
         assert [rule["Selector"] for rule in json.load(response)] == ['serviceaccount.name=="shop"']
 
 

@@ -169,7 +169,7 @@ def test_node_listens_on_every_client_address(
     peer_port = node.event("node_started")["peer_address"].rpartition(":")[2]
     for host in answering:
         for each in (port, peer_port) if hosts == "::" else (port,):
-            with socket.create_connection((host, int(each)), timeout=5):
+            with socket.create_connection((host, int(each)), timeout=HANG_S):
                 pass
 
 

@@ -11,6 +11,7 @@ import pytest
 
 from tests.cli.conftest import Run
 from tests.support.ports import free_ports
+from tests.support.waiting import HANG_S
 
 
 @pytest.mark.integration
@@ -131,7 +132,7 @@ def test_changes_reports_an_unreachable_node_and_exits_on_a_signal(number: int, 
             assert address in line
             assert line.endswith("; retrying\n")
             process.send_signal(number)
-            assert process.wait(20) == code
+            assert process.wait(HANG_S) == code
             assert not process.stderr.read().strip()
         finally:
             process.kill()

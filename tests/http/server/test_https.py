@@ -15,7 +15,7 @@ from kvnode.errors import BadRequest, PeerUnreachable
 from kvnode.http import HttpContext, HttpServer, HttpSettings
 from kvnode.tls.contexts import TlsFiles, build
 from tests.support.replicas import ObservedReplica
-from tests.support.waiting import until
+from tests.support.waiting import HANG_S, until
 from tests.tls.conftest import Files
 from tests.tls.half_open import CLOSINGS, HalfOpen
 
@@ -298,7 +298,7 @@ def test_half_closed_client_gets_its_responses(files, alice, fast_path, loop, cl
     async def scenario():
         async with (
             Secure(files, tls_verify_clients=True, fast_path=fast_path) as secure,
-            asyncio.timeout(20),
+            asyncio.timeout(HANG_S),
         ):
             assert (await send_request(secure, "PUT", "/v1/kv/a", alice, data=b"x"))[0] == 200
             for text in (*ASKED, "".join(ASKED)):
@@ -317,7 +317,7 @@ def test_half_closed_client_gets_its_responses(files, alice, fast_path, loop, cl
     pytest.importorskip(loop).run(scenario())
 
 
-async def never_reads(files, fast_path):
+async def never_reads(files, fast_path, deadline_s):
     """Check that a client that pipelines requests without reading uses limited memory and is
     disconnected.
     """
@@ -329,7 +329,7 @@ async def never_reads(files, fast_path):
             "127.0.0.1", secure.server.port, ssl=client_context(files), limit=1024
         )
         writer.write(b"GET /v1/kv/a?raw HTTP/1.1\r\nHost: x\r\n\r\n" * 400)
-        async with asyncio.timeout(8):
+        async with asyncio.timeout(deadline_s):
             await until(lambda: admission_control.connections)
             while admission_control.connections:
                 most = max(most, admission_control.response_bytes)
@@ -347,14 +347,14 @@ async def never_reads(files, fast_path):
 @pytest.mark.parametrize("fast_path", [True, False])
 async def test_slow_reader_is_disconnected(files, fast_path):
     """The bytes that the TLS layer buffers are counted and released too (RC-67)."""
-    await never_reads(files, fast_path)
+    await never_reads(files, fast_path, 8)  # on virtual time
 
 
 @pytest.mark.integration
 @pytest.mark.parametrize("fast_path", [True, False])
 def test_slow_reader_is_disconnected_on_uvloop(files, fast_path):
     uvloop = pytest.importorskip("uvloop")
-    uvloop.run(never_reads(files, fast_path))
+    uvloop.run(never_reads(files, fast_path, HANG_S))
 
 
 def test_client_certificates_work_on_uvloop(files, alice):
