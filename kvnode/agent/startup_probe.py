@@ -23,6 +23,7 @@ from aiohttp import web
 from kvnode.disk.snapshots import FileSnapshotStore
 from kvnode.http.server.server import listen
 from kvnode.net.error_codes import ERROR_HEADER, ErrorCode
+from kvnode.process.event_loop import loop_factory
 from kvnode.tls.listener import TlsListener
 from kvnode.tls.plain import PlainListener
 
@@ -64,7 +65,8 @@ class StartupProbeServer:
     def open(self) -> None:
         """Start the thread and listen."""
         if self._port > 0:
-            self._loop = asyncio.new_event_loop()
+            # asyncio's own loop leaks a connection that it is still accepting when the listener closes.
+            self._loop = (loop_factory() or asyncio.new_event_loop)()
             self._thread = threading.Thread(
                 target=self._loop.run_forever, name="startup probe", daemon=True
             )
@@ -104,9 +106,9 @@ class StartupProbeServer:
     async def _end(self) -> None:
         if self._listener is not None:
             self._listener.close()
-        await self._server.shutdown(_SHUTDOWN_TIMEOUT_S)
-        if self._listener is not None:
             await self._listener.wait_closed()
+        await asyncio.sleep(0)  # the server learns of an accepted connection in the next iteration
+        await self._server.shutdown(_SHUTDOWN_TIMEOUT_S)
 
     async def _respond(self, request: web.BaseRequest) -> web.Response:
         path = request.path

@@ -14,6 +14,7 @@ import ssl
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 
 from kvnode.net.addresses import listen_hosts
 from kvnode.tls.ssl_context import describe_error
@@ -91,6 +92,8 @@ class TlsListener:
         """Handshakes that were canceled in favor of newer ones but have not finished yet."""
         self._open_sockets = 0
         """Number of sockets held by ``_waiting`` and ``_canceled`` together."""
+        self._owned: set[socket.socket] = set()
+        """The accepted sockets that no transport has taken over."""
         self._pause_timer: asyncio.TimerHandle | None = None
         """Set while the listener does not accept connections."""
         self.port = 0
@@ -174,7 +177,8 @@ class TlsListener:
             )
             self._waiting[task] = self._loop.time()
             self._open_sockets += 1
-            task.add_done_callback(self._ended)
+            self._owned.add(accepted)
+            task.add_done_callback(partial(self._ended, accepted))
             if len(self._waiting) > self._waiting_max:
                 oldest = next(iter(self._waiting))
                 del self._waiting[oldest]
@@ -201,7 +205,11 @@ class TlsListener:
         for listening in self._sockets:
             self._loop.add_reader(listening, self._accept, listening)
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
+    def _ended(self, accepted: socket.socket, task: asyncio.Task[None]) -> None:
+        # The task cannot close its socket, because it may be canceled before its first step.
+        if accepted in self._owned:
+            self._owned.remove(accepted)
+            accepted.close()
         self._open_sockets -= 1
         self._waiting.pop(task, None)
         self._canceled.discard(task)
@@ -215,7 +223,7 @@ class TlsListener:
             )
 
     async def _admit(self, accepted: socket.socket, host: str) -> None:
-        is_transferred = is_complete = False
+        is_complete = False
         try:
             async with asyncio.timeout(self._handshake_timeout_s):
                 first = await self._first_byte(accepted)
@@ -227,7 +235,7 @@ class TlsListener:
                 await self._reject_plaintext(accepted)
                 return
             await self._wait_for_slot()
-            is_transferred = True
+            self._owned.remove(accepted)
             await self._start_protocol(accepted, plain=plain)
             is_complete = True
         except (ConnectionResetError, BrokenPipeError):
@@ -244,8 +252,6 @@ class TlsListener:
         finally:
             change = -1 if is_complete else 1
             self._stalled = max(0, min(self._stalled + change, self._waiting_max))
-            if not is_transferred:
-                accepted.close()
 
     async def _wait_for_slot(self) -> None:
         """Limit the handshakes that begin per event-loop iteration, because each takes about 1 ms."""

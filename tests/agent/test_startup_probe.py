@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 import ssl
 import urllib.error
@@ -86,6 +87,33 @@ def test_silent_or_malformed_client_does_not_block_others(monkeypatch: pytest.Mo
         silent.close()
     finally:
         probes.close()
+
+
+@pytest.mark.parametrize("iterations", range(8))
+@pytest.mark.parametrize("secure", [False, True], ids=["plain", "tls"])
+def test_clients_that_connect_during_the_handover_are_disconnected(
+    iterations: int, secure: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Accepting takes several event-loop iterations, and the server may close after any of them."""
+    monkeypatch.setattr(startup_probe, "_SHUTDOWN_TIMEOUT_S", 0.01)
+    (port,) = free_ports(1)
+    clients: list[socket.socket] = []
+
+    class Server(StartupProbeServer):
+        async def _end(self) -> None:
+            clients.extend(socket.create_connection(("127.0.0.1", port), HANG_S) for _ in range(4))
+            for _ in range(iterations):
+                await asyncio.sleep(0)
+            await super()._end()
+
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    probes = Server("n0", "127.0.0.1", port, (lambda: context) if secure else None)
+    probes.open()
+    probes.close()
+    assert clients
+    for client in clients:
+        with client, suppress(ConnectionResetError):
+            assert client.recv(1) == b""
 
 
 def test_port_in_use_or_disabled_is_not_an_error() -> None:
