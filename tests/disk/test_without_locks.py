@@ -33,12 +33,18 @@ def unsupported(*_: object) -> None:
 
 @pytest.mark.integration
 @pytest.mark.skipif(bool(lacks_strace()), reason=lacks_strace() or "strace")
-def test_the_engine_opens_without_its_own_lock(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "prelude",
+    ["", "import os; vars(os).pop('memfd_create', None)"],
+    ids=["default", "without memfd_create"],
+)
+def test_the_engine_opens_without_its_own_lock(tmp_path: Path, prelude: str) -> None:
     """RocksDB takes an ``fcntl`` lock, and has no option to disable it."""
     state, strace = tmp_path / "state", str(tool("strace"))
     own_lock = ("-e", "trace=fcntl", "-P", f"{state}/1/LOCK", "-e", "inject=fcntl:error=ENOLCK")
+    program = f"{prelude}\n{_ENGINE}"
     subprocess.run(
-        [strace, "-f", "-o", tmp_path / "calls", *own_lock, sys.executable, "-c", _ENGINE, state],
+        [strace, "-f", "-o", tmp_path / "calls", *own_lock, sys.executable, "-c", program, state],
         check=True,
     )
     assert "INJECTED" in (tmp_path / "calls").read_text()

@@ -7,6 +7,7 @@ such a file system RocksDB gets a lock file in memory.
 from __future__ import annotations
 
 import os
+import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
@@ -25,7 +26,7 @@ def open_anywhere(path: Path, options: Callable[[], Options]) -> Rdict:
         text = str(error)
         if "While lock file" not in text or not any(map(text.__contains__, _NO_LOCKS)):
             raise
-    lock, memory = path / "LOCK", os.memfd_create("rocksdb-lock")
+    lock, memory = path / "LOCK", _memory_file()
     try:
         lock.unlink(missing_ok=True)
         lock.symlink_to(f"/proc/self/fd/{memory}")
@@ -34,6 +35,16 @@ def open_anywhere(path: Path, options: Callable[[], Options]) -> Rdict:
         # RocksDB has it open, and the link is invalid in other processes
         lock.unlink(missing_ok=True)
         os.close(memory)
+
+
+def _memory_file() -> int:
+    """Return the descriptor of a new file in memory, which has no name."""
+    if hasattr(
+        os, "memfd_create"
+    ):  # Python lacks it if built for an old C library, as by conda-forge
+        return os.memfd_create("rocksdb-lock")
+    with tempfile.TemporaryFile(dir="/dev/shm") as file:
+        return os.dup(file.fileno())
 
 
 def _open(path: Path, options: Options) -> Rdict:
