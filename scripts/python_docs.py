@@ -50,7 +50,7 @@ def members(cls: type) -> tuple[list[str], dict[str, str]]:
         if not base.__module__.startswith("kvnode"):
             continue
         assigned = re.findall(r"self\.(\w+)(?::.*)? = ", inspect.getsource(base))
-        attributes += [*vars(base).get("__annotations__", ()), *assigned]
+        attributes += [*inspect.get_annotations(base), *assigned]
         for name, value in vars(base).items():
             if isinstance(value, property):
                 attributes.append(name)

@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
+from hypothesis.internal.entropy import deterministic_PRNG
 
 from tests.support.event_loop import VirtualTime
 from tests.support.seeds import BASE_SEED
@@ -56,6 +57,10 @@ settings.load_profile("quick")  # ``make test`` chooses the other one
 # Hypothesis mixes constants from all loaded modules into its examples. That would depend on which tests
 # a worker ran earlier, and scanning the modules takes seconds.
 providers._get_local_constants = lambda: providers._local_constants
+
+# On first use, Hypothesis checks that an object refers to its generator. ``gc.freeze`` would hide it.
+with deterministic_PRNG():
+    pass
 
 # Collect young objects less often, as a node does.
 gc.set_threshold(5_000)

@@ -11,7 +11,6 @@ import shlex
 import signal
 import subprocess
 import sys
-import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -24,24 +23,12 @@ from typer.testing import CliRunner, Result
 
 from kvnode.cli.app import app
 from tests.support.launcher import Launched, end_with_parent, launch
-from tests.support.waiting import HANG_S, block_until
+from tests.support.waiting import HANG_S, block_until, fetch
 
 Run = Callable[..., Result]
 
 # Typer's runner rebuilds all commands for each call, which takes longer than most commands do.
 typer.testing._get_command = functools.cache(typer.testing._get_command)
-
-
-def fetch(url: str) -> str:
-    """Return the body of a successful response, or an empty string."""
-    try:
-        with urllib.request.urlopen(url, timeout=HANG_S) as response:
-            return response.read().decode()
-    except urllib.error.HTTPError as error:
-        error.close()
-    except OSError:
-        pass
-    return ""
 
 
 class Node:

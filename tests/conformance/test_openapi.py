@@ -8,9 +8,7 @@ from __future__ import annotations
 
 import os
 import re
-import urllib.request
 from collections.abc import Iterator
-from contextlib import suppress
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -23,7 +21,7 @@ from kvnode.http import documentation
 from kvnode.http.query_string import parse_query
 from tests.support.ports import free_ports
 from tests.support.processes import Node
-from tests.support.waiting import block_until
+from tests.support.waiting import block_until, fetch
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(600)]
 
@@ -88,19 +86,13 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     new_node = Node("solo", directory, http, peer, ["--bootstrap-expect=1"])
     new_node.start()
     try:
-        block_until(lambda: is_ready(new_node.url))
+        block_until(lambda: fetch(f"{new_node.url}/health/ready"))
         yield new_node.url
         assert new_node.is_running, new_node.log.read_text()[-2000:]
         for event in new_node.events():
             assert event.get("event") not in {"http_request_failed", "callback_failed"}, event
     finally:
         new_node.kill()
-
-
-def is_ready(url: str) -> bool:
-    with suppress(OSError), urllib.request.urlopen(f"{url}/health/ready", timeout=5):
-        return True
-    return False
 
 
 OPERATIONS = [

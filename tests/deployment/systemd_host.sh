@@ -1,6 +1,6 @@
 #!/bin/sh
 # Boots systemd on a read-only view of this machine. Run it as process 1 of new namespaces.
-# Usage: systemd_host.sh FOLDER
+# Usage: systemd_host.sh FOLDER PYTHON_PREFIX
 # FOLDER has `etc`, which is laid over /etc, and `opt`. Only the units in /etc/test-units exist.
 set -eu
 umask 022
@@ -17,6 +17,8 @@ chmod 1777 "$root/tmp" "$root/var/tmp"
 cp -a /dev/null /dev/zero /dev/full /dev/random /dev/urandom /dev/tty /dev/ptmx "$root/dev/"
 : > "$root/dev/console"
 cp -a "$folder/opt/." "$root/opt"
+# The interpreter may be installed in one of the emptied directories.
+[ -d "$root$2" ] || mount --bind -o ro,X-mount.mkdir "$2" "$root$2"
 mount -t overlay -o "lowerdir=/etc,upperdir=$folder/etc,workdir=$folder/work" overlay "$root/etc"
 mount -t proc proc "$root/proc"
 mount --bind -o ro "$root/proc/sys" "$root/proc/sys"

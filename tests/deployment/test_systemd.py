@@ -124,7 +124,9 @@ def host(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Host]:
     unshare = "unshare --kill-child --pid --mount --net --uts --ipc --cgroup"
     with cgroup() as path:
         enter = f'echo $$ > {path}/cgroup.procs && exec {unshare} sh "$@"'
-        with subprocess.Popen(["sh", "-c", enter, "sh", script, folder]) as process:
+        with subprocess.Popen(
+            ["sh", "-c", enter, "sh", script, folder, sys.base_prefix]
+        ) as process:
             try:
                 booted = Host(int(block_until(lambda: _init_of(path), "systemd has started")))
                 block_until(lambda: booted.show("LoadState") == "loaded", "systemd has booted")

@@ -6,6 +6,7 @@ unflushed batches, as RocksDB can.
 
 from __future__ import annotations
 
+import weakref
 from bisect import bisect_left
 from collections.abc import Collection, Iterable, Sequence
 
@@ -156,7 +157,9 @@ class MemoryEngine:
 
     def scratch(self) -> ScratchFile:
         """Create temporary storage in memory."""
-        return ScratchFile(None, lambda error, _: error)
+        scratch = ScratchFile(None, lambda error, _: error)
+        weakref.finalize(scratch, scratch._db.close)  # a simulated crash abandons it
+        return scratch
 
     def delete_range(self, start: bytes, stop: bytes) -> None:
         """Delete a range as a batch of its own, which a crash can lose."""

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import inspect
 import time
+import urllib.error
+import urllib.request
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
@@ -38,6 +40,18 @@ def block_until(
             break
         time.sleep(pause_s)
     return result
+
+
+def fetch(url: str) -> str:
+    """Return the body of a successful response, or an empty string. Use it to poll a server."""
+    try:
+        with urllib.request.urlopen(url, timeout=HANG_S) as response:
+            return response.read().decode()
+    except urllib.error.HTTPError as error:
+        error.close()
+    except OSError:
+        pass
+    return ""
 
 
 def _pauses(clock: Callable[[], float], what: Description, timeout_s: float) -> Iterator[float]:

@@ -147,7 +147,7 @@ def _described(thing: Any, name: str) -> Iterator[str]:
     for cls in thing.__mro__:
         if not cls.__module__.startswith("kvnode"):
             continue
-        for member in (*vars(cls).get("__annotations__", ()), *vars(cls)):
+        for member in (*inspect.get_annotations(cls), *vars(cls)):
             value = inspect.getattr_static(thing, member, None)
             if member.startswith("_") and member not in {"__aenter__", "__aiter__", "__enter__"}:
                 continue
