@@ -93,6 +93,10 @@ async def test_acquire_by_another_session_is_false_and_changes_nothing(
             "-" + UNKNOWN_SESSION[1:],
             'failed session lookup: index error: UUID should have maximum of 4 "-"; got 5',
         ),
+        (
+            UNKNOWN_SESSION.replace("-", "0", 1),
+            "failed session lookup: index error: Input (without hyphens) must be even length",
+        ),
     ],
 )
 async def test_acquire_with_an_invalid_session_fails(kv: Kv, session: str, text: str) -> None:

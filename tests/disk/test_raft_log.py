@@ -323,10 +323,11 @@ def test_a_zeroed_middle_frame_is_missing_data_not_the_end() -> None:
         read(disk)
 
 
-def test_an_unsealed_segment_with_a_used_successor_is_corrupt() -> None:
+@pytest.mark.parametrize("position", [0, -2])
+def test_an_unsealed_segment_with_a_used_successor_is_corrupt(position: int) -> None:
     """The seal was synced before the successor was used, so it must have been lost."""
     disk, _, _ = filled()
-    path = segments(disk)[0]
+    path = segments(disk)[position]
     data = bytearray(disk.inode(path).durable)
     end = len(data.rstrip(b"\0"))
     data[end - 64 : end] = bytes(64)

@@ -348,6 +348,14 @@ def test_timeout_now_is_obeyed_only_from_the_leader_in_its_term() -> None:
     assert cluster.raw(3).role is Role.CANDIDATE
 
 
+def test_repeated_timeout_now_starts_no_second_election() -> None:
+    cluster = Cluster(3)
+    cluster.elect(1)
+    for term in (1, 1, 2):
+        cluster[3].raw.step(TimeoutNow(nid(1), nid(3), Term(term)))
+        assert (cluster.raw(3).role, cluster.raw(3).term) == (Role.CANDIDATE, 2)
+
+
 def test_transfer_is_aborted_when_its_target_is_removed() -> None:
     cluster = Cluster(3)
     leader = cluster.elect(1)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from contextlib import closing
 from typing import Any
 
 import pytest
@@ -143,6 +144,14 @@ def test_corrupt_inline_change_is_detected(store: Store) -> None:
     store.engine.write([(raw, row[:-1] + b"\x01")])
     with pytest.raises(CorruptLog, match="checksum"):
         all_changes(store)
+
+
+def test_snapshot_with_a_corrupt_old_value_is_rejected(store: Store) -> None:
+    apply(store, RaiseLevel(2), KvSet(b"a", b"first"), KvSet(b"a", b"second"))
+    raw = change_key(3, b"a")
+    store.engine.write([(raw, store.engine.get(raw).replace(b"first", b"First"))])
+    with closing(store.dump()) as dump, pytest.raises(CorruptLog, match="the old record of b'a'"):
+        load(MemoryEngine(), dump)
 
 
 def test_history_skips_changes_without_an_effect_in_one_scan(

@@ -245,6 +245,8 @@ BAD: dict[str, bytes] = {
     "extras that are not a map": state([key(b"a", Kvnode=1)]),
     "a TTL that is negative": state([key(b"a", Kvnode={b"TTL": -1})]),
     "lock-delays of another form": state([], {b"Kvnode": {b"LockDelays": [[1]]}}),
+    "a lock-delay whose key is a number": state([], {b"Kvnode": {b"LockDelays": [[1, 1]]}}),
+    "a lock-delay that is a string": state([], {b"Kvnode": {b"LockDelays": [[b"k", b"1"]]}}),
     "lock-delays that are not a list": state([], {b"Kvnode": {b"LockDelays": 1}}),
     "a huge array": state([]) + b"\x06\xdd\xff\xff\xff\xff",
     "a huge map": state([]) + b"\x02\xdf\xff\xff\xff\xff",

@@ -19,7 +19,7 @@ from kvnode.store.encoding.records import DELETE, RELEASE, Session
 from kvnode.store.results import Result, TxnError, TxnErrorReason, TxnOutcome
 from tests.replica.clocks.sessions import A, B, create, done, renew, submit
 from tests.store.checks import check
-from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.cluster import Cluster, Completion
 
 pytestmark = pytest.mark.slow
 
@@ -31,16 +31,6 @@ def cluster() -> Cluster:
     found.led_by(0)
     found.run(0.1)
     return found
-
-
-def transfer_leadership(cluster: Cluster, number: int) -> Machine:
-    """Transfer leadership to another machine."""
-    leader, successor = cluster.leader(), cluster.machines[number]
-    assert leader is not None
-    leader.replica.transfer_leadership(successor.record.node_id, Completion())
-    cluster.until(lambda: successor.replica.is_leader and successor.replica.raft.has_term_commit)
-    cluster.run(0.1)
-    return successor
 
 
 def assert_consistent(cluster: Cluster) -> None:
@@ -137,7 +127,7 @@ def test_new_session_can_be_renewed_through_a_lagging_node(
 def test_new_leader_restarts_every_ttl(cluster: Cluster) -> None:
     submit(cluster, cluster.machines[0], create(A))
     cluster.run(19.0)
-    transfer_leadership(cluster, 1)
+    cluster.transfer_leadership_to(1)
     elected = cluster.world.now
     cluster.run(19.0)
     assert cluster.machines[1].replica.store.session(A) is not None
@@ -202,6 +192,15 @@ def test_unconfirmed_leader_does_not_renew(cluster: Cluster) -> None:
     cluster.until(lambda: completion.calls)
     assert isinstance(completion.error, NoLeader)
     assert completion.effect == "no"
+
+
+def test_renewal_during_a_leadership_transfer_succeeds(cluster: Cluster) -> None:
+    old, new, _ = cluster.machines
+    submit(cluster, old, create(A))
+    old.replica.transfer_leadership(new.record.node_id, Completion())
+    cluster.until(lambda: old.replica.raft.is_transferring)
+    assert isinstance(done(cluster, renew(old, A)), Session)
+    assert cluster.leader() is new
 
 
 def test_a_renewal_waits_for_the_next_leader(cluster: Cluster) -> None:
@@ -411,10 +410,10 @@ def test_a_lock_delay_survives_leader_changes(cluster: Cluster) -> None:
     """RC-62: leader changes do not restart it either, because every node tracks it."""
     ended = start_lock_delay(cluster)
     cluster.run(5.0)
-    transfer_leadership(cluster, 1)
+    cluster.transfer_leadership_to(1)
     assert submit(cluster, cluster.machines[1], KvLock(b"k", b"b", B)) is False
     cluster.run(4.0)
-    transfer_leadership(cluster, 2)
+    cluster.transfer_leadership_to(2)
     cluster.run(ended + 14.8 - cluster.world.now)
     assert submit(cluster, cluster.machines[0], KvLock(b"k", b"b", B)) is False
     cluster.run(0.3)
@@ -453,7 +452,7 @@ def test_a_lock_delay_survives_a_snapshot() -> None:
     cluster.until(lambda: late.replica.store.digest == leader.replica.store.digest)
     assert late.events("snapshot_accepted")
     cluster.run(0.5)
-    transfer_leadership(cluster, 2)
+    cluster.transfer_leadership_to(2)
     assert submit(cluster, late, KvLock(b"k", b"b", B)) is False
     cluster.run(ended + 14.9 - cluster.world.now)
     assert submit(cluster, late, KvLock(b"k", b"b", B)) is False
