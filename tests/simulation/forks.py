@@ -135,7 +135,8 @@ class ForkSimulation:
         for server, copy in zip(majority, copies, strict=True):
             mistakes.restore(server, copy)
         self._run(SETTLE_S / 2)
-        self._work(majority, b"new")
+        # The newest copy may hold a committed entry that a quorum of older ones lacks. That node stops.
+        self._work([server for server in majority if server.is_up], b"new")
         for server in self.servers[count:]:
             server.start()
         reads = {machine: machine.read() for machine in self.cluster.up()}

@@ -111,3 +111,20 @@ def test_agent_that_knows_later_runs_of_the_servers_rejoins_instead_of_stopping_
     restart(agent)
     assert serving(cluster) == cluster.machines
     assert agent.replica.store.get(b"undone") is None
+
+
+def test_newest_copy_stops_if_older_copies_form_a_quorum() -> None:
+    """A backup tool copies one volume after the other, so the copies can differ."""
+    cluster = established()
+    n0, n1, n2 = cluster.machines
+    copies = image(n0), image(n1)
+    write_many(n0, b"undone", 1)
+    cluster.run(2.0)
+    newest = image(n2)
+    kill(n0, n1, n2)
+    restore(n0, copies[0])
+    restore(n1, copies[1])
+    cluster.led_by(0)
+    restore(n2, newest)
+    n2.kill()
+    assert_only_the_minority_stops(cluster, n2)
