@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from dataclasses import make_dataclass
 from datetime import timedelta
+from enum import Enum
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
@@ -147,3 +148,56 @@ def test_dictionary_keys_are_lowercased_by_default(caplog: pytest.LogCaptureFixt
     model = model_of({"headers": dict[str, str]})
     assert imported(model, "headers: {Host: a}", "a.yaml").headers == {"host": "a"}
     assert "pass keep_case=" in caplog.text
+
+
+def converted(kind: Any, text: str, **config: Any) -> Any:
+    """Read a key in a folder. pydantic-settings would parse a top-level key itself, like a variable."""
+    model = model_of({"a": dict[str, kind]}, **config)
+    return imported(model, json.dumps({"a": {"b": text}}), "json").a["b"]
+
+
+class Color(Enum):
+    RED = 1
+
+
+@pytest.mark.parametrize(
+    ("kind", "text", "config", "expected"),
+    [
+        (list[int], "[1, 2]", {}, [1, 2]),
+        (list[int] | str, "[1]", {}, [1]),
+        (list[int] | str, "1", {}, "1"),
+        (list[int] | str, "[1", {}, "[1"),
+        (list[int] | str | None, "null", {}, None),
+        (int | None, "", {}, None),
+        (str | None, "nil", {"env_parse_none_str": "nil"}, None),
+        (bytes, "12", {}, b"12"),
+        (int | float, "1.5", {}, 1.5),
+        (timedelta, "90", {}, timedelta(seconds=90)),
+        (timedelta, "PT1M", {}, timedelta(minutes=1)),
+        (Color, "1", {}, Color.RED),
+        (Color, "RED", {"env_parse_enums": True}, Color.RED),
+        (Color, "1", {"env_parse_enums": True}, Color.RED),
+        (int, "7", {"strict": True, "env_parse_enums": True}, 7),
+        (int | Path, "a", {"strict": True}, Path("a")),
+    ],
+)
+def test_string_is_converted_to_the_type_of_its_field(
+    kind: Any, text: str, config: dict[str, Any], expected: Any
+) -> None:
+    value = converted(kind, text, **config)
+    assert (value, type(value)) == (expected, type(expected))
+
+
+@pytest.mark.parametrize(("kind", "text"), [(int, ""), (int, "x"), (list[int], "[1")])
+def test_invalid_string_fails_validation(kind: Any, text: str) -> None:
+    with pytest.raises(ValueError, match=r"1 validation error for Model\na\.b\n"):
+        converted(kind, text, strict=True)
+
+
+@pytest.mark.parametrize("kind", [Any, int | str])
+@pytest.mark.parametrize(("typed", "expected"), [(None, "80"), (False, "80"), (True, 80)])
+def test_ambiguous_number_stays_a_string_unless_typed(
+    kind: Any, typed: bool | None, expected: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    assert imported(model_of({"a": kind}), '{"a": 80}', "json", typed=typed).a == expected
+    assert ("pass typed=" in caplog.text) == (typed is None)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import io
+import socket
 import subprocess
 import sys
 import threading
@@ -17,7 +18,7 @@ import pytest
 
 from kvnode.client import KvnodeClient, SyncKvnodeClient
 from kvnode.client.background import ThreadJob
-from kvnode.errors import BadRequest, LockLost, Timeout, TransactionFailed
+from kvnode.errors import BadRequest, LockLost, PeerUnreachable, Timeout, TransactionFailed
 from tests.support.waiting import HANG_S
 
 
@@ -208,3 +209,16 @@ def test_forked_child_leaves_the_parents_lock_alone_and_exit_releases_locks(
     assert (done.returncode, done.stderr) == (0, "")
     assert done.stdout == "forked/child forked/parent done\n"
     assert [pair for pair in kv.list() if not pair.key.startswith("forked/")] == []
+
+
+def test_failed_name_lookup_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*_: object, **__: object) -> None:
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+    monkeypatch.setattr(socket, "getaddrinfo", fail)
+    with (
+        SyncKvnodeClient("kvnode.test:8500", patient=False) as kv,
+        pytest.raises(PeerUnreachable) as error,
+    ):
+        kv.put("a", "1")
+    assert error.value.took_effect == "no"

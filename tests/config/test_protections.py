@@ -239,3 +239,23 @@ def test_origins_are_normalized() -> None:
     flags = ("--http-allowed-origins=HTTPS://Admin.example:443/,http://[::1]:3000",)
     origins = configured(flags=flags).config.http_allowed_origins
     assert origins == ("https://admin.example", "http://[::1]:3000")
+
+
+@pytest.mark.parametrize(
+    ("typo", "value", "without", "protection"),
+    [
+        ("acl_key_list_policy", True, ("--acl-enabled",), "--acl-enable-key-list-policy"),
+        ("acl.tokens.management", "t", ("--acl-enabled",), "--acl-initial-management=t"),
+        ("acl_default", "deny", ("--acl-enabled",), "--acl-default-policy=deny"),
+        ("tls_min_verison", "tls13", TLS, "--tls-min-version=tls13"),
+        ("bind_adr", "localhost", ("--bind=0.0.0.0",), "--bind=127.0.0.1"),
+        ("client_adr", "127.0.0.1", ("--client=0.0.0.0",), "--client=127.0.0.1"),
+        ("encrypt_key", "s" * 32, (), f"--peer-secret={'s' * 32}"),
+    ],
+)
+def test_misspelled_protection_is_an_error_only_while_it_is_missing(
+    typo: str, value: Any, without: tuple[str, ...], protection: str
+) -> None:
+    with pytest.raises(SettingError, match=typo):
+        configured({typo: value}, flags=without)
+    assert typo in str(configured({typo: value}, flags=(*without, protection)).notices)

@@ -191,3 +191,34 @@ async def test_near_lists_that_node_first(start: Start) -> None:
             assert "".join(names) == expected, (path, near)
     found = await wire("GET", "/v1/catalog/nodes?near=b&filter=Node+!=+b")
     assert "b" not in [item["Node"] for item in found.json]
+
+
+@pytest.mark.parametrize(
+    ("request_line", "headers", "status", "value"),
+    [
+        ("PUT /kv/a?cas={index}", PRESENT, 200, "new"),
+        ("PUT /kv/a?cas={index}&ttl=1h", PRESENT, 200, "new"),
+        ("PUT /kv/a?cas=0", PRESENT, 400, "1"),
+        ("PUT /kv/a?ttl=1h", PRESENT, 400, "1"),
+        ("PUT /kv/a?add=1", PRESENT, 400, "1"),
+        ("PUT /kv/a?copy=b", PRESENT, 400, "1"),
+        ("PUT /kv/a", PRESENT | ABSENT, 412, "1"),
+        ("PUT /kv/a?cas={index}", ABSENT, 400, "1"),
+        ("PUT /kv/a?add=1", ABSENT, 412, "1"),
+        ("PUT /kv/a?copy=b&overwrite", ABSENT, 412, "1"),
+        ("DELETE /kv/a?recurse", ABSENT, 400, "1"),
+        ("DELETE /kv/a?recurse", PRESENT, 200, None),
+    ],
+)
+async def test_header_and_parameter_both_apply_or_the_write_is_rejected(
+    node: Node, request_line: str, headers: dict[str, str], status: int, value: str | None
+) -> None:
+    await node.wire("PUT", "/kv/a", "1")
+    await node.wire("PUT", "/kv/b", "2")
+    index = (await node.wire("GET", "/v1/kv/a")).index
+    method, target = request_line.format(index=index).split()
+    response = await node.wire(method, target, "new" if value == "new" else "", headers)
+    assert response.status == status, response.text
+    assert status != 400 or next(iter(headers)).lower() in response.text.lower()
+    stored = await node.wire("GET", "/kv/a")
+    assert (stored.text if stored.status == 200 else None) == value

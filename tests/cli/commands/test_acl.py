@@ -91,3 +91,13 @@ def test_role_update_merges_unless_told_otherwise(admin: Run, tmp_path: Path) ->
 )
 def test_error_names_its_cause(admin: Run, line: str, code: int, message: str) -> None:
     assert message in admin(line, code).stderr
+
+
+def test_templated_policy_takes_its_variables_from_options(admin: Run) -> None:
+    create = "acl token create -templated-policy builtin/service -o json -var"
+    assert "KEY:VALUE" in admin(f"{create} api", 2).stderr
+    token = json.loads(admin(f"{create} name:api").stdout)
+    admin("services register -name other", 2, token=token["SecretID"])
+    admin("services register -name api", token=token["SecretID"])
+    admin("services deregister -id api")
+    admin(f"acl token delete -id {token['AccessorID']}")

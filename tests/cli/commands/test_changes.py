@@ -136,3 +136,19 @@ def test_changes_reports_an_unreachable_node_and_exits_on_a_signal(number: int, 
             assert not process.stderr.read().strip()
         finally:
             process.kill()
+
+
+@pytest.mark.parametrize(
+    ("value", "flags", "line"),
+    [
+        (b"a", "7", "flags: 0 -> 7"),
+        (b"\xff", "0", "Binary values"),
+        (b"a\n", "0", "\\ No newline at end"),
+    ],
+)
+def test_diff_reports_changes_that_lines_cannot_show(
+    run: Run, value: bytes, flags: str, line: str
+) -> None:
+    run("kv", "put", "subtle", "a")
+    run("kv", "put", "--flags", flags, "subtle", "-", stdin=value)
+    assert line in run("kv", "diff", "subtle").stdout

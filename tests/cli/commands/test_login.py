@@ -33,3 +33,15 @@ def test_login_writes_a_private_token_that_logout_revokes(admin: Run, tmp_path: 
     assert (
         admin("acl auth-method delete -name ci").stdout == 'Auth method "ci" deleted successfully\n'
     )
+
+
+@pytest.mark.parametrize(
+    ("option", "code"), [("--type", 2), ("--bearer-token-file", 2), ("--token-sink-file", 1)]
+)
+def test_unusable_option_is_named_before_the_login(
+    admin: Run, tmp_path: Path, option: str, code: int
+) -> None:
+    (tmp_path / "jwt").write_text("a.b.c")
+    files = f"--bearer-token-file {tmp_path}/jwt --token-sink-file {tmp_path}/token"
+    assert option in admin(f"login --method m {files} {option} {tmp_path}/no/file", code).stderr
+    assert [path.name for path in tmp_path.iterdir()] == ["jwt"]

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
+from pathlib import Path
 
 import pytest
 from typer.testing import CliRunner
 
 from kvnode.cli.app import app
 from tests.cli.conftest import Run
+from tests.support.processes import LONG_TIMEOUTS, running_cluster
 
 
 @pytest.mark.integration
@@ -38,3 +41,31 @@ def test_change_to_one_node_does_not_fail_over_to_another(line: str) -> None:
         done = CliRunner().invoke(app, [*line.split(), "--http-addr", f"{address},{address}"])
     assert done.exit_code == 2
     assert "one node" in done.stderr
+
+
+@pytest.mark.integration
+async def test_leadership_moves_to_the_named_voter_or_to_any_other(tmp_path: Path) -> None:
+    async with running_cluster(tmp_path, flags=LONG_TIMEOUTS) as cluster:
+        await cluster.ready()
+
+        async def transfer(*flags: str) -> None:
+            words = ["operator", "raft", "transfer-leader", "--http-addr", first.url, *flags]
+            done = await asyncio.to_thread(CliRunner().invoke, app, words)
+            assert done.exit_code == 0, done.output
+
+        first = await cluster.leader()
+        await cluster.write(first, "key", "1")
+        await transfer()
+        second = await cluster.leader()
+        assert second is not first
+        (third,) = [node for node in cluster.others(first) if node is not second]
+        third.kill()  # the next write then shows that the first node has caught up
+        await cluster.write(second, "key", "2")
+        await transfer("--to", first.name)
+        assert await cluster.leader() is first
+
+
+def test_join_reports_an_unreachable_address(admin: Run, refusing: str) -> None:
+    result = admin(f"join --timeout 0.2 {refusing}", 1)
+    assert result.stderr.startswith(f"kvnode: {refusing}: ")
+    assert not result.stdout

@@ -8,10 +8,12 @@ import stat
 import subprocess
 import sys
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
 from kvnode.cli.children.user_command import command_line
+from kvnode.cli.commands import render as render_command
 from kvnode.cli.commands.render import replace
 from tests.cli.conftest import Run
 from tests.support.waiting import block_until
@@ -144,3 +146,21 @@ def test_watch_renders_while_the_command_runs(
         finally:
             process.terminate()
     assert process.returncode == 0
+
+
+def test_full_disk_leaves_the_old_file(tmp_path: Path) -> None:
+    file = tmp_path / "app.conf"
+    file.write_text("old")
+    full = OSError(errno.ENOSPC, "No space left on device")
+    with mock.patch("os.fchmod", side_effect=full), pytest.raises(OSError, match=r"/app\.conf'$"):
+        render_command.replace(file, b"new")
+    assert {path.name: path.read_text() for path in tmp_path.iterdir()} == {"app.conf": "old"}
+
+
+def test_file_of_another_owner_is_replaced_and_keeps_its_mode(tmp_path: Path) -> None:
+    file = tmp_path / "app.conf"
+    file.touch()
+    file.chmod(0o640)
+    with mock.patch("os.fchown", side_effect=PermissionError):
+        assert render_command.replace(file, b"new")
+    assert (file.read_text(), file.stat().st_mode & 0o777) == ("new", 0o640)

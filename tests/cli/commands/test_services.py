@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -82,3 +84,41 @@ def test_each_failing_check_has_its_own_line(admin: Run) -> None:
         admin("services deregister --id two")
     assert (first.split()[0], second[0]) == ("two", " ")
     assert {first.split()[-1], second.split()[-1]} == {"deploy", "reboot"}
+
+
+@pytest.mark.parametrize(
+    ("output", "before", "after"),
+    [("text", "no instances", "passing"), ("json", "[]", '"passing"')],
+)
+def test_watch_prints_a_new_instance(
+    run: Run, cluster_of_one: str, output: str, before: str, after: str
+) -> None:
+    words = ["health", "watched", "--watch", "-o", output, "--http-addr", cluster_of_one]
+    command = [sys.executable, "-m", "kvnode", *words]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            assert before in process.stdout.readline()
+            run("services", "register", "--name", "watched")
+            assert after in process.stdout.readline()
+        finally:
+            process.kill()
+            run("services", "deregister", "--id", "watched")
+
+
+def test_registration_and_health_are_printed_as_json(admin: Run) -> None:
+    assert json.loads(admin("services register -name api -o json").stdout)["ids"] == ["api"]
+    summary = json.loads(admin("health --stale -o json").stdout)
+    admin("services deregister -id api")
+    assert {"service": "api", "critical": 0, "warning": 0, "passing": 1} in summary
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("services register", "either --name"),
+        ("services register --name a --check-interval 3s", "requires --check-http"),
+        ("health --watch", "requires a service"),
+    ],
+)
+def test_incomplete_command_names_what_is_missing(admin: Run, line: str, message: str) -> None:
+    assert message in admin(line, 2).stderr

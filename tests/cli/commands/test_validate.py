@@ -8,6 +8,7 @@ import pytest
 from typer.testing import CliRunner
 
 from kvnode.cli.app import app
+from tests.cli.conftest import Run
 
 pytestmark = pytest.mark.slow
 
@@ -73,3 +74,13 @@ def test_migrated_file_gets_a_useful_message(
     (tmp_path / "b.hcl").write_text('data_dir = "/data"')
     done = CliRunner().invoke(app, ["validate", str(tmp_path)])
     assert (done.exit_code, message in done.output) == (code, True), done.output
+
+
+def test_missing_secret_file_fails_only_a_strict_validation(run: Run, tmp_path: Path) -> None:
+    file = tmp_path / "settings"
+    file.write_text(f'data_dir = "/d"\npeer_secret_file = "{tmp_path}/absent"\n')
+    words = ("validate", "--quiet", "--config-format=toml", str(file))
+    lenient, strict = run(*words), run(*words, "--strict")
+    assert (lenient.exit_code, lenient.output) == (0, "")
+    assert strict.exit_code == 1
+    assert strict.stderr.count("/absent") == 1

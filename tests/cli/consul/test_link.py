@@ -7,6 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from cryptography import x509
 
 from kvnode.cli.consul import lock, main
 from kvnode.cli.consul.api import connection_options
@@ -79,3 +80,37 @@ def test_ca_path_selects_every_file_of_a_directory(tmp_path: Path) -> None:
     (tmp_path / "b.crt").write_text("second")
     options = connection_options(parse([f"-ca-path={tmp_path}"], ["ca-path="], 0))
     assert Path(options["ca_file"]).read_text() == "first\nsecond"
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("watch -type=keys", "-type must be one of"),
+        ("watch -type=nodes -key=a", "-key does not apply"),
+        ("watch -type=checks -service=web -state=passing", "mutually exclusive"),
+        ("tls cert create -server -cli", "mutually exclusive"),
+        ("tls cert create -cli -node=a", "-node requires -server"),
+    ],
+)
+def test_contradictory_flags_are_rejected(consul: Consul, line: str, message: str) -> None:
+    code, stdout, stderr = consul(line)
+    assert code
+    assert not stdout
+    assert message in stderr
+
+
+def test_second_certificate_gets_its_own_file_and_names(
+    consul: Consul, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def names(number: int) -> set[str]:
+        pem = Path(f"dc1-server-consul-{number}.pem").read_bytes()
+        extensions = x509.load_pem_x509_certificate(pem).extensions
+        return {
+            n.value for n in extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        }
+
+    monkeypatch.chdir(tmp_path)
+    consul("tls ca create")
+    consul("tls cert create -server")
+    consul("tls cert create -server -node=a -additional-dnsname=kv.example")
+    assert names(1) - names(0) == {"a.server.dc1.consul", "kv.example"}

@@ -1,0 +1,82 @@
+"""``kvnode usage`` and ``kvnode quota``."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+
+import pytest
+
+from tests.cli.conftest import MANAGEMENT, Run
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def _two_keys(admin: Run) -> Iterator[None]:
+    admin("kv put team/a/1 xx")
+    admin("kv put team/b/1 x")
+    yield
+    admin("quota delete team/")
+    for key in ("a/1", "b/1", "c"):
+        admin(f"kv delete team/{key}")
+
+
+def rows(table: str) -> list[list[str]]:
+    return [line.split() for line in table.splitlines()[1:]]
+
+
+def test_quota_rejects_writes_until_it_is_deleted(admin: Run) -> None:
+    admin("quota set /team/ --keys 2")
+    assert rows(admin("quota list").stdout) == [["team/", "2", "2", "19", "-"]]
+    assert "quota of 2 keys" in admin("kv put team/c x", 2).stderr
+    admin("quota delete team/")
+    admin("kv put team/c x")
+    assert json.loads(admin("quota list -o json").stdout) == []
+
+
+@pytest.mark.parametrize(
+    ("size", "expected"), [("4096", 4096), ("500kB", 500_000), ("2 gib", 2 << 30), ("1Mi", 1 << 20)]
+)
+def test_quota_accepts_units(admin: Run, size: str, expected: int) -> None:
+    admin(f"quota set team/ --bytes '{size}'")
+    (quota,) = json.loads(admin("quota list -o json").stdout)
+    assert (quota["MaxKeys"], quota["MaxBytes"]) == (None, expected)
+
+
+@pytest.mark.parametrize(
+    ("flags", "code", "message"),
+    [
+        ("", 2, "needs a limit"),
+        ("--bytes much", 2, "not a size"),
+        ("--bytes 99999999TiB", 1, "bytes"),
+    ],
+)
+def test_invalid_quota_is_not_stored(admin: Run, flags: str, code: int, message: str) -> None:
+    assert message in admin(f"quota set team/ {flags}", code).stderr
+    assert json.loads(admin("quota list -o json").stdout) == []
+
+
+def test_usage_shows_folders_quotas_and_clients(admin: Run) -> None:
+    admin("quota set team/ --keys 5")
+    keys, tokens, addresses = admin("usage team/").stdout.split("\n\n")
+    assert rows(keys) == [
+        ["team/", "2", "19", "5", "-"],
+        ["team/a/", "1", "10", "-", "-"],
+        ["team/b/", "1", "9", "-", "-"],
+    ]
+    assert json.loads(admin("acl token read -self -o json").stdout)["AccessorID"] in tokens
+    assert MANAGEMENT not in tokens
+    assert [row[:2] for row in rows(addresses)] == [["solo", "127.0.0.1"]]
+
+
+def test_usage_limit_keeps_the_largest_folder(admin: Run) -> None:
+    usage = json.loads(admin("usage team/ --limit 1 -o json").stdout)
+    assert [folder["Prefix"] for folder in usage["Keys"]["Children"]] == ["team/a/"]
+    assert usage["Keys"]["Keys"] == 2
+
+
+def test_usage_hides_what_the_token_may_not_read(admin: Run) -> None:
+    result = admin("usage", token="")
+    assert "not shown without operator:read" in result.stderr
+    assert rows(result.stdout) == [['""', "0", "0", "-", "-"]]

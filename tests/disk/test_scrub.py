@@ -1,0 +1,57 @@
+"""The verification of a running node's identity and log (RC-82)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from kvnode.disk.files import SECTOR, OsFileSystem
+from kvnode.disk.identity import IDENTITY_NAME, StoredIdentity, write_identity
+from kvnode.disk.journal import Save, open_journal
+from kvnode.disk.scrub import STEP_BYTES, Extents, scrub_log
+from kvnode.errors import CorruptLog
+from kvnode.ports import IdentityRecord
+from kvnode.raft.types import Entry, EntryKind, HardState
+
+FS = OsFileSystem()
+
+
+@pytest.fixture
+def extents(tmp_path: Path) -> Iterator[Extents]:
+    """The extents of an open log, whose only entry is longer than a step of the verification."""
+    record = IdentityRecord("id", "n0", "cluster", "", 1)
+    write_identity(FS, str(tmp_path), StoredIdentity(record, True, False))
+    with closing(open_journal(FS, f"{tmp_path}/raft", fresh=True)[0]) as journal:
+        entry = Entry(1, 1, EntryKind.COMMAND, b"v" * 2 * STEP_BYTES)
+        journal.run([Save(HardState(1, None), [entry])])
+        yield journal.extents
+
+
+def scrub(directory: Path, extents: Extents) -> int:
+    return sum(scrub_log(FS, str(directory), extents))
+
+
+def test_entry_longer_than_a_step_is_read(tmp_path: Path, extents: Extents) -> None:
+    assert scrub(tmp_path, extents) > 2 * STEP_BYTES
+
+
+@pytest.mark.parametrize("pattern", [IDENTITY_NAME, "raft/**/*.seg"])
+def test_missing_file_is_corruption(tmp_path: Path, extents: Extents, pattern: str) -> None:
+    max(tmp_path.glob(pattern)).unlink()
+    with pytest.raises(CorruptLog, match="missing"):
+        scrub(tmp_path, extents)
+
+
+def test_truncated_segment_is_corruption(tmp_path: Path, extents: Extents) -> None:
+    segment = Path(max(extents()))
+    segment.write_bytes(segment.read_bytes()[:-SECTOR])
+    with pytest.raises(CorruptLog, match="but its header says"):
+        scrub(tmp_path, extents)
+
+
+def test_segment_that_is_compacted_meanwhile_is_ignored(tmp_path: Path, extents: Extents) -> None:
+    listings = iter([{f"{tmp_path}/raft/deleted.seg": 2 * SECTOR} | extents(), extents()])
+    assert scrub(tmp_path, listings.__next__) == scrub(tmp_path, extents)

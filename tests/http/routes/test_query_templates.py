@@ -1,0 +1,32 @@
+"""The variables of prepared query templates."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tests.conformance.wire import WireResponse
+from tests.http.conftest import Node
+
+
+async def create(node: Node, tags: list[str], **template: object) -> WireResponse:
+    definition = {
+        "Name": "geo-",
+        "Template": {"Type": "name_prefix_match", "Regexp": "^geo-(.*)-(.*)$", **template},
+        "Service": {"Service": "${match(1)}", "Tags": tags},
+    }
+    return await node.wire("POST", "/v1/query", json.dumps(definition))
+
+
+@pytest.mark.parametrize(("removes", "tags"), [(False, ["eu", "", "${x}"]), (True, ["eu", "${x}"])])
+async def test_groups_of_the_name_are_inserted(node: Node, removes: bool, tags: list[str]) -> None:
+    await create(node, ["${match(2)}", "${match(9)}", "$${x}"], RemoveEmptyTags=removes)
+    service = (await node.wire("GET", "/v1/query/geo-db-eu/explain")).json["Query"]["Service"]
+    assert (service["Service"], service["Tags"]) == ("db", tags)
+
+
+async def test_invalid_template_is_not_stored(node: Node) -> None:
+    assert "Bad Regexp" in (await create(node, [], Regexp="(")).text
+    assert "Bad format" in (await create(node, ["${unknown}"])).text
+    assert (await node.wire("GET", "/v1/query")).json == []
