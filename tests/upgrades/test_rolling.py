@@ -33,6 +33,8 @@ from tests.upgrades.upgrade_clients import AllWritesClient, RetryingClient
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
 
 CURRENT = ""
+STEP = 100
+"""The operations per wait. One deadline for thousands of them would measure speed."""
 
 
 @pytest.mark.parametrize("operations", [100, pytest.param(3000, marks=pytest.mark.soak)])
@@ -136,8 +138,10 @@ async def lead_in_turns(
     new = [node for node in cluster.nodes if not node.environment]
     for nodes in filter(None, (old, new)):
         await transfer(cluster, rng.choice(nodes))
-        goals = [count + operations for count in progress()]
-        await until(lambda goals=goals: all(map(operator.ge, progress(), goals)), cluster.tails)
+        start = progress()
+        for done in range(STEP, operations + 1, STEP):
+            goals = [count + done for count in start]
+            await until(lambda goals=goals: all(map(operator.ge, progress(), goals)), cluster.tails)
 
 
 async def transfer(cluster: Cluster, target: Node) -> None:
