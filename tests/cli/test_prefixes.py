@@ -83,3 +83,17 @@ def test_folder_replaces_a_watched_partial_name_once_it_exists() -> None:
 
     assert selected("shopper") == ["per"]
     assert selected("shop/db/host", "shopper") == ["db/host"]
+
+
+@pytest.mark.usefixtures("environments")
+def test_sync_takes_a_word_that_matches_only_other_folders_as_a_folder(
+    run: Run, tmp_path: Path
+) -> None:
+    assert "no keys under 'web'" in run("sync", "--once", "web", str(tmp_path)).stderr
+    assert list(tmp_path.glob("[!.]*")) == []
+
+
+def test_sync_takes_a_word_that_matches_keys_as_a_partial_name(run: Run, tmp_path: Path) -> None:
+    run("kv", "import", "up/web1=a", "up/web2=b", "up/db=c")
+    assert run("sync", "--once", "up/web", str(tmp_path)).exit_code == 0
+    assert sorted(file.read_text() for file in tmp_path.glob("[!.]*")) == ["a", "b"]

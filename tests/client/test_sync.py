@@ -222,3 +222,11 @@ def test_failed_name_lookup_is_reported(monkeypatch: pytest.MonkeyPatch) -> None
     ):
         kv.put("a", "1")
     assert error.value.took_effect == "no"
+
+
+def test_raw_request_can_be_a_blocking_query(kv: SyncKvnodeClient) -> None:
+    kv.put("a", "1")
+    query = {"index": str(kv.get("a").modify_index), "wait": "10ms"}
+    assert kv.request("GET", "/v1/kv/a", params=query).json()[0]["Key"] == "a"
+    with pytest.raises(BadRequest, match="wait"):
+        kv.request("GET", "/v1/kv/a", params=query | {"wait": "soon"})

@@ -114,3 +114,21 @@ def test_second_certificate_gets_its_own_file_and_names(
     consul("tls cert create -server")
     consul("tls cert create -server -node=a -additional-dnsname=kv.example")
     assert names(1) - names(0) == {"a.server.dc1.consul", "kv.example"}
+
+
+@pytest.mark.parametrize(
+    "flags",
+    [
+        "-type=checks -service=none",
+        "-type=service -service=consul -tag=none",
+        "-type=event -name=none",
+    ],
+)
+def test_watch_applies_its_filter(consul: Consul, flags: str) -> None:
+    assert consul(f"watch {flags}")[:2] == (0, "[]\n")
+
+
+def test_help_lists_the_flags_of_consul(consul: Consul) -> None:
+    code, stdout, stderr = consul("watch -h")
+    assert code == 0
+    assert "-passingonly" in stdout + stderr

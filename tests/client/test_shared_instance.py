@@ -1,0 +1,27 @@
+"""The lock file of workers that register the same service instance."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from kvnode.client.shared_instance import Heartbeat, SharedInstance
+
+
+@pytest.mark.parametrize("problem", ["missing directory", "file of another user"])
+async def test_worker_without_a_usable_file_warns_and_acts_alone(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, problem: str
+) -> None:
+    if problem == "missing directory":
+        monkeypatch.setattr("tempfile.tempdir", f"{tmp_path}/missing")
+    else:
+        monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+        monkeypatch.setattr("os.geteuid", lambda: -1)
+    with closing(SharedInstance()) as instance:
+        await instance.join(["web"])
+        instance.record(Heartbeat("worker", 1.0, "passing", ["n0"]))
+        assert instance.latest() is None
+        assert instance.leave()
+    assert "set TMPDIR" in caplog.text
