@@ -23,10 +23,10 @@ import aiohttp
 
 from tests.support.launcher import Launched, launch
 from tests.support.ports import free_ports
-from tests.support.waiting import HANG_S, until
+from tests.support.waiting import HANG_S, PROBE_S, until
 
 PACE_S = 0.04
-_PROBE_TIMEOUT = aiohttp.ClientTimeout(total=5)
+_PROBE_TIMEOUT = aiohttp.ClientTimeout(total=PROBE_S)
 """Keeps a paused or partitioned node from using up the deadline of a wait."""
 LONG_TIMEOUTS = ["--request-timeout-s=60", "--leader-wait-s=60", "--election-timeout-ms=5000"]
 """Flags for a cluster that suffers no faults, so that a busy machine causes no timeout or election."""

@@ -12,6 +12,8 @@ from typing import Any, Final
 
 HANG_S: Final = 60.0
 """Longer than any step of a test takes on a busy machine."""
+PROBE_S: Final = 5.0
+"""The timeout of one poll, so that a request without a response does not use up the deadline."""
 
 Description = str | Callable[[], str]
 """The awaited state in words. A function is called only on failure, so it can add logs."""
@@ -45,7 +47,7 @@ def block_until(
 def fetch(url: str) -> str:
     """Return the body of a successful response, or an empty string. Use it to poll a server."""
     try:
-        with urllib.request.urlopen(url, timeout=HANG_S) as response:
+        with urllib.request.urlopen(url, timeout=PROBE_S) as response:
             return response.read().decode()
     except urllib.error.HTTPError as error:
         error.close()

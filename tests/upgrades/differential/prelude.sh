@@ -26,7 +26,8 @@ asyncio.run(main())"; }
 starts() {
     rm -f exited
     { kvnode agent --dev --http-port=8502 --peer-port=8302 --pid-file=pid "$@" >&2 || :; touch exited; } &
-    until curl -sf 127.0.0.1:8502/health/ready > /dev/null && [ -s pid ]; do [ ! -e exited ]; sleep 0.1; done
+    # Releases up to 0.3.0 may never respond to a connection that arrives during their startup.
+    until curl -sf --max-time 5 127.0.0.1:8502/health/ready > /dev/null && [ -s pid ]; do [ ! -e exited ]; sleep 0.1; done
     kill -KILL "$(cat pid)"
     wait
 }

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from tests.support.waiting import HANG_S, block_until
+from tests.support.waiting import HANG_S, block_until, fetch
 from tests.upgrades.differential import forks
 
 MANAGEMENT: Final = "00000000-0000-4000-8000-00000000000a"
@@ -100,6 +100,7 @@ class Server:
         place = (f"--http-port={port}", f"--peer-port={port - 200}", f"--data-dir=data-{port}")
         environment = {**os.environ, "KVNODE_DNS_PORT": "-1", **(_SECURED if acls else {})}
         forks.start(["kvnode", "agent", *place, *_FLAGS], environment, ())
+        block_until(lambda: fetch(f"http://127.0.0.1:{port}/health/ready"), "the node has started")
         block_until(self._is_ready, "the node is ready and in its catalog")
 
     def _is_ready(self) -> bool:
