@@ -9,10 +9,10 @@ is in effect from that entry on. Level 0 is version 0.1.0, which predates featur
 To add a feature:
 
 1. Use ``LEVEL`` if it is unreleased. Otherwise increment it, and add the release to ``RELEASES``.
-2. For a command, decorate its class with ``@since(3)``. For a field of a command or record, append it to
-   the class with a default, and name it in the decorator: ``@since(retries=3)``. The field is omitted while
+2. For a command, decorate its class with ``@since(4)``. For a field of a command or record, append it to
+   the class with a default, and name it in the decorator: ``@since(retries=4)``. The field is omitted while
    it has its default, so older nodes can read the rest. For a new value of an existing field, write
-   ``@since(mode={Mode.MOVE: 3})``.
+   ``@since(mode={Mode.MOVE: 4})``.
 3. For a frame type, Raft message, peer method, table or record format, add a line to ``LEVELS`` in its
    module. Call a method only on peers whose ``Hello.level`` supports it. Rows normally result from commands,
    but ``RestorePiece`` carries encoded rows, so ``kvnode.backup.archive.load`` must check their level.
@@ -28,9 +28,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple, TypeVar, get_args, get_type_hints
 
-LEVEL: Final = 3
+LEVEL: Final = 4
 """The highest level that this build supports. It also supports all lower levels."""
-RELEASES: Final = {0: "0.1.0", 1: "0.2.0", 2: "0.3.0", 3: "0.4.0"}
+RELEASES: Final = {0: "0.1.0", 1: "0.2.0", 2: "0.3.0", 3: "0.4.0", 4: "0.5.0"}
 """The first release that supports each level."""
 
 T = TypeVar("T", bound=type)
