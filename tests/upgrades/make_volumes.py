@@ -7,6 +7,7 @@ together with their responses. It never changes an existing volume.
 from __future__ import annotations
 
 import asyncio
+import json
 import signal
 import subprocess
 import sys
@@ -15,15 +16,21 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.support.processes import Node, running
+from tests.support.processes import Cluster, Node, running
 from tests.upgrades import released
 from tests.upgrades.compare import differences
 from tests.upgrades.level_one import LevelOneAuthor
+from tests.upgrades.level_three import LevelThreeAuthor
 from tests.upgrades.level_two import LevelTwoAuthor
 from tests.upgrades.volumes import FOLDER, Author, Record, names, nodes_on, send_request, unpack
 
 COMPACT = "--log-entries-max=20"
-AUTHORS = {"0.1.0": Author, "0.2.0": LevelOneAuthor, "0.3.0": LevelTwoAuthor}
+AUTHORS = {
+    "0.1.0": Author,
+    "0.2.0": LevelOneAuthor,
+    "0.3.0": LevelTwoAuthor,
+    "0.4.0": LevelThreeAuthor,
+}
 _INTERRUPTED_RECOVERY = """
 import os, sys
 from kvnode.agent import disaster_recovery
@@ -89,6 +96,10 @@ async def drop_unstable_headers(name: str, record: Record) -> None:
         async with running(nodes) as cluster:
             await cluster.leader()
             await cluster.ready()
+            if len(nodes) > 1:
+                await cluster.until(
+                    lambda: _has_new_ports(cluster), "the catalog has the new ports"
+                )
             for exchange in record.exchanges:
                 again = await send_request(cluster, exchange)
                 for header in list(exchange.headers):
@@ -138,6 +149,11 @@ def make_recovering(version: str) -> None:
         assert subprocess.call(command, env=released.ambient(version)) == 9
         archive([node], name)
     record.save(name)
+
+
+async def _has_new_ports(cluster: Cluster) -> bool:
+    servers = json.loads(await cluster.read(cluster.nodes[0], "/v1/catalog/service/consul") or "[]")
+    return {each["ServicePort"] for each in servers} == {node.peer_port for node in cluster.nodes}
 
 
 async def _logged(node: Node, event: str) -> bool:
