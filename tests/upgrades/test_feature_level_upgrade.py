@@ -14,12 +14,12 @@ from tests.upgrades import released
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
 
-REJECTIONS = {
-    "0.1.0": "data format 2; this version of kvnode reads 1",
-    "0.2.0": f"data of feature level {LEVEL}, which only kvnode newer than 0.2.0 understands",
-    "0.3.0": f"data of feature level {LEVEL}, which only kvnode newer than 0.3.0 understands",
-}
-"""The error with which each release rejects a data directory of the current feature level."""
+
+def rejection(version: str) -> str:
+    """Return the error with which a release rejects a data directory of the current feature level."""
+    if version == released.FIRST:
+        return "data format 2; this version of kvnode reads 1"
+    return f"data of feature level {LEVEL}, which only kvnode newer than {version} understands"
 
 
 async def send_request(cluster: Cluster, node: Node, method: str, path: str) -> tuple[int, str]:
@@ -94,7 +94,7 @@ async def test_level_rises_after_the_last_upgrade_and_old_nodes_are_then_rejecte
         assert first.process is not None
         assert first.process.wait(30) == 1
         (messages,) = first.events("node_cannot_start")
-        assert REJECTIONS[version] in messages["error"]
+        assert rejection(version) in messages["error"]
         assert (first.data / "identity.json").read_bytes() == before
 
         # With an empty volume, the old node keeps running but its join request is rejected.

@@ -35,10 +35,16 @@ pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
 CURRENT = ""
 STEP = 100
 """The operations per wait. One deadline for thousands of them would measure speed."""
+RELEASES = [
+    released.FIRST,
+    *(pytest.param(each, marks=pytest.mark.soak) for each in released.versions()[1:-2]),
+    *released.versions()[-2:],
+]
+"""CI upgrades from the first release and the latest two, so that it does not grow with each one."""
 
 
 @pytest.mark.parametrize("operations", [100, pytest.param(3000, marks=pytest.mark.soak)])
-@pytest.mark.parametrize("before", released.versions())
+@pytest.mark.parametrize("before", RELEASES)
 async def test_upgrade_and_rollback_do_not_disturb_clients(
     before: str, operations: int, tmp_path: Path
 ) -> None:

@@ -20,9 +20,11 @@ from kvnode.store.commands.history import TrimHistory
 from kvnode.store.commands.kv import KvDeleteTree, KvSet
 from kvnode.store.commands.kv_extra import KvAdd, KvCopy
 from kvnode.store.commands.purge import PurgeHistory
+from kvnode.store.commands.quota import SetQuota
 from kvnode.store.commands.sessions import KvLock, SessionCreate, SessionDestroy
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import AnyRecord, Check, CheckDefinition, Node, Service
+from kvnode.store.encoding.records import RELEASE
 from tests.store.random_entries import entries
 from tests.upgrades import released
 
@@ -129,6 +131,35 @@ def level_two(seed: int) -> Log:
     return log
 
 
+def level_three(seed: int) -> Log:
+    """Return a random log at feature level 3, in which quotas count keys and reject some writes."""
+    rng = random.Random(seed)
+    log: Log = [(1, RaiseLevel(3))]
+    for index, command in level_two(seed)[1:]:
+        prefix = rng.choice((b"", b"a/", b"a/1", b"b"))
+        quota = SetQuota(prefix, rng.choice((None, 3, 99)), rng.choice((None, 200, 1 << 20)))
+        log.append((index, quota if rng.random() < 0.05 else command))
+    return log
+
+
+def large_release(keys: int, history_bytes: int) -> Log:
+    """Return a log at feature level 3 in which a session ends and releases many values under a quota."""
+    session = f"{1:036}"
+    commands: list[Command] = [
+        RaiseLevel(3),
+        TrimHistory(0, True, history_bytes),
+        SetQuota(b"held/", keys, 1 << 30),
+        SessionCreate(session, "", "n1", 10**9, RELEASE, "", 0, (), ()),
+        *(
+            KvLock(b"held/%05d" % number, b"%05d" % number * 2000, session)
+            for number in range(keys)
+        ),
+        SessionDestroy(session),
+        KvSet(b"held/00000", b"after"),
+    ]
+    return list(enumerate(commands, 1))
+
+
 def encoded(log: Log, level: int) -> list[bytes | None]:
     """Encode the entries of a log. From level 2 on, each starts with the leader's time."""
     return [
@@ -148,8 +179,13 @@ def logs(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
     first = [(f"seed {seed}", sizes, random_log(seed)) for seed in range(SEEDS)]
     first += [(f"long {size}", [999] * keys, large_log(keys, size)) for size in (200_000, 1 << 30)]
     third = [(f"level 2, seed {seed}", sizes, level_two(seed)) for seed in range(SEEDS // 2)]
+    fourth = [(f"level 3, seed {seed}", sizes, level_three(seed)) for seed in range(SEEDS // 2)]
+    fourth += [
+        (f"release {size}", [999] * keys, large_release(keys // 10, size))
+        for size in (200_000, 1 << 30)
+    ]
     files = []
-    for level, chosen in enumerate((first, [("level 1", sizes, level_one())], third)):
+    for level, chosen in enumerate((first, [("level 1", sizes, level_one())], third, fourth)):
         packed = [(name, sizes, encoded(log, level)) for name, sizes, log in chosen]
         files.append(tmp_path_factory.mktemp("logs") / "logs")
         files[level].write_bytes(msgpack.packb(packed))

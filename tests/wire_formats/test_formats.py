@@ -12,7 +12,12 @@ from kvnode import feature_levels
 from kvnode.feature_levels import LEVEL, RELEASES, as_written, level_of, may_need_level, since
 from tests.wire_formats.formats import FILE, found
 
-RELEASED_DIGESTS = {0: "097a04301ae12bf1", 1: "28ea47aa5feef93a", 2: "d9e892a90377565c"}
+RELEASED_DIGESTS = {
+    0: "097a04301ae12bf1",
+    1: "28ea47aa5feef93a",
+    2: "d9e892a90377565c",
+    3: "96a3c61dbca312ef",
+}
 """The digest of the lines of each released feature level. These lines never change."""
 
 

@@ -307,7 +307,7 @@ metadata:
     cost: '7'
     helm.sh/chart: kvnode-0.1.0
     team: stores
-  name: kvnode-backup-a6ba
+  name: kvnode-backup-e594
   namespace: default
 spec:
   backoffLimit: 3
