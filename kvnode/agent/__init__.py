@@ -7,11 +7,9 @@ tasks of the local process that take no part in consensus:
 - At startup: ``bootstrap`` decides whether the node may bootstrap a cluster, ``heal_corruption``
   quarantines corrupt data, ``file_limit`` divides the file descriptors, ``startup_probe`` serves health
   probes while data is opened, and ``wait_for_space`` waits for a full volume.
-- While the node runs: ``disk_space`` and ``reclaimer``,
-  ``security`` (certificates and the peer secret), ``acl_gaps``,
+- While the node runs: ``security`` (certificates and the peer secret), ``acl_gaps``,
   ``catalog_entry``, ``configured_services``, ``checks``, ``leader_label``, ``outage``,
-  ``kubernetes_services``, ``change_times``, ``takeover``, ``quarantine_cleanup``, ``loop_monitor`` and
-  ``metrics``.
+  ``kubernetes_services``, ``change_times``, ``takeover``, ``loop_monitor`` and ``metrics``.
 - After a failure: ``advice`` explains fatal errors, and ``disaster_recovery`` implements ``kvnode
   operator recover``.
 

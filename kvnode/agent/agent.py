@@ -27,7 +27,6 @@ from kvnode.agent.catalog_entry import CatalogEntry
 from kvnode.agent.change_times import ChangeTimes
 from kvnode.agent.checks.runner import CheckRunner
 from kvnode.agent.configured_services import ConfiguredServices
-from kvnode.agent.disk_space import DiskSpaceMonitor, reserve_bytes
 from kvnode.agent.file_limit import FileBounds, file_bounds, raise_file_limit
 from kvnode.agent.heal_corruption import heal
 from kvnode.agent.kubernetes_services import KubernetesServices
@@ -36,9 +35,7 @@ from kvnode.agent.loop_monitor import LoopMonitor
 from kvnode.agent.metrics import DiskCollector, MemoryCollector, RaftCollector, TransportCollector
 from kvnode.agent.outage import OutageMonitor
 from kvnode.agent.process import Process
-from kvnode.agent.quarantine_cleanup import QuarantineCleaner
 from kvnode.agent.recent_activity import RecentActivity
-from kvnode.agent.reclaimer import Reclaimer, Usage
 from kvnode.agent.replica_log import ReplicaLog
 from kvnode.agent.report import report
 from kvnode.agent.security import Security
@@ -80,7 +77,10 @@ from kvnode.raft.types import NodeId
 from kvnode.replica.futures import wait_for
 from kvnode.replica.replica import Replica
 from kvnode.replica.settings import ReplicaSettings
-from kvnode.replica.volume import Volume
+from kvnode.space.monitor import DiskSpaceMonitor, reserve_bytes
+from kvnode.space.quarantine_cleanup import QuarantineCleaner
+from kvnode.space.reclaimer import Reclaimer, Usage
+from kvnode.space.volume import Volume
 from kvnode.transport.handshake import PROTOCOL
 from kvnode.transport.settings import TransportSettings
 from kvnode.transport.tcp import TcpTransport

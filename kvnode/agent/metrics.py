@@ -8,13 +8,13 @@ from contextlib import suppress
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from kvnode.agent.disk_space import DiskSpaceMonitor
 from kvnode.agent.settings import volume_bytes
 from kvnode.disk.data_dir import DataDir
 from kvnode.disk.journal import ThreadJournal
 from kvnode.errors import KvnodeError
 from kvnode.http.metrics import histogram_family
 from kvnode.replica.replica import Replica
+from kvnode.space.monitor import DiskSpaceMonitor
 from kvnode.transport.metrics import TransportMetrics
 
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from kvnode.agent.disk_space import DiskSpaceMonitor
 from kvnode.http.request_counters import RequestCounters
 from kvnode.process.histogram import Histogram
 from kvnode.replica.facade import ReplicaFacade
+from kvnode.space.monitor import DiskSpaceMonitor
 
 
 def report(

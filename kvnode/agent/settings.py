@@ -7,13 +7,13 @@ import os
 import socket
 from dataclasses import replace
 
-from kvnode.agent.disk_space import reserve_bytes
 from kvnode.config import Config, SettingError
 from kvnode.config.interfaces import outgoing_address
 from kvnode.discovery import Discovery, DiscoverySettings
 from kvnode.discovery.resolver import NameResolver
 from kvnode.net.addresses import Address, listen_hosts, parse_address
 from kvnode.ports import Scale
+from kvnode.space.monitor import reserve_bytes
 from kvnode.transport.resolve import Resolve, ThreadResolver
 
 _WILDCARDS = frozenset({"", "0.0.0.0", "::"})

@@ -1,6 +1,6 @@
 """Restarts the node after a write failed on a full volume.
 
-``disk_space`` normally stops writes earlier. If the volume fills between two checks, a write fails and
+``kvnode.space`` normally stops writes earlier. If the volume fills between two checks, a write fails and
 the process must exit (RC-8). The process that replaces it waits for free space, serves health probes
 meanwhile, and then recovers from the disk.
 """
@@ -14,8 +14,8 @@ from contextlib import suppress
 
 import structlog
 
-from kvnode.agent.disk_space import INTERVAL_S, full_bytes, reserve_bytes
 from kvnode.errors import DiskFailed, MustStop
+from kvnode.space.monitor import INTERVAL_S, full_bytes, reserve_bytes
 
 _LOG = structlog.get_logger("kvnode.agent")
 

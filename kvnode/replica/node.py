@@ -15,10 +15,10 @@ from kvnode.ports import IdentityStore, Journal, LogBase, Scheduler, Transport, 
 from kvnode.raft import RaftConfig, RawNode
 from kvnode.raft.types import Entry, HardState, Index, Member, NodeId, Role
 from kvnode.replica.settings import ReplicaSettings
-from kvnode.replica.volume import UNLIMITED, Volume
 from kvnode.scheduling import budget_table
 from kvnode.scheduling.budget import TimeBudget
 from kvnode.scheduling.steps import Job, Steps, run_slice
+from kvnode.space.volume import UNLIMITED, Volume
 from kvnode.store.store import Store
 
 _LEADER: Final = Role.LEADER

@@ -21,7 +21,7 @@ from kvnode.raft.messages import Message
 from kvnode.raft.types import NodeId
 from kvnode.replica.replica import Replica
 from kvnode.replica.settings import ReplicaSettings
-from kvnode.replica.volume import Volume
+from kvnode.space.volume import Volume
 from tests.simulation.checkers import NoInvariants, Violation
 from tests.support.builds import CURRENT, Build
 from tests.support.clock import NodeClock, derive

@@ -11,7 +11,7 @@ from typing import Final
 from kvnode.errors import DiskFull, InvariantBroken
 from kvnode.ports import SnapshotStore, SnapshotWriter
 from kvnode.raft.types import SnapshotMeta
-from kvnode.replica.volume import Volume
+from kvnode.space.volume import Volume
 from kvnode.store.engine import Engine, EngineFactory
 from kvnode.store.snapshot import Loader, load
 

@@ -16,7 +16,7 @@ from kvnode.raft.types import Index, LogId, NodeId, SnapshotMeta, Term
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.service import LEVELS
 from kvnode.replica.state.applier import Applier
-from kvnode.replica.volume import Volume
+from kvnode.space.volume import Volume
 from kvnode.store.snapshot import Dump
 
 _RECONNECT_S: Final = 10.0

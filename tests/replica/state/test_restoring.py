@@ -10,7 +10,7 @@ import pytest
 from kvnode.errors import DiskFull, DiskNearlyFull, KvnodeError
 from kvnode.raft.types import Index, LogId, SnapshotMeta
 from kvnode.replica.facade import Consistency
-from kvnode.replica.volume import Volume
+from kvnode.space.volume import Volume
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.commands.kv import KvSet

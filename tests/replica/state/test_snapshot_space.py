@@ -16,7 +16,7 @@ from kvnode.replica.membership.promotion import LearnerProgress
 from kvnode.replica.requests import intake
 from kvnode.replica.state import incoming_snapshot, recovery
 from kvnode.replica.state.snapshot_space import SnapshotSpace
-from kvnode.replica.volume import UNLIMITED, Volume
+from kvnode.space.volume import UNLIMITED, Volume
 from kvnode.store.commands.kv import KvSet
 from tests.replica.state.followers import assert_identical, behind, caught_up
 from tests.store.restores import key_row, pieces

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from kvnode.agent.disk_space import SETTLE_S, DiskSpaceMonitor, reserve_bytes
-from kvnode.agent.reclaimer import PAUSE_S, Reclaimer, Usage
 from kvnode.errors import DiskFailed, KvnodeError
+from kvnode.space.monitor import SETTLE_S, DiskSpaceMonitor, reserve_bytes
+from kvnode.space.reclaimer import PAUSE_S, Reclaimer, Usage
 
 
 class Timer:

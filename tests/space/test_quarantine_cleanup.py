@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
-from kvnode.agent import quarantine_cleanup
 from kvnode.agent.background import background
-from kvnode.agent.quarantine_cleanup import QuarantineCleaner
 from kvnode.disk.files import OsFileSystem
 from kvnode.disk.identity import StoredIdentity, write_identity
 from kvnode.ports import IdentityRecord
+from kvnode.space import quarantine_cleanup
+from kvnode.space.quarantine_cleanup import QuarantineCleaner
 from tests.support.waiting import until
 
 NOW = 1_000_000.0

@@ -1,0 +1,7 @@
+"""The disk-space policy of one node (RC-70).
+
+- ``monitor`` measures the free space, and decides when writes and log entries are rejected.
+- ``reclaimer`` decides when the space of overwritten and deleted rows is freed.
+- ``quarantine_cleanup`` decides when old copies of the data are deleted.
+- ``volume`` is the interface to the data volume.
+"""
