@@ -77,9 +77,10 @@ from kvnode.raft.types import NodeId
 from kvnode.replica.futures import wait_for
 from kvnode.replica.replica import Replica
 from kvnode.replica.settings import ReplicaSettings
-from kvnode.space.monitor import DiskSpaceMonitor, reserve_bytes
+from kvnode.space.monitor import DiskSpaceMonitor
 from kvnode.space.quarantine_cleanup import QuarantineCleaner
 from kvnode.space.reclaimer import Reclaimer, Usage
+from kvnode.space.thresholds import Thresholds
 from kvnode.space.volume import Volume
 from kvnode.transport.handshake import PROTOCOL
 from kvnode.transport.settings import TransportSettings
@@ -323,18 +324,18 @@ class Agent:
         self, disk: _Disk, replica: Replica, security: Security, files: FileBounds
     ) -> _Monitors:
         config, data_dir = self._config, disk.data_dir
-        reserve = reserve_bytes(volume_bytes(config.data_dir))
-        replica.node.volume = Volume(data_dir.free_bytes, reserve)
+        thresholds = Thresholds.of_volume(volume_bytes(config.data_dir))
+        replica.node.volume = Volume(data_dir.free_bytes, thresholds)
         reclaimer = Reclaimer(
             usage=partial(_usage_of, replica),
             step=lambda after: _engine_of(replica).reclaim(after, data_dir.free_bytes()),
-            reserve=reserve,
+            thresholds=thresholds,
             scheduler=self._loop,
             worker=self._stack.enter_context(closing(ThreadWorker(self._loop))),
         )
         space = DiskSpaceMonitor(
             free_bytes=data_dir.free_bytes,
-            reserve=reserve,
+            thresholds=thresholds,
             refuse=partial(setattr, replica, "write_refusal"),
             pause=partial(setattr, replica, "is_volume_full"),
             scheduler=self._loop,
@@ -345,7 +346,7 @@ class Agent:
         )
         self._stack.callback(space.stop)
         replica.housekeeper.purges.can_compact_store = lambda: (
-            (space.free or 0) > reserve + _engine_of(replica).size_bytes()
+            (space.free or 0) > thresholds.reserve + _engine_of(replica).size_bytes()
         )
         return _Monitors(
             space,
@@ -368,7 +369,6 @@ class Agent:
         config, data_dir, journal = self._config, disk.data_dir, disk.journal
         space, stall_monitor, times, gaps, checks, catalog_counter = monitors
         volume_size = volume_bytes(config.data_dir)
-        reserve = reserve_bytes(volume_size)
         self._http = http = HttpServer(
             HttpContext(
                 replica=replica,
@@ -380,7 +380,7 @@ class Agent:
                     http_connections_max=min(config.http_connections_max, files.clients),
                     handshakes_max=files.http_handshakes,
                     spool_dir=data_dir.spool_path,
-                    spool_reserve_bytes=reserve + reserve // 8,
+                    spool_reserve_bytes=replica.node.volume.thresholds.upload,
                 ),
                 pod_addresses=self._discovery.lookup,
                 notes=lambda: self._notes() | gaps.notes(),

@@ -13,7 +13,7 @@ from kvnode.discovery import Discovery, DiscoverySettings
 from kvnode.discovery.resolver import NameResolver
 from kvnode.net.addresses import Address, listen_hosts, parse_address
 from kvnode.ports import Scale
-from kvnode.space.monitor import reserve_bytes
+from kvnode.space.thresholds import Thresholds
 from kvnode.transport.resolve import Resolve, ThreadResolver
 
 _WILDCARDS = frozenset({"", "0.0.0.0", "::"})
@@ -46,9 +46,9 @@ def fit_to_volume(config: Config) -> Config:
         # The history may briefly reach twice its limit, and compaction keeps old and new tables
         # together.
         history_bytes_max=min(config.history_bytes_max, volume // 32),
-        # A compaction writes up to a dozen buffers before it removes any, and they must fit into the
-        # reserve.
-        write_buffer_bytes=min(config.write_buffer_bytes, reserve_bytes(volume) // 16),
+        write_buffer_bytes=min(
+            config.write_buffer_bytes, Thresholds.of_volume(volume).write_buffer
+        ),
     )
 
 

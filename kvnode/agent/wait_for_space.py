@@ -15,7 +15,8 @@ from contextlib import suppress
 import structlog
 
 from kvnode.errors import DiskFailed, MustStop
-from kvnode.space.monitor import INTERVAL_S, full_bytes, reserve_bytes
+from kvnode.space.monitor import INTERVAL_S
+from kvnode.space.thresholds import Thresholds
 
 _LOG = structlog.get_logger("kvnode.agent")
 
@@ -31,10 +32,10 @@ def begin_waiting(error: MustStop, data_dir: str) -> bool:
     if not isinstance(error, DiskFailed):
         return False
     try:
-        free, reserve = _free_and_reserve(data_dir)
+        free, thresholds = _measure(data_dir)
     except OSError:
         return False
-    if free >= full_bytes(reserve):
+    if free >= thresholds.full:
         return False
     os.environ[_WAIT_VARIABLE] = "1"
     return True
@@ -56,18 +57,20 @@ async def wait_for_free_space(
     """
     if not os.environ.pop(_WAIT_VARIABLE, ""):
         return
-    free, reserve = _free_and_reserve(data_dir)
+    free, thresholds = _measure(data_dir)
     # When RocksDB opens, it flushes its buffers and may compact.
-    needed = reserve // 2
+    needed = thresholds.restart
     _LOG.warning("waiting_for_room", free_bytes=free, needed_bytes=needed)
     while free < needed and not stop.is_set():
         report(f"the volume is full: {free >> 10} KiB are free, and {needed >> 10} KiB are needed")
         with suppress(TimeoutError):
             await asyncio.wait_for(stop.wait(), INTERVAL_S)
-        free, _ = _free_and_reserve(data_dir)
+        free, _ = _measure(data_dir)
 
 
-def _free_and_reserve(path: str) -> tuple[int, int]:
-    """Return a volume's free bytes and its reserve."""
+def _measure(path: str) -> tuple[int, Thresholds]:
+    """Return a volume's free bytes and its thresholds."""
     volume = os.statvfs(path)
-    return volume.f_bavail * volume.f_frsize, reserve_bytes(volume.f_blocks * volume.f_frsize)
+    return volume.f_bavail * volume.f_frsize, Thresholds.of_volume(
+        volume.f_blocks * volume.f_frsize
+    )

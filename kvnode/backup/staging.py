@@ -14,6 +14,7 @@ from kvnode.backup.report import RestoreFailed
 from kvnode.errors import DiskNearlyFull, InvariantBroken, KvnodeError, NotNow, Timeout
 from kvnode.ports import Done
 from kvnode.replica.facade import Consistency, ReplicaFacade
+from kvnode.space.thresholds import Thresholds
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.restore import RestoreDrop, RestoreFinish, RestorePiece
 from kvnode.store.results import Refused, Result
@@ -32,10 +33,6 @@ _PREPARED_PER_PIECE_S: Final = 0.1
 """The restore does not wait for a voter that takes longer than this to prepare a piece."""
 _PACE_BYTES: Final = 8 << 20
 """A paced restore runs at most twice this far ahead of the slowest voter. The log retains more by default."""
-_RESERVE_DIVISOR: Final = 32
-"""Neither amount exceeds this fraction of the reserved disk space. A piece is on a voter's disk up to four
-times, in logs and tables, before a check finds that its space is short.
-"""
 _PACE_WAITS_S: Final = (10.0, 10.0, 5.0, 0.5)
 """How long a paced restore waits for the voters, by consecutive timeouts, since a voter may be stuck."""
 SPACE_WAIT_S: Final = 15.0
@@ -68,7 +65,7 @@ class Staging:
         window: deque[tuple[RestorePiece, asyncio.Future[Result | KvnodeError]]] = deque()
         index = unchecked_bytes = 0
         check: asyncio.Future[Any] | None = None
-        share = self._replica.reserve_bytes // _RESERVE_DIVISOR
+        share = Thresholds(self._replica.reserve_bytes).restore_window
         window_bytes, pace_bytes = min(WINDOW_BYTES, share), min(_PACE_BYTES, share)
         while (data := await asyncio.to_thread(next, pieces, None)) is not None:
             piece = RestorePiece(self._id, self._pieces, data)

@@ -548,7 +548,7 @@ class Replica:
     @property
     def reserve_bytes(self) -> int:
         """The disk space that must stay free (RC-70)."""
-        return self.node.volume.reserve
+        return self.node.volume.thresholds.reserve
 
     def wake(self) -> None:
         """Schedule a driver cycle."""

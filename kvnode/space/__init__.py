@@ -1,5 +1,6 @@
 """The disk-space policy of one node (RC-70).
 
+- ``thresholds`` is the ordered table of all limits. Start there.
 - ``monitor`` measures the free space, and decides when writes and log entries are rejected.
 - ``reclaimer`` decides when the space of overwritten and deleted rows is freed.
 - ``quarantine_cleanup`` decides when old copies of the data are deleted.

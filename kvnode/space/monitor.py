@@ -21,43 +21,15 @@ import structlog
 
 from kvnode.errors import KvnodeError
 from kvnode.ports import Scheduler, Worker
+from kvnode.space.thresholds import Thresholds
 
 _LOG = structlog.get_logger("kvnode.agent")
 
 INTERVAL_S = 0.5
 """The interval between checks while there is plenty of free space."""
 _LOW_SPACE_INTERVAL_S = 0.05
-_LOW_SPACE_RESERVES = 4
-"""Below this multiple of the reserve, checks are more frequent, so that the writes between two checks
-fit into the reserve.
-"""
-_RESERVE_BYTES_MAX = 256 << 20
-_RESERVE_DIVISOR = 4
-_FULL_DIVISOR = 8
-"""The volume counts as full below the reserve divided by this. On a large volume that is 32 MiB, which
-covers the log's next segment and one write buffer.
-"""
-_HYSTERESIS = 1.25
-"""A threshold is cleared only above this multiple of it, so that the state does not flap."""
 SETTLE_S = 1.0
 """Writes also resume once the reserve has been free for this long, because no more may ever become free."""
-
-
-def reserve_bytes(volume_bytes: int) -> int:
-    """Return the space that must stay free: a quarter of the volume, and at most 256 MiB.
-
-    Compaction keeps the old files until the new ones are complete, so it needs temporary space.
-    """
-    return min(_RESERVE_BYTES_MAX, volume_bytes // _RESERVE_DIVISOR)
-
-
-def full_bytes(reserve: int) -> int:
-    """Return the number of free bytes below which a volume counts as full."""
-    return reserve // _FULL_DIVISOR
-
-
-def _is_below(free: int, bound: int, before: bool) -> bool:
-    return free <= bound * _HYSTERESIS if before else free < bound
 
 
 class DiskSpaceMonitor:
@@ -67,7 +39,7 @@ class DiskSpaceMonitor:
         self,
         *,
         free_bytes: Callable[[], int],
-        reserve: int,
+        thresholds: Thresholds,
         refuse: Callable[[str], None],
         pause: Callable[[bool], None],
         scheduler: Scheduler,
@@ -80,7 +52,7 @@ class DiskSpaceMonitor:
 
         Args:
             free_bytes: Returns the free space. It may be slow, and may raise a ``KvnodeError``.
-            reserve: The number of bytes that must stay free.
+            thresholds: The volume's thresholds.
             refuse: Called with the reason when writes must be rejected, and with "" when they may
                 resume.
             pause: Called with True when the volume becomes full, and with False when it no longer is.
@@ -91,7 +63,7 @@ class DiskSpaceMonitor:
             backlog_bytes: Returns the space that an overdue compaction needs, which does not count as free.
         """
         self._free_bytes = free_bytes
-        self._reserve = reserve
+        self._thresholds = thresholds
         self._refuse = refuse
         self._pause = pause
         self._scheduler = scheduler
@@ -123,32 +95,32 @@ class DiskSpaceMonitor:
             # If the volume has failed, the next sync fails too and stops the node.
             self._scheduler.call_later(INTERVAL_S, self.start)
             return
-        self.free = free
-        is_low = free < _LOW_SPACE_RESERVES * self._reserve
+        self.free, limits = free, self._thresholds
+        is_low = free < limits.poll_often
         self._scheduler.call_later(_LOW_SPACE_INTERVAL_S if is_low else INTERVAL_S, self.start)
         backlog = self._backlog_bytes()
-        full = _is_below(free - backlog, full_bytes(self._reserve), self.full)
+        usable = free - backlog
+        full = usable <= limits.resume_entries if self.full else usable < limits.full
         if full != self.full:
             self.full = full
             log, event = (_LOG.error, "volume_full") if full else (_LOG.info, "volume_not_full")
             log(event, free_bytes=free)
             self._pause(full)
-        is_borrowed = self._is_reclaiming() and 0 < self._reserve - free <= self._reserve // 4
+        is_borrowed = self._is_reclaiming() and limits.sweep_floor <= free < limits.reserve
         if backlog or not is_borrowed:
-            # Half of the reserve is meant for compactions.
-            self._check_reserve(free - max(0, backlog - self._reserve // 2))
+            self._check_reserve(free - max(0, backlog - limits.compaction))
         self._measured(free)
 
     def _check_reserve(self, free: int) -> None:
-        now = self._scheduler.time()
-        if free < self._reserve:
+        now, limits = self._scheduler.time(), self._thresholds
+        if free < limits.reserve:
             self._short_at = now
         is_settling = self.is_rejecting and now - self._short_at < SETTLE_S
-        should_reject = _is_below(free, self._reserve, is_settling)
+        should_reject = free <= limits.resume_writes if is_settling else free < limits.reserve
         if should_reject and not self.is_rejecting:
             self.is_rejecting = True
-            reason = f"the volume is nearly full, {self._reserve >> 10} KiB of it must stay free"
-            _LOG.error("volume_nearly_full", free_bytes=free, reserve_bytes=self._reserve)
+            reason = f"the volume is nearly full, {limits.reserve >> 10} KiB of it must stay free"
+            _LOG.error("volume_nearly_full", free_bytes=free, reserve_bytes=limits.reserve)
             self._refuse(reason)
         elif self.is_rejecting and not should_reject:
             self.is_rejecting = False

@@ -10,6 +10,7 @@ import structlog
 
 from kvnode.errors import KvnodeError
 from kvnode.ports import Scheduler, Worker
+from kvnode.space.thresholds import Thresholds
 
 _LOG = structlog.get_logger("kvnode.agent")
 
@@ -18,8 +19,6 @@ PAUSE_S: Final = 1.0
 _FUTILE_PAUSE_FACTOR: Final = 10
 _PAUSE_S_MAX: Final = 30.0
 """A sweep that freed little is followed by a pause of a multiple of its duration, up to this limit."""
-_GROWTH_DIVISOR: Final = 8
-"""Below twice the reserve, a sweep starts whenever the state has grown by this fraction of the reserve."""
 
 
 class Usage(NamedTuple):
@@ -38,7 +37,7 @@ class Reclaimer:
         *,
         usage: Callable[[], Usage | None],
         step: Callable[[bytes], bytes | None],
-        reserve: int,
+        thresholds: Thresholds,
         scheduler: Scheduler,
         worker: Worker,
     ) -> None:
@@ -47,13 +46,13 @@ class Reclaimer:
         Args:
             usage: Measures the store. It returns None while a snapshot or a restore needs the free space.
             step: Runs ``RocksEngine.reclaim`` from a position.
-            reserve: The number of bytes that must stay free.
+            thresholds: The volume's thresholds.
             scheduler: Provides the time.
             worker: Runs the steps. They can take seconds, so it must have no other jobs.
         """
         self._usage = usage
         self._step = step
-        self._reserve = reserve
+        self._thresholds = thresholds
         self._scheduler = scheduler
         self._worker = worker
         self._position: bytes | None = None
@@ -83,13 +82,14 @@ class Reclaimer:
             self._worker.submit(partial(self._step, self._position), self._stepped)
 
     def _is_due(self, usage: Usage, free: int) -> bool:
-        if free < self._reserve:
+        limits = self._thresholds
+        if free < limits.reserve:
             return usage.applied_index != self._swept.applied_index
-        deleted, significant = self._keys_max - usage.keys, self._reserve // _GROWTH_DIVISOR
+        deleted = self._keys_max - usage.keys
         deleted_bytes = usage.size_bytes * deleted // max(1, self._keys_max)
-        if free < 2 * self._reserve:
-            return max(deleted_bytes, usage.size_bytes - self._size_min) >= significant
-        return deleted_bytes >= max(self._reserve // 2, usage.size_bytes // 4)
+        if free < limits.reclaim:
+            return max(deleted_bytes, usage.size_bytes - self._size_min) >= limits.sweep_growth
+        return deleted_bytes >= max(limits.sweep_deleted, usage.size_bytes // 4)
 
     def _stepped(self, position: bytes | None, error: KvnodeError | None) -> None:
         now, usage = self._scheduler.time(), self._usage()
@@ -99,7 +99,7 @@ class Reclaimer:
             pause_s = 0.0
             # Without new data, only a trickle of other entries has caused the sweep.
             change = 0 if usage is None else abs(usage.size_bytes - self._swept.size_bytes)
-            if change < self._reserve // 256:
+            if change < self._thresholds.futile_sweep:
                 pause_s = min(_FUTILE_PAUSE_FACTOR * (now - self._began_at), _PAUSE_S_MAX)
             self._not_before = now + max(PAUSE_S, pause_s)
         elif position == self._position:

@@ -9,6 +9,7 @@ import pytest
 from kvnode.agent import wait_for_space
 from kvnode.agent.wait_for_space import begin_waiting, wait_for_free_space
 from kvnode.errors import CorruptLog, DiskFailed, DiskFull, MustStop
+from kvnode.space.thresholds import Thresholds
 
 RESERVE = 16 << 20
 
@@ -20,8 +21,8 @@ def free(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     monkeypatch.setattr(wait_for_space, "INTERVAL_S", 0.001)
     monkeypatch.setattr(
         wait_for_space,
-        "_free_and_reserve",
-        lambda _: (looks.pop(0) if looks[1:] else looks[0], RESERVE),
+        "_measure",
+        lambda _: (looks.pop(0) if looks[1:] else looks[0], Thresholds(RESERVE)),
     )
     monkeypatch.delenv("_KVNODE_WAITS_FOR_ROOM", raising=False)
     return looks

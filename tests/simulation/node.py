@@ -21,6 +21,7 @@ from kvnode.raft.messages import Message
 from kvnode.raft.types import NodeId
 from kvnode.replica.replica import Replica
 from kvnode.replica.settings import ReplicaSettings
+from kvnode.space.thresholds import Thresholds
 from kvnode.space.volume import Volume
 from tests.simulation.checkers import NoInvariants, Violation
 from tests.support.builds import CURRENT, Build
@@ -181,7 +182,7 @@ class SimNode(Machine):
     def _start_replica(self) -> None:
         replica, raft = self.replica, self.replica.raft
         if self.build.is_current:
-            replica.node.volume = Volume(self._free_bytes, reserve=1)
+            replica.node.volume = Volume(self._free_bytes, Thresholds(1))
         self.invariants.began(raft.id, raft.log.base, raft.log.last_index)
         self.cluster.trace(f"{self.name} is {raft.id} boot {self.record.boot} {raft.describe()}")
         self.notify("started", self)

@@ -8,8 +8,9 @@ from typing import Any
 import pytest
 
 from kvnode.errors import DiskFailed, KvnodeError
-from kvnode.space.monitor import SETTLE_S, DiskSpaceMonitor, reserve_bytes
+from kvnode.space.monitor import SETTLE_S, DiskSpaceMonitor
 from kvnode.space.reclaimer import PAUSE_S, Reclaimer, Usage
+from kvnode.space.thresholds import Thresholds
 
 
 class Timer:
@@ -58,10 +59,14 @@ class Volume:
 def world() -> tuple[Loop, Volume, list[str], DiskSpaceMonitor]:
     loop, volume, messages = Loop(), Volume(1000), list[str]()
     watch = DiskSpaceMonitor(
-        free_bytes=volume.free_bytes, reserve=100, refuse=messages.append, pause=volume.paused.append,
-        scheduler=loop, worker=loop,
+        free_bytes=volume.free_bytes,
+        thresholds=Thresholds(100),
+        refuse=messages.append,
+        pause=volume.paused.append,
+        scheduler=loop,
+        worker=loop,
         measured=lambda _free: None,
-    )  # fmt: skip
+    )
     watch.start()
     return loop, volume, messages, watch
 
@@ -143,7 +148,7 @@ def test_stopped_monitor_reports_nothing(
 def test_the_reserve_is_a_quarter_of_a_small_volume_and_bounded_on_a_large_one(
     volume: int, reserve: int
 ) -> None:
-    assert reserve_bytes(volume) == reserve
+    assert Thresholds.of_volume(volume).reserve == reserve
 
 
 def test_writes_resume_if_little_more_than_the_reserve_stays_free(
@@ -176,7 +181,11 @@ def test_space_is_reclaimed_when_that_may_help(
 ) -> None:
     loop, usages, steps = Loop(), [Usage(1, 100, 600)], list[bytes]()
     reclaimer = Reclaimer(
-        usage=lambda: usages[-1], step=steps.append, reserve=100, scheduler=loop, worker=loop
+        usage=lambda: usages[-1],
+        step=steps.append,
+        thresholds=Thresholds(100),
+        scheduler=loop,
+        worker=loop,
     )
     reclaimer.poll(99)
     usages.append(usage)
@@ -190,9 +199,15 @@ def test_space_is_reclaimed_when_that_may_help(
 def test_reclaiming_may_borrow_a_quarter_of_the_reserve(free: int, is_rejecting: bool) -> None:
     loop = Loop()
     monitor = DiskSpaceMonitor(
-        free_bytes=lambda: free, reserve=100, refuse=str, pause=bool, scheduler=loop, worker=loop,
-        measured=int, is_reclaiming=lambda: True,
-    )  # fmt: skip
+        free_bytes=lambda: free,
+        thresholds=Thresholds(100),
+        refuse=str,
+        pause=bool,
+        scheduler=loop,
+        worker=loop,
+        measured=int,
+        is_reclaiming=lambda: True,
+    )
     monitor.start()
     assert monitor.is_rejecting == is_rejecting
 
@@ -205,8 +220,21 @@ def test_space_for_an_overdue_compaction_is_kept_free(
 ) -> None:
     loop = Loop()
     monitor = DiskSpaceMonitor(
-        free_bytes=lambda: 300, reserve=100, refuse=str, pause=bool, scheduler=loop, worker=loop,
-        measured=int, backlog_bytes=lambda: backlog,
-    )  # fmt: skip
+        free_bytes=lambda: 300,
+        thresholds=Thresholds(100),
+        refuse=str,
+        pause=bool,
+        scheduler=loop,
+        worker=loop,
+        measured=int,
+        backlog_bytes=lambda: backlog,
+    )
     monitor.start()
     assert (monitor.is_rejecting, monitor.full) == state
+
+
+def test_table_of_thresholds_is_in_descending_order() -> None:
+    table = vars(Thresholds(256 << 20))
+    values, amounts_at = list(table.values()), list(table).index("compaction")
+    for group in (values[:amounts_at], values[amounts_at:]):
+        assert group == sorted(group, reverse=True)

@@ -131,7 +131,7 @@ class Housekeeper:
         if node.write_refusal and node.store.staging() is not None:
             bytes_max //= _SHORT_LOG_DIVISOR
         elif node.write_refusal:  # on a small volume, the log alone can keep writes rejected
-            bytes_max = min(bytes_max, node.volume.reserve // 8)
+            bytes_max = min(bytes_max, node.volume.thresholds.short_log)
         if count <= settings.log_entries_max and log.bytes <= bytes_max:
             return 0
         half = min(node.store.applied_index, log.base.index + max(1, count // 2))

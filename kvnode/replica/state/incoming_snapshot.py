@@ -19,8 +19,6 @@ LOADED: Final = b"loaded"
 """Marks that the snapshot is in the next generation of the engine, unless that is current already."""
 DISCARDED: Final = b"discarded"
 """Marks that the store was emptied to make space for this snapshot or a later one (RC-79)."""
-_FREE_MIN_DIVISOR: Final = 6
-"""A stream fails below this fraction of the reserve, which is before the volume counts as full."""
 
 
 def write_marker(snapshots: SnapshotStore, meta: SnapshotMeta, marker: bytes) -> None:
@@ -70,7 +68,7 @@ class DirectSnapshot:
 
     def write(self, chunk: bytes) -> None:
         """Verify and load a chunk. Raises ``DiskFull`` while the log still has space."""
-        if self._volume.free_bytes() < self._volume.reserve // _FREE_MIN_DIVISOR:
+        if self._volume.free_bytes() < self._volume.thresholds.receive_snapshot:
             raise DiskFull("the snapshot does not fit on the volume")
         self._open().add(chunk)
 

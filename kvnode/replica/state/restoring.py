@@ -26,8 +26,6 @@ from kvnode.store.engine import Engine, EngineFactory
 
 UNPREPARED_PIECES_MAX: Final = 16
 """Maximum number of pieces (8 MiB) that a node may build in its reserved disk space."""
-_RESERVE_BYTES_PER_PIECE: Final = 4 << 20
-"""On a small volume, each of those pieces needs this much of the reserve."""
 _RELAY_S_MAX: Final = 300.0
 _SPACE_RETRY_S: Final = 0.1
 _SPACE_RETRIES: Final = 600
@@ -102,17 +100,16 @@ class Restorer:
         node.worker.submit(partial(self._state.prepare, source, since, can_defer=can_defer), done)
 
     def _has_space_for_copy(self) -> bool:
-        # With twice the reserve, the second copy does not cause writes to be rejected.
         return (
             self._node.volume.free_bytes() - self._state.unsettled_bytes
-            >= 2 * self._node.volume.reserve
+            >= self._node.volume.thresholds.restore_copy
         )
 
     def _fits(self, pieces: int) -> bool:
         """Return whether the rows that the final entry writes fit. A small restore may use the reserve."""
-        free = self._node.volume.free_bytes()
-        margin = self._node.volume.reserve
-        if pieces <= min(UNPREPARED_PIECES_MAX, max(1, margin // _RESERVE_BYTES_PER_PIECE)):
+        free, thresholds = self._node.volume.free_bytes(), self._node.volume.thresholds
+        margin = thresholds.reserve
+        if pieces <= min(UNPREPARED_PIECES_MAX, thresholds.restore_pieces):
             margin = min(margin, free // 2)
         return free - self._state.unsettled_bytes >= margin
 
@@ -190,9 +187,9 @@ class Restorer:
 
         def job() -> bool | None:
             """Return whether keys remain, or None to pause."""
-            if retries and volume.free_bytes() < volume.reserve // 2:
+            if retries and volume.free_bytes() < volume.thresholds.restore_move:
                 return None
-            return self._state.move_step(old, max(1, volume.reserve // 16))
+            return self._state.move_step(old, volume.thresholds.restore_step)
 
         def moved(has_more: bool | None, error: KvnodeError | None) -> None:
             if error is not None:

@@ -194,7 +194,8 @@ class _Reader:
         free = self._volume.free_bytes()
         if not self.has_begun:
             # A leader that was short of space before must still be able to copy its data elsewhere.
-            self.has_begun, self._free_min = True, min(self._volume.reserve, free) // 3
+            self.has_begun = True
+            self._free_min = min(self._volume.thresholds.send_snapshot, free // 3)
         if free < self._free_min:
             raise DiskNearlyFull("the leader's volume filled up while it was sending the snapshot")
         return next(self._dump, b"")

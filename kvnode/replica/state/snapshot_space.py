@@ -21,12 +21,6 @@ from kvnode.replica.state.incoming_snapshot import switch_to_empty
 from kvnode.replica.state.restoring import Restorer
 from kvnode.store.engine import Engine, EngineFactory
 
-_KEEP_DIVISOR: Final = 2
-"""The old state is kept if both states leave this fraction of the reserve free."""
-_FIT_DIVISOR: Final = 4
-"""A snapshot must leave this fraction of the reserve free. The leader may be using its own reserve."""
-_DISCARD_DIVISOR: Final = 32
-"""Creating the empty engine needs this fraction of the reserve."""
 _REQUEST_TIMEOUT_S: Final = 1.0
 
 
@@ -106,15 +100,15 @@ class SnapshotSpace:
         free: int | None,
         error: KvnodeError | None,
     ) -> None:
-        node, reserve = self._node, self._node.volume.reserve
+        node, thresholds = self._node, self._node.volume.thresholds
         if node.stopped:
             return
         if free is None:
             respond(error)
             return
-        can_discard = self._may_discard(last) and free >= reserve // _DISCARD_DIVISOR
+        can_discard = self._may_discard(last) and free >= thresholds.discard_state
         available = free + (node.store.engine.size_bytes() if can_discard else 0)
-        needed = size + reserve // _FIT_DIVISOR
+        needed = size + thresholds.accept_snapshot
         if available < needed:
             message = (
                 f"the leader's data needs {needed >> 10} KiB, but {node.transport.hello.name} has space for "
@@ -122,7 +116,7 @@ class SnapshotSpace:
             )
             self._shortage = (message, last.index)
             respond(DiskNearlyFull(message))
-        elif can_discard and (self.has_run_out or free < size + reserve // _KEEP_DIVISOR):
+        elif can_discard and (self.has_run_out or free < size + thresholds.keep_state):
             node.trace("state_discarded", {"index": last.index, "bytes": size, "free_bytes": free})
             self._discard_state(SnapshotMeta(last, node.raft.membership), respond)
         else:

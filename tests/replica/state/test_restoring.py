@@ -10,6 +10,7 @@ import pytest
 from kvnode.errors import DiskFull, DiskNearlyFull, KvnodeError
 from kvnode.raft.types import Index, LogId, SnapshotMeta
 from kvnode.replica.facade import Consistency
+from kvnode.space.thresholds import Thresholds
 from kvnode.space.volume import Volume
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.cluster import RaiseLevel
@@ -551,7 +552,7 @@ def tight(free: Callable[[], int] = lambda: RESERVE) -> tuple[Cluster, Machine, 
     leader = cluster.found().led_by(0)
     submit(cluster, leader, [RaiseLevel(2), KvSet(b"old/4", b"v")])
     follower = cluster.machines[2]
-    follower.replica.node.volume = Volume(free, RESERVE)
+    follower.replica.node.volume = Volume(free, Thresholds(RESERVE))
     return cluster, leader, follower
 
 
@@ -600,7 +601,7 @@ def test_keys_that_cannot_be_deferred_need_free_space(ttl_ns: int, is_rejected: 
 @pytest.mark.parametrize(("count", "is_rejected"), [(2, False), (3, True)])
 def test_few_pieces_may_use_a_small_reserve(count: int, is_rejected: bool) -> None:
     cluster, leader, follower = tight()
-    follower.replica.node.volume = Volume(lambda: 7 << 20, reserve=8 << 20)
+    follower.replica.node.volume = Volume(lambda: 7 << 20, Thresholds(8 << 20))
     submit(cluster, leader, pieces([key_row(b"%d" % number) for number in range(9)], 1)[:count])
     completion = Completion()
     leader.replica.await_restore_prepared(3.0, completion)

@@ -16,6 +16,7 @@ from kvnode.replica.membership.promotion import LearnerProgress
 from kvnode.replica.requests import intake
 from kvnode.replica.state import incoming_snapshot, recovery
 from kvnode.replica.state.snapshot_space import SnapshotSpace
+from kvnode.space.thresholds import Thresholds
 from kvnode.space.volume import UNLIMITED, Volume
 from kvnode.store.commands.kv import KvSet
 from tests.replica.state.followers import assert_identical, behind, caught_up
@@ -29,7 +30,7 @@ CAPACITY = 100_000
 
 def limit(machine: Machine, capacity: int = CAPACITY) -> None:
     machine.replica.node.volume = Volume(
-        lambda: capacity - machine.engines.used_bytes(), CAPACITY // 4
+        lambda: capacity - machine.engines.used_bytes(), Thresholds(CAPACITY // 4)
     )
 
 
@@ -95,7 +96,9 @@ def test_nothing_is_sent_or_discarded_if_the_snapshot_cannot_fit() -> None:
 def test_stream_that_runs_out_of_space_is_deleted_and_retried_less_often() -> None:
     cluster, leader, late = nearly_full()
     cluster.until(lambda: not late.replica.store.applied_index)
-    late.replica.node.volume = Volume(lambda: CAPACITY - 2 * late.engines.used_bytes(), 1000)
+    late.replica.node.volume = Volume(
+        lambda: CAPACITY - 2 * late.engines.used_bytes(), Thresholds(1000)
+    )
     cluster.run(25.0)
     assert len(leader.events("snapshot_sending")) == 5, "after pauses of 1, 2, 4 and 8 s"
     assert late.engines.used_bytes() == 0
@@ -106,7 +109,7 @@ def test_stream_that_runs_out_of_space_is_deleted_and_retried_less_often() -> No
 def test_leader_ends_a_stream_that_fills_its_own_volume() -> None:
     cluster, leader, late = nearly_full()
     free = iter([1000])
-    leader.replica.node.volume = Volume(lambda: next(free, 100), 1000)
+    leader.replica.node.volume = Volume(lambda: next(free, 100), Thresholds(1000))
     cluster.until(lambda: caught_up(leader, late))
     assert "leader's volume filled up" in leader.events("snapshot_send_failed")[-1]["error"]
 
@@ -230,7 +233,10 @@ def test_restore_is_rejected_if_an_agent_lacks_space(through: int) -> None:
     cluster.run(1.0)
     for piece in pieces([key_row(b"%d" % number) for number in range(9)], 1)[:3]:
         cluster.submit(leader, piece)
-    for volume, error in ((Volume(lambda: 1, 1000), DiskNearlyFull), (UNLIMITED, type(None))):
+    for volume, error in (
+        (Volume(lambda: 1, Thresholds(1000)), DiskNearlyFull),
+        (UNLIMITED, type(None)),
+    ):
         agent.replica.node.volume, completion = volume, Completion()
         cluster.machines[through].replica.await_restore_prepared(3.0, completion)
         cluster.run(1.0)

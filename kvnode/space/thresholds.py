@@ -1,0 +1,74 @@
+"""The table of all disk-space thresholds. No other module computes a value from the reserve."""
+
+from __future__ import annotations
+
+from typing import Final
+
+_RESERVE_BYTES_MAX: Final = 256 << 20
+
+
+class Thresholds:
+    """Byte counts that derive from the reserve. Each of the two groups is in descending order."""
+
+    def __init__(self, reserve: int) -> None:  # noqa: PLR0915  # one table
+        """Derive all values from the number of bytes that must stay free."""
+        # -- levels of free space -------------------------------------------------------------------
+        self.poll_often = 4 * reserve
+        """Below: checks are more frequent, so that the writes between two of them fit into the reserve."""
+        self.reclaim = 2 * reserve
+        """Below: a sweep starts after every ``sweep_growth``."""
+        self.restore_copy = 2 * reserve
+        """A restore builds a second copy of the keys only if that leaves this much."""
+        self.resume_writes = reserve * 5 // 4
+        """Above: rejected writes resume immediately. The gap to the reserve prevents flapping."""
+        self.upload = reserve * 9 // 8
+        """A request body that is spooled to disk must leave this much."""
+        self.reserve = reserve
+        """Below: writes that add data are rejected. The rest is for votes, deletes and compactions."""
+        self.sweep_floor = reserve * 3 // 4
+        """A running sweep may borrow from the reserve down to here before writes are rejected."""
+        self.keep_state = reserve // 2
+        """A follower keeps its old state during a snapshot only if both states leave this much (RC-79)."""
+        self.restore_move = reserve // 2
+        """Below: a restore pauses moving its deferred keys."""
+        self.restart = reserve // 2
+        """After a write has failed on a full volume, the node waits for this much to open its data."""
+        self.send_snapshot = reserve // 3
+        """Below: a leader ends any snapshot stream, because the stream retains replaced files."""
+        self.accept_snapshot = reserve // 4
+        """An offered snapshot must leave this much. The leader may be using its own reserve."""
+        self.receive_snapshot = reserve // 6
+        """Below: an incoming snapshot is dropped."""
+        self.resume_entries = reserve * 5 // 32
+        """Above: a full node accepts log entries again."""
+        self.full = reserve // 8
+        """Below: no log entry is accepted. At most 32 MiB: the log's next segment and one write buffer."""
+        self.discard_state = reserve // 32
+        """Below: the state cannot be discarded, because the empty engine needs space too."""
+
+        # -- amounts --------------------------------------------------------------------------------
+        self.compaction = reserve // 2
+        """The part of the reserve that is meant for compactions."""
+        self.sweep_deleted = reserve // 2
+        """However much is free, deleting this much starts a sweep if it is a quarter of the state."""
+        self.sweep_growth = reserve // 8
+        """The growth or deletion that starts a sweep below ``reclaim``."""
+        self.short_log = reserve // 8
+        """The log's size limit while writes are rejected."""
+        self.write_buffer = reserve // 16
+        """The largest write buffer. A compaction writes up to a dozen of them before it removes any."""
+        self.restore_step = max(1, reserve // 16)
+        """The deferred keys that a restore moves at a time."""
+        self.restore_window = reserve // 32
+        """How far a restore may run ahead of a voter. A piece is on the voter's disk up to four times, in
+        logs and tables, before a check finds that its space is short.
+        """
+        self.futile_sweep = reserve // 256
+        """A sweep that changes the state's size by less is followed by a longer pause."""
+        self.restore_pieces = max(1, reserve >> 22)
+        """The number of pieces that a small restore may build inside the reserve: one per 4 MiB."""
+
+    @staticmethod
+    def of_volume(size_bytes: int) -> Thresholds:
+        """Return the thresholds of a volume, whose reserve is a quarter of it and at most 256 MiB."""
+        return Thresholds(min(_RESERVE_BYTES_MAX, size_bytes // 4))
