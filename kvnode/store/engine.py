@@ -167,6 +167,22 @@ class Engine(ReadableEngine, Protocol):
     Keys must not be empty. Keys that start with eight 0xff bytes are reserved for the engine.
     """
 
+    @property
+    def has_patches(self) -> bool:
+        """Whether ``writing`` has stored some keys as patches of their previous rows, to save space.
+
+        Reads are unaffected. No key may be written until ``merge_patches`` has removed the patches, which
+        survive a restart.
+        """
+        ...
+
+    def merge_patches(self) -> None:
+        """Run one step of rewriting the patched rows, in limited disk space. Slow; any thread may call it.
+
+        No other write may happen meanwhile. A step that lacks space waits briefly and does nothing.
+        """
+        ...
+
     def write(self, batch: Sequence[Write]) -> None:
         """Apply all writes in order and atomically.
 

@@ -268,11 +268,14 @@ class PrecomputedTree(PrecomputedEntry):
 class PrecomputedCommand(PrecomputedEntry):
     """Any precomputed command other than a tree delete. It is discarded if a row that it read changes."""
 
-    __slots__ = ("_changed", "_read", "_result")
+    __slots__ = ("_bytes_max", "_changed", "_read", "_result")
 
-    def __init__(self, engine: Engine, meta: Meta, command: Command, at: int) -> None:
-        """Start to precompute the command for log index ``at``."""
+    def __init__(
+        self, engine: Engine, meta: Meta, command: Command, at: int, bytes_max: int
+    ) -> None:
+        """Start to precompute the command for log index ``at``, unless it writes over ``bytes_max``."""
         super().__init__(engine, meta, command, at)
+        self._bytes_max = bytes_max
         self._read = _TrackedSnapshot(self._snapshot, engine)
         self._changed: set[bytes] = set()
         """The raw keys that were written since the snapshot."""
@@ -283,7 +286,7 @@ class PrecomputedCommand(PrecomputedEntry):
         written.read_from(self._read)
         outcome = HANDLERS[type(self.command)](written, self._index, self.command)
         while not isinstance(outcome, Result):
-            if written.memory_bytes() > MEMORY_BYTES_MAX:
+            if written.memory_bytes() > MEMORY_BYTES_MAX or written.handled_bytes > self._bytes_max:
                 outcome.close()
                 yield from self.free()
                 return None

@@ -63,6 +63,9 @@ DIGESTS_KEPT: Final = 1 << 15
 SMALL_BATCH_ROWS_MAX: Final = 2000
 """Batches with more rows than this are written to the engine in steps."""
 
+SMALL_BATCH_BYTES_MAX: Final = 1024 * 1024
+"""Batches with more ``handled_bytes`` than this are also written in steps, which limits their disk space."""
+
 SPILL_BYTES: Final = 64 * 1024 * 1024
 """A batch that needs more memory than this is moved to a temporary file (see ``spill``)."""
 
@@ -208,6 +211,8 @@ class Store(ReadableStore):
         """
         if not entries:
             return []
+        if self.engine.has_patches:
+            yield from self.merging_patches()
         meta = self._meta
         first = meta.applied_index + 1 if meta.applied_index else entries[0][0]
         batch = Batch(self.engine, meta, self._quotas)
@@ -264,6 +269,15 @@ class Store(ReadableStore):
             self.leftovers.append(precomputed.free())
         return results
 
+    def merging_patches(self) -> Steps[None]:
+        """Finish rewriting the keys of a committed entry (``Engine.has_patches``).
+
+        ``applying`` does this before the next batch at the latest.
+        """
+        engine = self.engine
+        while engine.has_patches:
+            yield engine.merge_patches
+
     def _in_bounded_memory(self, batch: Batch, steps: Steps[Result]) -> Steps[Result]:
         """Run the steps of a handler, and spill its writes whenever they exceed ``SPILL_BYTES``."""
         with closing(steps):
@@ -289,7 +303,11 @@ class Store(ReadableStore):
             batch.writes(meta)
             yield from batch.spilling(self._create_scratch)
             yield from self.engine.writing(SortedWrites(batch.spill.writes()), batch.staged_rows)
-        elif len(batch.overlay) <= SMALL_BATCH_ROWS_MAX and batch.staged_rows is None:
+        elif (
+            len(batch.overlay) <= SMALL_BATCH_ROWS_MAX
+            and batch.handled_bytes <= SMALL_BATCH_BYTES_MAX
+            and batch.staged_rows is None
+        ):
             self.engine.write(list(batch.writes(meta)))
         else:
             yield from self.engine.writing(batch.writes(meta), batch.staged_rows)
@@ -379,17 +397,20 @@ class Store(ReadableStore):
                     yield
         return None
 
-    def precompute(self, command: Command, at: int) -> PrecomputedEntry:
+    def precompute(
+        self, command: Command, at: int, bytes_max: int = sys.maxsize
+    ) -> PrecomputedEntry:
         """Start to precompute entry ``at``, discarding any earlier precomputation.
 
         No entry may be in progress. The caller runs the returned object's ``steps`` in the background.
-        The result is used only if the entry is applied as a batch of its own.
+        The result is used only if the entry is applied as a batch of its own, and if it writes at most
+        ``bytes_max`` bytes of records, which the engine must store whole.
         """
         self.discard_precomputed()
         if isinstance(command, KvDeleteTree):
             self._precomputed = PrecomputedTree(self.engine, self._meta, command, at)
         else:
-            self._precomputed = PrecomputedCommand(self.engine, self._meta, command, at)
+            self._precomputed = PrecomputedCommand(self.engine, self._meta, command, at, bytes_max)
         return self._precomputed
 
     @property

@@ -56,6 +56,8 @@ class FullCluster(Cluster):
         self._stack, self._mib = stack, mib
         self._value = partial(value, kind, min(400_000, 2000 * mib))
         self._seeds = count()
+        self.environment: dict[str, str] = {}
+        """The variables of the nodes that are added."""
         self.acknowledged: dict[int, int] = {}
         """The seed of each key's value."""
         self._retried: set[int] = set()
@@ -73,7 +75,7 @@ class FullCluster(Cluster):
             self._stack.callback(volume.delete)
             node = SandboxNode(
                 name, machine.directory / name, HTTP_PORT + number, PEER_PORT + number, flags,
-                machine=machine, volume=volume,
+                environment=self.environment, machine=machine, volume=volume,
             )  # fmt: skip
             self._stack.callback(node.kill)
             self.nodes.append(node)

@@ -51,7 +51,7 @@ async def test_failed_check_releases_a_gigabyte_of_locks(tmp_path: Path) -> None
         term, follower = await cluster.highest_term(), cluster.others(leader)[0]
         record["Check"]["Status"] = "critical"
         failing = asyncio.ensure_future(http.put(leader.url + "/v1/catalog/register", json=record))
-        await cluster.until(lambda: any(follower.data.glob("state/*/batch-*")), "a spill")
+        await cluster.until(lambda: any(follower.data.glob("state/*/batch-*")), "an SST file")
         follower.kill()
         follower.start()
         (await failing).close()  # it may time out

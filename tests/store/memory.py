@@ -6,7 +6,6 @@ unflushed batches, as RocksDB can.
 
 from __future__ import annotations
 
-import weakref
 from bisect import bisect_left
 from collections.abc import Collection, Iterable, Sequence
 
@@ -112,6 +111,7 @@ class MemoryEngine:
     """An ordered map in memory, see ``Engine``."""
 
     __slots__ = ("_closed", "_disk", "_rows", "get")
+    has_patches = False
 
     def __init__(self, disk: MemoryDisk | None = None) -> None:
         """Load the contents of ``disk``. Without a disk, the engine is empty and nothing survives a
@@ -156,10 +156,11 @@ class MemoryEngine:
         return 0 if self._closed else sum(len(k) + len(v) for k, v in dict.items(self._rows))
 
     def scratch(self) -> ScratchFile:
-        """Create temporary storage in memory."""
-        scratch = ScratchFile(None, lambda error, _: error)
-        weakref.finalize(scratch, scratch._db.close)  # a simulated crash abandons it
-        return scratch
+        """Create temporary storage, which is in memory unless it grows large."""
+        return ScratchFile(None, self.get, lambda error, _: error)
+
+    def merge_patches(self) -> None:
+        """Do nothing, because rows are always written whole."""
 
     def delete_range(self, start: bytes, stop: bytes) -> None:
         """Delete a range as a batch of its own, which a crash can lose."""

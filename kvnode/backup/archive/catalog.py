@@ -308,7 +308,7 @@ class CatalogRecordReader:
 
     def finish(self) -> ArchivedCatalog:
         """Return the external nodes and the members."""
-        for node in self._catalog:  # SQLite may yield a replaced row again, which is harmless here
+        for node in self._catalog:
             self._finish_node(node)
         return self._catalog
 

@@ -1,40 +1,35 @@
-"""Sorted temporary tables, so that a restore does not hold the records of an archive in memory.
-
-They are an SQLite database in a deleted file, with one transaction that is never committed. So a small
-archive stays in SQLite's cache, and nothing remains after a crash.
-"""
+"""Sorted temporary tables, so that a restore does not hold the records of an archive in memory."""
 
 from __future__ import annotations
 
 import pickle
-import sqlite3
-import tempfile
-import weakref
 from collections.abc import Callable, Iterator
 from typing import Final, Generic, TypeVar
 
+from kvnode.disk.paged_map import CACHE_BYTES, PagedMap
 from kvnode.errors import DiskNearlyFull
 
 V = TypeVar("V")
 
-CACHE_BYTES: Final = 16 << 20
 _STEP_BYTES: Final = 1 << 20
 _ROW_OVERHEAD: Final = 32
 
 
+def _unusable(error: OSError) -> DiskNearlyFull:
+    return DiskNearlyFull(f"cannot store the records of the archive: {error}")
+
+
 class Scratch:
-    """The database, which is freed with its last table. One thread may use it at a time."""
+    """The rows of all tables, which are freed with the last table. One thread may use it at a time.
+
+    Every method raises ``DiskNearlyFull`` if the temporary file cannot be used.
+    """
 
     def __init__(
         self, directory: str = "", reserve: Callable[[int], None] = lambda _: None
     ) -> None:
         """Use ``directory``, or the system's. ``reserve`` raises if more bytes may not be written."""
-        if directory:
-            with tempfile.NamedTemporaryFile(dir=directory) as file:
-                self._database = _open(file.name)
-        else:
-            self._database = _open("")
-        weakref.finalize(self, self._database.close)
+        self._rows = PagedMap(directory or None)
         self._reserve = reserve
         self._free_bytes = CACHE_BYTES // 2
         self._tables = 0
@@ -44,29 +39,31 @@ class Scratch:
         self._tables += 1
         return self._tables.to_bytes(4, "big")
 
-    def execute(self, statement: str, *values: bytes) -> sqlite3.Cursor:
-        """Run a statement. Raises ``DiskNearlyFull`` if the file cannot be written."""
+    def get(self, key: bytes) -> bytes | None:
+        """Return the value of a row, or None."""
         try:
-            return self._database.execute(statement, values)
-        except sqlite3.OperationalError as error:
-            raise DiskNearlyFull(f"cannot store the records of the archive: {error}") from error
+            return self._rows.get(key)
+        except OSError as error:
+            raise _unusable(error) from error
 
-    def put(self, key: bytes, value: bytes) -> None:
-        """Insert or replace a row."""
-        self._free_bytes -= 2 * len(key) + len(value) + _ROW_OVERHEAD
+    def values(self, prefix: bytes) -> Iterator[bytes]:
+        """Yield the values under a prefix in key order."""
+        try:
+            for _, value in self._rows.scan(prefix, prefix + b"\xff"):
+                yield value
+        except OSError as error:
+            raise _unusable(error) from error
+
+    def put(self, key: bytes, value: bytes | None) -> None:
+        """Insert or replace a row, or remove it if ``value`` is None."""
+        self._free_bytes -= 2 * len(key) + len(value or b"") + _ROW_OVERHEAD
         if self._free_bytes < 0:
             self._reserve(_STEP_BYTES - self._free_bytes)
             self._free_bytes = _STEP_BYTES
-        self.execute("REPLACE INTO records VALUES (?, ?)", key, value)
-
-
-def _open(path: str) -> sqlite3.Connection:
-    database = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
-    database.executescript(
-        f"PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA cache_size = -{CACHE_BYTES >> 10};"
-        "BEGIN; CREATE TABLE records (key BLOB PRIMARY KEY, value BLOB)"
-    )
-    return database
+        try:
+            self._rows.put(key, value)
+        except OSError as error:
+            raise _unusable(error) from error
 
 
 class Table(Generic[V]):
@@ -82,29 +79,21 @@ class Table(Generic[V]):
 
     def get(self, key: bytes) -> V | None:
         """Return a record, or None."""
-        row = self._at("SELECT value", key).fetchone()
-        return None if row is None else pickle.loads(row[0])
+        value = self.scratch.get(self._prefix + key)
+        return None if value is None else pickle.loads(value)
 
     def discard(self, key: bytes) -> None:
         """Remove a record if it exists."""
-        self._at("DELETE", key)
+        self.scratch.put(self._prefix + key, None)
 
     def __setitem__(self, key: bytes, record: V) -> None:
         self.scratch.put(self._prefix + key, pickle.dumps(record))
 
     def __contains__(self, key: object) -> bool:
-        return isinstance(key, bytes) and self._at("SELECT 1", key).fetchone() is not None
+        return isinstance(key, bytes) and self.scratch.get(self._prefix + key) is not None
 
     def __iter__(self) -> Iterator[V]:
-        for (value,) in self._all("value", "ORDER BY key"):
-            yield pickle.loads(value)
+        return map(pickle.loads, self.scratch.values(self._prefix))
 
     def __bool__(self) -> bool:
-        return self._all("1", "LIMIT 1").fetchone() is not None
-
-    def _at(self, verb: str, key: bytes) -> sqlite3.Cursor:
-        return self.scratch.execute(f"{verb} FROM records WHERE key = ?", self._prefix + key)
-
-    def _all(self, column: str, clause: str) -> sqlite3.Cursor:
-        statement = f"SELECT {column} FROM records WHERE key >= ? AND key < ? {clause}"
-        return self.scratch.execute(statement, self._prefix, self._prefix + b"\xff")
+        return next(self.scratch.values(self._prefix), None) is not None

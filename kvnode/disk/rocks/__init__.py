@@ -13,6 +13,7 @@ The other modules:
 
 - ``lock`` opens an engine on a file system without locks.
 - ``batches`` builds large batches in steps. Very large ones become an SST file (``table``, ``sorting``).
+- ``scratch`` holds the writes of a batch that outgrows memory, and ``patches`` limits its disk space.
 - ``bulk`` loads a snapshot, and ``reclaim`` frees the space of deleted and overwritten rows.
 - ``row_cache`` caches individual keys in the spare memory that ``memory`` finds.
 - ``deleted_ranges`` lets scans skip deleted rows.

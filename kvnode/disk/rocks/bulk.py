@@ -78,3 +78,4 @@ class SstBulkWriter:
         self._file.finish()
         self._file = None
         self._ingest([self._path])
+        self._path.unlink(missing_ok=True)

@@ -20,14 +20,15 @@ has the newest applied index but a hole in the middle. ``Milestones`` detects th
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Callable, Collection, Iterable, Sequence
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from itertools import islice
 from operator import itemgetter
 from pathlib import Path
 from threading import Lock
-from time import perf_counter
+from time import perf_counter, sleep
 from typing import Any, Final
 
 from rocksdict import (
@@ -49,7 +50,22 @@ from kvnode.disk.rocks.deleted_ranges import DeletedRanges
 from kvnode.disk.rocks.file_check import check_records
 from kvnode.disk.rocks.lock import open_anywhere
 from kvnode.disk.rocks.memory import spare_bytes
-from kvnode.disk.rocks.milestones import INTERNAL_PREFIX, Milestones
+from kvnode.disk.rocks.milestones import (
+    HAS_PATCHES,
+    INTERNAL_PREFIX,
+    NEWEST_MILESTONE,
+    NUMBER,
+    Milestones,
+)
+from kvnode.disk.rocks.patches import (
+    PATCHES,
+    PATCHES_END,
+    Patcher,
+    may_be_patched,
+    patched,
+    with_patch,
+    with_patches,
+)
 from kvnode.disk.rocks.priority import lower_compaction, yield_gil
 from kvnode.disk.rocks.reclaim import COMPACTION_FILES, backlog_bytes, next_step
 from kvnode.disk.rocks.row_cache import RowCache
@@ -87,6 +103,15 @@ which would take 0.6 s.
 """
 TABLE_NAME: Final = "batch"
 """The name prefix of SST files that are being written. RocksDB ignores these files."""
+_MERGE_BATCH_BYTES: Final = 256 * 1024
+"""Patched rows are rewritten in batches of this size, because a write holds the GIL."""
+_MERGE_SWEEP_BUFFERS: Final = 32
+"""With less free space than this many write buffers, a merge frees the rows that each step has replaced."""
+_MERGE_BUFFERS_MIN: Final = 8
+"""With less free space than this many write buffers, a merge waits, because a sweep needs the rest.
+Files that a long read retains count for up to half, so that a snapshot stream reaches its own limit and ends.
+"""
+_MERGE_WAIT_S: Final = 0.05
 
 
 def _file_bytes(config: Config) -> int:
@@ -216,17 +241,23 @@ class RocksSnapshot:
     before that.
     """
 
-    __slots__ = ("_engine", "_iterator", "_rows", "_writes")
+    __slots__ = ("_engine", "_has_patches", "_iterator", "_rows", "_writes")
 
     def __init__(self, engine: RocksEngine, database: Any) -> None:
         """Capture the current state of ``engine``, whose RocksDB handle is ``database``."""
         self._engine = engine
-        self._iterator: Any = database.iter()
+        # Another thread may remove the patches meanwhile, so the iterator's rows must not be older.
+        self._has_patches = engine.has_patches
         self._rows: Any = database.snapshot()
+        self._iterator: Any = database.iter()
         self._writes = engine.writes
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key, or None if it does not exist."""
+        row = self._stored(key)
+        return with_patch(key, row, self._stored) if self._has_patches else row
+
+    def _stored(self, key: bytes) -> bytes | None:
         rows = _require_open(self._rows)
         try:
             value: bytes = rows[key]
@@ -239,13 +270,14 @@ class RocksSnapshot:
     def scan(self, start: bytes, stop: bytes | None, *, reverse: bool = False) -> Rows:
         """Yield the rows in ``[start, stop)``."""
         engine, iterator = self._engine, _require_open(self._iterator)
-        if engine.writes == self._writes:
+        if not self._has_patches and engine.writes == self._writes:
             rows = engine.scan(start, stop, reverse=reverse)
             if engine.writes == self._writes:  # another thread may have written in the meantime
                 return rows
-        return engine.walk(
+        rows = engine.walk(
             iterator, start, INTERNAL_PREFIX if stop is None else stop, reverse=reverse
         )
+        return with_patches(rows, self._stored) if self._has_patches else rows
 
     def close(self) -> None:
         """Release the view."""
@@ -258,22 +290,27 @@ class RocksEngine:
     """Implements ``kvnode.store.engine.Engine`` on a RocksDB directory.
 
     Attributes:
+        has_patches: See ``Engine``.
         path: The directory.
         snapshots: The open snapshots.
         writes: The number of writes that have started.
     """
 
     __slots__ = (
+        "_can_link",
         "_closed",
         "_config",
         "_db",
         "_gaps",
+        "_merge_from",
+        "_merge_sweep",
         "_milestones",
         "_on_close",
         "_on_corrupt",
         "_recent",
         "_reclaiming",
         "_tables",
+        "has_patches",
         "path",
         "snapshots",
         "writes",
@@ -310,6 +347,11 @@ class RocksEngine:
         self._config = config
         self._reclaiming = Lock()
         self._tables = 0
+        self._can_link = True
+        self._merge_from = PATCHES
+        """The first patch that is not known to be merged."""
+        self._merge_sweep: bytes | None = None
+        """The position of the sweep that the merge is running, if any."""
         self.writes = 0
         self.snapshots: set[RocksSnapshot] = set()
         self._gaps = DeletedRanges()
@@ -326,6 +368,7 @@ class RocksEngine:
             raise _open_error(error, path) from error
         try:
             newest = Milestones.read(self._db, path)
+            suffix: bytes = (self._db.get(NEWEST_MILESTONE) or b"")[NUMBER.size :]
         except Exception as error:
             self.close()  # after a quarantine, a new engine is created at the same path
             if isinstance(error, CorruptLog):
@@ -335,6 +378,8 @@ class RocksEngine:
         self._milestones = Milestones(
             max(config.write_buffer_bytes, WRITE_BUFFER_BYTES_MIN), newest
         )
+        self._milestones.suffix = suffix
+        self.has_patches = suffix == HAS_PATCHES
 
     def failed(self, error: Exception, what: str) -> MustStop:
         """Translate an error. Corruption also goes to ``on_corrupt``, in case the caller swallows it."""
@@ -349,6 +394,11 @@ class RocksEngine:
         if cached is not None:
             return cached
         try:
+            if self.has_patches:
+                # Read the patch first. If another thread removes it before that, the row is rewritten.
+                patch: bytes | None = self._db.get(PATCHES + key)
+                if patch is not None:
+                    return patched(key, self._db.get(key), patch)
             value: bytes | None = self._db.get(key)
         except Exception as error:
             raise self.failed(error, "the state engine could not be read") from error
@@ -359,6 +409,8 @@ class RocksEngine:
         """Yield the rows in ``[start, stop)``."""
         if stop is None:
             stop = INTERNAL_PREFIX
+        if self.has_patches and may_be_patched(start, stop):
+            return self._scan_with_patches(start, stop, reverse=reverse)
         batches = self._gaps.batches
         if not reverse:
             start = self._gaps.skip(start)
@@ -381,6 +433,18 @@ class RocksEngine:
         except Exception as error:
             raise self.failed(error, "the state engine could not be scanned") from error
         return _rows(iterator, start, stop, self.failed, reverse=reverse)
+
+    def _scan_with_patches(self, start: bytes, stop: bytes, *, reverse: bool) -> Rows:
+        with closing(self.snapshot()) as snapshot:
+            yield from snapshot.scan(start, stop, reverse=reverse)
+
+    def _stored(self, key: bytes) -> bytes | None:
+        """Return a row without caching it or applying its patch."""
+        try:
+            row: bytes | None = self._db.get(key)
+        except Exception as error:
+            raise self.failed(error, "the state engine could not be read") from error
+        return row
 
     def verify_rows(self, start: bytes, bytes_max: int) -> tuple[bytes | None, int]:
         """Read about ``bytes_max`` bytes of rows without caching them. May run on any thread.
@@ -470,12 +534,12 @@ class RocksEngine:
                 yield from self._write_table(batch)
                 return
             writes = WriteBatch(raw_mode=True)
-            size = 0
+            size, size_max = 0, min(TABLE_BYTES, 4 * _file_bytes(self._config))
             rows = iter(batch if len(batch) * WRITE_OVERHEAD < TABLE_BYTES else ())
-            while size < TABLE_BYTES and (part := list(islice(rows, PART_ROWS))):
+            while size < size_max and (part := list(islice(rows, PART_ROWS))):
                 size += add_rows(writes, part)
                 yield
-            if 0 < size < TABLE_BYTES:
+            if 0 < size < size_max:
                 self._commit(writes, size)
                 self._update_caches(batch)
             else:
@@ -491,6 +555,7 @@ class RocksEngine:
         table = self._new_table()
         try:
             yield from table.add(batch)
+            table.hand_over()
             yield partial(self._complete, table)
         except BaseException as error:
             table.close()
@@ -504,28 +569,105 @@ class RocksEngine:
 
         Earlier writes are flushed first, so a crash still cannot lose a batch in the middle.
         """
-        with closing(self._new_table()) as table:
-            yield from table.add(batch)
+        # The files below may delete a row, which then cannot be patched.
+        patcher = Patcher(self._stored, _file_bytes(self._config))
+        rows = batch if below else map(patcher.convert, batch)
+        with ExitStack() as stack:
+            table = stack.enter_context(closing(self._new_table()))
+            files = [table]
+            if isinstance(batch, SortedWrites):
+                remaining = iter(rows)
+                while part := list(islice(remaining, PART_ROWS)):
+                    if patcher.has_patched and len(files) == 1:  # patches sort after all other rows
+                        files.insert(0, stack.enter_context(closing(self._new_table())))
+                    add_rows(files[0].rows, [row for row in part if row[0] >= PATCHES])
+                    add_rows(table.rows, [row for row in part if row[0] < PATCHES])
+                    yield
+            else:
+                yield from table.add(rows)
             # An overlapping write keeps the file in level 0. In a lower level, it could be compacted with
             # the whole engine in one step.
             self._commit(WriteBatch(raw_mode=True), WRITE_OVERHEAD)
-            self._milestones.mark_table(table.rows)
-            yield partial(self._complete, table)
-            self._ingest([each.path for each in (*below, table)])
+            suffix = HAS_PATCHES if patcher.has_patched else b""
+            self._milestones.mark_table(table.rows, suffix)
+            for file in files:
+                file.hand_over()
+                yield partial(self._complete, file)
+            self._ingest([each.path for each in (*below, *files)])
             self._milestones.table_ingested()
+            self._milestones.suffix, self.has_patches = suffix, patcher.has_patched
 
     def _ingest(self, paths: list[Path]) -> None:
+        """Ingest files atomically. Without hard links RocksDB copies them, and the caller removes them."""
         options = IngestExternalFileOptions()
-        options.set_move_files(True)
+        options.set_move_files(self._can_link)
         self.writes += 1
-        self._db.ingest_external_file([str(path) for path in paths], options)
+        try:
+            self._db.ingest_external_file([str(path) for path in paths], options)
+        except Exception as error:
+            # RocksDB falls back to a copy itself, but not after EPERM, which is what Linux reports.
+            if not self._can_link or "while link file" not in str(error):
+                raise
+            self._can_link = False
+            self._ingest(paths)
         self._gaps.forget()
         self._recent.forget()
 
+    def merge_patches(self) -> None:
+        """Run one step of rewriting the patched rows; see ``Engine``.
+
+        The steps alternate between rewriting one write buffer of rows and, if space is short, a sweep that
+        frees the replaced rows. The patches are removed at the end, so a restart begins again.
+        """
+        try:
+            self._merge_step(shutil.disk_usage(self.path).free)
+        except MustStop:
+            raise
+        except Exception as error:
+            raise self.failed(error, "the state engine could not be written") from error
+
+    def _merge_step(self, free: int) -> None:
+        buffer = max(self._config.write_buffer_bytes, WRITE_BUFFER_BYTES_MIN)
+        if (after := self._merge_sweep) is not None:
+            position = self.reclaim(after, free)
+            self._merge_sweep = None if position == after else position
+            return
+        needed = _MERGE_BUFFERS_MIN * buffer
+        if free + min(self._retained_bytes(), needed // 2) < needed:
+            sleep(_MERGE_WAIT_S)  # for a long read that retains files, or for an operator
+        else:
+            self._rewrite_patched_rows(buffer)
+        is_behind = self.backlog_bytes() > 0  # further writes would make RocksDB stall them
+        if self.has_patches and (is_behind or free < _MERGE_SWEEP_BUFFERS * buffer):
+            self._merge_sweep = b""
+
+    def _rewrite_patched_rows(self, bytes_max: int) -> None:
+        """Rewrite about ``bytes_max`` bytes of rows. After the last one, remove all patches."""
+        writes, size = WriteBatch(raw_mode=True), 0
+        with closing(
+            self.walk(self._db.iter(), self._merge_from, PATCHES_END, reverse=False)
+        ) as rows:
+            for patch_key, patch in rows:
+                if size >= _MERGE_BATCH_BYTES:
+                    self._commit(writes, size)
+                    bytes_max -= size
+                    if bytes_max <= 0:
+                        self._merge_from = patch_key
+                        return
+                    writes, size = WriteBatch(raw_mode=True), 0
+                key = patch_key[len(PATCHES) :]
+                row = self._stored(key)
+                if (record := patched(key, row, patch)) != row:
+                    size += add_rows(writes, [(key, record)])
+                yield_gil()
+        writes.delete_range(PATCHES, PATCHES_END)
+        self._milestones.suffix = b""
+        self._commit(writes, size + WRITE_OVERHEAD)
+        self.has_patches, self._merge_from = False, PATCHES
+
     def scratch(self) -> ScratchFile:
         """Create temporary storage for a large entry; see ``Engine``."""
-        self._tables += 1
-        return ScratchFile(self.path / f"{TABLE_NAME}-{self._tables}", self.failed)
+        return ScratchFile(str(self.path), self._stored, self.failed)
 
     def bulk_writer(self) -> SstBulkWriter:
         """Start to fill this empty engine; see ``Engine``."""
@@ -586,10 +728,14 @@ class RocksEngine:
             except Exception as error:
                 raise self.failed(error, "the state engine could not be compacted") from error
 
+    def _retained_bytes(self) -> int:
+        """Return the size of the replaced files that open snapshots still use."""
+        measure = self._db.property_int_value
+        return int(measure("rocksdb.total-sst-files-size") - measure("rocksdb.live-sst-files-size"))
+
     def _reclaim(self, after: bytes, free: int) -> bytes | None:
         measure, file_bytes = self._db.property_int_value, _file_bytes(self._config)
-        retained = measure("rocksdb.total-sst-files-size") - measure("rocksdb.live-sst-files-size")
-        if self.snapshots and retained > file_bytes:
+        if self.snapshots and self._retained_bytes() > file_bytes:
             return (
                 after  # a long read retains the replaced files, so compacting would only use space
             )

@@ -18,6 +18,10 @@ MILESTONES_KEPT: Final = 64
 hold.
 """
 _PER_BUFFER: Final = 4
+HAS_PATCHES: Final = b"p"
+"""Follows the number in ``NEWEST_MILESTONE`` while the engine has ``patches``. Releases up to 0.4.0 would
+ignore those and serve outdated rows. They cannot decode this record, so they do not open the engine.
+"""
 
 
 class Milestones:
@@ -29,7 +33,7 @@ class Milestones:
     survive, the milestones inside the hole are found to be missing. Old milestones are deleted.
     """
 
-    __slots__ = ("_length", "_newest", "_rest")
+    __slots__ = ("_length", "_newest", "_rest", "suffix")
 
     def __init__(self, buffer_bytes: int, newest: int) -> None:
         """Continue after milestone ``newest``, which is 0 for a new engine."""
@@ -39,6 +43,8 @@ class Milestones:
         """Bytes until the next milestone. Starts at 0, because opening flushes and so starts a new
         buffer.
         """
+        self.suffix = b""
+        """``HAS_PATCHES`` or empty."""
 
     @staticmethod
     def read(database: Any, path: Path) -> int:
@@ -48,7 +54,7 @@ class Milestones:
             CorruptLog: A milestone is missing.
         """
         record = database.get(NEWEST_MILESTONE)
-        newest: int = NUMBER.unpack(record)[0] if record is not None else 0
+        newest: int = NUMBER.unpack_from(record)[0] if record is not None else 0
         for number in range(max(1, newest - MILESTONES_KEPT + 1), newest + 1):
             if database.get(MILESTONE + NUMBER.pack(number)) is None:
                 raise CorruptLog(
@@ -66,7 +72,7 @@ class Milestones:
             self._put(writes, self._newest)
             self._rest = self._length
         self._rest -= size
-        writes[NEWEST_MILESTONE] = NUMBER.pack(self._newest)
+        writes[NEWEST_MILESTONE] = NUMBER.pack(self._newest) + self.suffix
 
     @staticmethod
     def _put(writes: Any, number: int) -> None:
@@ -74,10 +80,10 @@ class Milestones:
             del writes[MILESTONE + NUMBER.pack(number - MILESTONES_KEPT)]
         writes[MILESTONE + NUMBER.pack(number)] = b""
 
-    def mark_table(self, writes: Any) -> None:
+    def mark_table(self, writes: Any, suffix: bytes = b"") -> None:
         """Add a milestone to an SST file. Call ``table_ingested`` once the file has been ingested."""
         self._put(writes, self._newest + 1)
-        writes[NEWEST_MILESTONE] = NUMBER.pack(self._newest + 1)
+        writes[NEWEST_MILESTONE] = NUMBER.pack(self._newest + 1) + suffix
 
     def table_ingested(self) -> None:
         """Record that the SST file was ingested. The next write starts a new buffer."""

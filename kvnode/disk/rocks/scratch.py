@@ -1,89 +1,82 @@
-"""The temporary file for the writes of an entry that does not fit into memory (``kvnode.store.spill``).
-
-It is an SQLite database without a journal or syncs. A second RocksDB would need compactions, and its write
-stalls would block the event loop.
-"""
+"""The temporary file for the writes of an entry that does not fit into memory (``kvnode.store.spill``)."""
 
 from __future__ import annotations
 
 import pickle
-import sqlite3
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing
-from pathlib import Path
+from contextlib import contextmanager
 from typing import Any, Final
 
+from kvnode.disk.paged_map import PagedMap
+from kvnode.disk.rocks.patches import Get, patch_for, patched
 from kvnode.store.engine import Write
 
-_SCHEMA: Final = """
-    PRAGMA locking_mode = EXCLUSIVE; PRAGMA page_size = 16384; PRAGMA cache_size = -8192;
-    PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF;
-    CREATE TABLE writes (key BLOB PRIMARY KEY, value BLOB);
-    CREATE TABLE queue (item BLOB);
-    BEGIN;
-"""
-_SCAN: Final = "SELECT key, value FROM writes WHERE key >= ? AND key < ? ORDER BY key LIMIT 64"
-_FETCH_BYTES: Final = 256 * 1024
-_FAILED: Final = "the temporary file of a large entry could not be used"
+_DELETION, _RECORD, _PATCH = b"d", b"r", b"p"
+"""The first byte of a stored write."""
+_QUEUE: Final = b"\xff"
+"""The prefix of the queue's items. No table starts with it."""
 
 
 class ScratchFile:
-    """Implements ``kvnode.store.engine.Scratch``."""
+    """Implements ``kvnode.store.engine.Scratch``. It stores no value that the engine has (``patches``)."""
 
-    def __init__(self, path: Path | None, failed: Callable[[Exception, str], Exception]) -> None:
-        """Create the file, or use memory if ``path`` is None. ``failed`` translates errors."""
-        self._path = path
+    def __init__(
+        self, directory: str | None, stored: Get, failed: Callable[[Exception, str], Exception]
+    ) -> None:
+        """``stored`` reads the engine, which must not change meanwhile. ``failed`` translates errors."""
+        self._rows = PagedMap(directory)
+        self._stored = stored
         self._failed = failed
         self._queued = 0
-        try:
-            self._db = sqlite3.connect(path or ":memory:", check_same_thread=False)
-            self._db.executescript(_SCHEMA)
-        except sqlite3.Error as error:
-            raise failed(error, _FAILED) from error
 
-    def _run(self, statement: str, *values: object) -> list[Any]:
-        """Run a statement, and return its first rows, up to about ``_FETCH_BYTES``."""
-        rows, size = [], 0
+    @contextmanager
+    def _translating(self) -> Iterator[None]:
         try:
-            with closing(self._db.execute(statement, values)) as cursor:
-                for row in cursor:
-                    rows.append(row)
-                    size += len(row[-1] or b"")
-                    if size > _FETCH_BYTES:
-                        break
-        except sqlite3.Error as error:
-            raise self._failed(error, _FAILED) from error
-        return rows
+            yield
+        except OSError as error:
+            what = "the temporary file of a large entry could not be used"
+            raise self._failed(error, what) from error
 
     def put(self, writes: Sequence[Write]) -> None:
         """Add writes, replacing earlier ones of the same keys."""
-        try:
-            self._db.executemany("REPLACE INTO writes VALUES (?, ?)", writes)
-        except sqlite3.Error as error:
-            raise self._failed(error, _FAILED) from error
+        with self._translating():
+            for key, record in writes:
+                if record is None:
+                    self._rows.put(key, _DELETION)
+                elif (patch := patch_for(key, record, self._stored)) is not None:
+                    self._rows.put(key, _PATCH + patch)
+                else:
+                    self._rows.put(key, _RECORD + record)
+
+    def _decode(self, key: bytes, row: bytes) -> Write:
+        if row.startswith(_PATCH):
+            return key, patched(key, self._stored(key), row[1:])
+        return key, row[1:] if row.startswith(_RECORD) else None
 
     def find(self, key: bytes) -> Write | None:
         """Return the write of a key, or None."""
-        return next(iter(self._run("SELECT key, value FROM writes WHERE key = ?", key)), None)
+        with self._translating():
+            row = self._rows.get(key)
+        return None if row is None else self._decode(key, row)
 
     def scan(self, start: bytes, stop: bytes) -> Iterator[Write]:
         """Yield the writes in ``[start, stop)`` in byte order."""
-        while rows := self._run(_SCAN, start, stop):
-            yield from rows
-            start = rows[-1][0] + b"\0"
+        with self._translating():
+            for key, row in self._rows.scan(start, stop):
+                yield self._decode(key, row)
 
     def enqueue(self, item: object) -> None:
         """Append an object to the queue."""
-        self._run("INSERT INTO queue VALUES (?)", pickle.dumps(item))
+        with self._translating():
+            self._rows.put(_QUEUE + self._queued.to_bytes(8, "big"), pickle.dumps(item))
         self._queued += 1
 
     def queued(self) -> Iterator[Any]:
         """Yield the objects of the queue in order."""
-        for number in range(1, self._queued + 1):
-            yield pickle.loads(self._run("SELECT item FROM queue WHERE rowid = ?", number)[0][0])
+        with self._translating():
+            for _, item in self._rows.scan(_QUEUE, _QUEUE + b"\xff"):
+                yield pickle.loads(item)
 
     def close(self) -> None:
-        """Delete the file."""
-        self._db.close()
-        if self._path is not None:
-            self._path.unlink(missing_ok=True)
+        """Free the file."""
+        self._rows.close()

@@ -16,7 +16,7 @@ from rocksdict import SstFileWriter
 from kvnode.disk.rocks.batches import PART_ROWS, add_rows
 from kvnode.disk.rocks.sorting import in_order
 from kvnode.scheduling.steps import Steps
-from kvnode.store.engine import SortedWrites, Write
+from kvnode.store.engine import Write
 
 IN_MEMORY_BYTES: Final = 2 * 1024 * 1024
 """Sorted runs stay in memory up to this size, and go to an unnamed temporary file beyond it."""
@@ -43,12 +43,14 @@ class SstFile:
         self._abandoned = False
 
     def add(self, batch: Iterable[Write]) -> Steps[None]:
-        """Sort and add a batch, in steps. Call ``complete`` afterwards."""
-        is_sorted = isinstance(batch, SortedWrites)
-        rows = iter(batch) if is_sorted else (yield from in_order(batch, self._spool))
+        """Sort and add a batch, in steps."""
+        rows = yield from in_order(batch, self._spool)
         while part := list(islice(rows, PART_ROWS)):
             add_rows(self.rows, part)
             yield
+
+    def hand_over(self) -> None:
+        """Announce that another thread is going to call ``complete``; see ``close``."""
         self._completing = True
 
     def complete(self, flush: Callable[[], None]) -> None:

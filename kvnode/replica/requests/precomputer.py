@@ -109,7 +109,8 @@ class Precomputer:
             # Ingesting a precomputed table forces a flush, after which RocksDB may rewrite all the data
             # that is about to be deleted. A nearly full volume has no space for that.
             if at > store.applied_index and not node.write_refusal:
-                store.precompute(command, at)
+                # The write buffer scales with the volume.
+                store.precompute(command, at, 2 * node.settings.write_buffer_bytes)
             precomputed = store.precomputed
         if precomputed is None:
             return

@@ -91,7 +91,9 @@ class Applier:
         self._before_membership = before_membership
         self._applied = applied
         self._work: Steps[None] | None = None
-        """The remaining work for the entries that the core has handed over."""
+        """The remaining work for the entries that the core has handed over, or for one before a restart."""
+        if node.store.engine.has_patches:
+            self._work = node.store.merging_patches()
         self._stamps: dict[int, bytes] = {}
         """The encoded stamps of those entries, by log index."""
         self._waits_for_worker = False
@@ -241,17 +243,19 @@ class Applier:
         batch: list[tuple[int, Command | None]],
         membership_changed: bool,
     ) -> Steps[None]:
-        pending = self._pending
+        pending, store = self._pending, self._node.store
         if membership_changed:
             # Do this first, so that sessions created in this batch are checked against the new members.
             self._before_membership()
         while batch:
-            results = yield from self._node.store.applying(batch, BATCH_ROWS_MAX, self._stamps)
+            results = yield from store.applying(batch, BATCH_ROWS_MAX, self._stamps)
             if pending.has_proposed:
                 for entry, result in zip(committed, results, strict=False):
                     pending.applied(entry.index, entry.term, result)
             committed, batch = committed[len(results) :], batch[len(results) :]
             self._applied(membership_changed)
+            if store.engine.has_patches:
+                yield from store.merging_patches()
 
     # -- finishing a restore ------------------------------------------------------------------------
 

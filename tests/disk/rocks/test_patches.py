@@ -1,0 +1,152 @@
+"""An entry that rewrites many large keys is stored as patches, which no reader and no crash reveals."""
+
+from __future__ import annotations
+
+import random
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from kvnode.config import Config
+from kvnode.disk.rocks.engine import RocksEngine
+from kvnode.scheduling.steps import finish
+from kvnode.store import store as store_module
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.history import TrimHistory
+from kvnode.store.commands.kv import KvSet
+from kvnode.store.commands.sessions import KvPut, PutMode, SessionCreate, SessionDestroy
+from kvnode.store.store import Store
+from tests.store.applying import apply, rows
+from tests.store.memory import MemoryEngine
+from tests.upgrades import released
+
+pytestmark = pytest.mark.slow
+
+SESSION = "0" * 36
+END = SessionDestroy(SESSION)
+CONFIG = Config(write_buffer_bytes=256 * 1024)
+_OPEN = """
+import sys
+from pathlib import Path
+from kvnode.config import Config
+from kvnode.disk.rocks import RocksEngine
+RocksEngine(Path(sys.argv[1]), Config(), create=False).close()
+"""
+
+
+def locks(count: int) -> list[Command]:
+    rng = random.Random(0)
+    return [
+        TrimHistory(0, bytes_max=100_000),
+        SessionCreate(SESSION, "", "n", 1, 0, "", 0, (), ()),
+        *[
+            KvPut(
+                b"%d" % number,
+                rng.randbytes(size),
+                7,
+                None,
+                SESSION,
+                PutMode.LOCK,
+                ttl_ns=number % 2,
+            )
+            for number, size in enumerate([0, 100, 60_000] * count)
+        ],
+    ]
+
+
+def rows_after(*commands: Command) -> object:
+    store = Store(MemoryEngine())
+    apply(store, *commands)
+    return rows(store)
+
+
+@pytest.fixture
+def store(tmp_path: Path) -> Iterator[Store]:
+    with closing(Store(RocksEngine(tmp_path / "state", CONFIG, create=True))) as opened:
+        for command in locks(30):
+            apply(opened, command)
+        yield opened
+
+
+@pytest.mark.parametrize("spill_bytes", [100_000, 1 << 30], ids=["spilled", "in memory"])
+def test_crash_at_any_job_leaves_the_old_or_the_new_rows(
+    store: Store, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, spill_bytes: int
+) -> None:
+    before, after = rows_after(*locks(30)), rows_after(*locks(30), END)
+    overwrite, index = KvSet(b"89", b"short"), store.applied_index + 1
+    overwritten = rows_after(*locks(30), END, overwrite)
+    monkeypatch.setattr(store_module, "SPILL_BYTES", spill_bytes)
+    seen = set()
+
+    def crash() -> None:
+        store.engine.compact(b"\0", b"\1")  # so that no flush runs during the copy
+        copy = shutil.copytree(tmp_path / "state", tmp_path / "copy")
+        with closing(Store(RocksEngine(copy, CONFIG, create=False))) as restarted:
+            is_applied = restarted.applied_index == index
+            seen.add((is_applied, restarted.engine.has_patches))
+            assert rows(restarted) == (after if is_applied else before)
+            apply(restarted, *([] if is_applied else [END]))
+            apply(restarted, overwrite)
+            assert rows(restarted) == overwritten
+        shutil.rmtree(copy)
+
+    for steps in (store.applying([(index, END)]), store.merging_patches()):
+        for job in filter(None, steps):
+            crash()
+            job()
+    crash()
+    assert seen == {(False, False), (True, True), (True, False)}
+
+
+def test_readers_see_patched_rows(store: Store) -> None:
+    engine = store.engine
+    old_rows = list(engine.scan(b"", None))
+    with closing(engine.snapshot()) as old:
+        apply(store, END)
+        assert engine.has_patches
+        new_rows = list(engine.scan(b"", None))
+        with closing(engine.snapshot()) as new:
+            for is_merged in (False, True):
+                assert engine.has_patches != is_merged
+                for source, expected in ((old, old_rows), (new, new_rows), (engine, new_rows)):
+                    assert list(source.scan(b"", None, reverse=True)) == expected[::-1]
+                    assert [(key, source.get(key)) for key, _ in expected] == expected
+                finish(store.merging_patches())
+
+
+def test_small_entry_is_not_patched(tmp_path: Path) -> None:
+    with closing(Store(RocksEngine(tmp_path / "state", CONFIG, create=True))) as store:
+        apply(store, *locks(4), END)
+        assert not store.engine.has_patches
+
+
+def test_merge_waits_for_space(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    apply(store, END)
+    with monkeypatch.context() as full:
+        full.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=1000))
+        writes = store.engine.writes
+        for _ in range(4):
+            store.engine.merge_patches()
+        assert store.engine.writes == writes
+    finish(store.merging_patches())
+    assert rows(store) == rows_after(*locks(30), END)
+
+
+def test_release_opens_the_engine_only_without_patches(store: Store, tmp_path: Path) -> None:
+    def open_with_release() -> subprocess.CompletedProcess[str]:
+        command = [sys.executable, "-c", _OPEN, str(tmp_path / "state")]
+        environment = released.ambient("0.4.0")
+        return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+
+    apply(store, END)
+    store.close()
+    assert "DiskFailed" in open_with_release().stderr, "it must not be taken for corruption"
+    with closing(Store(RocksEngine(tmp_path / "state", CONFIG, create=False))) as restarted:
+        finish(restarted.merging_patches())
+    assert open_with_release().returncode == 0
