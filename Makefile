@@ -7,6 +7,9 @@ PYTHON ?= python3
 # Unless PYTHON is given, prefer an optimized build of the same version, which needs about 15% less CPU time.
 INSTALL := $(PYTHON) scripts/install.py $(if $(filter file,$(origin PYTHON)),--prefer-optimized)
 VENV := .venv
+# This environment has the image's Python version. Any target can use it: make test VENV=.cache/venv-image
+IMAGE_VENV := .cache/venv-image
+INSTALL_VENV := $(INSTALL) $(if $(filter $(IMAGE_VENV),$(VENV)),--image) $(VENV)
 BIN := $(VENV)/bin
 DATA ?= data
 NODES ?= 3
@@ -25,10 +28,10 @@ help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 18
 
 install: ## create .venv with kvnode and its dependencies
-	@$(INSTALL) $(VENV)
+	@$(INSTALL_VENV)
 
 install-dev: ## also install the development and test dependencies
-	@$(INSTALL) $(VENV) dev
+	@$(INSTALL_VENV) dev
 
 system-packages: ## install the system packages that tests and benchmarks use (needs root)
 	@sh scripts/system-packages.sh
@@ -76,10 +79,13 @@ lint: install-dev ## lint, format, types and import rules
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 
-.PHONY: test-integration
+.PHONY: test-integration integration-tests
 test-integration: ## chaos, planted bugs, the chart, the browser, Consul, earlier releases, the compiled build
-	@echo 'This downloads Helm, kubectl, promtool, Consul and its clients into .cache. As root on Debian,' >&2
+	@echo 'This downloads Python, Helm, kubectl, promtool, Consul and its clients into .cache. As root on Debian,' >&2
 	@echo 'it also installs the packages in scripts/system-packages.sh that are missing.' >&2
+	@$(MAKE) --no-print-directory integration-tests $(if $(filter file,$(origin PYTHON)),VENV=$(IMAGE_VENV))
+
+integration-tests:
 	@$(MAKE) --no-print-directory -j 3 install-dev system-packages lowest
 	@$(MAKE) --no-print-directory -j 2 tools test-lowest
 	$(PYTEST) --dist loadfile --no-loadscope-reorder -m "integration and not soak" --durations 10 $(PYTEST_ARGS)

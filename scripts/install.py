@@ -1,9 +1,10 @@
 """Create a virtual environment with kvnode installed, unless it already matches pyproject.toml.
 
-Usage: python3 scripts/install.py [--lowest] [--prefer-optimized] VENV [EXTRA ...]
+Usage: python3 scripts/install.py [--lowest] [--prefer-optimized] [--image] VENV [EXTRA ...]
 
 ``--lowest`` installs the lowest allowed version of each direct dependency. ``--prefer-optimized`` bases a
-new environment on an optimized build of the same Python version, if PATH has one. The stamp file
+new environment on an optimized build of the same Python version, if PATH has one. ``--image`` uses the
+Dockerfile's Python version, if it is present or micromamba can install it. The stamp file
 ``VENV/.installed.json`` records a digest of the requirements and the installed extras, so a second run
 returns immediately. The script uses only the standard library. If it is started with an unsupported
 Python, it re-executes itself with a supported one from PATH.
@@ -23,6 +24,7 @@ from pathlib import Path
 SUPPORTED = [(3, 14), (3, 13), (3, 12), (3, 11)]
 """The Python versions that ``requires-python`` in pyproject.toml allows, in order of preference."""
 ROOT = Path(__file__).resolve().parent.parent
+OPTIONS = ("--lowest", "--prefer-optimized", "--image")
 IS_OPTIMIZED = """
 import ensurepip, os, sys, sysconfig
 has_headers = os.path.exists(os.path.join(sysconfig.get_path("include"), "Python.h"))
@@ -93,6 +95,53 @@ def find_optimized_python() -> str:
         if shutil.which(python) and succeeds(str(python), IS_OPTIMIZED):
             return str(python)
     return sys.executable
+
+
+def image_version() -> str:
+    """Return the Python version of the Dockerfile's base image, such as "3.13"."""
+    dockerfile = (ROOT / "Dockerfile").read_text()
+    (version,) = re.findall(r"^ARG BASE_IMAGE=\S*python:(\d+\.\d+)", dockerfile, re.MULTILINE)
+    return version
+
+
+def find_python(version: str) -> str | None:
+    """Return an interpreter of a version, or None if there is none and none can be installed.
+
+    An optimized build on PATH is preferred, then conda-forge's, which is installed into ``.cache``, and
+    then any other build on PATH or of pyenv.
+    """
+    prefix = ROOT / ".cache" / f"python-{version}"
+    pyenv = Path(os.environ.get("PYENV_ROOT") or Path.home() / ".pyenv", "versions")
+    folders = [*os.get_exec_path(), prefix / "bin", *sorted(pyenv.glob(f"{version}.*/bin"))]
+    candidates = [str(Path(folder, f"python{version}")) for folder in folders]
+    usable = [
+        each for each in candidates if shutil.which(each) and succeeds(each, "import ensurepip")
+    ]
+    for python in usable:
+        if succeeds(python, IS_OPTIMIZED):
+            return python
+    if shutil.which("micromamba"):
+        sys.stderr.write(f"installing Python {version} from conda-forge into {prefix}\n")
+        command = ["micromamba", "create", "--quiet", "--yes", "--prefix", str(prefix)]
+        command += ["--override-channels", "--channel", "conda-forge", f"python={version}"]
+        if subprocess.run(command, check=False).returncode == 0:
+            return str(prefix / "bin" / f"python{version}")
+    return usable[0] if usable else None
+
+
+def use_image_python(venv: Path) -> None:
+    """Restart this script with the image's Python, or report that it is unavailable and return."""
+    version = image_version()
+    python = shutil.which(f"{venv}/bin/python{version}") or find_python(version)
+    if python is None:
+        sys.stderr.write(
+            f"The image runs Python {version}, which is unavailable here, so the tests use Python "
+            f"{sys.version.split()[0]}. To change that, install python{version} or micromamba.\n"
+        )
+        return
+    if Path(python).parent != venv / "bin" and (venv / "pyvenv.cfg").exists():
+        shutil.rmtree(venv)  # it has another version
+    os.execv(python, [python, *(word for word in sys.argv if word != "--image")])
 
 
 def is_supported(python: str) -> bool:
@@ -171,7 +220,9 @@ def run(command: list[str]) -> None:
 
 
 if __name__ == "__main__":
-    words = [word for word in sys.argv[1:] if word not in ("--lowest", "--prefer-optimized")]
+    words = [word for word in sys.argv[1:] if word not in OPTIONS]
+    if "--image" in sys.argv:
+        use_image_python((ROOT / words[0]).absolute())
     main(
         (ROOT / words[0]).absolute(),
         words[1:],

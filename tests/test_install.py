@@ -54,3 +54,60 @@ def test_another_build_of_the_same_python_does_not_reinstall(install, monkeypatc
     before = install.digest()
     monkeypatch.setattr(sys, "version", f"{sys.version} (optimized)")
     assert install.digest() == before
+
+
+def program(path: Path, script: str) -> str:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(f"#!/bin/sh\n{script}\n")
+    path.chmod(0o755)
+    return str(path)
+
+
+@pytest.fixture
+def machine(install, tmp_path, monkeypatch):
+    """A checkout whose image runs Python 3.99, on a machine without programs."""
+    (tmp_path / "Dockerfile").write_text("ARG BASE_IMAGE=docker.io/library/python:3.99-slim\n")
+    monkeypatch.setattr(install, "ROOT", tmp_path)
+    monkeypatch.setenv("PATH", str(tmp_path / "bin"))
+    monkeypatch.setenv("PYENV_ROOT", str(tmp_path / "pyenv"))
+    return tmp_path
+
+
+def test_image_version_is_supported_and_tested_by_the_workflow(install):
+    version = install.image_version()
+    assert tuple(map(int, version.split("."))) in install.SUPPORTED
+    assert f'"{version}"' in (ROOT / ".github/workflows/ci.yaml").read_text()
+
+
+def test_best_build_of_a_version_is_chosen(install, machine):
+    unoptimized = program(
+        machine / "pyenv/versions/3.99.0/bin/python3.99", '[ "$2" = "import ensurepip" ]'
+    )
+    program(machine / "bin/python3.99", "exit 127")  # a shim
+    program(machine / "bin/micromamba", "exit 1")
+    assert install.find_python("3.99") == unoptimized
+    program(machine / "bin/micromamba", "exit 0")
+    assert install.find_python("3.99") == str(machine / ".cache/python-3.99/bin/python3.99")
+    optimized = program(machine / "bin/python3.99", "exit 0")
+    assert install.find_python("3.99") == optimized
+
+
+def test_unavailable_image_version_is_reported(install, machine, capsys):
+    program(machine / "venv/pyvenv.cfg", "")
+    install.use_image_python(machine / "venv")
+    assert "The image runs Python 3.99, which is unavailable" in capsys.readouterr().err
+    assert (machine / "venv").exists()
+
+
+@pytest.mark.parametrize(("version", "is_kept"), [("3.99", True), ("3.11", False)])
+def test_only_an_environment_of_another_version_is_replaced(
+    install, machine, monkeypatch, version, is_kept
+):
+    started = []
+    monkeypatch.setattr(install.os, "execv", lambda python, _: started.append(python))
+    base = program(machine / "bin/python3.99", "exit 0")
+    own = program(machine / f"venv/bin/python{version}", "exit 0")
+    (machine / "venv/pyvenv.cfg").touch()
+    install.use_image_python(machine / "venv")
+    assert started == [own if is_kept else base]
+    assert (machine / "venv").exists() == is_kept

@@ -12,9 +12,13 @@ jobs:
   test:
     runs-on: ubuntu-latest
     timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.13"] # the oldest supported version, and the image's
     # The tests use Debian 12's packages, including Consul, and create network and mount namespaces.
     container:
-      image: python:3.11-bookworm
+      image: python:${{ matrix.python }}-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4
