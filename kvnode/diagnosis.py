@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
@@ -33,6 +34,50 @@ class Diagnosis:
     problems: list[Problem] = field(default_factory=list)
     leader: str = ""
 
+    @property
+    def warnings(self) -> list[str]:
+        """The nodes' warnings, as sentences. Unlike problems, they leave the cluster healthy."""
+        return [f"{node['name']}: {node['warning']}." for node in self.nodes if node.get("warning")]
+
+
+class _Cause(NamedTuple):
+    """A reason why a probe fails."""
+
+    pattern: str
+    """A regular expression that matches part of the error message."""
+    action: str
+    is_running: bool = False
+    """Whether the error proves that a process listens at the address."""
+
+
+_ADDRESS: Final = "Check its --advertise address and the firewall."
+_CAUSES: Final = (
+    _Cause("cannot resolve|name resolution", "Check its DNS record and this node's resolver."),
+    _Cause(
+        "expired|not yet valid",
+        "Renew the certificates, or correct the clocks. Nodes reload the files within seconds.",
+        is_running=True,
+    ),
+    _Cause(
+        "timed out|in time|No route|is unreachable|Errno 1(01|13)",
+        "Check its load, the network and the firewall.",
+    ),
+    _Cause(
+        "peer secret",
+        "Give all nodes the same --peer-secret-file. Nodes reload it within seconds.",
+        is_running=True,
+    ),
+    _Cause(
+        "certificate|TLS|SSL",
+        "Check both nodes' certificates and --tls-ca-file with kvnode validate. Nodes reload the files "
+        "within seconds.",
+        is_running=True,
+    ),
+    _Cause("refused: |malformed", "Read both nodes' logs for the reason.", is_running=True),
+)
+_STOPPED: Final = _Cause("", "Start it, or read the last lines of its log.")
+"""Any other failure, usually a refused connection."""
+
 
 def analyze(pods: Sequence[Pod]) -> Diagnosis:
     """Find the leader and the problems in the response of ``/pods``."""
@@ -42,22 +87,21 @@ def analyze(pods: Sequence[Pod]) -> Diagnosis:
     nodes.sort(key=lambda pod: (not pod["name"], pod["name"], pod["address"]))
     members = [node for node in nodes if node.get("membership", "voter")]
     voters = [node for node in members if is_voter(node)]
-    up = [node for node in voters if node["reachable"]]
-    leaders = [node for node in up if node["role"] == "leader"]
-    leader = max(leaders, key=lambda node: node["term"])["name"] if leaders else ""
-    has_quorum = 2 * len(up) > total
+    leaders = [node for node in voters if node["role"] == "leader"]
+    newest = max(leaders, key=lambda node: node["term"], default=None)
+    has_quorum = _has_quorum(total, voters, newest)
+    leader = newest["name"] if newest and has_quorum else ""
     if conflict := _second_cluster(nodes):
         # The usual remedy for a missing leader, a recovery, would do harm here.
-        leader = leader if has_quorum else ""
         others = [p for node in members for p in _node_problems(node, True, has_quorum=False)]
         others = [problem for problem in others if "a second cluster" not in problem.summary]
         return Diagnosis(nodes, [conflict._replace(is_outage=not leader), *others], leader)
     problems = [
-        *_quorum_problems(total, voters, up, leader),
+        *_quorum_problems(total, voters, leader),
         *(p for node in nodes for p in _node_problems(node, bool(total), has_quorum=has_quorum)),
         *_differences([node for node in members if node["reachable"]]),
     ]
-    return Diagnosis(nodes, problems, leader if has_quorum else "")
+    return Diagnosis(nodes, problems, leader)
 
 
 def voter_count(pods: Sequence[Pod]) -> int:
@@ -69,6 +113,17 @@ def is_voter(node: Pod) -> bool:
     """Whether a node counts toward the quorum."""
     default = "" if node["role"] == "read-replica" else "voter"
     return bool(node.get("membership", default) == "voter")
+
+
+def is_up(node: Pod) -> bool:
+    """Whether a node takes part in the cluster. Raft's view takes precedence over the probe."""
+    return bool(node["contact"] != "silent" if node.get("contact") else node["reachable"])
+
+
+def tolerance(nodes: Sequence[Pod]) -> int:
+    """Return how many more voters can fail without an outage; negative if too few are known to be up."""
+    up = sum(is_voter(node) and is_up(node) for node in nodes)
+    return up - voter_count(nodes) // 2 - 1
 
 
 def _second_cluster(nodes: list[Pod]) -> Problem | None:
@@ -103,44 +158,86 @@ def _second_cluster(nodes: list[Pod]) -> Problem | None:
     )
 
 
-def _quorum_problems(
-    total: int, voters: list[Pod], up: list[Pod], leader: str
-) -> Iterator[Problem]:
-    quorum = total // 2 + 1
+def _cause(node: Pod) -> _Cause:
+    """Classify a failed probe by its message, which all releases word alike."""
+    return next((cause for cause in _CAUSES if re.search(cause.pattern, node["error"])), _STOPPED)
+
+
+def _has_quorum(total: int, voters: list[Pod], leader: Pod | None) -> bool:
+    """Whether a majority works together. A failed probe alone does not show that a voter is down."""
+    if leader is None or leader.get("contact"):
+        return 2 * sum(map(is_up, voters)) > total
+    # Its view is unavailable, but a leader steps down without a quorum (RC-17).
+    return 2 * sum(node["reachable"] or _cause(node) is not _STOPPED for node in voters) > total
+
+
+def _quorum_problems(total: int, voters: list[Pod], leader: str) -> Iterator[Problem]:
+    quorum, up = total // 2 + 1, sum(map(is_up, voters))
+    down = [node for node in voters if not is_up(node)]
+    running = [node for node in down if node["reachable"] or _cause(node).is_running]
+    count = f"{up} of {total} voters reachable, {quorum} needed"
+    if leader:
+        return
     if not total:
-        yield Problem(
-            "This node does not belong to a cluster yet.",
+        summary = "This node does not belong to a cluster yet."
+        action = (
             "Start all --bootstrap-expect nodes. Check --retry-join, the peer port, and that they share "
-            "the CA and the peer secret.",
-            is_outage=True,
+            "the CA and the peer secret."
         )
-    elif len(up) < quorum:
-        down = ", ".join(node["name"] for node in voters if node not in up) or "the missing voters"
-        yield Problem(
-            f"Quorum is lost: {len(up)} of {total} voters reachable, {quorum} needed. Writes and "
-            "consistent reads fail.",
-            f"Start or reconnect {quorum - len(up)} of {down}. If their data is gone for good, see "
-            "kvnode operator recover --help.",
-            is_outage=True,
-        )
-    elif not leader:
-        yield Problem(
-            "There is no leader, although a majority of the voters is reachable.",
+    elif up >= quorum:
+        summary = "There is no leader, although a majority of the voters is reachable."
+        action = (
             "An election takes a few seconds. If this persists, check the network between the voters, "
-            "their disks and their CPU limits.",
-            is_outage=True,
+            "their disks and their CPU limits."
         )
+    elif up + len(running) >= quorum:
+        summary = f"This node has no leader: {count}. Enough voters run, but they cannot connect."
+        action = (
+            "Correct the errors below. The others may still have a quorum, so keep all data."
+        )
+    else:
+        names = ", ".join(node["name"] for node in down) or "the missing voters"
+        summary = f"Quorum is lost: {count}. Writes and consistent reads fail."
+        action = f"Start or reconnect {quorum - up} of {names}. "
+        if 2 * sum(node["reachable"] or _cause(node) is not _STOPPED for node in down) > total:
+            summary = f"Quorum is lost, or this node is cut off from it: {count}."
+            action += (
+                "First run kvnode status on one of them, because they may still have a leader. If "
+                "they are gone for good, see docs/operations/disaster-recovery.md."
+            )
+        else:
+            action += "If their data is gone for good, see kvnode operator recover --help."
+    yield Problem(summary, action, is_outage=True)
+
+
+def _failed_probe(node: Pod, *, has_quorum: bool) -> Problem:
+    name, cause = node["name"] or node["address"], _cause(node)
+    error = node["error"].rstrip(".")
+    if is_up(node):
+        action = _ADDRESS if cause is _STOPPED else cause.action
+        return Problem(
+            f"{name} is running, but new connections to it fail: {error}.",
+            f"{action} Restart no node until then, because it might not reconnect.",
+        )
+    if cause.is_running:
+        return Problem(f"{name} is running, but the handshake fails: {error}.", cause.action)
+    action = cause.action
+    if cause is not _STOPPED:
+        action = f"Check that it is running. {action}"
+    if has_quorum:
+        action += f" If it is gone for good: kvnode operator raft remove-peer --name {name}"
+    return Problem(f"{name} is unreachable: {error}.", action)
 
 
 def _node_problems(node: Pod, is_formed: bool, *, has_quorum: bool) -> Iterator[Problem]:
     name = node["name"] or node["address"]
     is_member = bool(node.get("membership", "voter"))
     if not node["reachable"]:
-        action = "Start it, or read the last lines of its log."
-        if has_quorum:
-            action += f" If it is gone for good: kvnode operator raft remove-peer --name {name}"
-        yield Problem(f"{name} is unreachable: {node['error']}.", action)
+        yield _failed_probe(node, has_quorum=has_quorum)
         return
+    if is_voter(node) and not is_up(node):
+        action = "It may be starting. If this persists, check the network between the two."
+        yield Problem(f"{name} is running, but the leader does not hear from it.", action)
     if node.get("problem"):
         is_disk = "volume" in node["problem"]
         action = "Delete keys or grow its volume." if is_disk else "Read its log for details."

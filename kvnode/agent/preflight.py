@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 from kvnode.agent.checks.placeholders import placeholders_in
 from kvnode.agent.configured_services import registration_of
 from kvnode.agent.security import read_secrets, tls_files
@@ -9,8 +11,9 @@ from kvnode.agent.settings import peer_address
 from kvnode.config import Config, LoadedConfig
 from kvnode.config.notices import Findings
 from kvnode.discovery.retry_join import parse_retry_join
-from kvnode.errors import BadRequest
+from kvnode.errors import BadRequest, SettingError
 from kvnode.tls.contexts import build
+from kvnode.tls.expiry import expiry_warning
 
 
 def value_problems(loaded: LoadedConfig) -> list[str]:
@@ -50,3 +53,14 @@ def file_problems(config: Config) -> list[str]:
         with findings.collecting():
             read_secrets(config)
     return [f"a node would not start on this host: {error}" for error in findings.errors]
+
+
+def certificate_warnings(config: Config) -> list[str]:
+    """Return a message if the certificate has expired or expires soon. A node starts nevertheless."""
+    if not (config.tls_cert_file and config.tls_key_file):
+        return []
+    try:
+        warning = expiry_warning(build(tls_files(config)).leaf, time.time())
+    except SettingError:
+        return []  # ``file_problems`` reports it
+    return [f"{config.tls_cert_file}: {warning}"] if warning else []

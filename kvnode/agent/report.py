@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from kvnode.agent.security import Security
 from kvnode.http.request_counters import RequestCounters
 from kvnode.process.histogram import Histogram
 from kvnode.replica.facade import ReplicaFacade
@@ -9,7 +10,11 @@ from kvnode.space.monitor import DiskSpaceMonitor
 
 
 def report(
-    replica: ReplicaFacade, space: DiskSpaceMonitor, volume_bytes: int, requests: RequestCounters
+    replica: ReplicaFacade,
+    security: Security,
+    space: DiskSpaceMonitor,
+    volume_bytes: int,
+    requests: RequestCounters,
 ) -> dict[str, object]:
     """Return the reported fields of ``PodStatus``. ``volume_bytes`` is the volume's size at startup."""
     status, traffic, latency = replica.status(), requests.client_traffic(), Histogram()
@@ -19,6 +24,7 @@ def report(
     counts = [*latency.counts[:-2], sum(latency.counts[-2:])]
     return {
         "problem": status.reason or status.behind,
+        "warning": security.warning,
         "free_bytes": space.free or 0,
         "volume_bytes": 0 if space.free is None else max(volume_bytes, space.free),
         "reads": traffic.requests["read"],

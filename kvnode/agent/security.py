@@ -21,6 +21,7 @@ from kvnode.config import Config
 from kvnode.errors import SettingError
 from kvnode.text.decoding import BYTE_ORDER_MARK, decode_text
 from kvnode.tls.contexts import Contexts, TlsFiles, build
+from kvnode.tls.expiry import RENEW, expiry_warning, format_time, warning_period_s
 from kvnode.tls.listener import HandshakeRejection
 from kvnode.tls.reloader import Reloader
 from kvnode.transport.metrics import LogLimiter
@@ -31,10 +32,6 @@ _LOG = structlog.get_logger("kvnode.tls")
 
 POLL_S = 10.0
 """How often the files are checked for changes."""
-_WARN_FRACTION = 1 / 6
-"""Warn when less than this fraction of a certificate's lifetime is left. Certificates are usually
-renewed when a third is left.
-"""
 _WARN_EVERY_S = 3600.0
 _SECRET_BYTES_MAX = 64 * 1024
 _TLS_VERSIONS = {"tls12": ssl.TLSVersion.TLSv1_2, "tls13": ssl.TLSVersion.TLSv1_3}
@@ -97,6 +94,12 @@ class Security(Collector):
         reloaders = (self._certificate, self._secrets)
         return [each.problem for each in reloaders if each is not None and each.problem]
 
+    @property
+    def warning(self) -> str:
+        """A description of the certificate's past or coming expiry, or an empty string."""
+        certificate = self._certificate
+        return expiry_warning(certificate.value.leaf, self._clock()) if certificate else ""
+
     async def poll(self, *, again: bool = False) -> None:
         """Reload the files that have changed, or all of them if ``again`` is set."""
         async with self._busy:
@@ -125,7 +128,7 @@ class Security(Collector):
             path=self._config.tls_cert_file,
             names=list(leaf.names),
             serial=leaf.serial,
-            expires=_date(leaf.not_after),
+            expires=format_time(leaf.not_after),
         )
 
     def _warn(self) -> None:
@@ -134,17 +137,21 @@ class Security(Collector):
         if self._certificate is None or now < self._warn_after:
             return
         leaf = self._certificate.value.leaf
-        left, lifetime = leaf.not_after - now, leaf.not_after - leaf.not_before
+        left = leaf.not_after - now
         path = self._config.tls_cert_file
         if left <= 0:
-            _LOG.error("certificate_expired", path=path, since=_date(leaf.not_after), advice=_RENEW)
+            _LOG.error(
+                "certificate_expired", path=path, since=format_time(leaf.not_after), advice=RENEW
+            )
         elif leaf.not_before > now:
-            _LOG.error("certificate_not_valid_yet", path=path, until=_date(leaf.not_before))
+            _LOG.error("certificate_not_valid_yet", path=path, until=format_time(leaf.not_before))
         elif leaf.ca_not_after <= now:
             ca = self._config.tls_ca_file
-            _LOG.error("ca_expired", path=ca, since=_date(leaf.ca_not_after), advice=_RENEW)
-        elif left < lifetime * _WARN_FRACTION:
-            _LOG.warning("certificate_expires", path=path, at=_date(leaf.not_after), advice=_RENEW)
+            _LOG.error("ca_expired", path=ca, since=format_time(leaf.ca_not_after), advice=RENEW)
+        elif left < warning_period_s(leaf):
+            _LOG.warning(
+                "certificate_expires", path=path, at=format_time(leaf.not_after), advice=RENEW
+            )
         else:
             return
         self._warn_after = now + _WARN_EVERY_S
@@ -199,11 +206,6 @@ class Security(Collector):
             yield failures
 
 
-_RENEW = (
-    "replace the certificate and key files; the node reloads them within seconds, without a restart"
-)
-
-
 def tls_files(config: Config) -> TlsFiles:
     """Return the TLS files and options. The settings must name a certificate."""
     peers = config.tls_peers != "off"
@@ -244,7 +246,3 @@ def read_secrets(config: Config) -> PeerSecrets:
             )
             _LOG.warning("peer_secret_file_doubted", path=path, advice=advice)
     return parse_secrets(text, f"--peer-secret-file: {path}")
-
-
-def _date(seconds: float) -> str:
-    return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(seconds))

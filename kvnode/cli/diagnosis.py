@@ -10,7 +10,7 @@ from typing import Any, Final
 from kvnode.cli.connection import Cluster
 from kvnode.client.routes import base_url
 from kvnode.diagnosis import YIELDED, Diagnosis, Problem, analyze
-from kvnode.errors import KvnodeError, PermissionDenied
+from kvnode.errors import ConnectionRefused, KvnodeError, PermissionDenied
 
 _ADDRESSES_MAX: Final = 16
 _TLS_WORDS: Final = ("certificate", "speak TLS", "HTTPS server")
@@ -65,8 +65,12 @@ def problems_from_probe(address: str, report: str, error: KvnodeError) -> Iterat
     """Explain the ``report`` of a node's readiness probe, after ``/pods`` failed with ``error``."""
     if not report.startswith(("ready", "not ready")):
         action = "Start the node, or pass the address of another one with --http-addr."
-        if any(word in str(error) for word in _TLS_WORDS):
+        if "renew it" in str(error):
+            action = "The node is running. It reloads a renewed certificate without a restart."
+        elif any(word in str(error) for word in _TLS_WORDS):
             action = "The node is running. Check the scheme of --http-addr and the TLS options."
+        elif not isinstance(error, ConnectionRefused):
+            action = "Check that the node is running, and check --http-addr, DNS and the network."
         yield Problem(f"{str(error).rstrip('.')}.", action, is_outage=True)
         return
     # A node stays ready for a while after it has lost its leader.
@@ -77,6 +81,8 @@ def problems_from_probe(address: str, report: str, error: KvnodeError) -> Iterat
     ]
     if failures:
         action = "Check that a majority of the voters is running and can reach each other."
+        if "is the leader" in report:
+            action = "The cluster has a leader. Use another node, and read this one's log."
         if YIELDED in report:
             action = "See Two clusters in docs/operations/disaster-recovery.md."
         yield Problem(f"{address}: {'; '.join(failures)}.", action, is_outage=True)

@@ -154,6 +154,10 @@ def _describe_certificate_error(error: Exception) -> str:
     message = getattr(error, "verify_message", "") or str(error)
     if "mismatch" in message or "not valid for" in message:
         return f"its certificate is for another name ({message}); see --tls-server-name"
+    if "has expired" in message or "not yet valid" in message:
+        return (
+            f"its certificate is not trusted ({message}); renew it or its CA, or correct the clock"
+        )
     return f"its certificate is not trusted ({message}); pass its CA with --ca-file"
 
 

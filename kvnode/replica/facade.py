@@ -199,6 +199,13 @@ class PodStatus(NamedTuple):
     errors: int = 0
     latency: tuple[tuple[float, int], ...] = ()
     """A histogram of those requests: the upper bound of each bucket in seconds, and its count."""
+    warning: str = ""
+    """Something that needs attention although the pod works, such as a certificate that expires."""
+    contact: str = ""
+    """Raft's view of a member, which holds even if the query failed: ``active`` or ``silent`` if the leader
+    has or has not heard from it within an election timeout. Without a response from a leader, it is
+    ``connected`` for an unreachable member to which an earlier connection is still open, or else empty.
+    """
 
 
 class PodValue(NamedTuple):

@@ -1,21 +1,27 @@
 """Implements ``GET /pods``: queries the status of every address and compares digests (RC-74).
 
+Each query needs a new connection, which can fail while Raft's open connections work, as after a
+certificate has expired. The rows therefore also contain the leader's view of the members.
+
 Also fetches the value of one key from every pod, which ``/`` displays.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import errno
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from kvnode.errors import KvnodeError, PeerUnreachable
+from kvnode.errors import KvnodeError, PeerUnreachable, RemoteProtocolError, Timeout
 from kvnode.feature_levels import version_of
 from kvnode.net.cluster_ids import are_different
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Membership, NodeId
-from kvnode.replica.facade import Consistency, PodStatus, PodValue, ReadView
+from kvnode.replica.facade import Consistency, PodStatus, PodValue, ReadView, ServerHealth
 from kvnode.replica.membership.addresses import AddressBook
+from kvnode.replica.membership.autopilot import decode_health
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.service import LEVELS
 from kvnode.wire_limits import ADDRESSES_MAX
@@ -23,6 +29,7 @@ from kvnode.wire_limits import ADDRESSES_MAX
 QUERY_TIMEOUT_S = 1.0
 """The timeout of each round of requests. A listing makes two rounds."""
 
+_REFUSED = f"[Errno {errno.ECONNREFUSED}]"
 _COUNTS = ("free_bytes", "volume_bytes", "reads", "writes", "errors")
 
 UNREACHABLE = PodStatus(
@@ -50,7 +57,22 @@ def query(
     members = {book.address(m): m for m in membership.members if m.node_id != node.raft.id}
     own = node.own_member().address
     wanted = list(dict.fromkeys((own, *addresses, *members)))[:ADDRESSES_MAX]
-    rows: dict[str, PodStatus] = {}
+    rows: dict[str, tuple[PodStatus, NodeId]] = {}
+    timed_out: set[str] = set()
+    servers: dict[NodeId, ServerHealth] | None = None
+
+    def compare_if_complete() -> None:
+        if len(rows) == len(wanted) and servers is not None:
+            complete = [
+                _with_contact(node, *rows[address], servers, is_timeout=address in timed_out)
+                for address in wanted
+            ]
+            _compare(node, complete, done)
+
+    def on_servers(reported: Iterable[ServerHealth]) -> None:
+        nonlocal servers
+        servers = {server.node_id: server for server in reported}
+        compare_if_complete()
 
     def on_status(address: str, value: tuple[Hello, Any] | None, error: KvnodeError | None) -> None:
         row = _row(address, value, error)
@@ -59,10 +81,12 @@ def query(
             node_id, row = members[address].node_id, row._replace(name=members[address].name)
         is_foreign = are_different(row.cluster_id, node.cluster_id)  # a recovery keeps the node id
         role = "" if is_foreign else _membership(membership, node_id)
-        rows[address] = row._replace(membership=role, voters=len(membership.voters))
-        if len(rows) == len(wanted):
-            _compare(node, [rows[known] for known in wanted], done)
+        rows[address] = row._replace(membership=role, voters=len(membership.voters)), node_id
+        if isinstance(error, Timeout):
+            timed_out.add(address)
+        compare_if_complete()
 
+    _query_leader(node, on_servers)
     for address in wanted:
         if address == own:
             read(
@@ -79,6 +103,52 @@ def query(
         )
 
 
+def _query_leader(node: NodeContext, done: Callable[[Iterable[ServerHealth]], None]) -> None:
+    """Get the leader's view of the members over Raft's connection. It is empty if no leader responds."""
+
+    def on_response(value: Any, _error: KvnodeError | None) -> None:
+        servers: Iterable[ServerHealth] = ()
+        if value is not None:
+            with suppress(RemoteProtocolError):
+                servers = decode_health(value).servers
+        done(servers)
+
+    leader = node.raft.leader_id
+    if leader is None or node.is_leader:
+        done(())
+    else:
+        node.transport.request(leader, "health", None, QUERY_TIMEOUT_S, on_response)
+
+
+def _with_contact(
+    node: NodeContext,
+    row: PodStatus,
+    node_id: NodeId,
+    servers: Mapping[NodeId, ServerHealth],
+    *,
+    is_timeout: bool,
+) -> PodStatus:
+    """Add Raft's view of a member to its row, and its role if the member could not report that."""
+    if not row.membership:
+        return row
+    is_connected = bool(node.transport.connected().get(node_id))
+    server = servers.get(node_id)
+    if node.is_leader:
+        is_active = node.raft.is_reachable(node_id)
+    elif server is not None:
+        is_active = server.alive
+    elif is_connected and not row.reachable and not is_timeout:  # a frozen member stays connected
+        return row._replace(contact="connected")
+    else:
+        return row
+    if _REFUSED in row.error and not is_connected:
+        is_active = False  # it has just exited, which the leader notices after an election timeout
+    if is_active and not row.reachable:
+        role = "read-replica" if row.membership == "read-replica" else "follower"
+        row = row._replace(role="leader" if server and server.leader else role, term=node.raft.term)
+    return row._replace(contact="active" if is_active else "silent")
+
+
 def _membership(membership: Membership, node_id: NodeId) -> str:
     if node_id in membership.voters:
         return "voter"
@@ -92,7 +162,8 @@ def _with_report(row: PodStatus, report: Any) -> PodStatus:
     try:
         counts: dict[str, Any] = {name: int(report[name]) for name in _COUNTS}
         latency = tuple([(float(bound), int(count)) for bound, count in report["latency"]])
-        return row._replace(problem=str(report["problem"]), latency=latency, **counts)
+        problem, warning = str(report["problem"]), str(report.get("warning", ""))
+        return row._replace(problem=problem, warning=warning, latency=latency, **counts)
     except (TypeError, ValueError, KeyError, OverflowError):
         return row
 

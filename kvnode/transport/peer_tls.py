@@ -102,10 +102,10 @@ def describe_dial_error(error: Exception, name: str) -> str:
                 f"its certificate is not for {name}: reissue it, or give all nodes a "
                 "--tls-server-name that is in every node's certificate"
             )
-        return (
-            f"its certificate was rejected: {error.verify_message}; it must chain to a CA in "
-            "--tls-ca-file"
-        )
+        remedy = "it must chain to a CA in --tls-ca-file"
+        if error.verify_code in _DATE_CODES:
+            remedy = "renew it or its CA, or correct the clock"
+        return f"its certificate was rejected: {error.verify_message}; {remedy}"
     if isinstance(error, ssl.SSLError):
         if error.reason in _PLAIN_REASONS:
             return "it does not use TLS: give it --tls-cert-file, --tls-key-file and --tls-ca-file"
@@ -119,6 +119,8 @@ def describe_dial_error(error: Exception, name: str) -> str:
 
 _NAME_CODES = frozenset({62, 64})
 """X509_V_ERR_HOSTNAME_MISMATCH, X509_V_ERR_IP_ADDRESS_MISMATCH."""
+_DATE_CODES = frozenset({9, 10})
+"""X509_V_ERR_CERT_NOT_YET_VALID, X509_V_ERR_CERT_HAS_EXPIRED."""
 _PLAIN_REASONS = frozenset(
     {"WRONG_VERSION_NUMBER", "PACKET_LENGTH_TOO_LONG", "RECORD_LAYER_FAILURE"}
 )

@@ -11,13 +11,13 @@ const LEVELS = { leader: "accent", follower: "passing", "read-replica": "passing
 export const roleBadge = ({ role }) => badge(LEVELS[role] ?? "warning", role);
 export const numberColumn = (heading, field) => [heading, (member) => (member.reachable ? member[field].toLocaleString() : ""), "number"];
 
-export function clusterTiles({ members, reachable, leader, quorum, tolerance }, href) {
+export function clusterTiles({ members, reachable, up, leader, quorum, tolerance }, href) {
   const margin = tolerance < 0 ? `${counted(quorum, "voter")} needed for a quorum`
     : tolerance ? `tolerates ${counted(tolerance, "failure")}` : "tolerates no failure";
   const level = tolerance < 0 ? "critical" : reachable.length < members.length ? "warning" : "passing";
   return [
     tile("Leader", leader?.name ?? "none", leader ? `term ${leader.term.toLocaleString()}` : "writes fail", { href, level: leader ? "" : "critical" }),
-    tile("Members", `${reachable.length} of ${members.length}`, margin, { href, level }),
+    tile("Members", `${up.length} of ${members.length}`, margin, { href, level }),
   ];
 }
 
@@ -51,7 +51,7 @@ export async function clusterView() {
   const frame = { title: "Cluster", actions: may.writeAcls ? [button("Download snapshot", downloadSnapshot, "primary")] : [] };
   if (!may.readCluster) return { ...frame, body: () => [panel(message(hiddenBy("The members are", "operator:read")))] };
   const cluster = await readCluster();
-  const canLead = (member) => may.writeCluster && cluster.leader && member.isVoter && member.role === "follower";
+  const canLead = (member) => may.writeCluster && cluster.leader && member.isVoter && member.reachable && member.role === "follower";
   const columns = [
     ["Member", ({ name, node_id: id }) => make("span", { title: id }, name), "name"],
     ["Role", roleBadge],

@@ -7,13 +7,16 @@ import { readCluster } from "./members.js";
 import { may } from "./permissions.js";
 
 // A problem has a `level`, a `summary` for the indicator, a `text`, a link and optionally a remedy (`action`).
-function clusterProblems({ members = [], reachable = [], leader, differs, problems = [] }) {
+function clusterProblems({ members = [], up = [], leader, differs, problems = [], warnings = [] }) {
   const summary = !leader ? "no leader" : differs ? "data mismatch"
-    : reachable.length < members.length ? `${reachable.length} of ${members.length} members reachable` : "degraded";
+    : up.length < members.length ? `${up.length} of ${members.length} members reachable` : "degraded";
   const found = leader || problems.some(({ is_outage: isOutage }) => isOutage) ? problems
     : [{ summary: "The cluster has no leader. Writes fail, and the health shown here may be stale.", is_outage: true }, ...problems];
-  return found.map(({ summary: text, action, is_outage: isOutage }) => (
-    { level: isOutage || differs ? "critical" : "warning", summary, text, action, href: "#cluster" }));
+  return [
+    ...found.map(({ summary: text, action, is_outage: isOutage }) => (
+      { level: isOutage || differs ? "critical" : "warning", summary, text, action, href: "#cluster" })),
+    ...warnings.map((text) => ({ level: "warning", summary: counted(warnings.length, "warning"), text, href: "#cluster" })),
+  ];
 }
 
 function catalogProblems(services, nodes) {

@@ -5,29 +5,34 @@ import { getJson } from "./api.js";
 const ROLES = { pre_candidate: "candidate" };
 
 // Returns the `members` as the serving node reaches them, the `leader`, the number of further voter failures that
-// the cluster survives (`tolerance`), whether the members' data `differs`, and the `problems` of `kvnode status`.
+// the cluster survives (`tolerance`), whether the members' data `differs`, and the `problems` and `warnings` of
+// `kvnode status`. A member that is not `reachable` by a new connection may still be `up` in Raft's view.
 export async function readCluster() {
   // Unlike the Raft configuration, this route is served however long the cluster has been without a leader.
-  const { members, problems } = await getJson("api/cluster");
+  const { members, problems, warnings = [], leader: leaderName } = await getJson("api/cluster");
   for (const member of members) {
     member.membership ??= member.role === "read-replica" ? "" : "voter"; // older versions omit it
     member.isVoter = member.membership === "voter";
-    if (!member.reachable) member.role = "unreachable";
+    member.up ??= member.reachable;
+    if (!member.role) member.role = member.up ? "connected" : "unreachable";
     else if (member.membership === "learner") member.role = "learner";
     else member.role = ROLES[member.role] ?? member.role;
     member.name ||= member.address;
   }
-  const leader = members.find(({ role }) => role === "leader");
+  const leader = members.find(({ role, name }) => role === "leader" && name === (leaderName ?? name));
   const reachable = members.filter((member) => member.reachable);
+  const up = members.filter((member) => member.up || member.reachable);
   const voters = members[0]?.voters ?? members.filter(({ isVoter }) => isVoter).length;
   const quorum = Math.floor(voters / 2) + 1;
   return {
     members,
     problems,
+    warnings,
     reachable,
+    up,
     leader,
     quorum,
-    tolerance: reachable.filter(({ isVoter }) => isVoter).length - quorum,
+    tolerance: members.filter((member) => member.isVoter && member.up).length - quorum,
     differs: new Set(reachable.map(({ digest }) => digest).filter(Boolean)).size > 1,
   };
 }

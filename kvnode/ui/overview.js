@@ -76,7 +76,7 @@ function catalogTiles({ cluster, services, nodes }) {
 function draw(health) {
   const { cluster, services } = health;
   const unknown = (label) => tile(label, "–", may.readCluster ? "unavailable" : "needs operator:read");
-  const newest = cluster?.leader ?? cluster?.reachable[0];
+  const newest = cluster?.leader?.reachable ? cluster.leader : cluster?.reachable[0];
   redraw($("problems"), ...problemList(health));
   redraw($("tiles"),
     ...cluster ? clusterTiles(cluster, "#cluster") : [unknown("Leader"), unknown("Members")],

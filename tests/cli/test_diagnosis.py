@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import re
 import ssl
 from typing import Any
 
 import pytest
 
-from kvnode.cli.commands.status import as_text, traffic
+from kvnode.cli.commands.status import as_json, as_text, traffic
 from kvnode.cli.diagnosis import problems_from_probe
 from kvnode.client.failures import not_connected
 from kvnode.diagnosis import analyze
@@ -15,6 +16,14 @@ from kvnode.errors import PermissionDenied
 from kvnode.replica.pods import UNREACHABLE
 
 DOWN = {"reachable": False, "error": "refused", "role": "", "version": "", "digest": ""}
+EXPIRED = "10.0.0.1:8300: its certificate was rejected: certificate has expired"
+CAUSES = {
+    EXPIRED: "Renew the certificates",
+    "its certificate was rejected: unable to get local issuer certificate": "--tls-ca-file with",
+    "refused: the peer secrets differ": "the same --peer-secret-file",
+    "timed out connecting to n1:8300": "its load, the network",
+    "cannot resolve expired.test: Name or service not known": "its DNS record",
+}
 
 
 def pods(*changes: dict[str, Any]) -> list[dict[str, Any]]:
@@ -53,8 +62,50 @@ def test_problem_is_explained(found: list[dict[str, Any]], headline: str, explan
     assert explanation in text
 
 
+@pytest.mark.parametrize(
+    ("error", "advice"), [*CAUSES.items(), ("Connection refused", "--advertise")]
+)
+def test_failed_probes_do_not_hide_a_working_quorum(error: str, advice: str) -> None:
+    active = DOWN | {"error": error, "contact": "active"}
+    found = pods(active | {"role": "leader"}, {"contact": "active"}, active | {"role": "follower"})
+    text = as_text(analyze(found))
+    assert text.startswith("DEGRADED: n0 is the leader, and 1 voter can fail")
+    assert text.count(advice) == text.count("Restart no node") == 2
+    assert not re.search("recover|remove-peer|Start ", text)
+
+
+@pytest.mark.parametrize(("error", "advice"), CAUSES.items())
+@pytest.mark.parametrize("role", ["leader", "pre_candidate"])
+def test_recovery_is_not_advised_if_the_others_may_run(error: str, advice: str, role: str) -> None:
+    """An earlier release, or a node without a leader, cannot report the leader's view."""
+    failed = DOWN | {"error": error}
+    diagnosis = analyze(pods({"role": role}, failed, failed))
+    assert bool(diagnosis.leader) == (role == "leader")
+    assert advice in as_text(diagnosis)
+    assert not re.search("operator recover|Quorum is lost:", as_text(diagnosis))
+
+
+def test_recovery_is_mentioned_if_the_majority_has_stopped() -> None:
+    assert "operator recover" in as_text(analyze(pods({"role": "pre_candidate"}, DOWN, DOWN)))
+
+
+def test_voter_that_the_leader_does_not_hear_gives_no_tolerance() -> None:
+    text = as_text(
+        analyze(pods({"contact": "active"}, {"contact": "active"}, {"contact": "silent"}))
+    )
+    assert text.startswith("DEGRADED: n0 is the leader, and no voter can fail")
+    assert "n2 is running, but the leader does not hear from it" in text
+
+
+def test_warning_leaves_the_cluster_healthy() -> None:
+    found = analyze(pods({}, {"warning": "the certificate expires soon"}))
+    assert as_text(found).startswith("Healthy")
+    assert as_text(found).endswith("Warning: n1: the certificate expires soon.\n")
+    assert as_json(found)["healthy"]
+
+
 def test_nodes_of_an_earlier_release_are_shown_without_their_reports() -> None:
-    new = {"membership", "voters", "problem", "free_bytes", "volume_bytes", "latency"}
+    new = {"membership", "voters", "problem", "free_bytes", "volume_bytes", "latency", "contact"}
     old = [{name: pod[name] for name in pod.keys() - new} for pod in pods()]
     assert as_text(analyze(old)).startswith("Healthy: n0 is the leader, and 1 voter can fail")
 
@@ -78,9 +129,12 @@ def test_probe_shows_an_outage_without_a_token(report: str, outages: list[bool])
     [
         (ConnectionRefusedError(111, "refused"), True),
         (ssl.SSLCertVerificationError("unknown issuer"), False),
+        (TimeoutError(110, "timed out"), False),
     ],
 )
-def test_tls_error_is_not_reported_as_a_stopped_node(error: OSError, is_down: bool) -> None:
+def test_only_a_refused_connection_is_reported_as_a_stopped_node(
+    error: OSError, is_down: bool
+) -> None:
     [problem] = problems_from_probe("n1", "", not_connected(error, "https://n1"))
     assert problem.action.startswith("Start the node") is is_down
 
@@ -91,3 +145,10 @@ def test_traffic_is_the_difference_between_samples_unless_the_node_restarted() -
     expected = {"reads/s": 40, "writes/s": 10, "errors/s": 0, "p50": 0.001, "p99": 0.00296}
     assert traffic(before, after, 2.0) == {"0": pytest.approx(expected)}
     assert traffic(after, before, 2.0) == {}
+
+
+def test_expired_certificate_of_the_http_port_is_not_blamed_on_the_options() -> None:
+    error = not_connected(ssl.SSLCertVerificationError("certificate has expired"), "https://n1")
+    [problem] = problems_from_probe("n1", "", error)
+    assert "renewed certificate" in problem.action
+    assert "--ca-file" not in problem.summary

@@ -126,3 +126,20 @@ def test_each_pod_reports_its_value_of_a_key() -> None:
     assert found["n0:1"].value == found["n1:1"].value == stored.value
     assert (found["n2:1"].value, found["n2:1"].error != "") == (None, True)
     assert found["n3:1"].error == "kvnode 0.1.0 does not support this query"
+
+
+@pytest.mark.parametrize("number", [0, 1])
+def test_raft_view_is_reported_if_only_new_connections_fail(cluster: Cluster, number: int) -> None:
+    cluster.network.endpoints.clear()
+    rows = {row.name: row for row in submit(cluster, number)}
+    assert [row.name for row in rows.values() if row.reachable] == [f"n{number}"]
+    assert {row.contact for row in rows.values()} == {"active"}
+    assert [rows[name].role for name in sorted(rows)] == ["leader", "follower", "follower"]
+
+
+@pytest.mark.parametrize("number", [0, 1])
+def test_stopped_member_has_no_contact_and_no_role(cluster: Cluster, number: int) -> None:
+    cluster.machines[2].kill()
+    cluster.run(3.0)
+    (stopped,) = (row for row in submit(cluster, number) if row.name == "n2")
+    assert (stopped.contact, stopped.role) == ("silent", "")

@@ -45,7 +45,7 @@ class Files:
         hosts: tuple[str, ...] = HOSTS,
         *,
         trust: tuple[str, ...] = (),
-        days: int = 30,
+        days: float = 30,
         server: bool = True,
     ) -> CertificatePair:
         """Write a new certificate. ``trust`` lists the CAs for the CA file, and defaults to the issuer."""

@@ -15,7 +15,7 @@ from kvnode.cli.diagnosis import diagnose
 from kvnode.cli.durations import duration_option
 from kvnode.cli.formatting import table
 from kvnode.cli.output import Output, OutputOption, emit, emit_json, emit_line, emit_text
-from kvnode.diagnosis import Diagnosis, Pod, is_voter, voter_count
+from kvnode.diagnosis import Diagnosis, Pod, is_up, is_voter, tolerance
 from kvnode.process.histogram import quantile
 
 _COUNTERS: Final = ("reads", "writes", "errors")
@@ -41,7 +41,7 @@ def status(
     """Show each node's role, lag, disk space and version, and explain any problem.
 
     This works without a leader. Lag is counted in log entries. With ACLs, the token needs operator:read.
-    Exits with 1 if there is a problem.
+    Exits with 1 if there is a problem. A warning, such as a certificate that expires soon, is not a problem.
 
     Examples: kvnode status · kvnode status --watch
     """
@@ -98,11 +98,12 @@ def as_json(found: Diagnosis) -> dict[str, Any]:
         "leader": found.leader or None,
         "nodes": found.nodes,
         "problems": [problem._asdict() for problem in found.problems],
+        "warnings": found.warnings,
     }
 
 
 def as_text(found: Diagnosis, rates: Traffic | None = None) -> str:
-    """Return a headline, a table of the nodes, and the problems."""
+    """Return a headline, a table of the nodes, the problems and the warnings."""
     parts = [_headline(found) + "\n"]
     if found.nodes:
         columns: dict[str, Callable[[Pod], object]] = {
@@ -125,26 +126,28 @@ def as_text(found: Diagnosis, rates: Traffic | None = None) -> str:
         parts.append(table([*columns, *extra], rows).decode())
     if found.problems:
         parts.append("".join(f"* {p.summary}\n  {p.action}\n" for p in found.problems))
+    if found.warnings:
+        parts.append("".join(f"Warning: {warning}\n" for warning in found.warnings))
     return "\n".join(parts)
 
 
 def _headline(found: Diagnosis) -> str:
     if any(problem.is_outage for problem in found.problems):
         return "UNAVAILABLE: " + (
-            "the cluster has no leader." if found.nodes else "no queried node can serve requests."
+            "no leader can be reached." if found.nodes else "no queried node can serve requests."
         )
     if not found.nodes:
         return "UNKNOWN: the node is ready, but the state of the others is not available."
-    voters = [node for node in found.nodes if is_voter(node)]
-    spare = sum(node["reachable"] for node in voters) - voter_count(found.nodes) // 2 - 1
-    tolerance = f"{spare} voter{'s' * (spare > 1)} can fail" if spare else "no voter can fail"
-    state = "DEGRADED" if found.problems else "Healthy"
-    return f"{state}: {found.leader} is the leader, and {tolerance} without an outage."
+    state, spare = "DEGRADED" if found.problems else "Healthy", tolerance(found.nodes)
+    if spare < 0:
+        return f"{state}: {found.leader} is the leader, but the queried node reaches no majority."
+    margin = f"{spare} voter{'s' * (spare > 1)} can fail" if spare else "no voter can fail"
+    return f"{state}: {found.leader} is the leader, and {margin} without an outage."
 
 
 def _role(node: Pod) -> str:
-    if not node["reachable"]:
-        return "unreachable"
+    if not node["role"]:
+        return "connected" if is_up(node) else "unreachable"
     if node["role"] in ("leader", "read-replica"):
         return str(node["role"])
     return "candidate" if "candidate" in node["role"] else "follower"

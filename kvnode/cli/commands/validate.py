@@ -26,11 +26,12 @@ def validate(
     """Check the settings, services and checks in configuration files. Exits with 1 if one is invalid.
 
     Pass all files of a node together. The KVNODE_* variables apply as they do to the node. An unusable
-    certificate or secret file is a warning, because it may exist only on the node's host.
+    certificate or secret file is a warning, because it may exist only on the node's host. A certificate
+    that has expired or expires soon is a warning even with --strict, because a node starts with it.
 
     Examples: kvnode validate /etc/kvnode/kvnode.toml
     """
-    from kvnode.agent.preflight import file_problems, value_problems
+    from kvnode.agent.preflight import certificate_warnings, file_problems, value_problems
     from kvnode.config.loading import load_with_errors
 
     problems = [f"{file}: no such file" for file in files if not path(file).exists()]
@@ -47,6 +48,7 @@ def validate(
         return
     warnings = [notice.detail for notice in loaded.notices]
     warnings += [] if strict else file_problems(loaded.config)
+    warnings += certificate_warnings(loaded.config)
     for warning in warnings:
         print_message(f"warning: {warning}")
     for problem in problems:

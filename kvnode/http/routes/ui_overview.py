@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvnode.acl.rules import Access
-from kvnode.diagnosis import analyze
+from kvnode.diagnosis import Diagnosis, analyze, is_up
 from kvnode.http import route_permissions
 from kvnode.http.context import HttpContext
 from kvnode.http.messages import JSON_TYPE, Response, dump_json
@@ -45,8 +45,14 @@ class OverviewRoutes:
         """List the members, and the problems that `kvnode status` reports (internal to the web UI)."""
         pods, _ = await query_pods(self._context)
         members = [pod._asdict() for pod in pods]
-        problems = [problem._asdict() for problem in analyze(members).problems] if members else []
-        return Response(200, JSON_TYPE, dump_json({"members": members, "problems": problems}))
+        diagnosis = analyze(members) if members else Diagnosis()
+        body = {
+            "members": [member | {"up": is_up(member)} for member in members],
+            "leader": diagnosis.leader,
+            "problems": [problem._asdict() for problem in diagnosis.problems],
+            "warnings": diagnosis.warnings,
+        }
+        return Response(200, JSON_TYPE, dump_json(body))
 
     def activity(self, request: Request) -> Response:
         """Read the node's request rates, latency and lag of the last 15 minutes (internal to the web UI)."""

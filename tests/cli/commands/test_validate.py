@@ -9,6 +9,7 @@ from typer.testing import CliRunner
 
 from kvnode.cli.app import app
 from tests.cli.conftest import Run
+from tests.tls.conftest import Files
 
 pytestmark = pytest.mark.slow
 
@@ -84,3 +85,20 @@ def test_missing_secret_file_fails_only_a_strict_validation(run: Run, tmp_path: 
     assert (lenient.exit_code, lenient.output) == (0, "")
     assert strict.exit_code == 1
     assert strict.stderr.count("/absent") == 1
+
+
+@pytest.mark.parametrize(
+    ("days", "warning"),
+    [(-1, "the certificate expired at"), (0.0006, "the certificate expires at"), (30, "")],
+)
+def test_certificate_expiry_is_a_warning(
+    run: Run, tmp_path: Path, days: float, warning: str
+) -> None:
+    """The systemd unit runs the strict form on each reload."""
+    tls, file = Files(tmp_path / "tls"), tmp_path / "a.toml"
+    tls.issue(days=days)
+    paths = f'tls_cert_file = "{tls.cert}"\ntls_key_file = "{tls.key}"\ntls_ca_file = "{tls.ca}"'
+    file.write_text(f'data_dir = "/d"\n{paths}\n')
+    done = run("validate", "--strict", str(file))
+    assert done.exit_code == 0
+    assert (warning in done.stderr) if warning else ("expire" not in done.stderr)
