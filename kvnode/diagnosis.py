@@ -192,9 +192,7 @@ def _quorum_problems(total: int, voters: list[Pod], leader: str) -> Iterator[Pro
         )
     elif up + len(running) >= quorum:
         summary = f"This node has no leader: {count}. Enough voters run, but they cannot connect."
-        action = (
-            "Correct the errors below. The others may still have a quorum, so keep all data."
-        )
+        action = "Correct the errors below. The others may still have a quorum, so keep all data."
     else:
         names = ", ".join(node["name"] for node in down) or "the missing voters"
         summary = f"Quorum is lost: {count}. Writes and consistent reads fail."

@@ -173,13 +173,22 @@ class NotLeader(NotNow):
         self.leader_id = leader_id
 
 
-AWAITING_DATA = "No cluster leader has finished copying its data to this node; use another node"
+NO_LEADER = "No cluster leader"
+"""Consul's message. Clients retry if it occurs anywhere in a response, because Consul also wraps it."""
+
+
+def cannot_serve(reason: str) -> str:
+    """Return the message of ``NoLeader`` for a node whose own state keeps it from serving."""
+    return f'{reason}; retry on another node, as after "{NO_LEADER}"'
+
+
+AWAITING_DATA = cannot_serve("this node has discarded its data and awaits the leader's copy")
 STOPPING = "this node is stopping"
 """The message of ``NoLeader`` on a node that no longer accepts requests."""
 
 
 class NoLeader(NotNow):
-    """No leader is known, and none was elected before the deadline."""
+    """No leader is known and none was elected before the deadline, or this node cannot serve."""
 
 
 class Overloaded(NotNow):

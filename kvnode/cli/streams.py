@@ -14,6 +14,7 @@ from kvnode.errors import (
     NotNow,
     PermissionDenied,
     TransactionFailed,
+    cannot_serve,
 )
 
 _DEFAULT_ADDRESSES = ("http://127.0.0.1:8500", "http://localhost:8500")
@@ -118,7 +119,7 @@ def report(error: KvnodeError, *, offer_stale: bool = False) -> int:
         hint = _permission_hint(str(error))
     elif "No cluster leader" in str(error):
         hint = "; kvnode status shows why"
-        if offer_stale:
+        if offer_stale and cannot_serve("") not in str(error):
             hint += ", and --stale reads without a leader"
     print_message(f"kvnode: {error}{caveat}{hint}")
     return 2 if isinstance(error, BadRequest) else 1

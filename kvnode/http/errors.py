@@ -26,7 +26,6 @@ import structlog
 
 from kvnode import errors
 from kvnode.acl.errors import OperationsDenied
-from kvnode.auth.freshness import StaleAcls
 from kvnode.catalog.errors import RejectedDefinition
 from kvnode.gocompat.go_text import quote
 from kvnode.http.context import HttpSettings
@@ -136,12 +135,12 @@ def _describe(error: BaseException, *, write: bool) -> tuple[int, str, bool]:
             return 504, f"leadership lost while committing log: {_UNKNOWN}", False
         case errors.NotNow() if unknown:
             return 504, f"{_cause(error)}: {_UNKNOWN}", False
-        case StaleAcls():
+        case errors.NoLeader() if errors.NO_LEADER in str(error):
             return 503, str(error), True
         case errors.NoLeader() if str(error) == errors.STOPPING:
-            return 503, "No cluster leader: the node is shutting down", True
+            return 503, errors.cannot_serve("this node is shutting down"), True
         case errors.NoLeader() | errors.NotLeader():
-            return 503, "No cluster leader", True
+            return 503, errors.NO_LEADER, True
         case errors.Overloaded():
             return 429, f"server overloaded, {_retry_advice(write)}: {error}", True
         case errors.Timeout():

@@ -10,7 +10,15 @@ import random
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from kvnode.errors import DiskFailed, InvariantBroken, KvnodeError, MustStop, Removed
+from kvnode.errors import (
+    NO_LEADER,
+    DiskFailed,
+    InvariantBroken,
+    KvnodeError,
+    MustStop,
+    Removed,
+    cannot_serve,
+)
 from kvnode.ports import IdentityStore, Journal, LogBase, Scheduler, Transport, Worker
 from kvnode.raft import RaftConfig, RawNode
 from kvnode.raft.types import Entry, HardState, Index, Member, NodeId, Role
@@ -108,6 +116,11 @@ class NodeContext:
             random=self.rng,
             tracer=self.trace,
         )
+
+    @property
+    def no_leader_message(self) -> str:
+        """The message for a request that finds no leader. It names this node's state if that is why."""
+        return no_leader_message(self.state, self.reason)
 
     def wake(self) -> None:
         """Schedule a driver cycle, unless one is already scheduled."""
@@ -218,3 +231,12 @@ class NodeContext:
         log = self.raft.log
         membership = log.membership_at(log.commit_index)
         return node_id in membership.removed and membership.member(node_id) is None
+
+
+def no_leader_message(state: str, reason: str) -> str:
+    """Explain why a node knows no leader, from the fields of the same names in its ``Status``."""
+    if state == "joining":
+        return cannot_serve("this node has not joined a cluster yet")
+    if state in ("suspended", "removed", "failed"):
+        return cannot_serve(f"this node is out of service ({reason})")
+    return NO_LEADER

@@ -643,7 +643,12 @@ class Replica:
         self.step_down_monitor.slow_disk.tick()
         if self._ticks % SWEEP_TICKS == 0:
             has_leader = node.raft.leader_id is not None
-            self.pending.sweep(now, node.raft.log.commit_index, has_leader=has_leader)
+            self.pending.sweep(
+                now,
+                node.raft.log.commit_index,
+                has_leader=has_leader,
+                no_leader=node.no_leader_message,
+            )
             self.renewals.sweep(now)
             self.commits.sweep(now)
             self.deletions.measure(now)

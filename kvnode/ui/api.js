@@ -113,7 +113,7 @@ export async function apiRequest(method, path, { body, signal, token = secret(),
   if (node) $("node").textContent = `served by ${node}`;
   if (!response.ok && response.status !== 404) {
     const reason = (await response.text()).trim() || response.headers.get("X-Kvnode-Reason");
-    if (isRead && reason === "No cluster leader") drawStale(true);
+    if (isRead && /^(No cluster leader$|this node is out of service)/.test(reason)) drawStale(true);
     const lacks = response.status === 403 && response.headers.get("X-Kvnode-Lacks");
     const message = lacks ? `${reason}: your token lacks ${lacks}.` : reason || `The node returned HTTP ${response.status}.`;
     throw Object.assign(new Error(message), { status: response.status });

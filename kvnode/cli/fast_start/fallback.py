@@ -32,7 +32,8 @@ def continue_with_client(request: FastRequest, first: FastResponse | Failure) ->
         and b"No cluster leader" in first.body
         and sys.stderr.isatty()
     ):
-        print_message(f"kvnode: No cluster leader; retrying for up to {left_s:.0f} s")
+        reason = first.body.decode(errors="replace").strip()
+        print_message(f"kvnode: {reason}; retrying for up to {left_s:.0f} s")
 
     async def send() -> Reply:
         requester = _Requester(request, first)

@@ -65,6 +65,7 @@ from kvnode.net.api_error import ApiError
 from kvnode.net.error_codes import ErrorCode
 from kvnode.replica.facade import Consistency, ReadView
 from kvnode.replica.futures import catch_up, wait_for
+from kvnode.replica.node import no_leader_message
 from kvnode.store.engine import Engine
 from kvnode.store.view import View
 
@@ -139,9 +140,10 @@ class SnapshotRoutes:
         return declare(routes, needs=ACL_WRITE, group=Group.OPERATIONS)
 
     def _require_leader(self) -> None:
-        if self._replica.status().leader_id is None:
+        status = self._replica.status()
+        if status.leader_id is None:
             # Fail immediately, unlike other routes, which wait for a leader.
-            raise ApiError(500, "No cluster leader", ErrorCode.NO_LEADER)
+            raise ApiError(500, no_leader_message(status.state, status.reason), ErrorCode.NO_LEADER)
 
     # -- saving ---------------------------------------------------------------------------------
 

@@ -56,8 +56,6 @@ PATIENCE_S: Final = 0.5
 RETRY_LATER: Final = False
 """The result for a renewal that must be retried. Any other result is a session or None."""
 
-_NO_LEADER: Final = "No cluster leader"
-
 
 class _Renewal:
     """One pending renewal."""
@@ -293,7 +291,7 @@ class Renewals:
         expired = [renewal for renewal in self._waiting if renewal.deadline <= now]
         if expired:
             self._waiting = deque([r for r in self._waiting if r.deadline > now])
-        error: KvnodeError = NoLeader(_NO_LEADER)
+        error: KvnodeError = NoLeader(self._node.no_leader_message)
         if self._node.raft.leader_id is not None:
             error = Timeout("the leader did not respond in time", took_effect="no")
         for renewal in expired:

@@ -278,6 +278,8 @@ class Formation:
         node = self._node
         self.reason = f"asking {hello.name} to join its cluster"
         self._joining = True
+        if node.state == "bootstrapping":
+            node.state = "joining"
 
         def on_response(value: tuple[Hello, Any] | None, error: KvnodeError | None) -> None:
             self._joining = False

@@ -21,7 +21,7 @@ class Leadership:
         node = self._node
         leader = node.raft.leader_id
         if leader is None or leader == node.raft.id:
-            node.scheduler.call_soon(done, None, NoLeader("No cluster leader"))
+            node.scheduler.call_soon(done, None, NoLeader(node.no_leader_message))
             return
         node.transport.request(leader, method, payload, node.stall_timeout_s, done)
 

@@ -193,7 +193,7 @@ class Upgrade:
         level = node.store.level()
         supported = [self._supported_level(member) for member in node.raft.membership.members]
         if not supported:
-            node.scheduler.call_soon(done, None, NoLeader("No cluster leader"))
+            node.scheduler.call_soon(done, None, NoLeader(node.no_leader_message))
             return
         wanted = min(supported)
         if wanted <= level:

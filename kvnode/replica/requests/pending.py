@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from kvnode.errors import (
+    NO_LEADER,
     STOPPING,
     KvnodeError,
     LeadershipLost,
@@ -363,7 +364,14 @@ class PendingRequests:
 
     # -- timeouts and shutdown ----------------------------------------------------------------------
 
-    def sweep(self, now: float, committed: int = 0, *, has_leader: bool = False) -> None:
+    def sweep(
+        self,
+        now: float,
+        committed: int = 0,
+        *,
+        has_leader: bool = False,
+        no_leader: str = NO_LEADER,
+    ) -> None:
         """Fail the requests whose deadline has passed.
 
         Two kinds of write are exempt. A forwarded write is timed out by the transport, which alone
@@ -371,7 +379,7 @@ class PendingRequests:
         result however long that takes.
 
         ``has_leader`` selects the error for a queued request: a timeout or overload instead of
-        ``NoLeader``.
+        ``NoLeader``, whose message is ``no_leader``.
         """
         if now < self._earliest:
             return
@@ -396,7 +404,7 @@ class PendingRequests:
             if has_leader and request in long:
                 error: KvnodeError = Overloaded("too many large writes are waiting")
             else:
-                error = _timeout(request, has_leader=has_leader)
+                error = _timeout(request, no_leader, has_leader=has_leader)
             self.finish(request, None, error)
 
     def fail_all(self) -> None:
@@ -450,7 +458,7 @@ def _after_uncertain_attempt(
     return None, Timeout(message, took_effect="unknown")
 
 
-def _timeout(request: PendingRequest, *, has_leader: bool) -> KvnodeError:
+def _timeout(request: PendingRequest, no_leader: str, *, has_leader: bool) -> KvnodeError:
     """Return the error for a request that timed out, which depends on its stage."""
     if request.stage == IN_LOG:
         message = "the write was not confirmed in time; its outcome is unknown"
@@ -463,4 +471,4 @@ def _timeout(request: PendingRequest, *, has_leader: bool) -> KvnodeError:
         return Timeout("the leader was not confirmed in time", took_effect="no")
     if has_leader:
         return Timeout("the leader did not process the request in time", took_effect="no")
-    return NoLeader("No cluster leader")
+    return NoLeader(no_leader)

@@ -109,7 +109,10 @@ def test_pending_request_gets_a_response_before_shutdown(leaderless: Any) -> Non
         node.process.send_signal(signal.SIGTERM)
         response = connection.recv(65536)
     assert response.startswith(b"HTTP/1.1 500")
-    assert b"No cluster leader" in response
+    assert (
+        b'this node is shutting down; retry on another node, as after "No cluster leader"'
+        in response
+    )
     assert node.process.wait(HANG_S) == 0
 
 
