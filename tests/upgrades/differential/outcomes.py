@@ -19,6 +19,7 @@ _VARYING: Final = {
     r'([iI]ndex|LTime|[Tt]erm|time_ms|time|level)": ?[1-9][\d.]*': r'\1": 1',
     r'(Hash|digest)": ?"[^"]*"': r'\1": "HASH"',
     r'"(free_bytes|reads|writes|errors|lag)": ?\d+': r'"\1": 1',
+    r'(Connections|PerSecond)": ?[\d.]+': r'\1": 1',
     r'"latency":\[\[.*?\]\]': '"latency":[]',
     r"\b(index|term|ready from) \d+": r"\1 1",
     r"leader +\d+ +\d+( +\d+ +\d+) +\S+": r"leader  TERM  INDEX\1  DIGEST",  # a row of /pods
