@@ -6,6 +6,7 @@ import asyncio
 import json
 import operator
 import random
+import re
 from collections import Counter
 from pathlib import Path
 
@@ -41,6 +42,15 @@ RELEASES = [
     *released.versions()[-2:],
 ]
 """CI upgrades from the first release and the latest two, so that it does not grow with each one."""
+LEAKED_CONNECTION = re.compile(
+    r"Exception ignored .*_SelectorTransport\.__del__.*\n"
+    r"Traceback \(most recent call last\):\n"
+    r'(  File ".*/asyncio/\w+\.py", .*\n(    .*\n)*)+'
+    r"TypeError: 'NoneType' object is not iterable\n"
+)
+"""Releases up to 0.3.0 leak a connection that arrives while their startup probe closes. Python 3.13 and
+later then print this traceback.
+"""
 
 
 @pytest.mark.parametrize("operations", [100, pytest.param(3000, marks=pytest.mark.soak)])
@@ -123,6 +133,10 @@ async def replace(cluster: Cluster, node: Node, version: str) -> None:
     """Restart a node with another version and wait until it is ready, like a StatefulSet."""
     assert all(other.is_running for other in cluster.nodes), cluster.tails()
     assert node.stop() == 0, cluster.tails()
+    if node.environment in map(released.environment, ("0.1.0", "0.2.0", "0.3.0")):
+        node.log.write_text(LEAKED_CONNECTION.sub("", node.log.read_text()))
+    # Check now, so that the allowance never covers the output of another version.
+    assert "Traceback" not in node.log.read_text(), node.log.read_text().partition("Traceback")[2]
     node.environment = released.environment(version) if version else {}
     node.start()
     await cluster.ready()
