@@ -112,7 +112,8 @@ def find_python(version: str) -> str | None:
     """
     prefix = ROOT / ".cache" / f"python-{version}"
     pyenv = Path(os.environ.get("PYENV_ROOT") or Path.home() / ".pyenv", "versions")
-    folders = [*os.get_exec_path(), prefix / "bin", *sorted(pyenv.glob(f"{version}.*/bin"))]
+    builds = sorted(pyenv.glob(f"{version}.*/bin")) if os.access(pyenv, os.R_OK) else []
+    folders = [*os.get_exec_path(), prefix / "bin", *builds]
     candidates = [str(Path(folder, f"python{version}")) for folder in folders]
     usable = [
         each for each in candidates if shutil.which(each) and succeeds(each, "import ensurepip")
