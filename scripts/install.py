@@ -2,12 +2,12 @@
 
 Usage: python3 scripts/install.py [--lowest] [--prefer-optimized] [--image] VENV [EXTRA ...]
 
-``--lowest`` installs the lowest allowed version of each direct dependency. ``--prefer-optimized`` bases a
-new environment on an optimized build of the same Python version, if PATH has one. ``--image`` uses the
-Dockerfile's Python version, if it is present or micromamba can install it. The stamp file
-``VENV/.installed.json`` records a digest of the requirements and the installed extras, so a second run
-returns immediately. The script uses only the standard library. If it is started with an unsupported
-Python, it re-executes itself with a supported one from PATH.
+``--lowest`` installs the lowest allowed version of each direct dependency, on the oldest Python.
+``--prefer-optimized`` bases a new environment on an optimized build of the same Python version, if PATH
+has one. ``--image`` uses the Dockerfile's Python version, if it is present or micromamba can install it.
+The stamp file ``VENV/.installed.json`` records a digest of the requirements and the installed extras, so
+a second run returns immediately. The script uses only the standard library. If it is started with an
+unsupported Python, it re-executes itself with a supported one from PATH.
 """
 
 from __future__ import annotations
@@ -130,13 +130,12 @@ def find_python(version: str) -> str | None:
     return usable[0] if usable else None
 
 
-def use_image_python(venv: Path) -> None:
-    """Restart this script with the image's Python, or report that it is unavailable and return."""
-    version = image_version()
+def use_python(version: str, venv: Path, reason: str) -> None:
+    """Restart this script with a Python version, or report that it is unavailable and return."""
     python = shutil.which(f"{venv}/bin/python{version}") or find_python(version)
     if python is None:
         sys.stderr.write(
-            f"The image runs Python {version}, which is unavailable here, so the tests use Python "
+            f"{reason} Python {version}, which is unavailable here, so the tests use Python "
             f"{sys.version.split()[0]}. To change that, install python{version} or micromamba.\n"
         )
         return
@@ -222,10 +221,15 @@ def run(command: list[str]) -> None:
 
 if __name__ == "__main__":
     words = [word for word in sys.argv[1:] if word not in OPTIONS]
+    target = (ROOT / words[0]).absolute()
     if "--image" in sys.argv:
-        use_image_python((ROOT / words[0]).absolute())
+        use_python(image_version(), target, "The image runs")
+    elif "--lowest" in sys.argv and sys.version_info[:2] != min(SUPPORTED):
+        use_python(
+            ".".join(map(str, min(SUPPORTED))), target, "The lowest versions have wheels for"
+        )
     main(
-        (ROOT / words[0]).absolute(),
+        target,
         words[1:],
         lowest="--lowest" in sys.argv,
         prefer_optimized="--prefer-optimized" in sys.argv,

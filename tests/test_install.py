@@ -94,7 +94,7 @@ def test_best_build_of_a_version_is_chosen(install, machine):
 
 def test_unavailable_image_version_is_reported(install, machine, capsys):
     program(machine / "venv/pyvenv.cfg", "")
-    install.use_image_python(machine / "venv")
+    install.use_python(install.image_version(), machine / "venv", "The image runs")
     assert "The image runs Python 3.99, which is unavailable" in capsys.readouterr().err
     assert (machine / "venv").exists()
 
@@ -108,6 +108,6 @@ def test_only_an_environment_of_another_version_is_replaced(
     base = program(machine / "bin/python3.99", "exit 0")
     own = program(machine / f"venv/bin/python{version}", "exit 0")
     (machine / "venv/pyvenv.cfg").touch()
-    install.use_image_python(machine / "venv")
+    install.use_python(install.image_version(), machine / "venv", "The image runs")
     assert started == [own if is_kept else base]
     assert (machine / "venv").exists() == is_kept
