@@ -245,6 +245,8 @@ class ReplicaFacade(Protocol):
     """Watches on sessions, by session ID."""
     catalog_watches: Watches
     """Watches on the catalog, by index name (``store.commands.catalog.advance_index``)."""
+    query_watches: Watches
+    """Like ``catalog_watches``, but the end of any session also wakes them."""
     event_watches: Watches
     """Watches on user events. Watch the empty prefix."""
     isolation: Isolation

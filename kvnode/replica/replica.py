@@ -190,6 +190,7 @@ class Replica:
         self.session_watches = Watches(limit, index)
         self.catalog_watches = Watches(limit, index)
         self.event_watches = Watches(limit, index)
+        self.query_watches = Watches(limit, index)
         self.isolation = Isolation()
 
     def _build_state(
@@ -737,10 +738,14 @@ class Replica:
 
     def _session_changed(self, index: int, session_id: str, session: Session | None) -> None:
         self.session_watches.changed(index, session_id.encode(), not session_id)
+        if session is None:  # its prepared queries end with it
+            self.query_watches.changed(index, b"", True)
         self.sessions.changed(index, session_id, session)
 
     def _catalog_changed(self, index: int, name: bytes) -> None:
         self.catalog_watches.changed(index, name, not name)
+        if self.query_watches.count:
+            self.query_watches.changed(index, name, not name)
 
     def _applied(self, membership_changed: bool) -> None:
         """Notify watchers and membership components after entries have been applied."""
@@ -756,6 +761,7 @@ class Replica:
             or self.session_watches.count
             or self.catalog_watches.count
             or self.event_watches.count
+            or self.query_watches.count
         )
 
     def _wake_watchers(self) -> None:
@@ -764,6 +770,7 @@ class Replica:
         self.session_watches.wake()
         self.catalog_watches.wake()
         self.event_watches.wake()
+        self.query_watches.wake()
 
     def _close_requests(self, closing: bool) -> bool:
         """Start or stop rejecting new requests. Return whether any request is pending."""
