@@ -81,6 +81,7 @@ def caller_of(request: Request) -> Caller:
 KEYS: Final[Callable[[ReplicaFacade], Watches]] = attrgetter("watches")
 SESSIONS: Final[Callable[[ReplicaFacade], Watches]] = attrgetter("session_watches")
 CATALOG_WATCHES: Final[Callable[[ReplicaFacade], Watches]] = attrgetter("catalog_watches")
+QUERIES: Final[Callable[[ReplicaFacade], Watches]] = attrgetter("query_watches")
 EVENTS: Final[Callable[[ReplicaFacade], Watches]] = attrgetter("event_watches")
 
 
@@ -92,7 +93,7 @@ class WatchCondition(NamedTuple):
     """The condition that a blocking query waits for."""
 
     watches: Callable[[ReplicaFacade], Watches]
-    """``KEYS``, ``SESSIONS``, ``CATALOG_WATCHES`` or ``EVENTS``."""
+    """``KEYS``, ``SESSIONS``, ``CATALOG_WATCHES``, ``QUERIES`` or ``EVENTS``."""
     key: bytes
     is_prefix: bool
     has_changed: Callable[[ReadableStore, ChangedSince], bool | Listing]

@@ -60,7 +60,7 @@ def _prefix_index(source: EngineSnapshot, meta: Meta, prefix: bytes, highest: in
                     highest = max(highest, decode_tombstone(raw, record))
                     yield
         if highest and meta.tree_tombstones:
-            for size in range(1, len(prefix)):
+            for size in range(len(prefix)):
                 raw = TREE_TOMBSTONES + prefix[:size]
                 enclosing = source.get(raw)
                 if enclosing is not None:

@@ -204,8 +204,9 @@ async def _is_ready(consul: Wire, token: str | None) -> bool:
 
 
 @pytest.fixture
-async def ours() -> AsyncIterator[Wire]:
-    replica = ObservedReplica()
+async def ours(request: pytest.FixtureRequest) -> AsyncIterator[Wire]:
+    marker = request.node.get_closest_marker("feature_level")
+    replica = ObservedReplica(level=marker.args[0]) if marker else ObservedReplica()
     server = HttpServer(HttpContext(replica=replica, settings=HttpSettings(node_name=NODE_NAME)))
     await server.start("127.0.0.1", 0)
     wire = Wire("127.0.0.1", server.port)

@@ -144,7 +144,8 @@ async def test_random_requests_get_the_same_responses(consul: Wire, ours: Wire, 
     for method, target, body in requests(seed, 3000):
         known = [len(side.names) for side in sides]
         (theirs, a), (mine, b) = [await side.request(method, target, body) for side in sides]
-        if a != b and wanted_difference(method, target, theirs, mine, trees):
+        # Two different indexes get the same name if both are new.
+        if wanted_difference(method, target, theirs, mine, trees):
             for side, count in zip(sides, known, strict=True):
                 side.forget_names_above(count)
         elif a != b:

@@ -46,9 +46,11 @@ class CatalogSide(Side):
         if response.status >= 400:  # Consul reports index 1 and no known leader
             headers = {n: v for n, v in headers.items() if not n.startswith("x-consul-")}
         # Consul's index stays behind when a node is removed or its metadata changes, so that a blocking
-        # query misses the change.
+        # query misses the change. The checks of a service also follow its instances here.
         is_missing = text in (b"null", b'{"Node":null,"Services":null}')
-        if is_missing or target.startswith("/v1/health/state/critical?node-meta"):
+        if is_missing or target.startswith(
+            ("/v1/health/state/critical?node-meta", "/v1/health/checks/")
+        ):
             headers.pop("x-consul-index", None)
         if "x-consul-index" in headers:
             headers["x-consul-index"] = str(self.rename(int(headers["x-consul-index"])))
@@ -334,6 +336,11 @@ async def compare(consul: Wire, ours: Wire, requests: Iterator[tuple[str, str, s
     return differences
 
 
+CONSULS_INDEXES = pytest.mark.feature_level(3)
+"""From level 4 on, a service that loses a check to another one gets a new index, unlike in Consul."""
+
+
+@CONSULS_INDEXES
 @pytest.mark.parametrize("seed", [0, 1, *soak(*range(2, 4))])
 async def test_random_registrations_get_the_same_responses(
     consul: Wire, ours: Wire, seed: int
@@ -351,6 +358,7 @@ async def test_random_registrations_get_the_same_responses(
     assert not differences, f"{len(differences)} differences\n" + "\n".join(differences[:5])
 
 
+@CONSULS_INDEXES
 @pytest.mark.parametrize("seed", range(2))
 async def test_random_transactions_get_the_same_responses(
     consul: Wire, ours: Wire, seed: int

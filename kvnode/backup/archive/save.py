@@ -78,6 +78,7 @@ def _records(view: View, datacenter: str) -> Iterator[bytes]:
     for raw, record in view.rows(TOMBSTONES):
         index = max(decode_tombstone(raw, record), trees.pop(raw[1:], 0))
         yield write_record(TOMBSTONE, _fields(KVPair(raw[1:], b"", 0, 0, index, 0, "")))
+    trees.pop(b"", None)  # Consul cannot restore a tombstone without a key
     for prefix, index in trees.items():
         yield write_record(TOMBSTONE, _fields(KVPair(prefix, b"", 0, 0, index, 0, "")))
     yield from acl_records(view)

@@ -34,6 +34,7 @@ from kvnode.http.listing.json_stream import Document, Items
 from kvnode.http.messages import Response, dump_json, json_response
 from kvnode.http.operations import (
     CATALOG_WATCHES,
+    QUERIES,
     Listing,
     Read,
     ReadResult,
@@ -50,7 +51,8 @@ from kvnode.replica.futures import catch_up, wait_for
 from kvnode.scheduling import budget_table
 from kvnode.scheduling.budget import WorkQueue
 from kvnode.scheduling.steps import Job, Steps, finish, run_slice
-from kvnode.store.commands.acl import ACL_INDEX, AclPut, AclWrite, read_acl_index
+from kvnode.store.commands.acl import ACL_INDEX, AclPut, AclWrite, read_acl_index, read_query_index
+from kvnode.store.encoding.records import Meta
 from kvnode.store.engine import Engine
 from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Refused, Result
@@ -93,7 +95,6 @@ AclPlan = Callable[[Engine], AclChange]
 """Validates a request against the current rows, and returns its change."""
 SlicedAclPlan = Callable[[Engine], AclChange | Steps[AclChange]]
 """An ``AclPlan`` that may instead return steps, one per row. No scan may stay open between two steps."""
-_ReadIndex = Callable[[Callable[[bytes], bytes | None]], int]
 
 
 class AclRows:
@@ -103,12 +104,12 @@ class AclRows:
         self,
         replica: ReplicaFacade,
         access: AccessControl | None,
-        read_index: _ReadIndex = read_acl_index,
+        *,
+        are_queries: bool = False,
     ) -> None:
-        """``read_index`` returns the index of the last change to the rows: ACL rows by default, or
-        prepared queries.
-        """
-        self._read_index = read_index
+        """Prepared queries have their own index, and they also end with their sessions."""
+        self._read_index = read_query_index if are_queries else read_acl_index
+        self._are_queries = are_queries
         self._access = access
         self._replica = replica
         self._in_thread = asyncio.Lock()
@@ -131,7 +132,7 @@ class AclRows:
             found = find(engine)
             if found is None:
                 raise missing or PermissionDenied("ACL not found")
-            return ReadResult(self._read_index(engine.get), dump_json(show(engine, found)))
+            return ReadResult(self._current_index(), dump_json(show(engine, found)))
 
         return Read(options, respond, self._watch(options))
 
@@ -153,19 +154,28 @@ class AclRows:
         def respond(store: ReadableStore, *_: object) -> Listing:
             document = Document(
                 (question, store.viewer),
-                lambda view: (self._read_index(view.get), Items(each(store, view))),
+                lambda view: (self._reported_index(view.get, view.meta), Items(each(store, view))),
                 options.pretty,
             )
             return Listing(document, store=self._replica.store)
 
         return Read(options, respond, self._watch(options))
 
+    def _reported_index(self, get: Callable[[bytes], bytes | None], meta: Meta) -> int:
+        """Return the index of a read. No row records the end of a query's session."""
+        return max(self._read_index(get), meta.session_index if self._are_queries else 0)
+
+    def _current_index(self) -> int:
+        store = self._replica.store
+        return self._reported_index(store.engine.get, store.meta)
+
     def _watch(self, options: QueryOptions) -> WatchCondition | None:
         def has_changed(*_: object) -> bool:
-            return self._read_index(self._replica.store.engine.get) > options.index
+            return self._current_index() > options.index
 
         # The prefix also matches the index of prepared queries, so a wake-up may be spurious.
-        watch = WatchCondition(CATALOG_WATCHES, ACL_INDEX.encode(), True, has_changed, recheck=True)
+        watches = QUERIES if self._are_queries else CATALOG_WATCHES
+        watch = WatchCondition(watches, ACL_INDEX.encode(), True, has_changed, recheck=True)
         return watch if options.index else None
 
     def change(self, plan: AclPlan) -> Read:

@@ -150,7 +150,7 @@ def _services(wanted: CatalogQuery) -> Selection:
     criteria = InstanceCriteria(
         wanted.datacenter, wanted.node_meta, wanted.expression, wanted.matches
     )
-    return ServiceNames(criteria if wanted.node_meta or wanted.matches else None)
+    return ServiceNames(criteria if _selects_by_node(wanted) else None)
 
 
 def _service(wanted: CatalogQuery) -> Selection:
@@ -241,13 +241,15 @@ def _of(*tables: str) -> Callable[[CatalogReader, CatalogQuery], int]:
     return lambda catalog, _wanted: catalog.index(*tables)
 
 
-def _index_by_meta(*tables: str) -> Callable[[CatalogReader, CatalogQuery], int]:
-    """Use the index of the last table, or of all tables if the request filters by node metadata."""
+def _selects_by_node(wanted: CatalogQuery) -> bool:
+    """Whether the list of service names depends on the nodes. A filter can refer to their fields."""
+    return bool(wanted.node_meta or wanted.expression)
 
-    def index(catalog: CatalogReader, wanted: CatalogQuery) -> int:
-        return catalog.index(*(tables if wanted.node_meta else tables[-1:]))
 
-    return index
+def _services_index(catalog: CatalogReader, wanted: CatalogQuery) -> int:
+    if _selects_by_node(wanted):
+        return catalog.index(NODE_INDEX, SERVICE_INDEX)
+    return catalog.index(SERVICE_INDEX)
 
 
 def _service_index(catalog: CatalogReader, wanted: CatalogQuery) -> int:
@@ -268,16 +270,19 @@ def _state_index(catalog: CatalogReader, query: CatalogQuery) -> int:
 
 
 def _checks_index(catalog: CatalogReader, wanted: CatalogQuery) -> int:
-    if not wanted.node_meta:
-        return catalog.index(CHECK_INDEX)
-    return catalog.index(f"service.{wanted.name}") or catalog.index(
-        NODE_INDEX, SERVICE_INDEX, CHECK_INDEX
-    )
+    """An instance that is renamed takes its checks to another service, although no check is written."""
+    if of_service := catalog.index(f"service.{wanted.name}"):
+        return max(of_service, catalog.index(CHECK_INDEX))
+    return catalog.newest_index() if wanted.node_meta else catalog.index(SERVICE_INDEX, CHECK_INDEX)
 
 
 def _on(name: str) -> Callable[[CatalogQuery], bytes]:
     key = fold(name)
     return lambda wanted: b"" if wanted.node_meta else key
+
+
+def _on_services(wanted: CatalogQuery) -> bytes:
+    return b"" if _selects_by_node(wanted) else fold(SERVICE_INDEX)
 
 
 def _on_service(wanted: CatalogQuery) -> bytes:
@@ -311,7 +316,7 @@ KINDS: Final = (
     CatalogRead("/v1/catalog/nodes", "List the nodes",
          _nodes, NODE, _of(NODE_INDEX), _on(NODE_INDEX), _NODES),
     CatalogRead("/v1/catalog/services", "List the service names with their tags",
-         _services, INSTANCE, _index_by_meta(NODE_INDEX, SERVICE_INDEX), _on(SERVICE_INDEX),
+         _services, INSTANCE, _services_index, _on_services,
          (_META, *_ANY, _CACHED)),
     CatalogRead("/v1/catalog/service/", "List a service's instances",
          _service, INSTANCE, _service_index, _on_service, (*_INSTANCES, _CACHED), _SERVICE),
@@ -326,7 +331,7 @@ KINDS: Final = (
     CatalogRead("/v1/health/node/", "List a node's checks",
          _health_node, CHECK, _of(CHECK_INDEX), _on(CHECK_INDEX), _ANY, _NODE),
     CatalogRead("/v1/health/checks/", "List the checks of a service",
-         _scan(_health_checks), CHECK, _checks_index, _on(CHECK_INDEX), _NODES, _SERVICE),
+         _scan(_health_checks), CHECK, _checks_index, _on_any, _NODES, _SERVICE),
     CatalogRead("/v1/health/state/", "List the checks in a state",
          _health_state, CHECK, _state_index, _on(CHECK_INDEX), _NODES, "check state"),
     CatalogRead("/v1/health/service/", "List a service's instances with their checks",
@@ -452,7 +457,7 @@ def _has_changed(
     kind: CatalogRead, wanted: CatalogQuery, seen: int, store: ReadableStore, _: object
 ) -> bool:
     """The read's index is computed once per state of the store, and shared by all waiting queries."""
-    key = (kind.path, wanted.name, wanted.node_meta)
+    key = (kind.path, wanted.name, wanted.node_meta, bool(wanted.expression))
     index: int | None = store.cache.find(store.data_version, key)
     if index is None:
         index = kind.index_of(store.catalog(), wanted)

@@ -44,7 +44,6 @@ from kvnode.http.routes.acl_requests import is_id
 from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.catalog_reads import Instance
-from kvnode.store.commands.acl import read_query_index
 from kvnode.store.engine import Engine, ReadableEngine
 from kvnode.store.readable import ReadableStore
 from kvnode.store.view import View
@@ -75,7 +74,7 @@ class QueryRoutes:
     ) -> None:
         """``access`` is None if ACLs are disabled."""
         self._replica = replica
-        self._rows = AclRows(replica, access, read_query_index)
+        self._rows = AclRows(replica, access, are_queries=True)
         self._access = access
         self._settings = settings
 

@@ -11,6 +11,7 @@ The handlers are deterministic (RC-28) and never read a clock; the leader runs t
 from __future__ import annotations
 
 from contextlib import closing
+from typing import Final
 
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
@@ -18,6 +19,7 @@ from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.changes import CheckChange, IndexChange
 from kvnode.store.commands.base import ANY_SESSION, Extent, applies
 from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
+from kvnode.store.commands.cluster import read_level
 from kvnode.store.commands.permissions import (
     to_deregister,
     to_register,
@@ -67,6 +69,8 @@ from kvnode.store.results import RefusalReason, Refused, Result
 
 _NO_NODE = "Missing node registration"
 _NO_SERVICE = "Missing service registration"
+_FORMER_OWNER_LEVEL: Final = 4
+"""From this feature level on, a service's index advances whenever one of its instances loses a check."""
 
 
 class RegistrationError(Exception):
@@ -377,6 +381,8 @@ def set_check(batch: Batch, index: int, check: Check, *, keep_status: bool = Fal
         batch.overlay[_by_service(found)] = None
     batch.overlay[_by_service(check)] = b""
     yield from _check_touched(batch, index, check)
+    if found is not None and fold(found.service_id) != fold(check.service_id):
+        yield from _check_left(batch, index, found)
 
 
 def missing_service_message(check: Check) -> str:
@@ -402,9 +408,23 @@ def _check_touched(batch: Batch, index: int, check: Check) -> Steps[None]:
         yield from _touch_services_of(batch, index, check.node)
 
 
+def _check_left(batch: Batch, index: int, check: Check) -> Steps[None]:
+    """Advance the indexes of the services that showed a check before it was moved or removed.
+
+    The check's own copy of its service's name is outdated if the instance was renamed.
+    """
+    if read_level(batch.get) < _FORMER_OWNER_LEVEL:
+        return
+    if not check.service_id:
+        yield from _touch_services_of(batch, index, check.node)
+    elif (service := CatalogReader(batch).service(check.node, check.service_id)) is not None:
+        advance_index(batch, index, service_index_name(service.name))
+
+
 def remove_check(batch: Batch, index: int, check: Check) -> Steps[None]:
     """Remove an existing check and invalidate its sessions."""
     yield from _check_touched(batch, index, check)
+    yield from _check_left(batch, index, check)
     if not check.service_id:
         advance_index(batch, index, SERVICE_INDEX)
     _drop(batch, check_key(check.node, check.check_id))

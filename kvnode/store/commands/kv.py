@@ -11,6 +11,7 @@ from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.changes import KeyChange
 from kvnode.store.commands.base import INTERNAL, applies
+from kvnode.store.commands.cluster import read_level
 from kvnode.store.commands.kv_put import put
 from kvnode.store.commands.permissions import (
     write,
@@ -38,6 +39,8 @@ HISTORY_PRECHECK_KEYS: Final = 300_000
 """In a store with this many keys, a tree delete first checks whether its history fits."""
 EMPTIED_KEYS_MIN: Final = 1000
 """After deleting this many keys, notify the engine that their range is empty."""
+_ROOT_TOMBSTONE_LEVEL: Final = 4
+"""Below this feature level the empty prefix gets no tombstone, so a list can fall back to an older index."""
 _DELETE_TREE = int(Cause.DELETE_TREE)
 
 
@@ -107,7 +110,7 @@ class KvDeleteTree(NamedTuple):
     idempotent=True,
 )
 def delete_tree(batch: Batch, index: int, command: KvDeleteTree) -> Steps[Result]:
-    """Delete all keys under a prefix and write one tombstone for the tree, unless the prefix is empty.
+    """Delete all keys under a prefix and write one tombstone for the tree.
 
     As in Consul, nothing changes if there are no such keys. Otherwise the KV index advances.
     """
@@ -124,7 +127,7 @@ def delete_tree(batch: Batch, index: int, command: KvDeleteTree) -> Steps[Result
         batch.count -= deleted
         if deleted >= EMPTIED_KEYS_MIN:
             batch.emptied += (key_range(KV, prefix),)
-        if prefix:
+        if prefix or read_level(batch.get) >= _ROOT_TOMBSTONE_LEVEL:
             batch.add_tombstone(TREE_TOMBSTONES, prefix, index)
         batch.kv_index = index
         batch.changes.append(KeyChange(index, prefix, True))

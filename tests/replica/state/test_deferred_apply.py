@@ -62,6 +62,7 @@ def test_follower_with_a_watch_applies_immediately(cluster: Cluster) -> None:
         replica.session_watches,
         replica.catalog_watches,
         replica.event_watches,
+        replica.query_watches,
     ):
         watcher = watches.watch(b"other", is_prefix=False, callback=lambda _index: None)
         before = replica.store.applied_index
