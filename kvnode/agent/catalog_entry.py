@@ -59,6 +59,6 @@ class CatalogEntry:
             return  # the leader has not registered this member yet
         if dict(record.meta) != dict(self._meta):
             command = Register(self._node, record._replace(meta=self._meta))
-            await wait_for(partial(self._replica.write, command))
+            await wait_for(partial(self._replica.write_internal, command))
             return
         self._checked_index = index

@@ -137,7 +137,7 @@ class ConfiguredServices:
                     waiting.remove(pending)
                     continue
             try:
-                result = await wait_for(partial(self._replica.write, command))
+                result = await wait_for(partial(self._replica.write_internal, command))
             except LevelTooLow as error:  # retried after the upgrade; the others need not wait
                 level_error = LevelTooLow(f"{_describe(definition)}: {error}")
                 continue
@@ -159,7 +159,7 @@ class ConfiguredServices:
                 if kind == "service"
                 else Deregister(self._node, check_id=row_id)
             )
-            await wait_for(partial(self._replica.write, removal))
+            await wait_for(partial(self._replica.write_internal, removal))
             owned.remove((kind, row_id))
         await asyncio.to_thread(self._write_configured_ids, owned | _ids_of(waiting))
         await catch_up(self._replica)  # a follower can apply a write after its acknowledgement

@@ -99,4 +99,4 @@ class KubernetesServices:
             ) from error
 
     async def _write(self, command: Command) -> None:
-        await wait_for(partial(self._replica.write, command))
+        await wait_for(partial(self._replica.write_internal, command))

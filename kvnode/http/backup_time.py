@@ -38,7 +38,7 @@ class BackupTime(Collector):
         if self._replica.status().leader_id is None:
             done(None, None)
         else:
-            self._replica.write(RecordBackup(now_ms), written)
+            self._replica.write_internal(RecordBackup(now_ms), written)
 
     def collect(self) -> Iterator[Metric]:
         """Yield the gauge."""

@@ -23,6 +23,16 @@ def is_successor(candidate: str, cluster_id: str) -> bool:
     return bool(cluster_id) and candidate.startswith(cluster_id + _SEPARATOR)
 
 
+def is_same_or_successor(candidate: str, cluster_id: str) -> bool:
+    """Return whether ``candidate`` is the cluster ``cluster_id``, or was recovered from it."""
+    return candidate == cluster_id or is_successor(candidate, cluster_id)
+
+
+def predecessor_of(cluster_id: str) -> str:
+    """Return the ID of the cluster from which this one was recovered, or an empty string."""
+    return cluster_id.rpartition(_SEPARATOR)[0]
+
+
 def is_related(one: str, other: str) -> bool:
     """Return whether two clusters go back to the same bootstrap."""
     return one.partition(_SEPARATOR)[0] == other.partition(_SEPARATOR)[0]

@@ -258,7 +258,7 @@ class ReplicaFacade(Protocol):
         ...
 
     def write(self, command: Command, done: Done[Result]) -> None:
-        """Replicate one command. Can be called on any node.
+        """Replicate one command of a client. Can be called on any node.
 
         A follower forwards the command to the leader. If no leader is known, the request waits for
         ``leader_wait_s`` (7 s, as in Consul) and then fails with ``NoLeader``.
@@ -266,6 +266,10 @@ class ReplicaFacade(Protocol):
         After ``BadRequest``, ``NoLeader``, ``Overloaded`` or ``DiskNearlyFull``, nothing was written.
         After ``LeadershipLost``, ``Timeout`` or ``PeerUnreachable``, check ``took_effect``.
         """
+        ...
+
+    def write_internal(self, command: Command, done: Done[Result]) -> None:
+        """Like ``write``, for a command that no client has sent. It does not count as use (RC-76)."""
         ...
 
     def read(self, consistency: Consistency, done: Done[ReadView]) -> None:

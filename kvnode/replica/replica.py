@@ -413,8 +413,8 @@ class Replica:
         self.remove_member = self.membership_manager.remove
         self.transfer_leadership = self.leadership.transfer
         self.join = self.manual_joins.join
-        self.write, self.read = self.intake.write, self.intake.read
-        self.read_now = self.intake.read_now
+        self.write, self.write_internal = self.intake.write_for_client, self.intake.write
+        self.read, self.read_now = self.intake.read, self.intake.read_now
         self.pods = partial(pods.query, node, self.book, self.read)
         self.pod_values = partial(pods.query_values, node, self.pods)
         self.await_restore_prepared = partial(

@@ -107,7 +107,7 @@ async def test_invalid_definition_keeps_the_earlier_registration(
 async def test_definition_that_waits_for_an_upgrade_does_not_block_others(
     replica: ObservedReplica, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    write, tried, finished = replica.write, [], False
+    write, tried, finished = replica.write_internal, [], False
 
     def check(command: Any, done: Any) -> None:
         if command.service and command.service.name == "new" and not finished:
@@ -116,7 +116,7 @@ async def test_definition_that_waits_for_an_upgrade_does_not_block_others(
         else:
             write(command, done)
 
-    monkeypatch.setattr(replica, "write", check)
+    monkeypatch.setattr(replica, "write_internal", check)
     text = 'service { name = "new" }\nservice { name = "old" }'
     services = ConfiguredServices(replica, NODE, str(tmp_path), read(text, tmp_path))
     async with background(services.run(), "services"):

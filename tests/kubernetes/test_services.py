@@ -110,7 +110,7 @@ class Lists:
 async def test_rejected_service_does_not_block_others(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kubernetes_services, "INTERVAL_S", 0.005)
     replica = ObservedReplica()
-    write = replica.write
+    write = replica.write_internal
 
     def check(command: Any, done: Any) -> None:
         if isinstance(command, Register) and command.service and command.service.name == "bad":
@@ -118,7 +118,7 @@ async def test_rejected_service_does_not_block_others(monkeypatch: pytest.Monkey
         else:
             write(command, done)
 
-    monkeypatch.setattr(replica, "write", check)
+    monkeypatch.setattr(replica, "write_internal", check)
     bad, good = (service(name, externalIPs=["192.0.2.1"]) for name in ("bad", "good"))
     good["metadata"]["annotations"] |= {SYNC + "name": "Good", SYNC + "meta-external-k8s-ns": "x"}
     api: Any = Lists(bad, good)

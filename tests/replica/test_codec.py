@@ -42,6 +42,7 @@ from kvnode.store.commands.sessions import (
 )
 from kvnode.store.commands.table import KINDS
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.store.commands.use import RecordUse
 from kvnode.store.encoding.catalog import Check, CheckDefinition, Node, Service
 from kvnode.store.encoding.records import KVPair
 from kvnode.store.results import (
@@ -76,6 +77,7 @@ COMMANDS: list[Command] = [
     EventFire(ID, "deploy", b"\xff", "web.*", "", "v1"),
     RaiseLevel(1),
     SetQuota(b"a/", 0, None),
+    RecordUse("cluster+1"),
     RecordBackup(1_800_000_000_000),
     KvPut(b"k", b"v", 3, 0, ID, PutMode.LOCK, True, 30 * 10**9, 12),
     KvAdd(b"k", -(2**63), 7, 10**9),
@@ -150,6 +152,7 @@ def test_command_numbers_are_never_reused() -> None:
         25: "TrimHistory",
         26: "RecordBackup",
         27: "PurgeHistory",
+        28: "RecordUse",
         30: "KvPut",
         31: "KvAdd",
         32: "KvExpire",
@@ -326,5 +329,5 @@ def test_every_command_of_a_client_requires_a_write_permission() -> None:
     }
     assert DECLARATIONS.keys() - protected - WRAPPERS.keys() == {
         *(ReapTombstones, ReapLockDelays, ReapIdempotencyKeys, TrimHistory, KvExpire),
-        *(RaiseLevel, RecordBackup, RestorePiece, RestoreFinish, RestoreDrop),
+        *(RaiseLevel, RecordBackup, RecordUse, RestorePiece, RestoreFinish, RestoreDrop),
     }, "only nodes propose these"

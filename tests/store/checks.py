@@ -17,6 +17,7 @@ from kvnode.store.commands.cluster import (
 )
 from kvnode.store.commands.idempotency import decode_count, decode_stored_result
 from kvnode.store.commands.restore import DONE_KEY, HEAD_KEY, PIECES, read_restore_record
+from kvnode.store.commands.use import USE_KEY, read_use
 from kvnode.store.encoding.history import (
     change_bytes,
     decode_change,
@@ -166,6 +167,8 @@ class _Audit:
                 read_level({raw: record}.get)
             elif raw == BACKUP_KEY:
                 read_backup_time({raw: record}.get)
+            elif raw == USE_KEY:
+                read_use({raw: record}.get)
             else:
                 decode_autopilot(record)
         elif table == EVENTS:

@@ -84,6 +84,10 @@ class ObservedReplica:
         self.commands.append(command)
         self._pass_on(partial(self.real.write, command), self.write_error, done)
 
+    def write_internal(self, command: Command, done: Done[Any]) -> None:
+        self.commands.append(command)
+        self._pass_on(partial(self.real.write_internal, command), self.write_error, done)
+
     def renew_session(self, session_id: str, done: Done[Any]) -> None:
         self._pass_on(partial(self.real.renew_session, session_id), self.read_error, done)
 

@@ -87,7 +87,7 @@ class ResultRecorder:
             return
         if self._stored(check) is not None:
             command = UpdateCheck(check.node, check_id, check.type, check.status, check.output)
-            result = await wait_for(partial(self._replica.write, command))
+            result = await wait_for(partial(self._replica.write_internal, command))
             while self._replica.store.data_index < result.index:  # noqa: ASYNC110  # a follower lags
                 await asyncio.sleep(APPLY_POLL_S)
         if self._unsaved.get(check_id) is check:

@@ -4,6 +4,7 @@
 - ``dispatcher`` passes them to the Raft core, or to ``forwarding`` if another node is the leader.
 - ``batching`` decides when they wait, so that more of them share one Raft round.
 - ``large_deletions`` and ``precomputer`` compute large deletes in advance, so that other writes continue.
+- ``use`` records that clients have written to this cluster.
 - ``service`` authorizes the requests of peers and routes them to components.
 
 Each request completes exactly once, and an error states whether it may have taken effect (RC-58). A

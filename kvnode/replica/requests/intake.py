@@ -21,6 +21,7 @@ from kvnode.replica.last_contact import LeaderContact
 from kvnode.replica.lease import LeaderLease
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.pending import PendingRequests, ReadRequest, WriteRequest
+from kvnode.replica.requests.use import UseRecorder
 from kvnode.scheduling.budget import WorkQueue
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.base import Command, adds_data
@@ -52,8 +53,15 @@ class Intake:
         self._apply_soon = apply_soon
         self._lease = lease
         self._stale = WorkQueue(node.settings.reads_budget_s, node.scheduler)
+        self._use = UseRecorder(node, self.write)
         self.closing = False
         """Set during shutdown: pending requests complete, but new ones are rejected (RC-57)."""
+
+    def write_for_client(self, command: Command, done: Done[Result]) -> None:
+        """Replicate a client's command, which makes this a cluster that clients have used (RC-76)."""
+        if self._use.is_due:
+            self._use.before(command)
+        self.write(command, done)
 
     def write(
         self,

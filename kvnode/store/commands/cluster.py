@@ -19,6 +19,7 @@ from kvnode.store.commands.base import INTERNAL, applies
 from kvnode.store.commands.permissions import (
     write,
 )
+from kvnode.store.commands.use import BOOTSTRAP_INDEX, USE_LEVEL, RecordUse, record_use
 from kvnode.store.encoding.records import (
     EVENTS,
     MARK_BYTES,
@@ -145,6 +146,8 @@ def raise_level(batch: Batch, index: int, command: RaiseLevel) -> Result:
     known = read_level(batch.get)
     if level > known:
         batch.put(LEVEL_KEY, _LEVEL.encode(LEVEL_KEY, level), batch.get(LEVEL_KEY))
+        if level >= USE_LEVEL and index == BOOTSTRAP_INDEX:
+            record_use(batch, index, RecordUse(""))
     return Result(max(level, known), index)
 
 

@@ -20,6 +20,7 @@ from kvnode.store.commands.cluster import (
     UserEvent,
     read_backup_time,
 )
+from kvnode.store.commands.use import RecordUse
 from kvnode.store.results import Value
 from kvnode.store.store import Store
 from tests.simulation.bench import Bench, Client
@@ -34,7 +35,7 @@ class Control(Workload):
     """Checks user events and autopilot configuration updates."""
 
     name = "control"
-    commands = (AutopilotSet, EventFire, RecordBackup)
+    commands = (AutopilotSet, EventFire, RecordBackup, RecordUse)
     weights = (0.0, 0.0, 1.0, 3.0)
 
     def __init__(self, bench: Bench) -> None:
