@@ -178,6 +178,10 @@ class IdentityRecord(NamedTuple):
     """The ID of the cluster to which this node's cluster has yielded, if any (RC-76)."""
     tentative_index: int = 0
     """The data index at which this node was recovered without ``--force``; otherwise 0."""
+    superseded_at: str = ""
+    """A peer address at which the cluster ``superseded_by`` was found, if this node knows one."""
+    first_address: str = ""
+    """In a recovered cluster, the peer address at which this node first ran (RC-76)."""
 
 
 class IdentityStore(Protocol):
@@ -211,8 +215,16 @@ class IdentityStore(Protocol):
         """Store ``record.promise_ms`` durably."""
         ...
 
-    def supersede(self, winner: str, done: Callable[[KvnodeError | None], None]) -> None:
-        """Store ``record.superseded_by`` durably."""
+    def supersede(
+        self, winner: str, address: str, done: Callable[[KvnodeError | None], None]
+    ) -> None:
+        """Store ``record.superseded_by`` and ``record.superseded_at`` durably."""
+        ...
+
+    def record_first_address(
+        self, address: str, done: Callable[[KvnodeError | None], None]
+    ) -> None:
+        """Store ``record.first_address`` durably."""
         ...
 
     def fence(self, text: str, done: Callable[[KvnodeError | None], None]) -> None:

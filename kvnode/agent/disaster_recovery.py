@@ -5,7 +5,8 @@ This is ``kvnode operator recover``, for a cluster whose majority is lost. It wo
 1. The identity gets a new cluster ID and the index to jump to. From here on no node starts on the directory.
 2. The rest of the log is applied. The survivor cannot know which of those entries were acknowledged.
 3. The store jumps to the new index (``kvnode.store.index_jump``).
-4. All sessions are destroyed. The lost entries may have moved locks, and a holder must learn that.
+4. All sessions are destroyed. The lost entries may have moved locks, and a holder must learn that. The store
+   records that no client has used the new cluster yet.
 5. The log is replaced by an empty one that starts at the store's index, with the new membership.
 6. The identity is marked as complete.
 
@@ -30,8 +31,8 @@ from kvnode.disk.quarantine import check_corruption_marker
 from kvnode.disk.rocks import RocksEngineFactory
 from kvnode.disk.snapshots import FileSnapshotStore
 from kvnode.errors import BadRequest, KvnodeError
-from kvnode.net.cluster_ids import new_successor_id
-from kvnode.ports import LogBase
+from kvnode.net.cluster_ids import new_successor_id, predecessor_of
+from kvnode.ports import IdentityRecord, LogBase
 from kvnode.raft.types import Entry, EntryKind, HardState, Index, LogId, Member, Membership, Term
 from kvnode.replica.codec import decode, stamp_of
 from kvnode.replica.settings import ReplicaSettings
@@ -40,6 +41,7 @@ from kvnode.replica.state.restored_state import RestoredState, can_defer_keys
 from kvnode.scheduling.steps import finish
 from kvnode.store.commands.restore import RestoreDrop, RestoreFinish
 from kvnode.store.commands.sessions import SessionDestroy
+from kvnode.store.commands.use import USE_LEVEL, RecordUse, read_use
 from kvnode.store.engine import EngineFactory
 from kvnode.store.index_jump import jump_to
 from kvnode.store.store import Store
@@ -197,6 +199,7 @@ class Survivor:
         while sessions := store.sessions(limit=_SESSIONS_PER_BATCH):
             commands = [SessionDestroy(session.session_id) for session in sessions]
             store.apply_batch(list(enumerate(commands, store.applied_index + 1)))
+        self._record_use(is_forced)
         store.engine.flush()
         term = Term(self._term + 1)
         base = LogBase(LogId(Index(store.applied_index), term), self._new_membership())
@@ -209,6 +212,25 @@ class Survivor:
         write_identity(self._fs, self._path, StoredIdentity(record, log_made=True, set_aside=False))
         return RecoveredCluster(record.cluster_id, store.data_index, store.count())
 
+    @property
+    def record(self) -> IdentityRecord:
+        """The node's identity."""
+        return self._identity.record
+
+    def reinstate(self) -> None:
+        """Clear the decision to yield to another cluster (RC-76). Nothing else changes."""
+        record = self.record._replace(superseded_by="", superseded_at="")
+        self._identity = self._identity._replace(record=record)
+        write_identity(self._fs, self._path, self._identity)
+
+    def _record_use(self, is_forced: bool) -> None:
+        """Record that clients have used only earlier clusters. ``--force`` counts as use of the new one."""
+        store, cluster_id = self._store, self._identity.record.cluster_id
+        if store.level() >= USE_LEVEL:
+            earlier = read_use(store.engine.get) or predecessor_of(cluster_id)
+            command = RecordUse(cluster_id if is_forced else earlier)
+            store.apply_batch([(store.applied_index + 1, command)])
+
     def _begin(self, target: int) -> None:
         cluster_id = new_successor_id(self._identity.record.cluster_id)
         if len(cluster_id) > TEXT_LEN_MAX:
@@ -216,7 +238,9 @@ class Survivor:
                 "this cluster has been recovered too often for its ID to fit into a handshake; "
                 "restore a backup into a new cluster instead"
             )
-        record = self._identity.record._replace(cluster_id=cluster_id, peers=(), superseded_by="")
+        record = self._identity.record._replace(
+            cluster_id=cluster_id, peers=(), superseded_by="", superseded_at="", first_address=""
+        )
         self._identity = StoredIdentity(
             record, log_made=True, set_aside=False, recovery_index=target
         )

@@ -49,7 +49,13 @@ _FIELDS = {
     "log_made": bool,
     "set_aside": bool,
 }
-_OPTIONAL_FIELDS = {"promise_ms": int, "superseded_by": str, "tentative_index": int}
+_OPTIONAL_FIELDS = {
+    "promise_ms": int,
+    "superseded_by": str,
+    "superseded_at": str,
+    "first_address": str,
+    "tentative_index": int,
+}
 """Fields of the record that earlier versions ignore. They are omitted while they are empty."""
 
 

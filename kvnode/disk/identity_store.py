@@ -55,9 +55,18 @@ class IdentityFile:
         record = self._newest.record._replace(promise_ms=promise_ms)
         self._write(self._newest._replace(record=record), done)
 
-    def supersede(self, winner: str, done: Callable[[KvnodeError | None], None]) -> None:
-        """Durably store ``IdentityRecord.superseded_by``, then call ``done``."""
-        record = self._newest.record._replace(superseded_by=winner)
+    def supersede(
+        self, winner: str, address: str, done: Callable[[KvnodeError | None], None]
+    ) -> None:
+        """Durably store ``IdentityRecord.superseded_by`` and ``superseded_at``, then call ``done``."""
+        record = self._newest.record._replace(superseded_by=winner, superseded_at=address)
+        self._write(self._newest._replace(record=record), done)
+
+    def record_first_address(
+        self, address: str, done: Callable[[KvnodeError | None], None]
+    ) -> None:
+        """Durably store ``IdentityRecord.first_address``, then call ``done``."""
+        record = self._newest.record._replace(first_address=address)
         self._write(self._newest._replace(record=record), done)
 
     def fence(self, text: str, done: Callable[[KvnodeError | None], None]) -> None:

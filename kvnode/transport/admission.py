@@ -114,11 +114,13 @@ def obey_rejection(
     """Report an authenticated rejection to the driver if it requires this node to stop.
 
     "removed" and "rolled back" count only from this node's cluster, or from any cluster while it has none
-    (RC-47). A recovered cluster that is too old to compare standings replaces this one unconditionally.
+    (RC-47). A recovered cluster that is too old to compare standings replaces this one, unless that
+    version could not open this cluster's data: then it was recovered from an old copy.
     """
     theirs, reason = refused.cluster_id, refused.refusal
     if is_successor(theirs, ours.cluster_id):
-        if lane is Lane.ASK and reason is RejectReason.CLUSTER:
+        is_too_old = lane is Lane.ASK and reason is RejectReason.CLUSTER
+        if is_too_old and ours.cluster_level < STANDING_LEVEL:
             handler.on_removed(theirs)
     elif theirs and ours.cluster_id in ("", theirs):
         if reason is RejectReason.REMOVED:

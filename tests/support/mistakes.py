@@ -37,21 +37,33 @@ def restore(machine: Machine, old: tuple[Any, Any]) -> None:
     machine.kill()
     machine.disk.restore(old[0])
     machine.engines.restore(old[1])
+    machine._last_id = None  # the state is that of the restored identity
     machine.start()
 
 
-def recover(machine: Machine, *, is_forced: bool = False) -> None:
-    """Restart a machine as a server after ``kvnode operator recover``, which reached no other node."""
+def _open(machine: Machine) -> disaster_recovery.Survivor:
     machine.kill()
     journal, log = open_journal(machine.disk, f"{DATA}/raft", fresh=False)
     blocking = disaster_recovery._BlockingJournal(journal)
     found = recover_from_crash(log, blocking, machine.engines, machine.snapshots)
-    survivor = disaster_recovery.Survivor(
+    return disaster_recovery.Survivor(
         machine.disk, DATA, machine.stored_identity, journal, machine.engines, found.store,
         found.hard_state.term, found.base, found.entries,
     )  # fmt: skip
-    with mock.patch("secrets.token_hex", return_value=f"{machine.name}.{machine.life}"):
-        survivor.recover(10**6, is_forced=is_forced)
+
+
+def reinstate(*machines: Machine) -> None:
+    """Restart machines after ``kvnode operator reinstate``."""
+    for machine in machines:
+        _open(machine).reinstate()
+    for machine in machines:
+        machine.start()
+
+
+def recover(machine: Machine, *, is_forced: bool = False) -> None:
+    """Restart a machine as a server after ``kvnode operator recover``, which reached no other node."""
+    with mock.patch("secrets.token_hex", return_value=f"{machine.address}.{machine.life}"):
+        _open(machine).recover(10**6, is_forced=is_forced)
     machine.settings = replace(machine.settings, read_replica=False)
     machine.start()
 

@@ -12,15 +12,15 @@ from typing import Any, Final, NamedTuple
 
 from kvnode.errors import KvnodeError, RemoteProtocolError
 from kvnode.net.addresses import is_ip
-from kvnode.net.cluster_ids import are_different, is_related
+from kvnode.net.cluster_ids import are_different, is_related, predecessor_of
 from kvnode.ports import Done, Hello
-from kvnode.raft.types import NodeId
+from kvnode.raft.types import Index, NodeId
 from kvnode.replica.membership.addresses import AddressBook
 from kvnode.replica.membership.lag import LagMonitor
 from kvnode.replica.membership.precedence import Standing, must_yield
 from kvnode.replica.membership.supersession import Supersession
 from kvnode.replica.node import NodeContext
-from kvnode.store.encoding.catalog import MEMBER_SERVICE
+from kvnode.replica.requests.use import is_tentative, is_used
 
 QUERY_TIMEOUT_S: Final = 2.0
 QUERIES_MAX: Final = 16
@@ -30,6 +30,10 @@ IDLE_INTERVAL_S: Final = 30.0
 """The interval between rounds while every address belongs to a connected member."""
 STARTUP_WAIT_S: Final = 3.0
 """The longest time for which the first round delays the only voter."""
+ELECTION_TIMEOUTS: Final = 5
+"""The time in election timeouts that a cluster with a quorum may need to reconnect and elect a leader."""
+CALLER_REPORT_S: Final = 10.0
+"""For how long a node reports another cluster after that has queried it."""
 
 
 class _Rival(NamedTuple):
@@ -38,6 +42,13 @@ class _Rival(NamedTuple):
     hello: Hello
     is_listed: bool
     """Whether discovery supplied its address."""
+
+
+class _Caller(NamedTuple):
+    """A serving voter of another cluster that has found this node."""
+
+    name: str
+    reported_until: float
 
 
 class RivalSearch:
@@ -60,22 +71,30 @@ class RivalSearch:
         self._owners: dict[str, NodeId] = {}
         """The node of this cluster that last responded at each address."""
         self._rivals: dict[str, _Rival] = {}
+        self._first_address = node.identity.record.first_address
+        self._caller = _Caller("", float("-inf"))
         self._queried_at: dict[str, float] = {}
+        self._election_from = node.scheduler.time() if node.settings.read_replica else None
+        """Since when this node's cluster has had the chance to elect a leader. None on a server that has had
+        no leader since it started, because that must decide before it takes part in an election.
+        """
         self._open = 0
         """The number of lookups and queries that the current round waits for."""
         self._round_at = float("-inf")
         self._idle_until = 0.0
         self._role = (False, False)
-        """Whether this node was serving, and whether it was the leader, at the start of the last round."""
+        """Whether this node was serving, and whether it was in charge, at the start of the last round."""
         self._after_round: Callable[[], None] | None = None
 
     @property
     def problem(self) -> str:
         """A message for the operator while two clusters exist; otherwise empty."""
-        if self._supersession.problem or not self._rivals:
+        names = {rival.hello.name for rival in self._rivals.values()}
+        if self._node.scheduler.time() < self._caller.reported_until:
+            names.add(self._caller.name)
+        if self._supersession.problem or not names:
             return self._supersession.problem
-        names = sorted({rival.hello.name for rival in self._rivals.values()})
-        return f"a second cluster runs on {', '.join(names)}"
+        return f"a second cluster runs on {', '.join(sorted(names))}"
 
     @property
     def delays_startup(self) -> bool:
@@ -83,10 +102,11 @@ class RivalSearch:
         return self._after_round is not None
 
     def before_serving(self, then: Callable[[], None]) -> None:
-        """Call ``then`` after the first round, or after ``STARTUP_WAIT_S``."""
+        """On the only voter, call ``then`` after the first round, or after ``STARTUP_WAIT_S``."""
+        node = self._node
         self._after_round = then
-        self._node.scheduler.call_later(STARTUP_WAIT_S, self._end_startup)
-        self.poll(self._node.scheduler.time())
+        node.scheduler.call_later(STARTUP_WAIT_S, self._end_startup)
+        self.poll(node.scheduler.time())
 
     def _end_startup(self) -> None:
         then, self._after_round = self._after_round, None
@@ -96,13 +116,18 @@ class RivalSearch:
     def poll(self, now: float) -> None:
         """Start a round if one is due. Called on every tick."""
         node = self._node
+        has_leader = node.raft.leader_id is not None
+        if has_leader:
+            self._election_from = now
         if self._open or not node.cluster_id or node.is_suspended:
             return
-        has_leader = node.raft.leader_id is not None
+        if not self._first_address and predecessor_of(node.cluster_id):
+            self._first_address = node.transport.hello.address
+            node.identity.record_first_address(self._first_address, node.journal_done)
         if has_leader and node.raft.id not in node.raft.membership.voters:
             self._rivals.clear()  # hundreds of agents need not repeat the voters' search
             return
-        role = (self._is_serving, node.is_leader)
+        role = (self._is_serving, self._is_in_charge)
         if now < self._round_at + INTERVAL_S and (role == self._role or not self._rivals):
             return
         is_complete = has_leader and all(node.transport.connected().values())
@@ -144,7 +169,7 @@ class RivalSearch:
         return [address for address in addresses if address not in explained]
 
     def _query(
-        self, address: str, method: str, payload: Any, then: Callable[[str, Hello, Any], None]
+        self, address: str, method: str, payload: Any, then: Callable[[str, Hello, Any], object]
     ) -> None:
         def on_response(value: tuple[Hello, Any] | None, _error: KvnodeError | None) -> None:
             if value is None:
@@ -163,6 +188,7 @@ class RivalSearch:
 
     def _on_pod(self, address: str, hello: Hello, _status: Any) -> None:
         node = self._node
+        self._owners.pop(address, None)
         known = self._rivals.pop(address, None)
         if not are_different(hello.cluster_id, node.cluster_id):
             self._owners[address] = hello.node_id
@@ -172,36 +198,59 @@ class RivalSearch:
             return  # a stranger has taken over the address of a member
         self._rivals[address] = _Rival(hello, is_listed)
         if known is None:
-            node.trace("second_cluster_found", {"name": hello.name, "cluster": hello.cluster_id})
-        self._query(address, "standing", tuple(self._standing(hello)), self._on_standing)
-
-    def _on_standing(self, _address: str, hello: Hello, payload: Any) -> None:
-        self._compare(hello, payload)
+            self._log_found(hello)
+            if self._election_from is not None and not node.is_read_replica:
+                self._election_from = node.scheduler.time()  # a partition may just have healed
+        self._query(address, "standing", tuple(self._standing(hello)), self._compare)
 
     def serve_standing(self, sender: Hello, payload: Any, done: Done[Any]) -> None:
         """Handle ``standing``: compare the sender's cluster with this one, and describe this one."""
-        if not self._compare(sender, payload):
+        theirs = self._compare(sender.address, sender, payload)
+        if theirs is None:
             done(None, RemoteProtocolError("malformed standing"))
             return
+        if theirs.is_serving_voter:
+            self._report_caller(sender)
         ours = self._standing(sender)
         self._idle_until = 0.0
         if not ours.has_found_peer and sender.address in self._unexplained_addresses():
             self._round_at = float("-inf")
-        lists_peer = ours.lists_peer or sender.address in self._seeds
-        done(tuple(ours._replace(lists_peer=lists_peer)), None)
+        # The sender cannot wait until this node has dialed it. It trusts these only for its own decision.
+        ours = ours._replace(
+            lists_peer=ours.lists_peer or sender.address in self._seeds,
+            has_peer_as_member=ours.has_peer_as_member or self._is_member(sender.address, sender),
+        )
+        done(tuple(ours), None)
 
-    def _compare(self, peer: Hello, payload: Any) -> bool:
-        """Yield to the peer's cluster if necessary. Return False if its standing is invalid."""
+    def _report_caller(self, caller: Hello) -> None:
+        if not self.problem:
+            self._log_found(caller)
+        self._caller = _Caller(caller.name, self._node.scheduler.time() + CALLER_REPORT_S)
+
+    def _log_found(self, hello: Hello) -> None:
+        self._node.trace("second_cluster_found", {"name": hello.name, "cluster": hello.cluster_id})
+
+    def _compare(self, address: str, peer: Hello, payload: Any) -> Standing | None:
+        """Yield to the peer's cluster if necessary. Return its standing, or None if that is invalid."""
         theirs = Standing.parse(payload)
         if (
             theirs is None
             or theirs.cluster_id != peer.cluster_id
             or not are_different(peer.cluster_id, self._node.cluster_id)
         ):
-            return False
-        if must_yield(self._standing(peer), theirs):
-            self._supersession.yield_to(peer.cluster_id)
-        return True
+            return None
+        ours, has_agents = self._standing(peer), bool(self._node.raft.membership.read_replicas)
+        if must_yield(ours, theirs, has_addresses=self._has_addresses, has_agents=has_agents):
+            self._supersession.yield_to(peer.cluster_id, address)
+        return theirs
+
+    @property
+    def _has_addresses(self) -> bool:
+        """Whether discovery may lead to another node."""
+        node = self._node
+        own = {at for at, owner in self._owners.items() if owner == node.raft.id}
+        others = set(self._seeds) - own - {node.transport.hello.address}
+        return bool(others) or (node.settings.has_discovery and not self._seeds)
 
     @property
     def _is_serving(self) -> bool:
@@ -209,34 +258,52 @@ class RivalSearch:
         has_caught_up = bool(self._lag.start_index) or raft.has_term_commit
         return has_caught_up and raft.leader_id is not None and raft.id in raft.membership.voters
 
-    def _standing(self, peer: Hello) -> Standing:
+    @property
+    def _is_in_charge(self) -> bool:
+        # The store of a new leader, or of a node that lost power, may not show yet that clients have used it.
         node = self._node
-        raft, meta = node.raft, node.store.meta
-        voters = raft.membership.voters
-        is_alone = voters == {raft.id}
-        found = [r for r in self._rivals.values() if r.hello.cluster_id == peer.cluster_id]
-        # After a power failure, the store of a starting node may lack acknowledged writes.
-        may_have_writes = self.delays_startup and meta.applied_index < raft.log.last_index
-        recovered_at = node.identity.record.tentative_index
-        is_unchanged = max(meta.kv_index, meta.session_index, 1) <= recovered_at
-        services = node.store.catalog().services
+        raft, applied = node.raft, Index(node.store.applied_index)
+        if node.is_leader:
+            return raft.log.term_at(applied) == raft.term
+        return raft.membership.voters == {raft.id} and applied == raft.log.last_index
+
+    def _is_member(self, address: str, peer: Hello) -> bool:
+        """Return whether a member was last seen at this address, and the peer continues that member.
+
+        A recovery keeps the node's ID. A node that bootstraps on an empty volume keeps only its name.
+        """
+        node = self._node
+        membership = node.raft.membership
+        is_recovered = is_related(peer.cluster_id, node.cluster_id)
+        member = membership.member(peer.node_id) if is_recovered else membership.by_name(peer.name)
+        return member is not None and self._book.address(member) == address
+
+    def _standing(self, peer: Hello) -> Standing:
+        node, raft = self._node, self._node.raft
+        found = {at: r for at, r in self._rivals.items() if r.hello.cluster_id == peer.cluster_id}
+        peer_addresses = [at for at, rival in found.items() if rival.hello.node_id == peer.node_id]
+        # An agent weighs each node by itself, because ``has_moved`` describes only that node.
+        weighed = peer_addresses if node.is_read_replica else list(found)
+        since, election_s = (
+            self._election_from,
+            ELECTION_TIMEOUTS * node.settings.election_timeout_ms / 1000,
+        )
+        is_electing = since is not None and node.scheduler.time() < since + election_s
         return Standing(
             cluster_id=node.cluster_id,
             is_superseded=node.is_suspended,
             is_serving=self._is_serving,
-            has_leader=raft.leader_id is not None,
+            has_leader=raft.leader_id is not None or is_electing,
             is_read_replica=node.is_read_replica,
-            is_in_charge=is_alone or raft.has_term_commit,
-            # Only the survivor knows, so the nodes that are joining it assume the weaker standing.
-            is_tentative=is_unchanged if is_alone else len(voters) <= 1,
-            has_data=bool(meta.kv_index)
-            or may_have_writes
-            or any(service.name != MEMBER_SERVICE for service in services()),
-            voters=len(voters),
+            is_in_charge=self._is_in_charge,
+            is_tentative=is_tentative(node, peer.cluster_id),
+            has_data=is_used(node),
+            voters=len(raft.membership.voters),
             last_index=raft.log.last_index,
             has_found_peer=bool(found),
-            lists_peer=any(rival.is_listed for rival in found),
-            has_peer_name=raft.membership.by_name(peer.name) is not None,
+            lists_peer=any(found[at].is_listed for at in weighed),
+            has_peer_as_member=any(self._is_member(at, peer) for at in peer_addresses),
+            has_moved=self._first_address not in ("", node.transport.hello.address),
         )
 
 

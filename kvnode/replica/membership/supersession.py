@@ -4,6 +4,7 @@ The decision is stored in the node's identity, so it also holds after a restart 
 unreachable. A server keeps its data, which may be the only copy of some writes. If the operator replaced its
 cluster by a recovery, it exits. Otherwise it keeps running without a leader, so that it can report the
 conflict and serve stale reads. A read replica quarantines its data and joins the other cluster.
+``kvnode operator reinstate`` clears the decision.
 """
 
 from __future__ import annotations
@@ -31,11 +32,15 @@ class Supersession:
 
     def start(self) -> None:
         """Enforce the decision of an earlier process."""
-        if winner := self._node.identity.record.superseded_by:
-            self.yield_to(winner)
+        record = self._node.identity.record
+        if record.superseded_by:
+            self.yield_to(record.superseded_by, record.superseded_at)
 
-    def yield_to(self, winner: str) -> None:
-        """Stop serving in favor of the cluster with the ID ``winner``. A leader notifies its members."""
+    def yield_to(self, winner: str, address: str = "") -> None:
+        """Stop serving in favor of the cluster with the ID ``winner``. A leader notifies its members.
+
+        ``address`` is where that cluster responded. ``kvnode operator reinstate`` looks for it there.
+        """
         node = self._node
         if node.stopped or node.is_suspended:
             return
@@ -57,7 +62,7 @@ class Supersession:
                 node.fail(ClusterReplaced(self.problem))
 
         node.suspend(self.problem)
-        node.identity.supersede(winner, node.if_durable(stored))
+        node.identity.supersede(winner, address, node.if_durable(stored))
 
     def _notify_members(self, winner: str) -> None:
         """Members that miss the message lack a quorum, or elect a leader that decides again."""

@@ -63,7 +63,7 @@ def test_node_that_was_recovered_from_a_healthy_cluster_never_serves() -> None:
     assert agent.replica.store.get(b"old")
 
 
-@fails_with(must_yield, "ours.is_tentative and theirs.is_serving", "False")
+@fails_with(precedence._is_outranked, "ours.is_tentative and theirs.is_serving", "False")
 def test_unused_recovery_behind_a_partition_does_not_stop_the_cluster() -> None:
     cluster = established()
     n0, n1, n2 = cluster.machines
@@ -85,7 +85,7 @@ def test_forced_recovery_replaces_a_healthy_cluster_and_its_agent_follows() -> N
     assert serving(cluster) == [n2, agent]
 
 
-@fails_with(Supersession.start, "self.yield_to(winner)", "pass")
+@fails_with(Supersession.start, "if record.superseded_by:", "if False:")
 def test_replaced_servers_stay_stopped_while_the_recovered_cluster_is_down() -> None:
     cluster = established()
     n0, n1, n2 = cluster.machines
@@ -123,11 +123,12 @@ def test_recovery_by_an_earlier_version_replaces_the_cluster() -> None:
     assert serving(cluster) == [n2]
 
 
-@fails_with(precedence._are_configured_as_one, "return ours.has_found_peer", "return False")
+@fails_with(precedence._are_configured_as_one, "one.has_peer_as_member", "False")
 def test_second_recovered_survivor_never_serves() -> None:
     cluster = established()
     n0, n1, n2 = cluster.machines
     kill(n0, n1, n2)
+    n1.seeds = n2.seeds = [n0.address]
     recover(n1)
     write_many(n1, b"k", 1)
     recover(n2)
@@ -165,7 +166,7 @@ def test_first_node_that_bootstrapped_again_yields_and_keeps_its_data(lists_othe
     assert not any(machine.replica.history_conflict for machine in cluster.machines)
 
 
-@fails_with(must_yield, "theirs.rank > ours.rank", "True")
+@fails_with(precedence._is_outranked, "theirs.rank > ours.rank", "True")
 def test_nodes_that_ran_alone_leave_the_one_with_the_most_writes() -> None:
     cluster = Cluster(3)
     for machine, writes in zip(cluster.machines, (5, 10, 1), strict=True):
@@ -174,7 +175,7 @@ def test_nodes_that_ran_alone_leave_the_one_with_the_most_writes() -> None:
     assert serving(cluster, 0.0) == [cluster.machines[1]]
 
 
-@fails_with(Standing.rank, "return is_used,", "return True,")
+@fails_with(Standing.rank, "return self.is_used,", "return True,")
 def test_larger_empty_cluster_yields_as_a_whole() -> None:
     cluster = established(1)
     others = second_cluster(cluster, 3, writes=0)
@@ -183,7 +184,7 @@ def test_larger_empty_cluster_yields_as_a_whole() -> None:
     assert all(other.record.superseded_by for other in others)
 
 
-@fails_with(must_yield, "has_quorum and ", "")
+@fails_with(must_yield, "not theirs.is_serving_voter", "False")
 def test_leftover_of_a_larger_cluster_stops_no_node() -> None:
     cluster = established(1)
     leftover, *lost = second_cluster(cluster, 3, writes=9)
@@ -205,7 +206,7 @@ def test_wrong_address_on_one_side_is_only_reported() -> None:
 
 @fails_with(RivalSearch._on_pod, " and not _is_misdirected(address, hello.address)", "")
 def test_outdated_dns_record_stops_no_node() -> None:
-    cluster = established(1)
+    cluster = Cluster(1).found()
     n0, (other,) = cluster.machines[0], second_cluster(cluster, 1, writes=9)
     cluster.network.endpoints["n1:1"], n0.seeds = other.transport, ["n1:1"]
     restart(n0)
