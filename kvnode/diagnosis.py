@@ -15,6 +15,8 @@ _FREE_FRACTION_MIN: Final = 0.1
 _FREE_BYTES_ENOUGH: Final = 10 * 2**30
 YIELDED: Final = "in favor of a second cluster"
 """Part of the problem that a node reports after its cluster has yielded to another one."""
+SECOND_CLUSTER: Final = "a second cluster runs on"
+"""The start of the problem that a node reports while it knows of another cluster."""
 
 
 class Problem(NamedTuple):
@@ -133,7 +135,8 @@ def _second_cluster(nodes: list[Pod]) -> Problem | None:
         if node.get("cluster_id"):
             clusters.setdefault(node["cluster_id"], []).append(node)
     yielded = ", ".join(node["name"] for node in nodes if YIELDED in node.get("problem", ""))
-    if len(clusters) < 2 and not yielded:
+    reported = [node["problem"] for node in nodes if SECOND_CLUSTER in node.get("problem", "")]
+    if len(clusters) < 2 and not yielded and not reported:
         return None
     serving: list[str] = []
     idle: list[str] = []
@@ -142,15 +145,21 @@ def _second_cluster(nodes: list[Pod]) -> Problem | None:
         (serving if has_leader else idle).append(", ".join(node["name"] for node in members))
     states = [f"the one on {names} serves" for names in serving]
     states += [f"the one on {names} does not serve" for names in idle]
+    if len(clusters) < 2:  # the other cluster has found this one, but is at none of its addresses
+        states += reported[:1]
     if yielded and len(serving) == 1:
         action = (
-            f"Save the keys that you need from {yielded} with kvnode kv export --stale. Then "
-            "restart each of those nodes with an empty data directory."
+            f"Check that the right one serves. If so, save the keys that you need from {yielded} with "
+            "kvnode kv export --stale, and restart each of those nodes with an empty data directory. "
+            "If not, see kvnode operator reinstate --help."
         )
+    elif yielded:
+        action = "Delete no data yet. If the other cluster is gone, see kvnode operator reinstate --help."
     else:
         action = (
-            "Delete no data yet. Start all servers, so that the clusters can decide which one continues. "
-            "If they are meant to be separate, correct --retry-join."
+            "Delete no data yet. If they are meant to be one, start all servers with all addresses in "
+            "--retry-join, so that they can decide which one continues. If they are meant to be separate, "
+            "correct --retry-join, and remove members whose addresses the other cluster has taken."
         )
     return Problem(
         f"There is more than one cluster: {'; '.join(states)}.",

@@ -71,7 +71,8 @@ def advice(error: MustStop, config: Config) -> str:
             return (
                 f"keep a copy of {config.data_dir}, because it may hold writes that the recovered cluster "
                 "lacks. To join that cluster, start the node with an empty data directory. If the recovery "
-                "was a mistake, see Two clusters in docs/operations/disaster-recovery.md"
+                "was a mistake, stop that cluster and run kvnode operator reinstate; see Two clusters in "
+                "docs/operations/disaster-recovery.md"
             )
         case RecoveryUnfinished():
             return f"run kvnode operator recover --data-dir {config.data_dir} again, then start the node"

@@ -1,6 +1,6 @@
-"""Finds out whether the cluster that ``kvnode operator recover`` would replace still runs.
+"""Finds the running nodes that ``kvnode operator recover`` and ``reinstate`` would conflict with.
 
-The command has neither certificates nor the peer secret. A node that rejects it for that reason still
+The commands have neither certificates nor the peer secret. A node that rejects them for that reason still
 reports its cluster ID, which is enough to count the running voters.
 """
 
@@ -12,9 +12,9 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from kvnode.errors import KvnodeError
-from kvnode.net.cluster_ids import is_related, is_successor
-from kvnode.ports import Hello
-from kvnode.raft.types import Member, Membership, NodeId
+from kvnode.net.cluster_ids import is_related, is_same_or_successor, is_successor
+from kvnode.ports import Hello, IdentityRecord
+from kvnode.raft.types import Membership, NodeId
 from kvnode.replica.futures import wait_for
 from kvnode.transport.handshake import PROTOCOL, RefusedFrame
 from kvnode.transport.reports import Reports
@@ -44,7 +44,8 @@ class _Rejection(Reports):
 async def find_running_servers(cluster_id: str, membership: Membership) -> RunningServers:
     """Query the servers in a survivor's membership."""
     servers = [m for m in membership.members if m.node_id not in membership.read_replicas]
-    responses = list(zip(servers, await asyncio.gather(*map(_query, servers)), strict=True))
+    found = await asyncio.gather(*(_query(server.address) for server in servers))
+    responses = list(zip(servers, found, strict=True))
     ours = {server: leads for server, (found, leads) in responses if found == cluster_id}
     voters = {server.address for server in ours if server.node_id in membership.voters}
     has_quorum = any(ours.values()) or 2 * len(voters) > len(membership.voters)
@@ -57,13 +58,25 @@ async def find_running_servers(cluster_id: str, membership: Membership) -> Runni
     return RunningServers(sorted(names) if has_quorum else [], sorted(recovered - names))
 
 
-async def _query(server: Member) -> tuple[str, bool]:
-    """Return the ID of the cluster that a server takes part in, if any, and whether it is the leader."""
+async def find_winner(record: IdentityRecord, membership: Membership) -> list[str]:
+    """Return the known addresses at which the cluster responds to which a node has yielded."""
+    addresses = sorted({record.superseded_at, *(m.address for m in membership.members)} - {""})
+    found = await asyncio.gather(*map(_query, addresses))
+    return [
+        address
+        for address, (cluster_id, _) in zip(addresses, found, strict=True)
+        if cluster_id != record.cluster_id
+        and is_same_or_successor(cluster_id, record.superseded_by)
+    ]
+
+
+async def _query(address: str) -> tuple[str, bool]:
+    """Return the ID of the cluster that a node takes part in, if any, and whether it is the leader."""
     transport = TcpTransport(
         Hello(PROTOCOL, "", NodeId(str(uuid.uuid4())), "recover", 1, "", "", 0)
     )
     transport.reports = rejection = _Rejection(transport.loop.time)
-    request = partial(transport.request_address, server.address)
+    request = partial(transport.request_address, address)
     cluster_id = ""
     try:
         async with asyncio.timeout(QUERY_TIMEOUT_S):

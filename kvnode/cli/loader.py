@@ -33,6 +33,7 @@ _PARTS: Final = {
     "operator": "operator:app",
     "operator autopilot": "autopilot:app",
     "operator recover": "recover:recover",
+    "operator reinstate": "reinstate:reinstate",
     "operator upgrade": "upgrade:app",
     "quota": "quota:app",
     "usage": "usage:usage",

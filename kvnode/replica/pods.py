@@ -190,13 +190,14 @@ def _compare(node: NodeContext, rows: list[PodStatus], done: Done[list[PodStatus
     The first row is this node's.
     """
     own_address = rows[0].address
-    seen: set[str] = set()
+    seen: set[tuple[str, str]] = set()
     unique = []
     for row in rows:
         # A node can appear twice: under its DNS name and under its address in the membership.
-        if row.node_id and row.node_id in seen:
+        # A recovered copy of its volume has the same ID, but is another node.
+        if row.node_id and (row.cluster_id, row.node_id) in seen:
             continue
-        seen.add(row.node_id)
+        seen.add((row.cluster_id, row.node_id))
         unique.append(row)
     cluster = node.cluster_id
     ours = [row for row in unique if row.reachable and row.cluster_id == cluster and cluster]

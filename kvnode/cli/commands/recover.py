@@ -74,7 +74,7 @@ def recover(
                 return
             print_message(_describe(found))
             if not yes:
-                _confirm(found.name)
+                confirm(found.name, "recover", "recovery")
             if not force and not found.is_interrupted:
                 _check_cluster_is_down(found.cluster_id, survivor.membership)
             result = survivor.recover(bump_index, is_forced=force)
@@ -117,12 +117,12 @@ def _names(names: tuple[str, ...]) -> str:
     return ", ".join(names) or "none"
 
 
-def _confirm(name: str) -> None:
+def confirm(name: str, verb: str, noun: str) -> None:
     """Exit unless the operator types the node's name."""
-    print_message(f"\nType the node's name ({name}) to recover it:")
+    print_message(f"\nType the node's name ({name}) to {verb} it:")
     typed = sys.stdin.readline() if sys.stdin is not None else ""
     if typed.strip() != name.strip():
-        fail("the recovery was not confirmed, so nothing was changed; scripts can pass --yes")
+        fail(f"the {noun} was not confirmed, so nothing was changed; scripts can pass --yes")
 
 
 def _check_cluster_is_down(cluster_id: str, membership: Membership) -> None:
