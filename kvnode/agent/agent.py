@@ -77,9 +77,6 @@ from kvnode.raft.types import NodeId
 from kvnode.replica.futures import wait_for
 from kvnode.replica.replica import Replica
 from kvnode.replica.settings import ReplicaSettings
-from kvnode.space.monitor import DiskSpaceMonitor
-from kvnode.space.quarantine_cleanup import QuarantineCleaner
-from kvnode.space.reclaimer import Reclaimer, Usage
 from kvnode.space.thresholds import Thresholds
 from kvnode.space.volume import Volume
 from kvnode.transport.handshake import PROTOCOL
@@ -105,7 +102,6 @@ class _Disk(NamedTuple):
 class _Monitors(NamedTuple):
     """The components that observe the node and its services. The HTTP server reports their results."""
 
-    space: DiskSpaceMonitor
     stalls: LoopMonitor
     times: ChangeTimes
     acl_gaps: AclGaps
@@ -175,9 +171,8 @@ class Agent:
                 api = self._build_kubernetes_client()
                 replica = self._build_replica(disk, transport, api, expect, ruled_out)
                 self._access = AccessControl.if_enabled(replica, self._config)
-                monitors = self._build_monitors(disk, replica, security, files)
+                monitors = self._build_monitors(replica, security, files)
                 http = self._build_http(disk, replica, transport, security, files, monitors)
-            monitors.space.start()
             await self._keep_running(security.watch(), "certificates")
             await self._start(replica, transport, http)
             await self._start_dns(replica, self._stack)
@@ -287,6 +282,9 @@ class Agent:
     ) -> Replica:
         config, loop, stack = self._config, self._loop, self._stack
         data_dir, worker, journal, recovered, snapshots = disk
+        thresholds = Thresholds.of_volume(volume_bytes(config.data_dir))
+        sweeper = ThreadWorker(loop)
+        stack.callback(sweeper.close)  # idempotent; covers a replica that fails to start
         replica = Replica(
             settings=ReplicaSettings.of(
                 config, bootstrap_expect=expect, no_bootstrap_reason=ruled_out
@@ -297,6 +295,9 @@ class Agent:
             engines=RocksEngineFactory(Path(data_dir.state_path), config, self._on_corruption),
             snapshots=snapshots,
             worker=worker,
+            volume=Volume(
+                OsFileSystem(), data_dir.path, thresholds, data_dir.free_bytes, worker, sweeper
+            ),
             transport=transport,
             scheduler=loop,
             lease_clock=_lease_clock(),
@@ -309,47 +310,22 @@ class Agent:
             trace=ReplicaLog(loop.time).write,
         )
         snapshots.report = None
-        # A restore replaces the engine, so the one to close is looked up at the end. The worker may
-        # still be reading a snapshot of it, so it stops first.
+        # A restore replaces the engine, so the one to close is looked up at the end. The workers may
+        # still be using it, so they stop first.
         stack.callback(lambda: replica.store.close())
         stack.callback(replica.applier.abandon)
         stack.callback(replica.restorer.close)
         stack.callback(replica.receiver.close)
         stack.callback(worker.close)
+        stack.callback(sweeper.close)
+        stack.callback(replica.disk_space.monitor.stop)
         self._replica = replica
         self._logs.name_of = partial(_name_of, replica)
         return replica
 
-    def _build_monitors(
-        self, disk: _Disk, replica: Replica, security: Security, files: FileBounds
-    ) -> _Monitors:
-        config, data_dir = self._config, disk.data_dir
-        thresholds = Thresholds.of_volume(volume_bytes(config.data_dir))
-        replica.node.volume = Volume(data_dir.free_bytes, thresholds)
-        reclaimer = Reclaimer(
-            usage=partial(_usage_of, replica),
-            step=lambda after: _engine_of(replica).reclaim(after, data_dir.free_bytes()),
-            thresholds=thresholds,
-            scheduler=self._loop,
-            worker=self._stack.enter_context(closing(ThreadWorker(self._loop))),
-        )
-        space = DiskSpaceMonitor(
-            free_bytes=data_dir.free_bytes,
-            thresholds=thresholds,
-            refuse=partial(setattr, replica, "write_refusal"),
-            pause=partial(setattr, replica, "is_volume_full"),
-            scheduler=self._loop,
-            worker=disk.worker,
-            measured=reclaimer.poll,
-            is_reclaiming=lambda: reclaimer.is_running,
-            backlog_bytes=lambda: _engine_of(replica).backlog_bytes(),
-        )
-        self._stack.callback(space.stop)
-        replica.housekeeper.purges.can_compact_store = lambda: (
-            (space.free or 0) > thresholds.reserve + _engine_of(replica).size_bytes()
-        )
+    def _build_monitors(self, replica: Replica, security: Security, files: FileBounds) -> _Monitors:
+        config = self._config
         return _Monitors(
-            space,
             self._stack.enter_context(closing(LoopMonitor())),
             ChangeTimes(replica),
             AclGaps(config, lambda: security.secrets, lambda: replica.status().members),
@@ -367,7 +343,8 @@ class Agent:
         monitors: _Monitors,
     ) -> HttpServer:
         config, data_dir, journal = self._config, disk.data_dir, disk.journal
-        space, stall_monitor, times, gaps, checks, catalog_counter = monitors
+        space = replica.disk_space.monitor
+        stall_monitor, times, gaps, checks, catalog_counter = monitors
         volume_size = volume_bytes(config.data_dir)
         self._http = http = HttpServer(
             HttpContext(
@@ -429,14 +406,6 @@ class Agent:
             replica, config.node_name, data_dir.path, self._definitions
         )
         await self._keep_running(services.run(), "configured services")
-        cleaner = QuarantineCleaner(
-            data_dir.path,
-            config.old_data_keep_s,
-            lambda: _is_caught_up(replica),
-            replica.wall_clock.has_passed,
-            lambda: replica.cluster_id if replica.snapshot_space.shortage else "",
-        )
-        await self._keep_running(cleaner.run(), "old data")
         if config.node_meta or config.node_id:
             entry = CatalogEntry(replica, config.node_name, config.node_meta, config.node_id)
             await self._keep_running(entry.run(), "catalog entry")
@@ -657,27 +626,11 @@ def _engine_of(replica: Replica) -> RocksEngine:
     return engine
 
 
-def _usage_of(replica: Replica) -> Usage | None:
-    store = replica.store
-    if replica.stopped or replica.applier.is_replacing_store or replica.sender.busy_with:
-        return None
-    if not replica.write_refusal and store.staging() is not None:
-        return None
-    return Usage(store.applied_index, store.count(), store.engine.size_bytes())
-
-
 def _name_of(replica: Replica, node_id: str) -> str:
     known = replica.raft.membership.member(NodeId(node_id)) or replica.book.hello_of(
         NodeId(node_id)
     )
     return known.name if known is not None else ""
-
-
-def _is_caught_up(replica: Replica) -> bool:
-    """Whether the node has a leader and has applied everything that was committed when it joined."""
-    status = replica.status()
-    caught_up = 0 < status.catch_up_index <= status.applied_index
-    return status.state == "running" and status.leader_id is not None and caught_up
 
 
 def _lease_clock() -> Callable[[], float]:

@@ -61,7 +61,7 @@ class DiskCollector(Collector):
         yield GaugeMetricFamily(
             "kvnode_volume_full",
             "1 while the volume is full and the log accepts no entries.",
-            value=float(self._space.full),
+            value=float(self._space.is_full),
         )
         with suppress(KvnodeError, OSError):  # a failing volume must not fail the scrape
             free, size = self._data_dir.free_bytes(), volume_bytes(self._data_dir.path)

@@ -13,14 +13,15 @@ _LOG = structlog.get_logger("kvnode.agent")
 
 ERRORS: Final = frozenset({
     "cluster_replaced", "cluster_superseded", "completion_failed", "corruption_found", "digest_mismatch",
-    "history_forked", "no_leader", "second_cluster_found", "volume_rolled_back",
+    "history_forked", "no_leader", "second_cluster_found", "volume_rolled_back", "healing_refused",
+    "volume_full", "volume_nearly_full",
 })  # fmt: skip
 WARNINGS: Final = frozenset({
     "clock_skewed", "corrupt_leader_replaced", "purge_incomplete", "scrub_failed",
     "disk_slow", "disk_stalled", "loop_stalled", "lost_quorum", "member_lost", "member_stuck",
     "member_unreachable", "removal_not_reached", "removed_from_cluster", "restore_given_up",
     "scale_unknown", "snapshot_send_failed", "transfer_abandoned", "volume_handed_over",
-    "state_discarded",
+    "state_discarded", "old_data_not_removed", "space_not_reclaimed",
 })  # fmt: skip
 _RETRIED: Final = frozenset({
     "became_candidate", "became_pre_candidate", "cluster_awaited", "snapshot_needed",

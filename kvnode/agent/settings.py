@@ -38,8 +38,12 @@ def resolver(config: Config) -> Resolve:
 
 
 def fit_to_volume(config: Config) -> Config:
-    """Reduce the size limits of the log, the history and the write buffer to fit the data volume."""
-    volume = volume_bytes(config.data_dir)
+    """Reduce the size limits to fit the data volume."""
+    return fit_to_size(config, volume_bytes(config.data_dir))
+
+
+def fit_to_size(config: Config, volume: int) -> Config:
+    """Reduce the size limits of the log, the history and the write buffer to fit ``volume`` bytes."""
     return replace(
         config,
         log_bytes_max=min(config.log_bytes_max, volume // 4),

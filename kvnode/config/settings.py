@@ -741,7 +741,8 @@ class Config:
     old_data_keep_s: float = _timing(
         7 * 86_400.0,
         "How long a node keeps its old data after it was removed from the cluster and joined "
-        "again. Only the most recent copy is kept.",
+        "again. Only the most recent copy is kept, and only while there is enough space. A copy that "
+        "may hold writes that the cluster lacks is never deleted automatically.",
         unit="s",
         bounds=(0, 100 * 365 * 86_400),
     )
@@ -835,8 +836,8 @@ class Config:
         False,
         "If this node's data is corrupt and a quorum of the other nodes confirms a "
         "leader, quarantine the data (nothing is deleted), join as a new member and copy the "
-        "leader's data. This happens at most once per directory. If off, such a node does not "
-        "start.",
+        "leader's data. This happens at most once per directory, and stops a running node only if "
+        "both copies fit on its volume. If off, such a node does not start.",
     )
     scrub_interval_s: float = _storage(
         60.0,

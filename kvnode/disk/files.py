@@ -23,6 +23,8 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import shutil
+import stat
 import sys
 from typing import Protocol
 
@@ -109,6 +111,18 @@ class FileSystem(Protocol):
 
     def unlink(self, path: str) -> None:
         """Remove a file if it exists."""
+        ...
+
+    def remove_tree(self, path: str) -> None:
+        """Remove a file, or a directory with its contents. Symbolic links are not followed."""
+        ...
+
+    def is_directory(self, path: str) -> bool:
+        """Return whether an existing path is a directory, and not a link to one."""
+        ...
+
+    def modified_at(self, path: str) -> float:
+        """Return the Unix time at which a directory's entries last changed."""
         ...
 
     def sync_dir(self, path: str) -> None:
@@ -256,6 +270,26 @@ class OsFileSystem:
         """Remove a file if it exists."""
         with _TranslateErrors("remove", path), contextlib.suppress(FileNotFoundError):
             os.unlink(path)
+
+    def remove_tree(self, path: str) -> None:
+        """Remove a file, or a directory with its contents."""
+        if not self.is_directory(path):
+            self.unlink(path)
+            return
+        with _TranslateErrors("remove", path):
+            shutil.rmtree(path)
+
+    def is_directory(self, path: str) -> bool:
+        """Return whether an existing path is a directory, and not a link to one."""
+        with _TranslateErrors("stat", path):
+            found = os.lstat(path)
+        return stat.S_ISDIR(found.st_mode)
+
+    def modified_at(self, path: str) -> float:
+        """Return the Unix time of the last modification."""
+        with _TranslateErrors("stat", path):
+            found = os.stat(path)
+        return found.st_mtime
 
     def sync_dir(self, path: str) -> None:
         """Make the directory's entries durable."""

@@ -26,7 +26,7 @@ from kvnode.replica.settings import ReplicaSettings
 from kvnode.scheduling import budget_table
 from kvnode.scheduling.budget import TimeBudget
 from kvnode.scheduling.steps import Job, Steps, run_slice
-from kvnode.space.volume import UNLIMITED, Volume
+from kvnode.space.volume import Volume
 from kvnode.store.store import Store
 
 _LEADER: Final = Role.LEADER
@@ -55,6 +55,7 @@ class NodeContext:
         entries: Sequence[Entry],
         journal: Journal,
         worker: Worker,
+        volume: Volume,
         transport: Transport,
         scheduler: Scheduler,
         rng: random.Random,
@@ -77,14 +78,15 @@ class NodeContext:
         """Replaced when this node bootstraps a cluster, so components must not cache it."""
         self.state, self.reason = "starting", ""
         self.stopped = False
-        self.volume: Volume = UNLIMITED
-        """Set by the agent."""
+        self.volume = volume
+        self.free_bytes = 0
+        """The volume's free space. ``DiskSpace`` updates it, ``write_refusal`` and ``is_volume_full``."""
         self.is_suspended = False
         """Whether the node has stopped taking part in Raft, although its process still runs."""
         self.write_refusal = ""
-        """Why writes that add data are rejected (RC-70); empty if they are accepted. Set by the agent."""
+        """Why writes that add data are rejected (RC-70); empty if they are accepted."""
         self.is_volume_full = False
-        """Whether the volume is too full for any log entry (RC-70). Set by the agent."""
+        """Whether the volume is too full for any log entry (RC-70)."""
         self.corruption = ""
         """The corruption that the scrubber has found in this node's files (RC-82), or empty."""
         self.report: Callable[[], dict[str, object]] = dict

@@ -83,6 +83,7 @@ from kvnode.replica.requests.service import Method, PeerService
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.replica.state.applier import Applier
 from kvnode.replica.state.digest_check import DigestChecker
+from kvnode.replica.state.disk_space import DiskSpace
 from kvnode.replica.state.fork_check import ForkCheck
 from kvnode.replica.state.history import HistoryTrimmer
 from kvnode.replica.state.housekeeping import Housekeeper
@@ -95,6 +96,7 @@ from kvnode.replica.state.snapshot_space import SnapshotSpace
 from kvnode.replica.status import describe
 from kvnode.replica.watches import Watches
 from kvnode.scheduling.budget import WorkQueue
+from kvnode.space.volume import Volume
 from kvnode.store.changes import (
     CheckChange,
     EventFired,
@@ -109,7 +111,6 @@ from kvnode.store.engine import EngineFactory
 from kvnode.store.store import Store
 
 FIRST_CAMPAIGN_TICKS = 4
-VOLUME_FULL = "the volume is full: no log entries are accepted until space is freed"
 SWEEP_TICKS = 5
 """Deadlines are checked at this interval in ticks, so a timeout may be reported up to one interval late."""
 
@@ -127,6 +128,7 @@ class Replica:
         engines: EngineFactory,
         snapshots: SnapshotStore,
         worker: Worker,
+        volume: Volume,
         transport: Transport,
         scheduler: Scheduler,
         rng: random.Random,
@@ -156,6 +158,7 @@ class Replica:
             entries=recovery.entries,
             journal=journal,
             worker=worker,
+            volume=volume,
             transport=transport,
             scheduler=scheduler,
             rng=rng,
@@ -173,6 +176,7 @@ class Replica:
         self.rivals = RivalSearch(node, self.book, self.lag, self.supersession, discover)
         self._build_expiry(node)
         self.wall_clock = WallClock(node, wall_clock or scheduler.time, self.book.hello_of)
+        self._build_disk_space(node)
         self._build_dispatch(node, self.wall_clock.time)
         self._build_health_checks(node)
         self._build_driver(node)
@@ -276,7 +280,7 @@ class Replica:
         self.autopilot = Autopilot(
             node, self.book, self.leadership, self.membership_manager, self.scaling
         )
-        self.lag = LagMonitor(node, self.intake.read, lambda peer: self.sender.busy_with == peer)
+        self.lag = LagMonitor(node, self.intake.read, self.sender.is_sending_to)
         self.removal = Removal(node, self.formation, self.lag, self.supersession)
         self.scrubber = Scrubber(node, self.autopilot.query)
         self.quorum_check = QuorumCheck(node, self.book, self.autopilot.query)
@@ -307,6 +311,19 @@ class Replica:
             is_restoring=lambda: self.applier.rebuilding,
             is_closing=lambda: self.intake.closing,
         )
+
+    def _build_disk_space(self, node: NodeContext) -> None:
+        self.disk_space = DiskSpace(
+            node,
+            self.applier,
+            self.sender,
+            self.snapshot_space,
+            self.lag,
+            wall_clock=self.wall_clock.local,
+            has_passed=self.wall_clock.has_passed,
+        )
+        # Measure before ``start``, because peers may send entries as soon as the transport listens.
+        self.disk_space.monitor.start()
 
     def _build_dispatch(self, node: NodeContext, wall_clock: Callable[[], float]) -> None:
         """Build the components that pass pending requests to the Raft core or to the leader."""
@@ -533,18 +550,10 @@ class Replica:
         """Why writes that add data are rejected (RC-70); empty if they are accepted."""
         return self.node.write_refusal
 
-    @write_refusal.setter
-    def write_refusal(self, write_refusal: str) -> None:
-        self.node.write_refusal = write_refusal
-
     @property
     def is_volume_full(self) -> bool:
         """Whether the volume is too full for any log entry (RC-70)."""
         return self.node.is_volume_full
-
-    @is_volume_full.setter
-    def is_volume_full(self, is_volume_full: bool) -> None:
-        self.node.is_volume_full = is_volume_full
 
     @property
     def reserve_bytes(self) -> int:
@@ -587,8 +596,7 @@ class Replica:
             problems=(
                 self.history_conflict,
                 self.scrubber.problem,
-                VOLUME_FULL if node.is_volume_full else "",
-                node.write_refusal,
+                self.disk_space.problem,
                 copying,
                 self.wall_clock.problem,
                 self.scaling.problem,
@@ -666,8 +674,8 @@ class Replica:
                 self.upgrade.run()
                 self.membership_manager.run(now)
                 self.autopilot.run(now)
-                # A stream can cause a shortage of space, and the next leader would start it over.
-                if self.sender.busy_with is None or not node.write_refusal:
+                # A voter's stream can cause a shortage of space, and the next leader would start it over.
+                if not node.write_refusal or not self.sender.is_sending_to_voter:
                     self.step_down_monitor.run(now)
         if self._ticks % (4 * SWEEP_TICKS) == 0 and node.cluster_id:
             self.housekeeper.run(now)

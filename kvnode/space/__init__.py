@@ -5,4 +5,6 @@
 - ``reclaimer`` decides when the space of overwritten and deleted rows is freed.
 - ``quarantine_cleanup`` decides when old copies of the data are deleted.
 - ``volume`` is the interface to the data volume.
+
+``kvnode.replica.state.disk_space`` connects them to a replica, so the simulator runs them too.
 """

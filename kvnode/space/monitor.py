@@ -7,8 +7,8 @@ transfers leadership to a voter with free space (``kvnode.replica.membership.ste
 
 Another process may keep filling the volume. Shortly before it is completely full, the node stops
 accepting entries of any kind, because the first failed write would terminate it (RC-8). It continues to
-vote and to serve reads, and catches up once there is space. ``wait_for_space`` handles a write that
-fails anyway.
+vote and to serve reads, and catches up once there is space. ``kvnode.agent.wait_for_space`` handles a
+write that fails anyway.
 
 While writes are rejected, deletes still work, and ``reclaimer`` frees their space.
 """
@@ -17,13 +17,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-import structlog
-
 from kvnode.errors import KvnodeError
-from kvnode.ports import Scheduler, Worker
-from kvnode.space.thresholds import Thresholds
-
-_LOG = structlog.get_logger("kvnode.agent")
+from kvnode.ports import Scheduler
+from kvnode.space.volume import Trace, Volume
 
 INTERVAL_S = 0.5
 """The interval between checks while there is plenty of free space."""
@@ -33,41 +29,31 @@ SETTLE_S = 1.0
 
 
 class DiskSpaceMonitor:
-    """Polls the free space on the worker thread, because a network volume may respond slowly."""
+    """Polls the free space, and compares it with the thresholds."""
 
     def __init__(
         self,
-        *,
-        free_bytes: Callable[[], int],
-        thresholds: Thresholds,
-        refuse: Callable[[str], None],
-        pause: Callable[[bool], None],
+        volume: Volume,
         scheduler: Scheduler,
-        worker: Worker,
+        trace: Trace,
+        *,
         measured: Callable[[int], None],
-        is_reclaiming: Callable[[], bool] = bool,
-        backlog_bytes: Callable[[], int] = int,
+        is_reclaiming: Callable[[], bool],
+        backlog_bytes: Callable[[], int],
     ) -> None:
         """Create the monitor. Polling begins with ``start``.
 
         Args:
-            free_bytes: Returns the free space. It may be slow, and may raise a ``KvnodeError``.
-            thresholds: The volume's thresholds.
-            refuse: Called with the reason when writes must be rejected, and with "" when they may
-                resume.
-            pause: Called with True when the volume becomes full, and with False when it no longer is.
+            volume: The volume to measure.
             scheduler: Schedules the next check.
-            worker: Runs ``free_bytes``.
+            trace: Logs each change of the verdict.
             measured: Called with the number of free bytes after each check.
             is_reclaiming: Returns whether space is being reclaimed, which may borrow from the reserve.
             backlog_bytes: Returns the space that an overdue compaction needs, which does not count as free.
         """
-        self._free_bytes = free_bytes
-        self._thresholds = thresholds
-        self._refuse = refuse
-        self._pause = pause
+        self._volume = volume
         self._scheduler = scheduler
-        self._worker = worker
+        self._trace = trace
         self._stopped = False
         self._measured = measured
         self._is_reclaiming = is_reclaiming
@@ -76,13 +62,15 @@ class DiskSpaceMonitor:
         """The time of the latest check that found less than the reserve."""
         self.free: int | None = None
         """The free bytes at the last poll, or None before the first."""
-        self.is_rejecting = False
-        self.full = False
+        self.write_refusal = ""
+        """Why writes that add data must be rejected; empty if they are accepted."""
+        self.is_full = False
+        """Whether the volume is too full for any log entry."""
 
     def start(self) -> None:
         """Check now, and from then on regularly."""
         if not self._stopped:
-            self._worker.submit(self._free_bytes, self._on_free_bytes)
+            self._volume.poller.submit(self._volume.free_bytes, self._on_free_bytes)
 
     def stop(self) -> None:
         """Stop checking. Idempotent."""
@@ -95,34 +83,33 @@ class DiskSpaceMonitor:
             # If the volume has failed, the next sync fails too and stops the node.
             self._scheduler.call_later(INTERVAL_S, self.start)
             return
-        self.free, limits = free, self._thresholds
+        self.free, limits = free, self._volume.thresholds
         is_low = free < limits.poll_often
         self._scheduler.call_later(_LOW_SPACE_INTERVAL_S if is_low else INTERVAL_S, self.start)
         backlog = self._backlog_bytes()
         usable = free - backlog
-        full = usable <= limits.resume_entries if self.full else usable < limits.full
-        if full != self.full:
-            self.full = full
-            log, event = (_LOG.error, "volume_full") if full else (_LOG.info, "volume_not_full")
-            log(event, free_bytes=free)
-            self._pause(full)
+        full = usable <= limits.resume_entries if self.is_full else usable < limits.full
+        if full and not self.is_full:
+            self._trace("volume_full", {"free_bytes": free})
+        elif self.is_full and not full:
+            self._trace("volume_not_full", {"free_bytes": free})
+        self.is_full = full
         is_borrowed = self._is_reclaiming() and limits.sweep_floor <= free < limits.reserve
         if backlog or not is_borrowed:
             self._check_reserve(free - max(0, backlog - limits.compaction))
         self._measured(free)
 
     def _check_reserve(self, free: int) -> None:
-        now, limits = self._scheduler.time(), self._thresholds
+        now, limits = self._scheduler.time(), self._volume.thresholds
         if free < limits.reserve:
             self._short_at = now
-        is_settling = self.is_rejecting and now - self._short_at < SETTLE_S
+        is_settling = self.write_refusal and now - self._short_at < SETTLE_S
         should_reject = free <= limits.resume_writes if is_settling else free < limits.reserve
-        if should_reject and not self.is_rejecting:
-            self.is_rejecting = True
-            reason = f"the volume is nearly full, {limits.reserve >> 10} KiB of it must stay free"
-            _LOG.error("volume_nearly_full", free_bytes=free, reserve_bytes=limits.reserve)
-            self._refuse(reason)
-        elif self.is_rejecting and not should_reject:
-            self.is_rejecting = False
-            _LOG.info("volume_has_space_again", free_bytes=free)
-            self._refuse("")
+        if should_reject and not self.write_refusal:
+            self.write_refusal = (
+                f"the volume is nearly full, {limits.reserve >> 10} KiB of it must stay free"
+            )
+            self._trace("volume_nearly_full", {"free_bytes": free, "reserve_bytes": limits.reserve})
+        elif self.write_refusal and not should_reject:
+            self.write_refusal = ""
+            self._trace("volume_has_space_again", {"free_bytes": free})

@@ -1,10 +1,12 @@
-"""Deletes data that was quarantined because the cluster had removed this node (RC-51).
+"""Deletes old copies of a node's data, if the running cluster provably has all of it (RC-51).
 
-Each time a removed node returns, its old data moves to a new ``set-aside-*`` directory. That data is
-not needed once the node has caught up, but the newest copy is kept for ``old_data_keep_s`` so that an
-operator can inspect it, unless the same cluster's current data needs the space.
-Corrupt data (decision 0008) is never deleted automatically, because it is
-evidence of a failing disk.
+A copy may hold the only trace of writes that a recovery or a rollback has lost. The only accepted proof to
+the contrary is a *receipt*: a node that its own cluster removes records its last committed entry in the
+directory to which its data will move. Such a copy is redundant once the same cluster reports a committed
+entry that is at least as recent.
+
+The newest redundant copy is kept for ``old_data_keep_s`` so that an operator can inspect it, unless space
+is short. All other copies, including corrupt data (decision 0008), stay until the operator deletes them.
 
 One directory always remains, even if empty. It shows that the volume belonged to a cluster, so the node
 must not bootstrap another one.
@@ -12,116 +14,134 @@ must not bootstrap another one.
 
 from __future__ import annotations
 
-import asyncio
-import shutil
-import time
+import json
+import math
+import shlex
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
-from pathlib import Path
+from typing import Final, NamedTuple
 
-import structlog
-
-from kvnode.disk.files import OsFileSystem
-from kvnode.disk.identity import read_identity
-from kvnode.disk.quarantine import QUARANTINE_PREFIX, TARGET_NAME
+from kvnode.disk.atomic_file import read_bounded, write_atomically
+from kvnode.disk.quarantine import QUARANTINE_PREFIX
 from kvnode.errors import KvnodeError
+from kvnode.ports import Scheduler
+from kvnode.space.volume import Trace, Volume
 
-_LOG = structlog.get_logger("kvnode.agent")
+RECEIPT_NAME: Final = "REMOVED"
+_RECEIPT_BYTES_MAX: Final = 4096
+INTERVAL_S: Final = 600.0
+SHORT_INTERVAL_S: Final = 5.0
+"""The interval while space is short."""
 
-INTERVAL_S = 600.0
-CATCH_UP_POLL_S = 5.0
-_CLOCK_MARGIN_S = 30.0
-"""The other members' clocks confirm a time only after a delay."""
+
+class Position(NamedTuple):
+    """A committed entry of a cluster."""
+
+    cluster_id: str
+    term: int
+    log_index: int
+
+    def covers(self, other: Position) -> bool:
+        """Return whether this entry is in the same cluster as ``other``, and is not older."""
+        is_recent = self.term >= other.term and self.log_index >= other.log_index
+        return self.cluster_id == other.cluster_id and is_recent
+
+
+def write_receipt(volume: Volume, node_id: str, committed: Position) -> None:
+    """Record that the node's own cluster has removed it. This call blocks."""
+    directory = f"{volume.path}/{QUARANTINE_PREFIX}{node_id}"
+    volume.files.mkdir(directory)
+    volume.files.sync_dir(volume.path)
+    write_atomically(volume.files, directory, RECEIPT_NAME, json.dumps(committed).encode())
+
+
+class _Outcome(NamedTuple):
+    removed: list[str]
+    kept: list[str]
 
 
 class QuarantineCleaner:
-    """Periodically deletes old quarantine directories."""
+    """Deletes redundant copies, and names the others for the operator."""
 
     def __init__(
-        self,
-        path: str,
-        keep_s: float,
-        is_complete: Callable[[], bool],
-        has_passed: Callable[[float, float], bool],
-        lacks_space_for: Callable[[], str] = str,
+        self, volume: Volume, scheduler: Scheduler, trace: Trace, expired_until: Callable[[], float]
     ) -> None:
-        """Create the cleanup task.
+        """``expired_until`` returns the Unix time up to which quarantined copies have expired."""
+        self._volume = volume
+        self._scheduler = scheduler
+        self._trace = trace
+        self._expired_until = expired_until
+        self._kept: list[str] = []
+        self._is_running = False
+        self._due_at = -math.inf
+        self._conditions = (False, False)
+
+    @property
+    def advice(self) -> str:
+        """Names the remaining copies and the command that frees their space; empty if there are none."""
+        if not self._kept:
+            return ""
+        paths = shlex.join(self._kept)
+        return (
+            f"old data in {paths} takes space, and may hold writes that the cluster lacks; save it "
+            f"elsewhere if you need it, then run: find {paths} -mindepth 1 -delete"
+        )
+
+    def poll(self, committed: Position | None, *, is_short: bool) -> None:
+        """Clean up if the interval has passed or the conditions have changed.
 
         Args:
-            path: The data directory.
-            keep_s: How long the newest quarantined data is kept. Older copies are deleted immediately.
-            is_complete: Returns whether this node is a member and has caught up.
-            has_passed: ``WallClock.has_passed``, which must confirm the local time.
-            lacks_space_for: Returns the cluster ID if the leader's snapshot does not fit; otherwise "".
+            committed: An entry that the running cluster has committed. With None, nothing is deleted.
+            is_short: Whether the current data needs the space.
         """
-        self._path = Path(path)
-        self._keep_s = keep_s
-        self._is_complete = is_complete
-        self._has_passed = has_passed
-        self._lacks_space_for = lacks_space_for
+        now, conditions = self._scheduler.time(), (committed is not None, is_short)
+        if self._is_running or (now < self._due_at and conditions == self._conditions):
+            return
+        self._is_running, self._conditions = True, conditions
+        self._due_at = now + (SHORT_INTERVAL_S if is_short else INTERVAL_S)
+        expired_until = math.inf if is_short else self._expired_until()
+        self._volume.sweeper.submit(partial(self._clean, committed, expired_until), self._cleaned)
 
-    async def run(self) -> None:
-        """Clean up as soon as the node has caught up, and then every ``INTERVAL_S`` until cancelled.
+    def _cleaned(self, outcome: _Outcome | None, error: KvnodeError | None) -> None:
+        self._is_running = False
+        if outcome is None:
+            self._trace("old_data_not_removed", {"error": str(error)})
+            return
+        self._kept = outcome.kept
+        if outcome.removed:
+            self._trace("old_data_removed", {"paths": outcome.removed})
 
-        Waiting for the interval first would let repeated scaling fill the volume with copies.
-        """
-        while True:
-            if self._is_complete():
-                await self._run_removal(partial(self.remove, self._confirmed_time()))
-                await asyncio.sleep(INTERVAL_S)
-                continue
-            if cluster_id := self._lacks_space_for():
-                await self._run_removal(partial(self.remove_copies_of, cluster_id))
-            await asyncio.sleep(CATCH_UP_POLL_S)
-
-    def _confirmed_time(self) -> float:
-        """Return the Unix time, or 0 if the local clock may be ahead (RC-83)."""
-        now = time.time() - _CLOCK_MARGIN_S
-        return now if self._has_passed(now, self._keep_s) else 0.0
-
-    async def _run_removal(self, remove: Callable[[], list[str]]) -> None:
-        try:
-            removed = await asyncio.to_thread(remove)
-        except (OSError, KvnodeError) as error:
-            _LOG.warning("old_data_not_removed", error=str(error))
-        else:
-            if removed:
-                _LOG.info("old_data_removed", paths=removed)
-
-    def _directories(self) -> list[Path]:
-        entries = self._path.glob(f"{QUARANTINE_PREFIX}*")
-        return [entry for entry in entries if entry.is_dir() and entry.name != TARGET_NAME]
-
-    def remove_copies_of(self, cluster_id: str) -> list[str]:
-        """Delete the outdated copies of a cluster's data, and return their paths. This call blocks."""
-        removed = []
-        for entry in self._directories():
-            identity = read_identity(OsFileSystem(), str(entry))
-            if identity is not None and identity.record.cluster_id == cluster_id:
-                _empty(entry)
-                removed.append(str(entry))
-        return removed
-
-    def remove(self, now: float) -> list[str]:
-        """Delete the data that is no longer kept, and return its paths. This call blocks.
-
-        Raises:
-            OSError: A file cannot be deleted.
-        """
-        found = self._directories()
+    def _clean(self, committed: Position | None, expired_until: float) -> _Outcome:
+        files, path = self._volume.files, self._volume.path
+        names = [name for name in files.listdir(path) if name.startswith(QUARANTINE_PREFIX)]
         # A directory's modification time is the time at which the last file was moved into it.
-        found.sort(key=lambda entry: entry.stat().st_mtime_ns)
-        removed = []
-        for entry in found[:-1]:
-            shutil.rmtree(entry)
-            removed.append(str(entry))
-        for newest in found[-1:]:
-            if any(newest.iterdir()) and max(0.0, now - newest.stat().st_mtime) >= self._keep_s:
-                _empty(newest)
-                removed.append(str(newest))
-        return removed
+        copies = sorted(
+            (files.modified_at(directory), directory)
+            for name in names
+            if files.is_directory(directory := f"{path}/{name}")
+        )
+        outcome = _Outcome([], [])
+        for modified_at, directory in copies:
+            is_newest = directory == copies[-1][1]
+            if parts := files.listdir(directory):
+                is_wanted = is_newest and modified_at > expired_until
+                if is_wanted or not self._is_redundant(directory, committed):
+                    outcome.kept.append(directory)
+                    continue
+                # The receipt goes last, so that an interrupted deletion is resumed.
+                for part in sorted(parts, key=RECEIPT_NAME.__eq__):
+                    files.remove_tree(f"{directory}/{part}")
+                    files.sync_dir(directory)
+                outcome.removed.append(directory)
+            if not is_newest:
+                files.remove_tree(directory)
+        return outcome
 
-
-def _empty(directory: Path) -> None:
-    for part in sorted(directory.iterdir(), key=Path.is_file):  # the identity goes last
-        shutil.rmtree(part) if part.is_dir() else part.unlink()
+    def _is_redundant(self, directory: str, committed: Position | None) -> bool:
+        files, path = self._volume.files, f"{directory}/{RECEIPT_NAME}"
+        if committed is not None and files.exists(path):
+            with suppress(ValueError, TypeError):  # a corrupt receipt proves nothing
+                receipt = json.loads(read_bounded(files, path, _RECEIPT_BYTES_MAX))
+                return committed.covers(Position(*receipt))
+        return False

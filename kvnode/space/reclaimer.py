@@ -6,13 +6,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple
 
-import structlog
-
 from kvnode.errors import KvnodeError
-from kvnode.ports import Scheduler, Worker
-from kvnode.space.thresholds import Thresholds
-
-_LOG = structlog.get_logger("kvnode.agent")
+from kvnode.ports import Scheduler
+from kvnode.space.volume import Trace, Volume
 
 PAUSE_S: Final = 1.0
 """The minimum interval between sweeps, and before a step that lacked space is retried."""
@@ -34,27 +30,30 @@ class Reclaimer:
 
     def __init__(
         self,
+        volume: Volume,
+        scheduler: Scheduler,
+        trace: Trace,
         *,
         usage: Callable[[], Usage | None],
         step: Callable[[bytes], bytes | None],
-        thresholds: Thresholds,
-        scheduler: Scheduler,
-        worker: Worker,
     ) -> None:
         """Create an idle reclaimer.
 
         Args:
-            usage: Measures the store. It returns None while a snapshot or a restore needs the free space.
-            step: Runs ``RocksEngine.reclaim`` from a position.
-            thresholds: The volume's thresholds.
+            volume: Its ``sweeper`` runs the steps.
             scheduler: Provides the time.
-            worker: Runs the steps. They can take seconds, so it must have no other jobs.
+            trace: Logs a failed step.
+            usage: Measures the store. It returns None while a snapshot or a restore needs the free space.
+            step: Runs ``Engine.reclaim`` from a position.
         """
         self._usage = usage
         self._step = step
-        self._thresholds = thresholds
+        self._thresholds = volume.thresholds
         self._scheduler = scheduler
-        self._worker = worker
+        self._worker = volume.sweeper
+        self._trace = trace
+        self.is_urgent = False
+        """Whether writes depend on a sweep, so that work that can wait must not prevent it."""
         self._position: bytes | None = None
         """None between sweeps."""
         self.is_running = False
@@ -65,36 +64,56 @@ class Reclaimer:
         self._keys_max = self._size_min = 0
         """The extremes since then."""
 
-    def poll(self, free: int) -> None:
-        """Start or resume a sweep if one is due. Call this after each measurement of the free space."""
+    def poll(self, free: int, *, may_sweep: bool) -> None:
+        """Start or resume a sweep if one is due. Call this after each measurement of the free space.
+
+        ``may_sweep`` is false while a reader retains replaced files, because a sweep would only use space.
+        """
         usage, now = self._usage(), self._scheduler.time()
+        self.is_urgent = False
         if usage is None:
             return
         self._keys_max = max(self._keys_max, usage.keys)
         self._size_min = min(self._size_min, usage.size_bytes)
-        if self.is_running or now < self._not_before:
+        self.is_urgent = self._is_urgent(usage, free)
+        if self.is_running or now < self._not_before or not may_sweep:
             return
-        if self._position is None and self._is_due(usage, free):
+        if self._position is None and (self.is_urgent or self._is_due(usage, free)):
             self._position, self._swept, self._began_at = b"", usage, now
             self._keys_max, self._size_min = usage.keys, usage.size_bytes
         if self._position is not None:
             self.is_running = True
             self._worker.submit(partial(self._step, self._position), self._stepped)
 
+    def _deleted_bytes(self, usage: Usage) -> int:
+        return usage.size_bytes * (self._keys_max - usage.keys) // max(1, self._keys_max)
+
+    def _reclaimable_bytes(self, usage: Usage) -> int:
+        """Estimate what a sweep could free. Growth counts, because it may come from overwriting."""
+        return max(self._deleted_bytes(usage), usage.size_bytes - self._size_min)
+
+    def _is_urgent(self, usage: Usage, free: int) -> bool:
+        limits = self._thresholds
+        if free >= limits.give_way:
+            return False
+        headroom = free - limits.reserve
+        if self.is_running or self._position or (headroom < 0 and usage.keys < self._keys_max):
+            return True
+        # Half of the space above the reserve has been used since the latest sweep.
+        return self._reclaimable_bytes(usage) > max(headroom, limits.futile_sweep)
+
     def _is_due(self, usage: Usage, free: int) -> bool:
         limits = self._thresholds
         if free < limits.reserve:
             return usage.applied_index != self._swept.applied_index
-        deleted = self._keys_max - usage.keys
-        deleted_bytes = usage.size_bytes * deleted // max(1, self._keys_max)
         if free < limits.reclaim:
-            return max(deleted_bytes, usage.size_bytes - self._size_min) >= limits.sweep_growth
-        return deleted_bytes >= max(limits.sweep_deleted, usage.size_bytes // 4)
+            return self._reclaimable_bytes(usage) >= limits.sweep_growth
+        return self._deleted_bytes(usage) >= max(limits.sweep_deleted, usage.size_bytes // 4)
 
     def _stepped(self, position: bytes | None, error: KvnodeError | None) -> None:
         now, usage = self._scheduler.time(), self._usage()
         if error is not None:  # if the disk has failed, the next sync stops the node
-            _LOG.warning("space_not_reclaimed", error=str(error))
+            self._trace("space_not_reclaimed", {"error": str(error)})
         if position is None:
             pause_s = 0.0
             # Without new data, only a trickle of other entries has caused the sweep.
@@ -105,4 +124,6 @@ class Reclaimer:
         elif position == self._position:
             # Begin again, because only the first step sees the deletes in the write buffer.
             position, self._not_before = b"", now + PAUSE_S
+            if usage is not None:  # a sweep that cannot proceed is not urgent
+                self._keys_max, self._size_min = usage.keys, usage.size_bytes
         self._position, self.is_running = position, False

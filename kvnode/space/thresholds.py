@@ -19,12 +19,16 @@ class Thresholds:
         """Below: a sweep starts after every ``sweep_growth``."""
         self.restore_copy = 2 * reserve
         """A restore builds a second copy of the keys only if that leaves this much."""
+        self.give_way = reserve * 5 // 4
+        """Below: snapshots for non-voters give way to sweeps, and redundant old copies are deleted."""
         self.resume_writes = reserve * 5 // 4
         """Above: rejected writes resume immediately. The gap to the reserve prevents flapping."""
         self.upload = reserve * 9 // 8
         """A request body that is spooled to disk must leave this much."""
         self.reserve = reserve
         """Below: writes that add data are rejected. The rest is for votes, deletes and compactions."""
+        self.rebuild = reserve
+        """A working node stops to be rebuilt only if a second copy of its state leaves this much (RC-82)."""
         self.sweep_floor = reserve * 3 // 4
         """A running sweep may borrow from the reserve down to here before writes are rejected."""
         self.keep_state = reserve // 2

@@ -1,19 +1,27 @@
-"""The disk space of a node, as restores and snapshots see it."""
+"""The data volume of a node, as the agent or the simulator provides it."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Any, NamedTuple
 
+from kvnode.disk.files import FileSystem
+from kvnode.ports import Worker
 from kvnode.space.thresholds import Thresholds
+
+Trace = Callable[[str, dict[str, Any]], None]
+"""Logs an event and its fields."""
 
 
 class Volume(NamedTuple):
-    """Measures the free space of the data volume."""
+    """The data directory, its free space, and the threads that measure and free that space."""
 
-    free_bytes: Callable[[], int]
-    """It may block, so only the worker thread calls it."""
+    files: FileSystem
+    path: str
     thresholds: Thresholds
-
-
-UNLIMITED: Final = Volume(lambda: 1 << 60, Thresholds(1 << 30))
+    free_bytes: Callable[[], int]
+    """It may block and raise a ``KvnodeError``, so the event loop never calls it."""
+    poller: Worker
+    """Runs the periodic calls of ``free_bytes``, because a network volume may respond slowly."""
+    sweeper: Worker
+    """Runs compactions and deletions. They can take seconds, so nothing else uses this worker."""

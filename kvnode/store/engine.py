@@ -224,6 +224,18 @@ class Engine(ReadableEngine, Protocol):
         """Return the approximate size on disk, including deleted rows that are not compacted yet."""
         ...
 
+    def backlog_bytes(self) -> int:
+        """Return the temporary space that an overdue compaction needs, or 0 if there is none."""
+        ...
+
+    def reclaim(self, after: bytes, free: int) -> bytes | None:
+        """Free the space of some overwritten and deleted rows, using at most ``free`` bytes meanwhile.
+
+        A sweep begins with an empty ``after``, and continues with each result until that is None. An
+        unchanged position means that the step has to wait. Slow; any thread may call it.
+        """
+        ...
+
     def delete_range(self, start: bytes, stop: bytes) -> None:
         """Delete the history rows with ``start <= key < stop`` in constant time, as a batch of its own."""
         ...

@@ -357,7 +357,7 @@ class Simulation(Cluster):
                 continue
             if holder.replica.store.applied_index < raft.log.commit_index - 3:
                 return f"{holder.name} to catch up"
-        return None
+        return self.nemesis.space.missing()
 
     def _finish(self) -> None:
         """Stop the clients, drain pending requests, and run the final checks."""

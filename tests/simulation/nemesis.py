@@ -14,6 +14,7 @@ from kvnode.raft.types import Membership, NodeId
 from kvnode.store.commands.kv import KvDelete
 from tests.simulation import mishaps
 from tests.simulation.node import SimNode
+from tests.simulation.space_faults import SpaceFaults
 from tests.simulation.swarm import ABSENCE
 from tests.support.builds import CURRENT, released
 from tests.support.clock import derive
@@ -47,6 +48,7 @@ class Nemesis:
         self.copies: dict[str, Copy] = {}
         """Volume copies by node name."""
         self.had_absence = False
+        self.space = SpaceFaults(sim)
         self.twins: list[SimNode] = []
         """Processes that were started on cloned volumes."""
 
@@ -224,29 +226,35 @@ class Nemesis:
             self.sim.world.after(self.rng.uniform(0.1, 2.0), self._repair_disk, node)
 
     def _fault_full_volume(self) -> None:
-        """Report volumes as full or nearly full, so that nodes reject entries or writes (RC-70)."""
+        """Let another program fill volumes, so that nodes reject writes or entries (RC-70)."""
         up = [node for node in self.sim.up() if node.build.is_current]
         filled = self.rng.sample(up, self.rng.randint(0, len(up)))
         for node in filled:
-            assert node.replica is not None
-            node.replica.write_refusal = "the volume is nearly full"
-            node.replica.is_volume_full = self.rng.random() < 0.7
-            self.sim.note("volume full" if node.replica.is_volume_full else "volume nearly full")
+            limits = node.thresholds
+            node.leave_free(limits.full - 1 if self.rng.random() < 0.7 else limits.keep_state)
         self.sim.world.after(self.rng.choice((0.3, 3.0, 8.0)), self.free_volumes, filled)
 
-    def _fault_nearly_full(self) -> None:
-        """Leave a node behind, and disturb it as soon as it discards its state for a snapshot (RC-79).
+    def _fault_large_values(self) -> None:
+        self.space.write_large_values()
 
-        With this fault, no volume has space for two copies of the state (``SimNode._free_bytes``).
+    def _fault_slow_agent(self) -> None:
+        self.space.join_slow_agent()
+
+    def _fault_nearly_full(self) -> None:
+        """Leave a node behind on a volume without space for two states, and disturb it as soon as it
+        discards its own for a snapshot (RC-79).
         """
         node = self.rng.choice(self.sim.machines)
-        if not node.is_up or self._membership() is None:
+        if not node.is_up or not node.build.is_current or self._membership() is None:
             return
         node.kill(False)
+        node.leave_free(node.thresholds.accept_snapshot)
         node.on_state_discarded = lambda: self.sim.world.after(
             self.sim.swarm.disk_latency_s * self.rng.uniform(0, 20), self._disturb_snapshot, node
         )
-        self.sim.world.after(self.rng.uniform(0.5, 2.5), self.sim.start, node)
+        down_s = self.rng.uniform(0.5, 2.5)
+        self.sim.world.after(down_s, self.sim.start, node)
+        self.sim.world.after(down_s + 3.0, self.free_volumes, [node])
 
     def _disturb_snapshot(self, node: SimNode) -> None:
         if not self.sim.faults_on:
@@ -255,15 +263,13 @@ class Nemesis:
         if victim is not None:
             self._down_for(victim, power_lost=True)
         else:
-            node.ballast_bytes = 1 << 30
+            node.leave_free(node.thresholds.full - 1)
             self.sim.world.after(self.rng.uniform(0.1, 2.0), self.free_volumes, [node])
 
     def free_volumes(self, nodes: list[SimNode]) -> None:
-        """Clear the low-space condition on the given nodes."""
+        """Delete the files of other programs."""
         for node in nodes:
             node.ballast_bytes = 0
-            if node.replica is not None and node.build.is_current:
-                node.replica.write_refusal, node.replica.is_volume_full = "", False
 
     def _fault_bit_flip(self) -> None:
         """Flip one bit while a node is down. It must be repaired, unused or detected (RC-71)."""
@@ -359,7 +365,8 @@ class Nemesis:
         raft = leader.replica.raft
         # A voter on a rolled-back or corrupt volume counts as lost, even before the cluster detects it.
         present = {node.node_id for node in self.sim.up() if not (node.outdated or node.decayed)}
-        if raft.membership != membership or membership.learners or self.removing:
+        is_growing = membership.learners - membership.read_replicas
+        if raft.membership != membership or is_growing or self.removing:
             return None
         return membership if membership.voters <= present else None
 

@@ -6,10 +6,12 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from kvnode.agent.settings import fit_to_size
 from kvnode.disk.journal import Operation
 from kvnode.errors import (
     CorruptLog,
     DiskFailed,
+    DiskFull,
     ForeignDirectory,
     InvariantBroken,
     KvnodeError,
@@ -21,8 +23,7 @@ from kvnode.raft.messages import Message
 from kvnode.raft.types import NodeId
 from kvnode.replica.replica import Replica
 from kvnode.replica.settings import ReplicaSettings
-from kvnode.space.thresholds import Thresholds
-from kvnode.space.volume import Volume
+from kvnode.space.quarantine_cleanup import RECEIPT_NAME
 from tests.simulation.checkers import NoInvariants, Violation
 from tests.support.builds import CURRENT, Build
 from tests.support.clock import NodeClock, derive
@@ -62,10 +63,10 @@ class SimNode(Machine):
             # Only the initial nodes may bootstrap. Otherwise, enough empty nodes could bootstrap a
             # second cluster while the first one is down.
             self.settings = replace(self.settings, bootstrap_expect=0)
+        if "large_values" in cluster.swarm.faults:
+            self.settings = fit_to_size(self.settings, CAPACITY)
         self.on_state_discarded = lambda: None
-        self._state_capacity = 0
-        self.ballast_bytes = 0
-        """The space that other files take away from snapshots."""
+        self._waits_for_space = False
         self.expects_fatal = False
         """Whether a fault was injected that may stop the node."""
         self.decayed = False
@@ -118,6 +119,13 @@ class SimNode(Machine):
         self.decayed = self.outdated = False
         super().wipe()
 
+    def _quarantine_engine(self, directory: str) -> None:
+        """Act as an operator who empties the copies that the node will not delete."""
+        super()._quarantine_engine(directory)
+        if not self.build.is_current or not self.disk.exists(f"{directory}/{RECEIPT_NAME}"):
+            for name in self.disk.listdir(directory):
+                self.disk.remove_tree(f"{directory}/{name}")
+
     def _new_engines(self) -> SimEngines:
         return SimEngines(self.disk, self._worked if self.cluster.swarm.record_s else None)
 
@@ -154,6 +162,10 @@ class SimNode(Machine):
     def start(self) -> Replica | None:
         """Start a process. Return None if it died during startup and may be started again."""
         cluster = self.cluster
+        if self._waits_for_space and self.free_bytes() < self.thresholds.restart:
+            return None
+        self._waits_for_space = False
+        self._share_volume()
         self.applied = 0
         """The highest index whose digest was checked in the current process."""
         self._has_unreported_applies = False
@@ -179,26 +191,22 @@ class SimNode(Machine):
             self.decayed = False
         return self.replica
 
+    def _share_volume(self) -> None:
+        """Leave every other process too little space for a second copy, so that it defers restored keys."""
+        swarm, half = self.cluster.swarm, CAPACITY // 2
+        is_tight = "restores" in swarm.workloads and not swarm.faults.keys() & {
+            "large_values",
+            "absence",
+        }
+        if self.ballast_bytes in (0, half):
+            self.ballast_bytes = half if is_tight and (self.ordinal + self.life) % 2 == 0 else 0
+
     def _start_replica(self) -> None:
         replica, raft = self.replica, self.replica.raft
-        if self.build.is_current:
-            replica.node.volume = Volume(self._free_bytes, Thresholds(1))
         self.invariants.began(raft.id, raft.log.base, raft.log.last_index)
         self.cluster.trace(f"{self.name} is {raft.id} boot {self.record.boot} {raft.describe()}")
         self.notify("started", self)
         replica.start()
-
-    def _free_bytes(self) -> int:
-        """Return the space for further generations of the state."""
-        if not self.replica.applier.loading:
-            # Every other process has too little space for a second copy, and defers the keys of a restore.
-            return 1 if (self.ordinal + self.life) % 2 else 1 << 60
-        if "nearly_full" not in self.cluster.swarm.faults:
-            return 1 << 60
-        # The largest state so far fills 70% of the volume, even after the faults have ended.
-        largest = max(node.replica.store.engine.size_bytes() for node in self.cluster.up())
-        self._state_capacity = max(self._state_capacity, largest * 10 // 7)
-        return self._state_capacity - self.ballast_bytes - self.engines.used_bytes()
 
     def _settings(self) -> ReplicaSettings:
         """Return the settings for this process. With leases, election timeouts vary by a factor of 2."""
@@ -254,8 +262,10 @@ class SimNode(Machine):
             if self.replica is not None:
                 self.cluster.world.after(0.0, self._exit)
             return
+        self._waits_for_space = isinstance(error, DiskFull) and not self.expects_fatal
         expected = (
             isinstance(error, Removed)
+            or (self._waits_for_space and self.ballast_bytes > CAPACITY // 2)
             or (isinstance(error, DiskFailed) and self.expects_fatal)
             or (isinstance(error, CorruptLog) and (self.decayed or self.outdated))
         )

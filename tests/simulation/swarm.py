@@ -110,6 +110,10 @@ MISHAPS = ("operator", "latent_corruption", "wrong_time")
 """The faults of ``mishaps.py``."""
 
 
+SPACE_FAULTS = {"full_volume": 0.15, "large_values": 0.15, "slow_agent": 0.3}
+"""Faults for the disk-space policy, and the share of the seeds that use each."""
+
+
 ABSENCE = "absence"
 """Tens of thousands of writes during a partition. Expensive, so few seeds use it, and only once."""
 
@@ -135,6 +139,9 @@ def draw(seed: int, *, mixed: bool | None = None, by_lease: bool | None = None) 
         extra[ABSENCE] = 5.0
     if derive(seed, "swarm/nearly full").random() < 0.3:
         extra["nearly_full"] = 3.0
+    for fault, share in SPACE_FAULTS.items():
+        if not mixed and derive(seed, f"swarm/{fault}").random() < share:
+            extra[fault] = 2.0
     if mixed:
         extra["version"] = 4.0
         workloads[Upgrades.name] = 1.0

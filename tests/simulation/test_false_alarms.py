@@ -7,7 +7,6 @@ from unittest import mock
 
 import pytest
 
-from kvnode.disk.quarantine import QUARANTINE_PREFIX
 from kvnode.feature_levels import LEVEL
 from kvnode.raft.types import Member, NodeId
 from kvnode.replica.clocks.session_timers import NODE_CHECK
@@ -25,7 +24,6 @@ from tests.simulation.swarm import undisturbed
 from tests.simulation.workloads.blocking_queries import BlockingQueries
 from tests.simulation.workloads.sessions import Sessions
 from tests.simulation.workloads.upgrades import Upgrades
-from tests.support.disk import DATA, SimDisk
 from tests.support.network import SimTransport
 from tests.support.planted import fails_with
 
@@ -83,14 +81,6 @@ def test_no_volume_is_wiped_while_another_has_an_undetected_rollback() -> None:
     simulation.machines[1].outdated = True
     simulation.nemesis._fault_wipe()
     assert len(simulation.up()) == 3
-
-
-@fails_with(SimDisk.used_bytes, "if QUARANTINE_PREFIX not in path", "")
-def test_quarantined_copies_do_not_fill_a_volume() -> None:
-    """The agent deletes them, but a simulated node has no agent."""
-    disk = SimDisk(capacity=100)
-    disk.overwrite(f"{DATA}/{QUARANTINE_PREFIX}n0", bytes(100))
-    assert disk.free_bytes(DATA) == 100
 
 
 @fails_with(SimTransport.send_snapshot, "(peer.addresses,", "(peer.addresses[:1],")

@@ -35,7 +35,9 @@ FAULT_EFFECTS = {
     "absence": "long absence",
     "clone": "volume cloned",
     "disk_error": "stopped by DiskFailed",
-    "full_volume": "volume full",
+    "full_volume": "event volume_full",
+    "large_values": "event volume_nearly_full",
+    "slow_agent": "slow snapshot",
     "grow": "node added",
     "latent_corruption": "event corruption_found",
     "operator": "leave succeeded",
@@ -86,7 +88,7 @@ def test_invariants_hold_under_each_fault(fault: str) -> None:
     faults, changes = [fault], {"by_lease": fault in USURPERS}
     if fault in {"clone", "roll_back"}:  # A copy becomes outdated only through a restart.
         faults, changes = [fault, "crash"], {"seconds": 15.0}
-    elif fault == "nearly_full":
+    elif fault in {"nearly_full", "slow_agent"}:
         changes = {"log_entries_max": 4}
     elif fault.startswith("dns"):  # Members use discovery only to find nodes that have moved.
         faults.append("move")
@@ -147,7 +149,7 @@ def test_full_volume_loses_nothing(seeds: int) -> None:
         lambda seed: replace(
             draw(seed, mixed=False, by_lease=False), faults=faults, pace_s=2.0, seconds=20.0
         ),
-        ["volume full", "volume nearly full", "event volume_handed_over"],
+        ["event volume_full", "event volume_nearly_full", "event volume_handed_over"],
         seeds,
     )
 

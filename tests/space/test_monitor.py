@@ -2,73 +2,52 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
-
 import pytest
 
 from kvnode.errors import DiskFailed, KvnodeError
 from kvnode.space.monitor import SETTLE_S, DiskSpaceMonitor
 from kvnode.space.reclaimer import PAUSE_S, Reclaimer, Usage
 from kvnode.space.thresholds import Thresholds
+from kvnode.space.volume import Volume
+from tests.space.manual_loop import Loop
+from tests.support.disk import DATA, SimDisk
 
 
-class Timer:
-    def cancel(self) -> None: ...
-
-
-class Loop:
-    """A scheduler and a worker that the test steps manually."""
-
-    def __init__(self) -> None:
-        self.later: list[tuple[float, Callable[..., object]]] = []
-
-    now = 100.0
-
-    def time(self) -> float:
-        return self.now
-
-    def call_soon(self, callback: Callable[..., object], *args: Any) -> object:
-        raise AssertionError("not used")
-
-    def call_later(self, delay: float, callback: Callable[..., object], *args: Any) -> Timer:
-        self.later.append((delay, callback))
-        return Timer()
-
-    def submit(self, job: Callable[[], Any], done: Callable[..., None]) -> None:
-        try:
-            done(job(), None)
-        except KvnodeError as error:
-            done(None, error)
-
-
-class Volume:
+class Disk:
     """A volume whose free space the test sets, or that raises an error."""
 
     def __init__(self, free: int) -> None:
         self.free: int | KvnodeError = free
-        self.paused: list[bool] = []
+        self.loop, self.events = Loop(), list[str]()
+        self.volume = Volume(
+            SimDisk(), DATA, Thresholds(100), self._free_bytes, self.loop, self.loop
+        )
 
-    def free_bytes(self) -> int:
+    def _free_bytes(self) -> int:
         if isinstance(self.free, KvnodeError):
             raise self.free
         return self.free
 
+    def trace(self, event: str, _fields: object) -> None:
+        self.events.append(event)
+
+    def monitor(self, *, is_reclaiming: bool = False, backlog: int = 0) -> DiskSpaceMonitor:
+        monitor = DiskSpaceMonitor(
+            self.volume,
+            self.loop,
+            self.trace,
+            measured=int,
+            is_reclaiming=lambda: is_reclaiming,
+            backlog_bytes=lambda: backlog,
+        )
+        monitor.start()
+        return monitor
+
 
 @pytest.fixture
-def world() -> tuple[Loop, Volume, list[str], DiskSpaceMonitor]:
-    loop, volume, messages = Loop(), Volume(1000), list[str]()
-    watch = DiskSpaceMonitor(
-        free_bytes=volume.free_bytes,
-        thresholds=Thresholds(100),
-        refuse=messages.append,
-        pause=volume.paused.append,
-        scheduler=loop,
-        worker=loop,
-        measured=lambda _free: None,
-    )
-    watch.start()
-    return loop, volume, messages, watch
+def world() -> tuple[Loop, Disk, list[str], DiskSpaceMonitor]:
+    disk = Disk(1000)
+    return disk.loop, disk, disk.events, disk.monitor()
 
 
 def run_next_check(loop: Loop) -> float:
@@ -80,33 +59,32 @@ def run_next_check(loop: Loop) -> float:
 
 
 def test_writes_are_rejected_below_the_reserve_with_hysteresis(
-    world: tuple[Loop, Volume, list[str], DiskSpaceMonitor],
+    world: tuple[Loop, Disk, list[str], DiskSpaceMonitor],
 ) -> None:
     """Without hysteresis, the state would flap at the threshold."""
-    loop, volume, messages, _ = world
+    loop, volume, messages, monitor = world
     for free, rejected in ((100, False), (99, True), (110, True), (125, True), (126, False)):
         volume.free = free
         run_next_check(loop)
-        assert bool(messages and messages[-1]) == rejected, free
-    assert len(messages) == 2, "each is logged once, not at every poll"
-    assert "nearly full" in messages[0]
+        assert bool(monitor.write_refusal) == rejected, free
+    assert messages == ["volume_nearly_full", "volume_has_space_again"]
 
 
 def test_full_volume_pauses_the_log_until_there_is_space(
-    world: tuple[Loop, Volume, list[str], DiskSpaceMonitor],
+    world: tuple[Loop, Disk, list[str], DiskSpaceMonitor],
 ) -> None:
     """The threshold is an eighth of the reserve, with the same hysteresis."""
     loop, volume, messages, watch = world
     for free, full in ((12, False), (11, True), (15, True), (16, False), (0, True), (1000, False)):
         volume.free = free
         run_next_check(loop)
-        assert watch.full == full, free
-    assert volume.paused == [True, False, True, False]
-    assert len(messages) == 2, "writes were rejected throughout"
+        assert watch.is_full == full, free
+    assert messages.count("volume_full") == messages.count("volume_not_full") == 2
+    assert messages.count("volume_nearly_full") == 1, "writes were rejected throughout"
 
 
 def test_checks_are_more_frequent_when_space_is_low(
-    world: tuple[Loop, Volume, list[str], DiskSpaceMonitor],
+    world: tuple[Loop, Disk, list[str], DiskSpaceMonitor],
 ) -> None:
     loop, volume, _, _ = world
     relaxed = run_next_check(loop)
@@ -116,7 +94,7 @@ def test_checks_are_more_frequent_when_space_is_low(
 
 
 def test_failing_volume_does_not_change_the_state(
-    world: tuple[Loop, Volume, list[str], DiskSpaceMonitor],
+    world: tuple[Loop, Disk, list[str], DiskSpaceMonitor],
 ) -> None:
     """The next sync detects the failure and stops the node."""
     loop, volume, messages, watch = world
@@ -124,15 +102,15 @@ def test_failing_volume_does_not_change_the_state(
     run_next_check(loop)
     volume.free = DiskFailed("gone")
     run_next_check(loop)
-    assert watch.is_rejecting
-    assert len(messages) == 1
+    assert watch.write_refusal
+    assert messages == ["volume_full", "volume_nearly_full"]
     volume.free = 1000
     run_next_check(loop)
-    assert not watch.is_rejecting
+    assert not watch.write_refusal
 
 
 def test_stopped_monitor_reports_nothing(
-    world: tuple[Loop, Volume, list[str], DiskSpaceMonitor],
+    world: tuple[Loop, Disk, list[str], DiskSpaceMonitor],
 ) -> None:
     loop, volume, messages, watch = world
     watch.stop()
@@ -152,15 +130,15 @@ def test_the_reserve_is_a_quarter_of_a_small_volume_and_bounded_on_a_large_one(
 
 
 def test_writes_resume_if_little_more_than_the_reserve_stays_free(
-    world: tuple[Loop, Volume, list[str], DiskSpaceMonitor],
+    world: tuple[Loop, Disk, list[str], DiskSpaceMonitor],
 ) -> None:
     loop, volume, _, monitor = world
     for volume.free in (99, 101):
         run_next_check(loop)
-        assert monitor.is_rejecting
+        assert monitor.write_refusal
     loop.now += SETTLE_S
     run_next_check(loop)
-    assert not monitor.is_rejecting
+    assert not monitor.write_refusal
 
 
 @pytest.mark.parametrize(
@@ -179,37 +157,59 @@ def test_writes_resume_if_little_more_than_the_reserve_stays_free(
 def test_space_is_reclaimed_when_that_may_help(
     free: int, usage: Usage | None, is_swept: bool
 ) -> None:
-    loop, usages, steps = Loop(), [Usage(1, 100, 600)], list[bytes]()
-    reclaimer = Reclaimer(
-        usage=lambda: usages[-1],
-        step=steps.append,
-        thresholds=Thresholds(100),
-        scheduler=loop,
-        worker=loop,
-    )
-    reclaimer.poll(99)
+    reclaimer, loop, usages, steps = swept_once()
     usages.append(usage)
     for _ in range(3):
         loop.now += PAUSE_S
-        reclaimer.poll(free)
+        reclaimer.poll(free, may_sweep=True)
     assert len(steps) == 1 + is_swept
+
+
+def swept_once() -> tuple[Reclaimer, Loop, list[Usage | None], list[bytes]]:
+    disk, usages, steps = Disk(0), list[Usage | None]([Usage(1, 100, 600)]), list[bytes]()
+    reclaimer = Reclaimer(
+        disk.volume, disk.loop, disk.trace, usage=lambda: usages[-1], step=steps.append
+    )
+    reclaimer.poll(99, may_sweep=True)
+    return reclaimer, disk.loop, usages, steps
+
+
+@pytest.mark.parametrize(
+    ("free", "usage", "is_urgent"),
+    [
+        pytest.param(125, Usage(2, 100, 900), False, id="enough space"),
+        pytest.param(124, Usage(2, 100, 900), True, id="short and grown"),
+        pytest.param(110, Usage(2, 100, 610), False, id="half of the headroom is left"),
+        pytest.param(109, Usage(2, 100, 611), True, id="less is left"),
+        pytest.param(99, Usage(2, 100, 600), False, id="nearly full with nothing to free"),
+        pytest.param(99, Usage(2, 99, 600), True, id="nearly full after a delete"),
+    ],
+)
+def test_sweep_is_urgent_only_if_writes_depend_on_it(
+    free: int, usage: Usage, is_urgent: bool
+) -> None:
+    reclaimer, loop, usages, steps = swept_once()
+    usages.append(usage)
+    loop.now += PAUSE_S
+    reclaimer.poll(free, may_sweep=False)
+    assert (reclaimer.is_urgent, len(steps)) == (is_urgent, 1)
+
+
+def test_sweep_that_lacks_space_is_not_urgent() -> None:
+    """Otherwise the data could never be copied to a node with a larger volume."""
+    disk = Disk(0)
+    reclaimer = Reclaimer(
+        disk.volume, disk.loop, disk.trace, usage=lambda: Usage(1, 100, 600), step=bytes
+    )
+    for _ in range(2):
+        reclaimer.poll(50, may_sweep=True)
+    assert not reclaimer.is_urgent
 
 
 @pytest.mark.parametrize(("free", "is_rejecting"), [(75, False), (74, True)])
 def test_reclaiming_may_borrow_a_quarter_of_the_reserve(free: int, is_rejecting: bool) -> None:
-    loop = Loop()
-    monitor = DiskSpaceMonitor(
-        free_bytes=lambda: free,
-        thresholds=Thresholds(100),
-        refuse=str,
-        pause=bool,
-        scheduler=loop,
-        worker=loop,
-        measured=int,
-        is_reclaiming=lambda: True,
-    )
-    monitor.start()
-    assert monitor.is_rejecting == is_rejecting
+    monitor = Disk(free).monitor(is_reclaiming=True)
+    assert bool(monitor.write_refusal) == is_rejecting
 
 
 @pytest.mark.parametrize(
@@ -218,19 +218,8 @@ def test_reclaiming_may_borrow_a_quarter_of_the_reserve(free: int, is_rejecting:
 def test_space_for_an_overdue_compaction_is_kept_free(
     backlog: int, state: tuple[bool, bool]
 ) -> None:
-    loop = Loop()
-    monitor = DiskSpaceMonitor(
-        free_bytes=lambda: 300,
-        thresholds=Thresholds(100),
-        refuse=str,
-        pause=bool,
-        scheduler=loop,
-        worker=loop,
-        measured=int,
-        backlog_bytes=lambda: backlog,
-    )
-    monitor.start()
-    assert (monitor.is_rejecting, monitor.full) == state
+    monitor = Disk(300).monitor(backlog=backlog)
+    assert (bool(monitor.write_refusal), monitor.is_full) == state
 
 
 def test_table_of_thresholds_is_in_descending_order() -> None:

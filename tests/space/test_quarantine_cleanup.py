@@ -1,100 +1,104 @@
-"""Quarantined data is deleted before it fills the volume."""
+"""An old copy of the data is deleted only if the running cluster provably has all of it (RC-51)."""
 
 from __future__ import annotations
 
+import math
 import os
+import subprocess
 from pathlib import Path
 
 import pytest
-from structlog.testing import capture_logs
 
-from kvnode.agent.background import background
 from kvnode.disk.files import OsFileSystem
-from kvnode.disk.identity import StoredIdentity, write_identity
-from kvnode.ports import IdentityRecord
-from kvnode.space import quarantine_cleanup
-from kvnode.space.quarantine_cleanup import QuarantineCleaner
-from tests.support.waiting import until
+from kvnode.space.quarantine_cleanup import (
+    INTERVAL_S,
+    RECEIPT_NAME,
+    Position,
+    QuarantineCleaner,
+    write_receipt,
+)
+from kvnode.space.thresholds import Thresholds
+from kvnode.space.volume import Volume
+from tests.space.manual_loop import Loop
 
-NOW = 1_000_000.0
-
-
-def make_quarantine(path: Path, name: str, age_s: float) -> Path:
-    """Create a quarantine directory as a node does, with two subdirectories and an identity."""
-    directory = path / name
-    for part in ("raft", "state"):
-        (directory / part).mkdir(parents=True)
-        (directory / part / "file").write_bytes(b"x" * 100)
-    (directory / "identity.json").write_text("{}")
-    os.utime(directory, (NOW - age_s, NOW - age_s))
-    return directory
+REMOVED_AT = Position("ours", 3, 50)
 
 
-def test_newest_copy_is_kept_for_the_retention_time(tmp_path: Path) -> None:
-    first, second, newest = (
-        make_quarantine(tmp_path, f"set-aside-{n}", age_s)
-        for n, age_s in (("c", 300), ("a", 200), ("b", 100))
-    )
-    data = QuarantineCleaner(str(tmp_path), 101, lambda: True, lambda *_: True)
-    assert data.remove(NOW) == [str(first), str(second)]
-    assert (newest / "state" / "file").exists()
-    assert data.remove(NOW) == []
-    assert data.remove(NOW + 1) == [str(newest)]
-    assert list(tmp_path.iterdir()) == [newest], (
-        "otherwise this node might bootstrap a second cluster"
-    )
-    assert list(newest.iterdir()) == []
-    assert data.remove(NOW + 1e9) == []
+class Directory:
+    """A data directory on the real file system, and its cleaner."""
 
-
-def test_corrupt_and_current_data_are_never_deleted(tmp_path: Path) -> None:
-    kept = [make_quarantine(tmp_path, name, 1e6) for name in ("set-aside-damaged", "raft", "state")]
-    assert QuarantineCleaner(str(tmp_path), 0, lambda: True, lambda *_: True).remove(NOW) == []
-    assert all((directory / "identity.json").exists() for directory in kept)
-
-
-async def test_data_is_deleted_as_soon_as_the_node_has_caught_up(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(quarantine_cleanup, "CATCH_UP_POLL_S", 0.001)
-    old = make_quarantine(tmp_path, "set-aside-a", 1e6)
-    request_count = 0
-
-    def is_complete() -> bool:
-        nonlocal request_count
-        request_count += 1
-        assert request_count > 20 or (old / "identity.json").exists()
-        return request_count > 20
-
-    async with background(
-        QuarantineCleaner(str(tmp_path), 0, is_complete, lambda *_: True).run(), "old data"
-    ):
-        await until(lambda: not (old / "identity.json").exists())
-    assert request_count > 20
-
-
-async def test_only_an_intact_copy_of_the_same_cluster_gives_way_to_a_snapshot(
-    tmp_path: Path,
-) -> None:
-    for name, cluster_id in (("same", "ours"), ("other", "theirs"), ("damaged", "ours")):
-        identity = StoredIdentity(IdentityRecord(name, "n", cluster_id, "", 1), True, True)
-        write_identity(
-            OsFileSystem(), str(make_quarantine(tmp_path, f"set-aside-{name}", 0)), identity
+    def __init__(self, path: Path) -> None:
+        self.path, self.loop, self.expired_until = path, Loop(), -math.inf
+        self.volume = Volume(OsFileSystem(), str(path), Thresholds(1), int, self.loop, self.loop)
+        self.events: list[str] = []
+        self.cleaner = QuarantineCleaner(
+            self.volume,
+            self.loop,
+            lambda event, _fields: self.events.append(event),
+            lambda: self.expired_until,
         )
-    cleaner = QuarantineCleaner(str(tmp_path), 1e9, lambda: False, lambda *_: True, lambda: "ours")
-    async with background(cleaner.run(), "old data"):
-        await until(lambda: not os.listdir(tmp_path / "set-aside-same"), "the copy is deleted")
-    assert cleaner.remove_copies_of("ours") == []
-    assert all(
-        (tmp_path / f"set-aside-{name}/state/file").exists() for name in ("other", "damaged")
-    )
+
+    def quarantine(self, name: str, at: float = 0, *, has_receipt: bool = True) -> Path:
+        copy = self.path / f"set-aside-{name}"
+        if has_receipt:
+            write_receipt(self.volume, name, REMOVED_AT)
+        (copy / "state").mkdir(parents=True)
+        (copy / "state" / "file").write_bytes(b"x")
+        (copy / "identity.json").write_text("{}")
+        os.utime(copy, (at, at))
+        return copy
+
+    def clean(self, committed: Position | None = REMOVED_AT, *, is_short: bool = False) -> None:
+        self.loop.now += INTERVAL_S
+        self.cleaner.poll(committed, is_short=is_short)
 
 
-async def test_newest_copy_is_kept_while_the_time_is_unconfirmed(tmp_path: Path) -> None:
-    older, newest = (make_quarantine(tmp_path, f"set-aside-{n}", NOW - n) for n in (1, 2))
-    cleaner = QuarantineCleaner(str(tmp_path), 60, lambda: True, lambda *_: False)
-    with capture_logs() as logs:
-        async with background(cleaner.run(), "old data"):
-            await until(lambda: logs, "the cleanup has run")
-    assert not older.exists()
-    assert (newest / "identity.json").exists()
+@pytest.fixture
+def data(tmp_path: Path) -> Directory:
+    (tmp_path / "with space").mkdir()
+    return Directory(tmp_path / "with space")
+
+
+def test_only_the_newest_copy_is_kept_until_it_expires(data: Directory) -> None:
+    *_, newest = (data.quarantine(name, at) for name, at in (("c", 1), ("a", 2), ("b", 3)))
+    data.expired_until = 2.9
+    data.clean()
+    assert list(data.path.iterdir()) == [newest]
+    assert (newest / "state" / "file").exists()
+    data.expired_until = 3
+    data.clean()
+    assert list(data.path.rglob("*")) == [newest], "the directory prevents a bootstrap"
+    assert data.events == ["old_data_removed"] * 2
+    assert not data.cleaner.advice
+
+
+@pytest.mark.parametrize(
+    "committed",
+    [None, Position("ours+1", 9, 99), Position("ours", 2, 99), Position("ours", 9, 49)],
+    ids=["unknown", "recovered", "earlier term", "earlier index"],
+)
+def test_copy_is_kept_unless_its_cluster_has_reached_its_last_entry(
+    data: Directory, committed: Position | None
+) -> None:
+    copy = data.quarantine("a")
+    data.clean(committed, is_short=True)
+    assert (copy / "state" / "file").exists()
+    data.clean(is_short=True)
+    assert not os.listdir(copy)
+
+
+@pytest.mark.parametrize("receipt", [None, "", "7", '["ours", "3", 50]', '["ours"]'])
+def test_copy_without_a_valid_receipt_is_left_to_the_advised_command(
+    data: Directory, receipt: str | None
+) -> None:
+    copies = [data.quarantine(name, has_receipt=False) for name in ("a", "damaged")]
+    if receipt is not None:
+        (copies[0] / RECEIPT_NAME).write_text(receipt)
+    (data.path / "set-aside-notes.txt").touch()
+    data.clean(is_short=True)
+    assert all((copy / "state" / "file").exists() for copy in copies)
+    subprocess.run(data.cleaner.advice.partition("run: ")[2], shell=True, check=True)
+    assert [os.listdir(copy) for copy in copies] == [[], []]
+    data.clean(is_short=True)
+    assert not data.cleaner.advice
+    assert (data.path / "set-aside-notes.txt").exists()

@@ -155,6 +155,13 @@ class MemoryEngine:
         """Return the size of the rows, or 0 if the engine is closed."""
         return 0 if self._closed else sum(len(k) + len(v) for k, v in dict.items(self._rows))
 
+    def backlog_bytes(self) -> int:
+        return 0
+
+    def reclaim(self, after: bytes, free: int) -> bytes | None:
+        """Complete the sweep, because deleted rows take no space."""
+        return None
+
     def scratch(self) -> ScratchFile:
         """Create temporary storage, which is in memory unless it grows large."""
         return ScratchFile(None, self.get, lambda error, _: error)

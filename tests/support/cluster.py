@@ -113,6 +113,23 @@ class Cluster:
         self.run(0.1)
         return successor
 
+    def fill(self, *machines: Machine, completely: bool = False) -> None:
+        """Fill volumes until their nodes reject writes, or with ``completely`` all log entries."""
+        for machine in machines:
+            limits = machine.thresholds
+            machine.leave_free(limits.full // 2 if completely else limits.sweep_floor - 1)
+        self.until(
+            lambda: all(
+                m.replica.write_refusal and m.replica.is_volume_full == completely for m in machines
+            )
+        )
+
+    def free_space(self, *machines: Machine) -> None:
+        """Undo ``fill``, and wait until the nodes accept writes."""
+        for machine in machines:
+            machine.ballast_bytes = 0
+        self.until(lambda: not any(machine.replica.write_refusal for machine in machines))
+
     def isolate(self, machine: Machine) -> None:
         for other in self.machines:
             if other is not machine:

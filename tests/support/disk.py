@@ -17,7 +17,6 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 
 from kvnode.disk.files import SECTOR, File
-from kvnode.disk.quarantine import QUARANTINE_PREFIX
 from kvnode.errors import DiskFailed, DiskFull
 
 DATA = "/d"
@@ -91,14 +90,20 @@ class _Inode:
 class _Dir:
     """The visible and the durable entries of a directory."""
 
-    __slots__ = ("durable", "names")
+    __slots__ = ("durable", "modified_at", "names")
 
     def __init__(self) -> None:
         self.names: dict[str, _Inode | _Dir] = {}
         self.durable: dict[str, _Inode | _Dir] = {}
+        self.modified_at = 0.0
+
+    def size(self) -> int:
+        nodes = self.names.values()
+        return sum(node.size() if isinstance(node, _Dir) else len(node.data) for node in nodes)
 
     def synced_copy(self) -> _Dir:
         twin = _Dir()
+        twin.modified_at = self.modified_at
         for name, node in self.names.items():
             twin.names[name] = node.synced_copy() if isinstance(node, _Dir) else _Inode(node.data)
         twin.durable = dict(twin.names)
@@ -125,6 +130,9 @@ class SimDisk:
         self.rng = random.Random(seed)
         self.capacity = capacity
         """Size in bytes. With None the disk never fills, but reports 1 MiB free for small log segments."""
+        self.other_bytes: Callable[[], int] = int
+        """Returns the space that is used outside the simulated files, such as by the engine."""
+        self.wall_clock: Callable[[], float] = float
         self.fails_writes = self.fails_syncs = False
         self.operations = 0
         """Number of mutating operations since the last crash."""
@@ -187,6 +195,19 @@ class SimDisk:
         if name in directory.names:
             self._change((directory, name, None))
 
+    def remove_tree(self, path: str) -> None:
+        if self.is_directory(path):
+            for name in self.listdir(path):
+                self.remove_tree(f"{path}/{name}")
+        self.operate(path)
+        self._change((*self._parent(path), None))
+
+    def is_directory(self, path: str) -> bool:
+        return isinstance(self._find(path), _Dir)
+
+    def modified_at(self, path: str) -> float:
+        return self._directory(path).modified_at
+
     def sync_dir(self, path: str) -> None:
         directory = self._directory(path)
         self.operate(path, sync=True)
@@ -218,9 +239,8 @@ class SimDisk:
         return {path: bytes(inode.data) for path, inode in self._walk(self._root, "")}
 
     def used_bytes(self) -> int:
-        """Return the total size of all files, except quarantined data: no simulated node deletes that."""
-        files = self._walk(self._root, "")
-        return sum(len(inode.data) for path, inode in files if QUARANTINE_PREFIX not in path)
+        """Return the total size of all files, and ``other_bytes``."""
+        return self._root.size() + self.other_bytes()
 
     def overwrite(self, path: str, data: bytes) -> None:
         """Create or replace a file at rest, durably."""
@@ -285,6 +305,8 @@ class SimDisk:
     def _change(self, *effects: _Effect) -> None:
         _apply(effects, durably=False)
         self._changes.append(effects)
+        for directory, _, _ in effects:
+            directory.modified_at = self.wall_clock()
 
     def _drop_cache(self, directory: _Dir) -> None:
         for name, node in sorted(directory.durable.items()):

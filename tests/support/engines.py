@@ -8,21 +8,65 @@ from typing import Any
 
 from kvnode.scheduling.steps import Steps
 from kvnode.store.engine import Rows, StagedBatch, Write
-from tests.store.memory import MemoryEngine, MemoryEngineFactory, StagedRows, taken
+from tests.store.memory import MemoryEngine, MemoryEngineFactory, MemorySnapshot, StagedRows, taken
 from tests.support.disk import SimDisk
 
 Worked = Callable[[int], None]
 """Charges simulated CPU time for a number of records read or written."""
 
 
-class _Engine(MemoryEngine):
-    """A memory engine whose flush is subject to disk faults and crashes."""
+class _Snapshot(MemorySnapshot):
+    """A snapshot that is listed in ``readers`` until it is closed."""
 
-    __slots__ = ("_sim_disk",)
+    __slots__ = ("_readers",)
+
+    def __init__(self, rows: dict[bytes, bytes], readers: set[_Snapshot]) -> None:
+        super().__init__(rows)
+        self._readers = readers
+        readers.add(self)
+
+    def close(self) -> None:
+        self._readers.discard(self)
+        super().close()
+
+
+class _Engine(MemoryEngine):
+    """A memory engine whose flush is subject to disk faults and crashes.
+
+    As in RocksDB, replaced rows take space until a sweep, or until they outweigh the live rows. An open
+    snapshot prevents both.
+    """
+
+    __slots__ = ("_garbage_bytes", "_live_bytes", "_readers", "_sim_disk")
 
     def __init__(self, engine_disk: Any, sim_disk: SimDisk) -> None:
         super().__init__(engine_disk)
         self._sim_disk = sim_disk
+        self._live_bytes, self._garbage_bytes = super().size_bytes(), 0
+        self._readers: set[_Snapshot] = set()
+
+    def write(self, batch: Sequence[Write]) -> None:
+        for key, value in dict(batch).items():
+            if (old := self._rows.get(key)) is not None:
+                self._live_bytes -= len(key) + len(old)
+                self._garbage_bytes += len(key) + len(old)
+            if value is not None:
+                self._live_bytes += len(key) + len(value)
+        super().write(batch)
+        if self._garbage_bytes > self._live_bytes:
+            self.reclaim(b"", 0)
+
+    def size_bytes(self) -> int:
+        return 0 if self._closed else self._live_bytes + self._garbage_bytes
+
+    def snapshot(self) -> MemorySnapshot:
+        return _Snapshot(self._rows, self._readers)
+
+    def reclaim(self, after: bytes, free: int) -> bytes | None:
+        if self._readers:
+            return after
+        self._garbage_bytes = 0
+        return None
 
     def flush(self) -> None:
         self._sim_disk.operate("state", sync=True)

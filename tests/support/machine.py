@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from kvnode.disk.identity import StoredIdentity, read_identity, write_identity
 from kvnode.disk.journal import Operation, Reset, Save, open_journal
+from kvnode.disk.quarantine import quarantine_corrupt_data
 from kvnode.disk.scrub import scrub_log
 from kvnode.errors import KvnodeError, MustStop
 from kvnode.feature_levels import LEVEL, RELEASES
@@ -22,6 +23,8 @@ from kvnode.replica.facade import Consistency
 from kvnode.replica.membership.bootstrap import first_entries
 from kvnode.replica.replica import Replica
 from kvnode.replica.settings import ReplicaSettings
+from kvnode.space.thresholds import Thresholds
+from kvnode.space.volume import Volume
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvSet
 from kvnode.transport.handshake import PROTOCOL
@@ -38,6 +41,8 @@ if TYPE_CHECKING:
 CLUSTER = "the-cluster"
 EPOCH = 1_800_000_000.0
 """The true Unix time at which virtual time starts."""
+LARGE_VOLUME = 1 << 40
+"""The size that a disk without a ``capacity`` reports to the replica."""
 
 
 class Machine:
@@ -61,6 +66,12 @@ class Machine:
         self.engines = self._new_engines()
         self.clock_error_s = 0.0
         self.wall_clock = lambda: EPOCH + cluster.world.now + self.clock_error_s
+        self.reserve_bytes: int | None = None
+        """Replaces the volume's reserve from the next start on, for tests with very little data."""
+        self.ballast_bytes = 0
+        """The space that other programs use."""
+        self.disk.other_bytes = lambda: self.engines.used_bytes() + self.ballast_bytes
+        self.disk.wall_clock = lambda: self.wall_clock()
         self.life = 0
         """Number of processes started so far."""
         self.is_up = False
@@ -77,6 +88,34 @@ class Machine:
         """Replace the volume with an empty one."""
         self._incarnation += 1
         self.disk.wipe()
+        self.engines = self._new_engines()
+
+    @property
+    def volume_bytes(self) -> int:
+        return self.disk.capacity or LARGE_VOLUME
+
+    @property
+    def thresholds(self) -> Thresholds:
+        if self.reserve_bytes is not None:
+            return Thresholds(self.reserve_bytes)
+        return Thresholds.of_volume(self.volume_bytes)
+
+    def free_bytes(self) -> int:
+        return max(0, self.volume_bytes - self.disk.used_bytes())
+
+    def leave_free(self, free: int) -> None:
+        """Let another program use all but ``free`` bytes. The node notices at its next check."""
+        self.ballast_bytes = 0
+        self.ballast_bytes = max(0, self.free_bytes() - free)
+
+    def quarantine_corrupt_data(self) -> None:
+        """Quarantine the data of a stopped node, as ``--heal-corruption`` does at startup."""
+        self._incarnation += 1
+        self._quarantine_engine(quarantine_corrupt_data(self.disk, DATA, str(self.fatal)))
+
+    def _quarantine_engine(self, directory: str) -> None:
+        """Replace the engine with a file of its size, because its rows are not on the simulated disk."""
+        self.disk.overwrite(f"{directory}/state", bytes(self.engines.used_bytes()))
         self.engines = self._new_engines()
 
     @property
@@ -133,12 +172,16 @@ class Machine:
         rng = self._process_rng = derive(self.cluster.seed, f"life/{self.name}/{self.life}")
         build.module("disk.quarantine").check_corruption_marker(disk, DATA)
         identities = build.module("disk.identity")
-        identity, fresh, _ = identities.open_identity(
+        identity, fresh, quarantine = identities.open_identity(
             disk, DATA, self.name, self._new_node_id, lambda: 1 + rng.getrandbits(62)
         )
         record = identity.record
-        if self._last_id not in (None, record.node_id):
-            self.engines = self._new_engines()  # The previous state was quarantined.
+        if quarantine:
+            self._quarantine_engine(quarantine)
+        elif self._last_id not in (None, record.node_id):
+            self.engines = (
+                self._new_engines()
+            )  # A start that quarantined the state was interrupted.
         self._last_id = record.node_id
         core, recovered = build.module("disk.journal").open_journal(
             disk, f"{DATA}/raft", fresh=fresh
@@ -180,7 +223,11 @@ class Machine:
                 scale=self.scale,
                 on_fatal=self.on_fatal,
                 trace=self.on_event,
-                **({"wall_clock": self.wall_clock} if build.is_current else {}),
+                **(
+                    {"wall_clock": self.wall_clock, "volume": self._volume()}
+                    if build.is_current
+                    else {}
+                ),
             )
         except BaseException:
             self.transport.stop()
@@ -189,6 +236,11 @@ class Machine:
         if build.is_current:
             scrub = partial(scrub_log, disk, DATA, self.journal.extents, lambda _path: None)
             self.replica.scrubber.start(scrub)
+
+    def _volume(self) -> Volume:
+        """Return the volume of a new process. Its checks do not wait for a ``worker`` that a test holds."""
+        poller, sweeper = (SimWorker(self, is_instant=True) for _ in range(2))
+        return Volume(self.disk, DATA, self.thresholds, lambda: self.free_bytes(), poller, sweeper)
 
     def kill(self) -> None:
         """Kill the process, losing all journal writes that have not completed."""

@@ -15,6 +15,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from kvnode.errors import (
@@ -92,6 +93,8 @@ class Network:
         """The (source, destination) host pairs that are partitioned in that direction."""
         self.clogs: dict[tuple[str, str], float] = {}
         """For each (source, destination) pair, the time until which frames are held back."""
+        self.snapshot_delays: dict[str, float] = {}
+        """For each host on a slow link, the seconds that one chunk of a snapshot takes."""
         self.frames = 0
         self.connections: dict[Connection, None] = {}
         self._decoded: dict[tuple[Unpack, bytes], tuple[Message, ...]] = {}
@@ -148,6 +151,7 @@ class Network:
 
     def hurry(self) -> None:
         """Abort connections with long-delayed frames when faults end, so that they are redialled."""
+        self.snapshot_delays.clear()
         for connection in list(self.connections):
             if connection.last_arrival() > self.world.now + 0.5:
                 connection.abort("too slow")
@@ -818,7 +822,12 @@ class _Stream:
         if len(data) > FRAME_BYTES_MAX - CHUNK_SLACK_BYTES:
             self._finish(KvnodeError(f"a snapshot chunk of {len(data)} bytes does not fit a frame"))
             return
-        self._connection.transmit(self._connection.dialler, lambda: self._chunk(data))
+        connection = self._connection
+        send = partial(connection.transmit, connection.dialler, lambda: self._chunk(data))
+        if data and (delay := connection.network.snapshot_delays.get(connection.listener.host)):
+            connection.dialler.clock.call_later(delay, send)
+        else:
+            send()
 
     def _chunk(self, data: bytes) -> None:
         sender = self._connection.dialler_hello

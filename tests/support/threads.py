@@ -170,6 +170,11 @@ class SimWorker(_Thread):
     _free_at = 0.0
     """Local time at which the last job finishes."""
 
+    def __init__(self, machine: Machine, *, is_instant: bool = False) -> None:
+        """With ``is_instant``, jobs have no latency, and draw no random numbers."""
+        super().__init__(machine)
+        self._latency = float if is_instant else machine.disk_latency
+
     def submit(self, job: Callable[[], Any], done: Done[Any]) -> None:
         self._put(job, done)
 
@@ -179,7 +184,7 @@ class SimWorker(_Thread):
 
     def _schedule(self) -> None:
         waits = max(0.0, self._free_at - self._clock.time())
-        self._clock.call_later(waits + self._machine.disk_latency(), self._run)
+        self._clock.call_later(waits + self._latency(), self._run)
 
     def _run_now(self, work: Callable[[], Any], done: Done[Any]) -> None:
         done(*self._outcome(work))

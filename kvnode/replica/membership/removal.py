@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from kvnode.errors import Removed
 from kvnode.net.cluster_ids import is_successor
 from kvnode.replica.membership.formation import Formation
 from kvnode.replica.membership.lag import LagMonitor
 from kvnode.replica.membership.supersession import Supersession
 from kvnode.replica.node import NodeContext
+from kvnode.space.quarantine_cleanup import Position, write_receipt
 
 
 class Removal:
@@ -41,6 +44,13 @@ class Removal:
         if not node.cluster_id and not self._formation.may_start_over(cluster_id):
             return
         self.is_known = True
+        log = node.raft.log
+        committed = Position(
+            node.cluster_id or cluster_id, log.term_at(log.commit_index) or 0, log.commit_index
+        )
+        # If this fails, the copy is only kept for longer. The same worker writes the identity afterwards.
+        receipt = partial(write_receipt, node.volume, node.raft.id, committed)
+        node.worker.submit(receipt, lambda _value, _error: None)
         if node.state == "stopping" or self.pending_leaves:
             node.identity.set_aside(node.if_durable(self._leave))
             return

@@ -12,7 +12,6 @@ The purge's own entry stays in the log until the last step, so a restarted node 
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from kvnode.errors import KvnodeError, MustStop
@@ -46,14 +45,9 @@ class _Boundary(NamedTuple):
 
 
 class PurgeCleaner:
-    """Finds applied purges in the log, and decides how far the log is compacted because of them.
-
-    Attributes:
-        can_compact_store: Returns whether the volume has space to rewrite the store. Set by the agent.
-    """
+    """Finds applied purges in the log, and decides how far the log is compacted because of them."""
 
     def __init__(self, node: NodeContext) -> None:
-        self.can_compact_store: Callable[[], bool] = lambda: True
         self._node = node
         self._scanned = 0
         self._waiting: _Purges | None = None
@@ -103,7 +97,7 @@ class PurgeCleaner:
 
     def _compact_store(self, prefix: bytes) -> None:
         node, engine = self._node, self._node.store.engine
-        if not self.can_compact_store():
+        if node.free_bytes <= node.volume.thresholds.reserve + engine.size_bytes():
             node.trace("purge_incomplete", {"reason": "no space to rewrite the store's files"})
             self._start_segment()
             return

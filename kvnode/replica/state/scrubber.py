@@ -2,8 +2,9 @@
 
 Corruption in data that nothing reads does not stop the node, which might cost the quorum or the only
 copy. The node reports it and gives up leadership (``membership.step_down``). With ``heal_corruption``
-it stops to be rebuilt, but only once a majority of the voters has confirmed that it is intact. A node
-stops confirming that before it queries the others, so two corrupt nodes never rely on each other.
+it stops to be rebuilt, but only once a majority of the voters has confirmed that it is intact, and only
+if the new copy fits alongside the corrupt one. A node stops confirming that it is intact before it queries
+the others, so two corrupt nodes never rely on each other.
 """
 
 from __future__ import annotations
@@ -46,6 +47,7 @@ class Scrubber:
         self._query_health = query_health
         self._new_pass: Pass = lambda: iter(())
         self._is_fencing = False
+        self._shortage = ""
         self.passes = 0
         self.bytes_read = 0
 
@@ -54,8 +56,8 @@ class Scrubber:
         """A message for the operator if corruption was found. Otherwise empty."""
         corruption = self._node.corruption
         return corruption and (
-            f"its data is corrupt ({corruption}); to rebuild it from the other members, "
-            "run kvnode leave on it and start it again"
+            f"its data is corrupt ({corruption}); {self._shortage and f'{self._shortage}; '}"
+            "to rebuild it from the other members, run kvnode leave on it and start it again"
         )
 
     def start(self, new_pass: Pass) -> None:
@@ -98,8 +100,22 @@ class Scrubber:
         node = self._node
         if not node.stopped:
             node.scheduler.call_later(REPAIR_POLL_S, self._await_repair)
-            if not node.is_leader:
+            if self._check_space() and not node.is_leader:
                 self._query_health(self._query_voters)
+
+    def _check_space(self) -> bool:
+        """Return whether the rebuilt node would accept writes, although the corrupt data stays."""
+        node, was_short = self._node, bool(self._shortage)
+        needed = node.store.engine.size_bytes() + node.volume.thresholds.rebuild
+        self._shortage = ""
+        if node.free_bytes < needed:
+            self._shortage = (
+                f"--heal-corruption needs {needed >> 10} KiB on the volume for a second copy, "
+                f"but {node.free_bytes >> 10} KiB are free"
+            )
+            if not was_short:
+                node.trace("healing_refused", {"reason": self._shortage})
+        return not self._shortage
 
     def _query_voters(self, health: ClusterHealth | None, _error: KvnodeError | None) -> None:
         if health is None:

@@ -1,8 +1,12 @@
 """Streams the leader's store to followers that need compacted entries (thesis §5.1, RC-39, RC-41).
 
-One stream runs at a time. The worker thread reads the chunks and the event loop only forwards them, so
-heartbeats continue. From feature level 3 on, an *offer* with the size precedes the stream, so that the
-follower can make space or decline.
+The worker thread reads the chunks and the event loop only forwards them, so heartbeats continue. From
+feature level 3 on, an *offer* with the size precedes the stream, so that the follower can make space or
+decline.
+
+Voters, learners and read replicas each get one stream at a time, so none waits for a less important one.
+While a more important stream runs, the others only send enough to stay open. A stream keeps the leader from
+reclaiming space, so those of non-voters end, and start over later, when writes depend on that space (RC-70).
 """
 
 from __future__ import annotations
@@ -21,6 +25,9 @@ from kvnode.store.snapshot import Dump
 
 _RECONNECT_S: Final = 10.0
 _OFFER_TIMEOUT_S: Final = 5.0
+_READ_REPLICA, _LEARNER, _VOTER = range(3)
+_OUTRANKED_PAUSE_S: Final = 2.0
+"""The interval between chunks while a more important stream runs. It is far below the stall timeout."""
 _PAUSE_FACTOR_MAX: Final = 32
 """The pause doubles with each stream that fails midway, up to this multiple of ``snapshot_pause_s``."""
 
@@ -32,12 +39,61 @@ class SnapshotSender:
         """Start with no stream in progress."""
         self._node = node
         self._applier = applier
-        self.busy_with: NodeId | None = None
+        self._streams: dict[NodeId, _Reader | None] = {}
+        """The reader of each stream in progress, or None while its offer is pending."""
+        self._open_readers = 0
+        self._is_giving_way = False
         self._holds: dict[NodeId, tuple[Index, float]] = {}
         """For each recent receiver, the index of its snapshot and the time of the latest chunk."""
         self._not_before: dict[NodeId, float] = {}
         """The earliest time of the next attempt, for each follower whose last one failed."""
         self._pause_factors: dict[NodeId, int] = {}
+
+    def is_sending_to(self, follower: NodeId) -> bool:
+        """Return whether an offer or a stream to a member is in progress."""
+        return follower in self._streams
+
+    @property
+    def is_sending_to_voter(self) -> bool:
+        """Whether an offer or a stream to a voter is in progress."""
+        return any(self._rank(follower) == _VOTER for follower in self._streams)
+
+    @property
+    def retains_files(self) -> bool:
+        """Whether a stream keeps the engine from deleting replaced files."""
+        return self._open_readers > 0
+
+    def give_way(self, is_space_needed: bool) -> None:
+        """Set whether writes need the space that is retained for non-voters. If so, release it."""
+        self._is_giving_way = is_space_needed
+        if is_space_needed:
+            self._holds = {n: hold for n, hold in self._holds.items() if self._rank(n) == _VOTER}
+            for follower, reader in self._streams.items():
+                # The receiver may be too slow to request its next chunk soon.
+                if reader is not None and self._rank(follower) != _VOTER:
+                    self._release(reader)
+
+    def _rank(self, follower: NodeId) -> int:
+        membership = self._node.raft.membership
+        if follower in membership.voters:
+            return _VOTER
+        return _READ_REPLICA if follower in membership.read_replicas else _LEARNER
+
+    def _must_give_way(self, follower: NodeId) -> bool:
+        return self._is_giving_way and self._rank(follower) != _VOTER
+
+    def _is_outranked(self, follower: NodeId) -> bool:
+        """Return whether a more important stream needs the bandwidth."""
+        rank = self._rank(follower)
+        return any(reader and self._rank(other) > rank for other, reader in self._streams.items())
+
+    def _release(self, reader: _Reader) -> None:
+        def closed(_value: None, _error: KvnodeError | None) -> None:
+            self._open_readers -= 1
+
+        if not reader.is_released:
+            reader.is_released = True
+            self._node.worker.submit(reader.close, closed)
 
     def hold_index(self, now: float) -> Index | None:
         """Return the index after which the receivers of snapshots still need the log, if any (RC-39)."""
@@ -66,12 +122,18 @@ class SnapshotSender:
         node, follower, term = self._node, message.to, message.term
         now = node.scheduler.time()
         wait_s = self._not_before.get(follower, now) - now
-        if self.busy_with is not None or self._applier.is_replacing_store or wait_s > 0:
+        is_busy = self._rank(follower) in map(self._rank, self._streams)
+        if (
+            is_busy
+            or self._applier.is_replacing_store
+            or self._must_give_way(follower)
+            or wait_s > 0
+        ):
             # The core does not request another snapshot until this one is reported as failed.
             pause = max(node.settings.snapshot_pause_s, wait_s)
             node.scheduler.call_later(pause, self._report_postponed, follower, term)
             return
-        self.busy_with = follower
+        self._streams[follower] = None
         if node.store.level() < LEVELS["offer_snapshot"]:
             self._stream(follower, term, None, None)
             return
@@ -121,20 +183,30 @@ class SnapshotSender:
             return
         last, engine = self._position(), node.store.engine
         meta = SnapshotMeta(last, node.raft.log.membership_at(last.index))
-        reader = _Reader(node.store.dump(), node.volume)
+        reader = self._streams[follower] = _Reader(node.store.dump(), node.volume)
+        self._open_readers += 1
         self._holds[follower] = (last.index, node.scheduler.time())
         node.trace("snapshot_sending", {"term": term, "index": last.index, "to": follower})
 
         def next_chunk(done: Done[bytes]) -> None:
+            if self._is_outranked(follower):
+                node.scheduler.call_later(_OUTRANKED_PAUSE_S, read_chunk, done)
+            else:
+                read_chunk(done)
+
+        def read_chunk(done: Done[bytes]) -> None:
             # After a restore, the dump would keep the old engine's files from being deleted.
-            if obstacle := self._obstacle(term) if node.store.engine is engine else _replaced():
+            obstacle = self._obstacle(term) if node.store.engine is engine else _replaced()
+            if reader.is_released:
+                obstacle = DiskNearlyFull("the leader must reclaim disk space first")
+            if obstacle:
                 node.scheduler.call_soon(done, None, obstacle)
                 return
             self._holds[follower] = (last.index, node.scheduler.time())
             node.worker.submit(reader.read, done)
 
         def ended(error: KvnodeError | None) -> None:
-            node.worker.submit(reader.close, lambda _value, _error: None)
+            self._release(reader)
             if isinstance(error, MustStop):
                 node.fail(error)  # the local store could not be read
             self._finish(follower, last.index, error, has_sent=reader.has_begun)
@@ -145,7 +217,7 @@ class SnapshotSender:
         self, follower: NodeId, index: Index, error: KvnodeError | None, *, has_sent: bool = False
     ) -> None:
         node = self._node
-        self.busy_with = None
+        del self._streams[follower]
         if node.stopped:
             return
         now, is_member = node.scheduler.time(), node.raft.membership.member
@@ -166,7 +238,7 @@ class SnapshotSender:
 
     def _report_postponed(self, follower: NodeId, term: Term) -> None:
         node = self._node
-        if not node.stopped and node.raft.term == term and self.busy_with != follower:
+        if not node.stopped and node.raft.term == term and follower not in self._streams:
             self._report(follower, None)
 
     def _report(self, follower: NodeId, reached: Index | None) -> None:
@@ -186,7 +258,7 @@ class _Reader:
         self._dump = dump
         self._volume = volume
         self._free_min = 0
-        self.has_begun = False
+        self.has_begun = self.is_released = False
         self.close = dump.close
 
     def read(self) -> bytes:

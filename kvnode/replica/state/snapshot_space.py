@@ -47,6 +47,8 @@ class SnapshotSpace:
         """The snapshot for which the state was discarded. No earlier one is accepted."""
         self.offered_term = 0
         """The term of the latest accepted offer."""
+        self.offered: LogId | None = None
+        """The position of the latest offer that this node needed, whether or not it fit."""
         self.has_run_out = False
         """Whether the last stream did not fit, although its offer did."""
         self._shortage = ("", Index(0))
@@ -79,7 +81,7 @@ class SnapshotSpace:
         ):
             done(None, Overloaded("not accepting a snapshot now"))
             return
-        applier.loading = True
+        applier.loading, self.offered = True, last
         self._mark_level(LEVELS["offer_snapshot"])
         self._restorer.discard()
         decide = partial(self._decide, last, size, partial(self._respond, term, done))

@@ -537,7 +537,7 @@ def test_nearly_full_disk_rejects_new_locks_and_sessions_but_releases_them(
     leader = cluster.machines[0]
     submit(cluster, leader, create(A))
     submit(cluster, leader, KvLock(b"k", b"", A))
-    leader.replica.write_refusal = "1 MiB is left"
+    cluster.fill(leader)
     for command in (
         create(B),
         KvLock(b"k", b"", A),

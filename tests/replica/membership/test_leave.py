@@ -68,7 +68,7 @@ def test_last_voter_keeps_its_data_when_all_leave(cluster: Cluster) -> None:
 @fails_with(MembershipManager._remove_when_safe, ">= committed", ">= 0")
 def test_removal_does_not_rely_on_a_voter_that_stores_nothing(cluster: Cluster) -> None:
     leader, follower, full = cluster.machines
-    full.replica.is_volume_full = True
+    cluster.fill(full, completely=True)
     cluster.submit(leader, KvSet(b"a", b"1"))
     leader.replica.remove_member(follower.record.node_id, outcome := Completion())
     cluster.until(lambda: outcome.calls)

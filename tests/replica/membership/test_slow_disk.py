@@ -79,7 +79,7 @@ def test_leader_stays_after_isolated_stalls() -> None:
 
 def test_slow_leader_does_not_transfer_to_a_voter_without_free_space() -> None:
     cluster = start()
-    cluster.machines[1].replica.write_refusal = "the volume is nearly full"
+    cluster.fill(cluster.machines[1])
     set_sync_time(cluster.machines[0], lambda: 0.5)
     write_for(cluster, 12.0)
     assert cluster.leader() is cluster.machines[2]

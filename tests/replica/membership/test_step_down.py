@@ -9,11 +9,10 @@ from kvnode.replica.membership.step_down import POLL_INTERVAL_S, RECOVERY_S
 from kvnode.store.commands.catalog import Register, UpdateCheck
 from kvnode.store.commands.kv import KvDelete
 from kvnode.store.encoding.catalog import Check, CheckDefinition, Node
-from tests.support.cluster import Cluster, Machine
+from tests.support.cluster import Cluster
 
 pytestmark = pytest.mark.slow
 
-FULL = "the volume is nearly full"
 TTL = CheckDefinition(ttl_ns=2 * 10**9)
 
 
@@ -23,20 +22,10 @@ def start_cluster(**settings: object) -> Cluster:
     return cluster.found()
 
 
-def fill(machine: Machine) -> None:
-    machine.replica.write_refusal = FULL
-    machine.replica.is_volume_full = True
-
-
-def free_space(machine: Machine) -> None:
-    machine.replica.write_refusal = ""
-    machine.replica.is_volume_full = False
-
-
 def test_full_follower_accepts_no_entries_and_catches_up_once_there_is_space() -> None:
     cluster = start_cluster()
     leader, full, _ = (cluster.led_by(0), *cluster.machines[1:])
-    fill(full)
+    cluster.fill(full, completely=True)
     end = full.replica.raft.log.last_index
     for number in range(20):
         kept = leader.write(b"%d" % number)
@@ -48,7 +37,7 @@ def test_full_follower_accepts_no_entries_and_catches_up_once_there_is_space() -
     assert leader.replica.is_leader, "the follower started no election"
     assert full.replica.status().leader_id == leader.record.node_id
     assert "the volume is full" in full.replica.status().reason
-    free_space(full)
+    cluster.free_space(full)
     cluster.until(lambda: full.replica.store.count() == 20, 5.0)
 
 
@@ -56,7 +45,7 @@ def test_a_full_follower_still_votes() -> None:
     """A quorum may depend on its vote, which needs no more space than the previous one."""
     cluster = start_cluster()
     leader, full, other = (cluster.led_by(0), *cluster.machines[1:])
-    fill(full)
+    cluster.fill(full, completely=True)
     cluster.run(1.0)
     leader.kill()
     cluster.until(lambda: other.replica.is_leader or full.replica.is_leader)
@@ -65,8 +54,7 @@ def test_a_full_follower_still_votes() -> None:
 def test_full_leader_transfers_leadership_to_a_voter_with_free_space() -> None:
     cluster = start_cluster()
     leader, short, roomy = (cluster.led_by(0), *cluster.machines[1:])
-    for machine in (leader, short):
-        machine.replica.write_refusal = FULL
+    cluster.fill(leader, short)
     cluster.until(lambda: roomy.replica.is_leader, 3 * POLL_INTERVAL_S)
     term = roomy.replica.raft.term
     kept = roomy.write(b"k")
@@ -80,22 +68,19 @@ def test_full_leader_stays_if_no_voter_has_free_space() -> None:
     cluster = start_cluster()
     leader = cluster.led_by(0)
     term = leader.replica.raft.term
-    for machine in cluster.machines:
-        machine.replica.write_refusal = FULL
+    cluster.fill(*cluster.machines)
     cluster.run(5 * POLL_INTERVAL_S)
     assert leader.replica.is_leader
     deleted = leader.submit(KvDelete(b"k"))
     cluster.until(lambda: deleted.calls)
     assert deleted.error is None
-    for machine in cluster.machines:
-        fill(machine)
+    cluster.fill(*cluster.machines, completely=True)
     rejected = leader.submit(KvDelete(b"k"))
     cluster.run(5 * POLL_INTERVAL_S)
     assert isinstance(rejected.error, DiskNearlyFull)
     assert rejected.effect == "no"
     assert leader.replica.raft.term == term
-    for machine in cluster.machines:
-        free_space(machine)
+    cluster.free_space(*cluster.machines)
     kept = leader.write(b"k")
     cluster.until(lambda: kept.calls)
     assert kept.error is None
@@ -107,8 +92,7 @@ def test_full_leader_appends_no_entries_of_its_own() -> None:
     leader = cluster.led_by(0)
     check = Check("n", "c", "c", "passing", type="ttl", definition=TTL, is_local=True)
     cluster.submit(leader, Register("n", Node("", "n", "10.0.0.1"), checks=(check,)))
-    for machine in cluster.machines:
-        fill(machine)
+    cluster.fill(*cluster.machines, completely=True)
     end = leader.replica.raft.log.last_index
     report = UpdateCheck("n", "c", "ttl", "passing", "")
     for _ in range(10):
@@ -116,8 +100,7 @@ def test_full_leader_appends_no_entries_of_its_own() -> None:
         cluster.run(0.5)
         assert isinstance(rejected.error, DiskNearlyFull)
     assert leader.replica.raft.log.last_index == end
-    for machine in cluster.machines:
-        free_space(machine)
+    cluster.free_space(*cluster.machines)
     taken = leader.submit(report)
     cluster.until(lambda: taken.calls)
     assert taken.value.index == end + 1
@@ -129,23 +112,23 @@ def test_leadership_is_not_transferred_to_a_lagging_or_0_1_0_voter() -> None:
     cluster.machines[2].level = 0
     cluster.found()
     leader, behind, _ = (cluster.led_by(0), *cluster.machines[1:])
-    behind.replica.is_volume_full = True
+    behind.journal.hold = True
     kept = leader.write(b"k")
     cluster.until(lambda: kept.calls)
-    leader.replica.write_refusal = FULL
+    cluster.fill(leader)
     cluster.run(5 * POLL_INTERVAL_S)
     assert leader.replica.is_leader
-    behind.replica.is_volume_full = False
+    behind.journal.hold = False
+    behind.journal.release()
     cluster.until(lambda: behind.replica.is_leader, 3 * POLL_INTERVAL_S)
 
 
 def test_leadership_does_not_move_to_a_voter_that_was_nearly_full_a_moment_ago() -> None:
     cluster = start_cluster()
     leader, other = cluster.led_by(0), cluster.machines[1]
-    for machine in cluster.machines:
-        machine.replica.write_refusal = FULL
+    cluster.fill(*cluster.machines)
     cluster.run(1.0)
-    free_space(other)
+    cluster.free_space(other)
     cluster.run(RECOVERY_S - 1.0)
     assert leader.replica.is_leader
     cluster.until(lambda: other.replica.is_leader, 3 * POLL_INTERVAL_S)

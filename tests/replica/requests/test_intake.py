@@ -13,7 +13,7 @@ def test_nearly_full_node_rejects_only_writes_that_add_data() -> None:
     leader, follower, _ = (cluster.led_by(0), *cluster.machines[1:])
     kept = leader.write(b"k")
     cluster.until(lambda: kept.calls)
-    leader.replica.write_refusal = "1 MiB free"
+    cluster.fill(leader)
     for machine in (leader, follower):
         rejected = machine.write(b"more")
         cas = machine.submit(KvSet(b"more", b"", 0, 0))
@@ -21,7 +21,7 @@ def test_nearly_full_node_rejects_only_writes_that_add_data() -> None:
         for completion in (rejected, cas):
             assert isinstance(completion.error, DiskNearlyFull)
             assert completion.effect == "no"
-            assert "1 MiB free" in str(completion.error)
+            assert "nearly full" in str(completion.error)
     going_on = [leader.read(), follower.read()]
     going_on += [follower.submit(KvDelete(b"k")), leader.submit(KvDeleteTree(b"x"))]
     going_on.append(leader.submit(ReapTombstones(1)))
@@ -29,9 +29,9 @@ def test_nearly_full_node_rejects_only_writes_that_add_data() -> None:
     leader.replica.remove_member(cluster.machines[2].record.node_id, removed)
     cluster.until(lambda: all(completion.calls for completion in [*going_on, removed]))
     assert [completion.error for completion in [*going_on, removed]] == [None] * 6
-    assert leader.replica.status().reason == "1 MiB free"
+    assert "nearly full" in leader.replica.status().reason
     assert leader.replica.status().state == "running"
-    leader.replica.write_refusal = ""
+    cluster.free_space(leader)
     back = follower.write(b"more")
     cluster.until(lambda: back.calls)
     assert back.error is None
@@ -41,7 +41,7 @@ def test_full_follower_rejects_only_its_own_clients_writes() -> None:
     cluster = Cluster(3).found()
     cluster.led_by(0)
     follower = cluster.machines[1]
-    follower.replica.write_refusal = "full"
+    cluster.fill(follower)
     rejected, other = follower.write(b"k"), cluster.machines[2].write(b"k")
     cluster.until(lambda: rejected.calls and other.calls)
     assert isinstance(rejected.error, DiskNearlyFull)
@@ -81,7 +81,7 @@ def test_write_callback_is_never_called_synchronously() -> None:
     cluster = Cluster(1).found()
     cluster.until(lambda: cluster.leader())
     node = cluster.machines[0]
-    node.replica.write_refusal = "full"
+    cluster.fill(node)
     completion = node.write(b"k")
     assert completion.calls == 0
     node.replica.stopped = True

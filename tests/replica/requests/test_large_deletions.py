@@ -420,7 +420,7 @@ def test_nothing_is_precomputed_on_a_nearly_full_volume(
 ) -> None:
     """The flush would make RocksDB compact the whole tree again, which could fill the volume."""
     cluster, leader = filled()
-    cluster.machines[full].replica.write_refusal = "the volume is nearly full"
+    cluster.fill(cluster.machines[full])
     assert cluster.submit(leader, KvDeleteTree(b"big/"))
     assert_identical(cluster)
     assert used == [True] * preparing

@@ -64,11 +64,11 @@ def test_large_trim_is_split_into_several_entries() -> None:
     fill(cluster, node, 2900)
     cluster.run(1.0)
     assert node.replica.store.meta.history_rows == 2900
-    node.replica.write_refusal = "the volume is nearly full"
+    cluster.fill(node)
     cluster.run(1.0)
     assert node.replica.store.meta.history_rows == 0, "the history frees its space"
     assert not node.replica.store.meta.recording, "deletes are not recorded"
-    node.replica.write_refusal = ""
+    cluster.free_space(node)
     cluster.run(0.5)
     fill(cluster, node, 5, 2)
     assert node.replica.store.meta.history_rows == 5
@@ -77,7 +77,7 @@ def test_large_trim_is_split_into_several_entries() -> None:
 def test_deletes_on_a_nearly_full_volume_are_not_recorded() -> None:
     cluster, node = start()
     fill(cluster, node, 5, 1000)
-    node.replica.write_refusal = "the volume is nearly full"
+    cluster.fill(node)
     for number in range(5):
         response = node.submit(KvDelete(b"%d" % number))
         cluster.until(lambda response=response: response.calls > 0)  # type: ignore[misc]

@@ -64,7 +64,7 @@ def test_log_is_never_compacted_beyond_the_flushed_index() -> None:
 def test_log_gives_up_its_space_to_a_restore_on_a_nearly_full_volume() -> None:
     cluster, node = start(log_bytes_max=10_000)
     fill(cluster, node, 8, 1000)
-    node.replica.write_refusal = "the volume is nearly full"
+    cluster.fill(node)
     cluster.run(3.0)
     assert node.replica.raft.log.bytes > 8000
     node.submit(pieces([key_row(b"a")])[0])

@@ -10,8 +10,6 @@ import pytest
 from kvnode.errors import DiskFull, DiskNearlyFull, KvnodeError
 from kvnode.raft.types import Index, LogId, SnapshotMeta
 from kvnode.replica.facade import Consistency
-from kvnode.space.thresholds import Thresholds
-from kvnode.space.volume import Volume
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.commands.kv import KvSet
@@ -533,7 +531,7 @@ def test_a_voter_without_space_is_reported_before_the_final_entry(
     """A few pieces fit into the reserve, so a small archive can still free a nearly full volume."""
     cluster = Cluster(3, level=1)  # from level 2 on, such a voter defers the keys instead
     leader = cluster.found().led_by(0)
-    cluster.machines[2].replica.write_refusal = "the volume is nearly full"
+    cluster.fill(cluster.machines[2])
     submit(cluster, leader, pieces([key_row(b"%02d" % number) for number in range(count)], 1)[:-1])
     completion = Completion()
     leader.replica.await_restore_prepared(3.0, completion)
@@ -546,13 +544,16 @@ RESERVE = 16
 """With this reserve, each step moves one piece."""
 
 
-def tight(free: Callable[[], int] = lambda: RESERVE) -> tuple[Cluster, Machine, Machine]:
+def tight(
+    free: Callable[[], int] = lambda: RESERVE, reserve: int = RESERVE
+) -> tuple[Cluster, Machine, Machine]:
     """Return a cluster at feature level 2, its leader, and a follower with this much free space."""
     cluster = Cluster(3)
+    follower = cluster.machines[2]
+    follower.reserve_bytes = reserve
     leader = cluster.found().led_by(0)
     submit(cluster, leader, [RaiseLevel(2), KvSet(b"old/4", b"v")])
-    follower = cluster.machines[2]
-    follower.replica.node.volume = Volume(free, Thresholds(RESERVE))
+    follower.free_bytes = free
     return cluster, leader, follower
 
 
@@ -600,8 +601,7 @@ def test_keys_that_cannot_be_deferred_need_free_space(ttl_ns: int, is_rejected: 
 
 @pytest.mark.parametrize(("count", "is_rejected"), [(2, False), (3, True)])
 def test_few_pieces_may_use_a_small_reserve(count: int, is_rejected: bool) -> None:
-    cluster, leader, follower = tight()
-    follower.replica.node.volume = Volume(lambda: 7 << 20, Thresholds(8 << 20))
+    cluster, leader, _ = tight(lambda: 7 << 20, reserve=8 << 20)
     submit(cluster, leader, pieces([key_row(b"%d" % number) for number in range(9)], 1)[:count])
     completion = Completion()
     leader.replica.await_restore_prepared(3.0, completion)
@@ -610,9 +610,8 @@ def test_few_pieces_may_use_a_small_reserve(count: int, is_rejected: bool) -> No
 
 
 def test_nearly_full_node_accepts_only_the_first_piece() -> None:
-    cluster, leader, _ = tight()
-    for machine in cluster.machines:
-        machine.replica.write_refusal = "the volume is nearly full"
+    cluster, leader, _ = tight(lambda: RESERVE // 2)
+    cluster.fill(*cluster.machines)
     first, second = (leader.submit(piece) for piece in pieces(ROWS)[:2])
     cluster.until(lambda: first.calls and second.calls)
     assert first.error is None

@@ -16,8 +16,6 @@ from kvnode.replica.membership.promotion import LearnerProgress
 from kvnode.replica.requests import intake
 from kvnode.replica.state import incoming_snapshot, recovery
 from kvnode.replica.state.snapshot_space import SnapshotSpace
-from kvnode.space.thresholds import Thresholds
-from kvnode.space.volume import UNLIMITED, Volume
 from kvnode.store.commands.kv import KvSet
 from tests.replica.state.followers import assert_identical, behind, caught_up
 from tests.store.restores import key_row, pieces
@@ -29,9 +27,8 @@ CAPACITY = 100_000
 
 
 def limit(machine: Machine, capacity: int = CAPACITY) -> None:
-    machine.replica.node.volume = Volume(
-        lambda: capacity - machine.engines.used_bytes(), Thresholds(CAPACITY // 4)
-    )
+    """Leave this much space for the generations of the state."""
+    machine.free_bytes = lambda: capacity - machine.engines.used_bytes()
 
 
 def nearly_full() -> tuple[Cluster, Machine, Machine]:
@@ -42,6 +39,8 @@ def nearly_full() -> tuple[Cluster, Machine, Machine]:
     cluster = Cluster(3)
     cluster.machines[0].settings = replace(cluster.settings, log_entries_max=10)
     cluster.machines[2].settings = replace(cluster.settings, log_entries_max=2)
+    for machine in cluster.machines:
+        machine.reserve_bytes = CAPACITY // 4
     leader, late = cluster.found().led_by(0), cluster.machines[2]
     cluster.submit(leader, KvSet(b"large", bytes(CAPACITY * 7 // 10)))
     cluster.until(lambda: caught_up(leader, late) and late.replica.raft.log.base.index)
@@ -82,7 +81,7 @@ def test_old_state_is_discarded_only_if_both_do_not_fit(capacity: int, discards:
 
 def test_nothing_is_sent_or_discarded_if_the_snapshot_cannot_fit() -> None:
     cluster, leader, late = nearly_full()
-    limit(late, 75_000)
+    limit(late, 76_000)
     cluster.run(5.0)
     assert not leader.events("snapshot_sending")
     assert "enlarge its volume" in leader.events("snapshot_send_failed")[-1]["error"]
@@ -96,9 +95,7 @@ def test_nothing_is_sent_or_discarded_if_the_snapshot_cannot_fit() -> None:
 def test_stream_that_runs_out_of_space_is_deleted_and_retried_less_often() -> None:
     cluster, leader, late = nearly_full()
     cluster.until(lambda: not late.replica.store.applied_index)
-    late.replica.node.volume = Volume(
-        lambda: CAPACITY - 2 * late.engines.used_bytes(), Thresholds(1000)
-    )
+    late.free_bytes = lambda: CAPACITY - 2 * late.engines.used_bytes()
     cluster.run(25.0)
     assert len(leader.events("snapshot_sending")) == 5, "after pauses of 1, 2, 4 and 8 s"
     assert late.engines.used_bytes() == 0
@@ -108,8 +105,12 @@ def test_stream_that_runs_out_of_space_is_deleted_and_retried_less_often() -> No
 
 def test_leader_ends_a_stream_that_fills_its_own_volume() -> None:
     cluster, leader, late = nearly_full()
-    free = iter([1000])
-    leader.replica.node.volume = Volume(lambda: next(free, 100), Thresholds(1000))
+    cluster.network.snapshot_delays[late.name] = 1.0
+    cluster.until(lambda: late.events("snapshot_receiving"))
+    cluster.run(0.1)
+    leader.leave_free(leader.thresholds.send_snapshot - 1)
+    cluster.until(lambda: leader.events("snapshot_send_failed"))
+    cluster.free_space(leader)
     cluster.until(lambda: caught_up(leader, late))
     assert "leader's volume filled up" in leader.events("snapshot_send_failed")[-1]["error"]
 
@@ -228,16 +229,15 @@ def test_restore_is_rejected_if_an_agent_lacks_space(through: int) -> None:
     for name in ("spacious", "full"):
         agent = cluster.add(name)
         agent.settings = replace(cluster.settings, bootstrap_expect=0, read_replica=True)
+        agent.reserve_bytes = 1000
         agent.start()
     cluster.until(lambda: len(leader.replica.raft.membership.read_replicas) == 2)
     cluster.run(1.0)
     for piece in pieces([key_row(b"%d" % number) for number in range(9)], 1)[:3]:
         cluster.submit(leader, piece)
-    for volume, error in (
-        (Volume(lambda: 1, Thresholds(1000)), DiskNearlyFull),
-        (UNLIMITED, type(None)),
-    ):
-        agent.replica.node.volume, completion = volume, Completion()
+    for free, error in ((1, DiskNearlyFull), (1 << 39, type(None))):
+        agent.leave_free(free)
+        completion = Completion()
         cluster.machines[through].replica.await_restore_prepared(3.0, completion)
         cluster.run(1.0)
         assert (completion.calls, type(completion.error)) == (1, error)

@@ -134,7 +134,7 @@ def test_a_leader_that_loads_a_snapshot_has_none_to_send() -> None:
     assert before < raft.log.base.index
     meta = SnapshotMeta(raft.log.base, raft.membership)
     late.replica.sender.start(InstallSnapshot(raft.id, NodeId("n1"), raft.term, meta))
-    assert late.replica.sender.busy_with is None
+    assert not late.replica.sender.is_sending_to(NodeId("n1"))
 
 
 @pytest.mark.parametrize("step", ["begin", "write", "commit"])
@@ -180,11 +180,11 @@ def test_rejected_worker_job_ends_only_the_stream() -> None:
 
 def test_nearly_full_node_rejects_a_snapshot_of_unknown_size(steps: SnapshotSteps) -> None:
     cluster, leader, late = behind(level=2)
-    late.replica.write_refusal = "1 MiB free"
+    cluster.fill(late)
     cluster.network.heal()
     cluster.until(lambda: leader.events("snapshot_send_failed"))
     assert steps.log == []
-    late.replica.write_refusal = ""
+    cluster.free_space(late)
     cluster.until(lambda: caught_up(leader, late))
 
 
@@ -259,15 +259,12 @@ def test_a_dump_is_closed_exactly_once_however_the_stream_ends(
     cluster.until(lambda: dumps.closed)
     cluster.run(5.0)
     assert (dumps.open, dumps.closed) == (1, 1)
-    assert leader.replica.sender.busy_with is None
+    assert not leader.replica.sender.is_sending_to(late.record.node_id)
 
 
 def test_a_deposed_leader_ends_its_stream() -> None:
     """The stream is useless, and it would block the next leader's."""
-    cluster, leader, late = behind()
-    leader.worker.hold = True
-    cluster.network.heal()
-    cluster.until(lambda: leader.replica.sender.busy_with)
+    cluster, leader, _ = behind()
     requested: list[Any] = []
     sent: list[Any] = []
 
@@ -275,12 +272,9 @@ def test_a_deposed_leader_ends_its_stream() -> None:
         requested.append(next_chunk)
         sent.append(done)
 
-    leader.replica.sender.busy_with = None
     leader.transport.send_snapshot = send_snapshot  # type: ignore[method-assign]
     raft = leader.replica.raft
-    meta = SnapshotMeta(raft.log.base, raft.membership)
-    late_id = late.record.node_id
-    leader.replica.sender.start(InstallSnapshot(raft.id, late_id, raft.term, meta))
+    cluster.network.heal()
     cluster.until(lambda: requested)
     higher = Heartbeat(NodeId("n1"), raft.id, Term(raft.term + 1), Index(0), 0)
     raft.step(higher)

@@ -219,7 +219,8 @@ class Catalog(Workload):
         up = {node.name for node in self.bench.up()}
         for check in self.bench.oracle.catalog().checks():
             wanted = PASSING if check.node in up else CRITICAL
-            if check.check_id == MEMBER_CHECK and check.status != wanted:
+            is_server = any(node.name == check.node for node in self.bench.nodes)
+            if check.check_id == MEMBER_CHECK and is_server and check.status != wanted:
                 return f"{check.node} as {wanted}"
             if check.definition.ttl_ns and check.status != CRITICAL:
                 return f"the expiry of {check.check_id} on {check.node}"

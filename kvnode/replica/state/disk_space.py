@@ -1,0 +1,112 @@
+"""Applies the disk-space policy (``kvnode.space``) to this node after each measurement (RC-70)."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Final
+
+from kvnode.replica.membership.lag import LagMonitor
+from kvnode.replica.node import NodeContext
+from kvnode.replica.state.applier import Applier
+from kvnode.replica.state.snapshot_sender import SnapshotSender
+from kvnode.replica.state.snapshot_space import SnapshotSpace
+from kvnode.space.monitor import DiskSpaceMonitor
+from kvnode.space.quarantine_cleanup import Position, QuarantineCleaner
+from kvnode.space.reclaimer import Reclaimer, Usage
+
+_VOLUME_FULL: Final = "the volume is full: no log entries are accepted until space is freed"
+_CLOCK_MARGIN_S: Final = 30.0
+"""The other members' clocks confirm a time only after a delay."""
+
+
+class DiskSpace:
+    """Runs the monitor, the reclaimer and the quarantine cleanup, and publishes the monitor's verdict."""
+
+    def __init__(
+        self,
+        node: NodeContext,
+        applier: Applier,
+        sender: SnapshotSender,
+        snapshot_space: SnapshotSpace,
+        lag: LagMonitor,
+        *,
+        wall_clock: Callable[[], float],
+        has_passed: Callable[[float, float], bool],
+    ) -> None:
+        """``has_passed`` is ``WallClock.has_passed``, which must confirm the local ``wall_clock``."""
+        self._node = node
+        self._applier = applier
+        self._sender = sender
+        self._snapshot_space = snapshot_space
+        self._lag = lag
+        self._wall_clock = wall_clock
+        self._has_passed = has_passed
+        volume = node.volume
+        self._reclaimer = Reclaimer(
+            volume,
+            node.scheduler,
+            node.trace,
+            usage=self._usage,
+            step=lambda after: node.store.engine.reclaim(after, volume.free_bytes()),
+        )
+        self._cleaner = QuarantineCleaner(volume, node.scheduler, node.trace, self._expired_until)
+        self.monitor = DiskSpaceMonitor(
+            volume,
+            node.scheduler,
+            node.trace,
+            measured=self._measured,
+            is_reclaiming=lambda: self._reclaimer.is_running,
+            backlog_bytes=lambda: node.store.engine.backlog_bytes(),
+        )
+
+    @property
+    def problem(self) -> str:
+        """A message for the operator while space is short; otherwise empty."""
+        node = self._node
+        shortage = self._snapshot_space.shortage
+        problem = _VOLUME_FULL if node.is_volume_full else shortage or node.write_refusal
+        return problem and "; ".join(filter(None, (problem, self._cleaner.advice)))
+
+    def _measured(self, free: int) -> None:
+        node, monitor = self._node, self.monitor
+        node.free_bytes = free
+        node.write_refusal, node.is_volume_full = monitor.write_refusal, monitor.is_full
+        if node.stopped:
+            return
+        self._reclaimer.poll(free, may_sweep=not self._sender.retains_files)
+        self._sender.give_way(self._reclaimer.is_urgent)
+        if node.state == "running":
+            is_short = bool(
+                free < node.volume.thresholds.give_way
+                or node.write_refusal
+                or self._snapshot_space.shortage
+            )
+            self._cleaner.poll(self._committed(is_short), is_short=is_short)
+
+    def _usage(self) -> Usage | None:
+        node, store = self._node, self._node.store
+        if node.stopped or self._applier.is_replacing_store:
+            return None
+        if not node.write_refusal and store.staging() is not None:
+            return None
+        return Usage(store.applied_index, store.count(), store.engine.size_bytes())
+
+    def _committed(self, is_short: bool) -> Position | None:
+        """Return an entry that the cluster has committed, once this node has caught up or cannot."""
+        node, log = self._node, self._node.raft.log
+        if node.raft.leader_id is None:
+            return None
+        if self._lag.start_index and not node.store.is_discarded:
+            return Position(node.cluster_id, log.term_at(log.commit_index) or 0, log.commit_index)
+        offered = self._snapshot_space.offered
+        if is_short and offered is not None:
+            return Position(node.cluster_id, offered.term, offered.index)
+        return None
+
+    def _expired_until(self) -> float:
+        """Return the time up to which old copies have expired. The local clock may be ahead (RC-83)."""
+        keep_s, now = self._node.settings.old_data_keep_s, self._wall_clock() - _CLOCK_MARGIN_S
+        if not keep_s:
+            return math.inf
+        return now - keep_s if self._has_passed(now, keep_s) else -math.inf
