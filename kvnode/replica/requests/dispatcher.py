@@ -16,6 +16,7 @@ from kvnode.replica.codec import MAY_BE_NEW, STAMP_LEVEL, encode, stamp_prefix
 from kvnode.replica.facade import LINEARIZABLE
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.batching import FEW, Arrivals, CommitDelay
+from kvnode.replica.requests.copy_space import reject_copy
 from kvnode.replica.requests.forwarding import Forwarder
 from kvnode.replica.requests.large_deletions import LargeDeletions
 from kvnode.replica.requests.pending import (
@@ -276,6 +277,9 @@ class Dispatcher:
             )
             if limit_error is not None:
                 pending.finish(request, None, limit_error)
+                continue
+            if (shortage := reject_copy(self._node, command)) is not None:
+                pending.finish(request, None, shortage)
                 continue
             if self._deletions.defer(request):
                 continue

@@ -22,6 +22,7 @@ from kvnode.ports import Hello
 from kvnode.raft.types import Index, NodeId
 from kvnode.replica.codec import encode
 from kvnode.replica.node import NodeContext
+from kvnode.replica.requests.copy_space import CopySpace
 from kvnode.replica.requests.pending import DEFERRED, PendingRequests, WriteRequest
 from kvnode.replica.requests.precomputer import Precomputer
 from kvnode.replica.requests.service import LEVELS
@@ -77,6 +78,7 @@ class LargeDeletions:
         self._preparing: set[NodeId] = set()
         """The voters that were asked to precompute the delete and have not responded yet."""
         self._due: WriteRequest | None = None
+        self._copy_space = CopySpace(node, pending)
         self._seen = (0.0, Index(0))
         """The time and the last log index of the previous measurement."""
         self._rate = 0.0
@@ -137,7 +139,8 @@ class LargeDeletions:
             return []
         log, now = node.raft.log, node.scheduler.time()
         if not self._at:
-            if log.applied_index >= self._last or log.last_index < self._last:
+            is_next = log.applied_index >= self._last or log.last_index < self._last
+            if is_next and self._copy_space.admits(waiting[0]):
                 part = self._large_part(waiting[0])
                 self._at = Index(log.last_index + 1 + self._ahead(part))
                 self._until = now + (waiting[0].deadline - now) / 2

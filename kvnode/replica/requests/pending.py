@@ -25,6 +25,7 @@ from kvnode.raft.types import Index, Term
 from kvnode.store.commands.acl import RULES_CHANGED
 from kvnode.store.commands.base import Command, unwrap
 from kvnode.store.commands.kv import KvSet
+from kvnode.store.commands.kv_extra import KvCopy
 from kvnode.store.commands.txn import Txn
 from kvnode.store.results import RefusalReason, Refused, Result
 
@@ -34,6 +35,10 @@ OPERATION_BYTES: Final = 12 * 1024
 """One operation of a transaction takes about as long as this many bytes of a value."""
 FEW_OPERATIONS: Final = 8
 """A transaction with more operations is a long write, regardless of its size."""
+_COPY_OPERATIONS: Final = 512 * 1024 // OPERATION_BYTES
+"""A copy weighs as much as a large value. Otherwise thousands could be committed before the first one has
+used any disk space.
+"""
 
 # The stages of a pending request. They are plain integers because they are on the hot path.
 QUEUED: Final = 0
@@ -428,10 +433,12 @@ def weight_of(request: WriteRequest) -> int:
 
 
 def _operations(request: WriteRequest) -> int:
-    """Return the number of operations of a transaction, or 0 for any other write."""
+    """Return the number of operations of a transaction, its equivalent for a copy, or else 0."""
     if type(request.command) is KvSet:
         return 0
     command = unwrap(request.command)
+    if isinstance(command, KvCopy):
+        return _COPY_OPERATIONS
     return len(command.ops) if isinstance(command, Txn) else 0
 
 

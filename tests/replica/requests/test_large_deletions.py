@@ -107,10 +107,12 @@ def test_other_writes_continue_while_a_tree_is_copied(
 ) -> None:
     used = record_validity(monkeypatch, PrecomputedCommand)
     cluster, leader = filled()
-    leader.worker.hold = True
     copy = KvCopy(b"big/", b"new/", True, move, False, None, KEYS, 1 << 20, 100)
-    completion, other = cluster.machines[1].submit(copy), cluster.machines[1].write(b"other")
-    cluster.until(lambda: other.calls and leader.replica.store.precomputed, 1.0)
+    completion = cluster.machines[1].submit(copy)
+    cluster.until(lambda: leader.replica.store.precomputed)  # the worker has measured the space
+    leader.worker.hold = True
+    other = cluster.machines[1].write(b"other")
+    cluster.until(lambda: other.calls, 1.0)
     assert completion.calls == 0
     release(leader)
     cluster.until(lambda: completion.calls)
