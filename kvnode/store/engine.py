@@ -168,16 +168,16 @@ class Engine(ReadableEngine, Protocol):
     """
 
     @property
-    def has_patches(self) -> bool:
-        """Whether ``writing`` has stored some keys as patches of their previous rows, to save space.
+    def is_settled(self) -> bool:
+        """Whether the next batch may be written, without calling ``settle`` first.
 
-        Reads are unaffected. No key may be written until ``merge_patches`` has removed the patches, which
-        survive a restart.
+        It may not while ``writing`` has left some keys as patches of their previous rows, which reads do not
+        notice and which survive a restart, or if recent batches have used the space that compactions need.
         """
         ...
 
-    def merge_patches(self) -> None:
-        """Run one step of rewriting the patched rows, in limited disk space. Slow; any thread may call it.
+    def settle(self) -> None:
+        """Run one step of rewriting patched rows or of freeing replaced ones. Slow; any thread may call it.
 
         No other write may happen meanwhile. A step that lacks space waits briefly and does nothing.
         """

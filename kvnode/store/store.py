@@ -211,8 +211,8 @@ class Store(ReadableStore):
         """
         if not entries:
             return []
-        if self.engine.has_patches:
-            yield from self.merging_patches()
+        if not self.engine.is_settled:
+            yield from self.settling()
         meta = self._meta
         first = meta.applied_index + 1 if meta.applied_index else entries[0][0]
         batch = Batch(self.engine, meta, self._quotas)
@@ -269,14 +269,14 @@ class Store(ReadableStore):
             self.leftovers.append(precomputed.free())
         return results
 
-    def merging_patches(self) -> Steps[None]:
-        """Finish rewriting the keys of a committed entry (``Engine.has_patches``).
+    def settling(self) -> Steps[None]:
+        """Finish the disk work of the committed batches (``Engine.is_settled``).
 
         ``applying`` does this before the next batch at the latest.
         """
         engine = self.engine
-        while engine.has_patches:
-            yield engine.merge_patches
+        while not engine.is_settled:
+            yield engine.settle
 
     def _in_bounded_memory(self, batch: Batch, steps: Steps[Result]) -> Steps[Result]:
         """Run the steps of a handler, and spill its writes whenever they exceed ``SPILL_BYTES``."""

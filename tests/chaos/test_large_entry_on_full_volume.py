@@ -149,3 +149,57 @@ async def test_upgrade_ends_the_crash_loop_of_a_release(
         async with cluster.phase("roll back"):
             node.start()
         await holder.verify(node, "release")
+
+
+@sized("mib", 32, 1024)
+async def test_copies_cannot_fill_the_volume(tmp_path: Path, mib: int) -> None:
+    """A tree that does not fit twice is copied, and then a large key thousands of times concurrently."""
+    async with AsyncExitStack() as stack:
+        cluster = FullCluster(stack, tmp_path, mib, "random")
+        cluster.environment = {"KVNODE_COPY_BYTES_MAX": str(1 << 30)}
+        cluster.grow_to(1)
+        (node,) = cluster.nodes
+        await cluster.ready()
+        await fill(cluster, 0.55)
+
+        async def copy(query: str) -> int:
+            async with cluster.session.put(f"{node.url}/v1/kv/{query}") as response:
+                return response.status
+
+        assert await copy("tree/?copy=data/&recurse") == 500
+        assert await copy("tree/?copy=data/0001&recurse") == 200
+        statuses = await asyncio.gather(*[copy(f"c/{n}?copy=data/00000") for n in range(3000)])
+        assert set(statuses) == {200, 500}
+        await cluster.verify(node)
+        assert len(node.events("node_started")) == 1
+        assert not node.events("waiting_for_room")
+
+
+@sized("mib", 32, 1024)
+async def test_many_short_entries_rewrite_all_keys(tmp_path: Path, mib: int) -> None:
+    """Each key is locked with ``keep`` by a session of its own, and then all sessions end concurrently."""
+    async with AsyncExitStack() as stack:
+        cluster = FullCluster(stack, tmp_path, mib, "random")
+        cluster.grow_to(1)
+        (node,) = cluster.nodes
+        await cluster.ready()
+        await fill(cluster, 0.7)
+
+        async def put(path: str, **body: Any) -> Any:
+            async with cluster.session.put(node.url + path, **body) as response:
+                return await response.json() if response.ok else None
+
+        async def put_all(paths: list[str]) -> bool:
+            """Send the requests concurrently, and keep the rejected ones for the next call."""
+            results = await asyncio.gather(*map(put, paths))
+            paths[:] = [path for path, result in zip(paths, results, strict=True) if not result]
+            return not paths
+
+        keys = list(cluster.acknowledged)
+        sessions = [(await put("/v1/session/create", json={"Checks": []}))["ID"] for _ in keys]
+        locks = [f"/v1/kv/data/{key:05}?keep&acquire={sessions[key]}" for key in keys]
+        for paths in (locks, [f"/v1/session/destroy/{session}" for session in sessions]):
+            async with cluster.phase(paths[0]):
+                await cluster.until(partial(put_all, paths), "all succeed", TIMEOUT_S)
+        await cluster.verify(node)
+        assert len(node.events("node_started")) == 1

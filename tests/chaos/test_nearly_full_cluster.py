@@ -49,7 +49,7 @@ class FullCluster(Cluster):
 
     def __init__(self, stack: AsyncExitStack, directory: Path, mib: int, kind: str) -> None:
         self._machine = stack.enter_context(closing(Machine(1, directory)))
-        connector = aiohttp.TCPConnector(socket_factory=self._machine.socket)
+        connector = aiohttp.TCPConnector(socket_factory=self._machine.socket, limit=1000)
         timeout = aiohttp.ClientTimeout(total=2 * HANG_S)
         super().__init__([], aiohttp.ClientSession(connector=connector, timeout=timeout))
         stack.push_async_callback(self.session.close)

@@ -111,7 +111,7 @@ class MemoryEngine:
     """An ordered map in memory, see ``Engine``."""
 
     __slots__ = ("_closed", "_disk", "_rows", "get")
-    has_patches = False
+    is_settled = True
 
     def __init__(self, disk: MemoryDisk | None = None) -> None:
         """Load the contents of ``disk``. Without a disk, the engine is empty and nothing survives a
@@ -166,7 +166,7 @@ class MemoryEngine:
         """Create temporary storage, which is in memory unless it grows large."""
         return ScratchFile(None, self.get, lambda error, _: error)
 
-    def merge_patches(self) -> None:
+    def settle(self) -> None:
         """Do nothing, because rows are always written whole."""
 
     def delete_range(self, start: bytes, stop: bytes) -> None:

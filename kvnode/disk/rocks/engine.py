@@ -103,6 +103,10 @@ which would take 0.6 s.
 """
 TABLE_NAME: Final = "batch"
 """The name prefix of SST files that are being written. RocksDB ignores these files."""
+_SWEEP_BUFFERS: Final = 11
+"""With less free space than this many write buffers, later batches wait for a sweep. A node rejects the
+writes that add data well before that.
+"""
 _MERGE_BATCH_BYTES: Final = 256 * 1024
 """Patched rows are rewritten in batches of this size, because a write holds the GIL."""
 _MERGE_SWEEP_BUFFERS: Final = 32
@@ -290,26 +294,28 @@ class RocksEngine:
     """Implements ``kvnode.store.engine.Engine`` on a RocksDB directory.
 
     Attributes:
-        has_patches: See ``Engine``.
+        has_patches: Whether reads must apply ``patches``.
         path: The directory.
         snapshots: The open snapshots.
         writes: The number of writes that have started.
     """
 
     __slots__ = (
+        "_buffer_bytes",
         "_can_link",
         "_closed",
         "_config",
         "_db",
         "_gaps",
         "_merge_from",
-        "_merge_sweep",
         "_milestones",
         "_on_close",
         "_on_corrupt",
         "_recent",
         "_reclaiming",
+        "_sweep",
         "_tables",
+        "_unchecked_bytes",
         "has_patches",
         "path",
         "snapshots",
@@ -347,11 +353,14 @@ class RocksEngine:
         self._config = config
         self._reclaiming = Lock()
         self._tables = 0
+        self._buffer_bytes = max(config.write_buffer_bytes, WRITE_BUFFER_BYTES_MIN)
+        self._unchecked_bytes = 0
+        """The bytes that were written since the free space was last measured."""
         self._can_link = True
         self._merge_from = PATCHES
         """The first patch that is not known to be merged."""
-        self._merge_sweep: bytes | None = None
-        """The position of the sweep that the merge is running, if any."""
+        self._sweep: bytes | None = None
+        """The position of the sweep that ``settle`` is running, if any."""
         self.writes = 0
         self.snapshots: set[RocksSnapshot] = set()
         self._gaps = DeletedRanges()
@@ -375,9 +384,7 @@ class RocksEngine:
                 raise
             raise _open_error(error, path) from error
         lower_compaction()
-        self._milestones = Milestones(
-            max(config.write_buffer_bytes, WRITE_BUFFER_BYTES_MIN), newest
-        )
+        self._milestones = Milestones(self._buffer_bytes, newest)
         self._milestones.suffix = suffix
         self.has_patches = suffix == HAS_PATCHES
 
@@ -496,6 +503,15 @@ class RocksEngine:
         self._milestones.mark(writes, size)
         self.writes += 1
         self._db.write(writes)
+        self._unchecked_bytes += size
+        if self._unchecked_bytes >= self._buffer_bytes // 2:
+            self._check_space()
+
+    def _check_space(self) -> None:
+        """Start a sweep if space is short. Short entries can rewrite keys faster than RocksDB compacts."""
+        self._unchecked_bytes = 0
+        if shutil.disk_usage(self.path).free < _SWEEP_BUFFERS * self._buffer_bytes:
+            self._sweep = b""
 
     def _update_caches(self, batch: Collection[Write]) -> None:
         self._gaps.update(batch)
@@ -534,7 +550,7 @@ class RocksEngine:
                 yield from self._write_table(batch)
                 return
             writes = WriteBatch(raw_mode=True)
-            size, size_max = 0, min(TABLE_BYTES, 4 * _file_bytes(self._config))
+            size, size_max = 0, min(TABLE_BYTES, 2 * _file_bytes(self._config))
             rows = iter(batch if len(batch) * WRITE_OVERHEAD < TABLE_BYTES else ())
             while size < size_max and (part := list(islice(rows, PART_ROWS))):
                 size += add_rows(writes, part)
@@ -596,6 +612,7 @@ class RocksEngine:
             self._ingest([each.path for each in (*below, *files)])
             self._milestones.table_ingested()
             self._milestones.suffix, self.has_patches = suffix, patcher.has_patched
+            self._check_space()
 
     def _ingest(self, paths: list[Path]) -> None:
         """Ingest files atomically. Without hard links RocksDB copies them, and the caller removes them."""
@@ -613,24 +630,29 @@ class RocksEngine:
         self._gaps.forget()
         self._recent.forget()
 
-    def merge_patches(self) -> None:
-        """Run one step of rewriting the patched rows; see ``Engine``.
+    @property
+    def is_settled(self) -> bool:
+        """See ``Engine``."""
+        return not self.has_patches and self._sweep is None
 
-        The steps alternate between rewriting one write buffer of rows and, if space is short, a sweep that
+    def settle(self) -> None:
+        """Run one step of a sweep, or of merging the patches into their rows; see ``Engine``.
+
+        A merge alternates between rewriting one write buffer of rows and, if space is short, a sweep that
         frees the replaced rows. The patches are removed at the end, so a restart begins again.
         """
         try:
-            self._merge_step(shutil.disk_usage(self.path).free)
+            self._settle(shutil.disk_usage(self.path).free)
         except MustStop:
             raise
         except Exception as error:
             raise self.failed(error, "the state engine could not be written") from error
 
-    def _merge_step(self, free: int) -> None:
-        buffer = max(self._config.write_buffer_bytes, WRITE_BUFFER_BYTES_MIN)
-        if (after := self._merge_sweep) is not None:
-            position = self.reclaim(after, free)
-            self._merge_sweep = None if position == after else position
+    def _settle(self, free: int) -> None:
+        buffer = self._buffer_bytes
+        if (after := self._sweep) is not None:
+            position = self.reclaim(after, free - buffer)
+            self._sweep = None if position == after else position
             return
         needed = _MERGE_BUFFERS_MIN * buffer
         if free + min(self._retained_bytes(), needed // 2) < needed:
@@ -639,7 +661,7 @@ class RocksEngine:
             self._rewrite_patched_rows(buffer)
         is_behind = self.backlog_bytes() > 0  # further writes would make RocksDB stall them
         if self.has_patches and (is_behind or free < _MERGE_SWEEP_BUFFERS * buffer):
-            self._merge_sweep = b""
+            self._sweep = b""
 
     def _rewrite_patched_rows(self, bytes_max: int) -> None:
         """Rewrite about ``bytes_max`` bytes of rows. After the last one, remove all patches."""

@@ -1,8 +1,8 @@
 """Patches, which let one atomic batch change many large rows without writing their values again.
 
-Releasing a lock changes only the start of a key's record. A session can hold most of the data on a volume,
-so there may be no space for a second copy of those records. A *patch* is an internal row with the new
-start of a record, and the length of the end that the record shares with the stored row. Applying it to its
+Taking or releasing a lock changes only the start of a key's record. A session can hold most of the data on a
+volume, so there may be no space for a second copy of those records. A *patch* is an internal row with the new
+start of a record, and the length of the value that the record shares with the stored row. Applying it to its
 own result changes nothing, so a row may be rewritten at any time while its patch exists.
 """
 
@@ -15,15 +15,15 @@ from typing import Final
 
 from kvnode.disk.rocks.milestones import INTERNAL_PREFIX
 from kvnode.errors import CorruptLog
-from kvnode.store.encoding.records import KEY_HEAD, KV, key_range
+from kvnode.store.encoding.records import KV, key_range, stored_bytes
 from kvnode.store.engine import Rows, Write
 
 PATCHES: Final = INTERNAL_PREFIX + b"h"
 """The prefix of the patches, which sort before the milestones. The key of the patched row follows."""
 PATCHES_END: Final = INTERNAL_PREFIX + b"i"
 _SHARED: Final = Struct("<I")
-_RECORD_BYTES_MIN: Final = 128
-"""A patch of a shorter record would save too little."""
+_VALUE_BYTES_MIN: Final = 64
+"""A patch of a key with a shorter value would save too little."""
 
 Get = Callable[[bytes], bytes | None]
 
@@ -36,12 +36,13 @@ def may_be_patched(start: bytes, stop: bytes) -> bool:
 
 def patch_for(key: bytes, record: bytes | None, stored: Get) -> bytes | None:
     """Return the patch that turns the stored row into ``record``, or None if it must be written whole."""
-    if record is None or len(record) < _RECORD_BYTES_MIN or not key.startswith(KV):
+    if record is None or len(record) < _VALUE_BYTES_MIN or not key.startswith(KV):
         return None
-    old, shared = stored(key), memoryview(record)[KEY_HEAD.size :]
-    if old is None or not old.endswith(shared):
+    shared = stored_bytes(b"", record)
+    old = stored(key) if shared >= _VALUE_BYTES_MIN else None
+    if old is None or not old.endswith(memoryview(record)[-shared:]):
         return None
-    return _SHARED.pack(len(shared)) + record[: KEY_HEAD.size]
+    return _SHARED.pack(shared) + record[:-shared]
 
 
 def patched(key: bytes, row: bytes | None, patch: bytes) -> bytes:

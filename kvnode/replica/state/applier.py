@@ -92,8 +92,8 @@ class Applier:
         self._applied = applied
         self._work: Steps[None] | None = None
         """The remaining work for the entries that the core has handed over, or for one before a restart."""
-        if node.store.engine.has_patches:
-            self._work = node.store.merging_patches()
+        if not node.store.engine.is_settled:
+            self._work = node.store.settling()
         self._stamps: dict[int, bytes] = {}
         """The encoded stamps of those entries, by log index."""
         self._waits_for_worker = False
@@ -254,8 +254,8 @@ class Applier:
                     pending.applied(entry.index, entry.term, result)
             committed, batch = committed[len(results) :], batch[len(results) :]
             self._applied(membership_changed)
-            if store.engine.has_patches:
-                yield from store.merging_patches()
+            if not store.engine.is_settled:
+                yield from store.settling()
 
     # -- finishing a restore ------------------------------------------------------------------------
 

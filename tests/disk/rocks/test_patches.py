@@ -96,7 +96,7 @@ def test_crash_at_any_job_leaves_the_old_or_the_new_rows(
             assert rows(restarted) == overwritten
         shutil.rmtree(copy)
 
-    for steps in (store.applying([(index, END)]), store.merging_patches()):
+    for steps in (store.applying([(index, END)]), store.settling()):
         for job in filter(None, steps):
             crash()
             job()
@@ -117,7 +117,7 @@ def test_readers_see_patched_rows(store: Store) -> None:
                 for source, expected in ((old, old_rows), (new, new_rows), (engine, new_rows)):
                     assert list(source.scan(b"", None, reverse=True)) == expected[::-1]
                     assert [(key, source.get(key)) for key, _ in expected] == expected
-                finish(store.merging_patches())
+                finish(store.settling())
 
 
 def test_small_entry_is_not_patched(tmp_path: Path) -> None:
@@ -132,9 +132,9 @@ def test_merge_waits_for_space(store: Store, monkeypatch: pytest.MonkeyPatch) ->
         full.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=1000))
         writes = store.engine.writes
         for _ in range(4):
-            store.engine.merge_patches()
+            store.engine.settle()
         assert store.engine.writes == writes
-    finish(store.merging_patches())
+    finish(store.settling())
     assert rows(store) == rows_after(*locks(30), END)
 
 
@@ -148,5 +148,16 @@ def test_release_opens_the_engine_only_without_patches(store: Store, tmp_path: P
     store.close()
     assert "DiskFailed" in open_with_release().stderr, "it must not be taken for corruption"
     with closing(Store(RocksEngine(tmp_path / "state", CONFIG, create=False))) as restarted:
-        finish(restarted.merging_patches())
+        finish(restarted.settling())
     assert open_with_release().returncode == 0
+
+
+@pytest.mark.parametrize(("free", "is_settled"), [(1 << 30, True), (1 << 21, False)])
+def test_batches_wait_for_a_sweep_only_if_space_is_short(
+    store: Store, monkeypatch: pytest.MonkeyPatch, free: int, is_settled: bool
+) -> None:
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=free))
+    apply(store, KvSet(b"large", bytes(CONFIG.write_buffer_bytes)))
+    assert store.engine.is_settled == is_settled
+    apply(store, KvSet(b"small", b""))
+    assert store.engine.is_settled, "a sweep that frees too little does not block deletes"

@@ -1,0 +1,44 @@
+"""A replica lets its engine settle before it applies more entries."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.store.memory import MemoryEngine
+from tests.support.cluster import Cluster
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def steps_left(monkeypatch: pytest.MonkeyPatch) -> list[None]:
+    """Return a list with one item for each step that the engines still need."""
+    steps: list[None] = []
+    monkeypatch.setattr(MemoryEngine, "is_settled", property(lambda _: not steps))
+    monkeypatch.setattr(MemoryEngine, "settle", lambda _: steps.pop())
+    return steps
+
+
+def test_entries_wait_until_the_engine_has_settled(steps_left: list[None]) -> None:
+    cluster = Cluster(1)
+    leader = cluster.found().led_by(0)
+    leader.worker.hold = True
+    steps_left += [None] * 3
+    completion = leader.write(b"key")
+    cluster.run(0.5)
+    assert (completion.calls, leader.replica.store.get(b"key")) == (0, None)
+    leader.worker.hold = False
+    leader.worker.release()
+    cluster.until(lambda: completion.calls)
+    assert (completion.error, steps_left) == (None, [])
+
+
+def test_restarted_node_settles_without_a_new_entry(steps_left: list[None]) -> None:
+    cluster = Cluster(3)
+    cluster.found().led_by(0)
+    for machine in cluster.machines:
+        machine.kill()
+    steps_left += [None] * 3
+    cluster.machines[1].start()
+    cluster.until(lambda: not steps_left)
+    assert not cluster.machines[1].replica.node.is_leader
