@@ -90,7 +90,7 @@ def must_yield(ours: Standing, theirs: Standing, *, has_addresses: bool, has_age
         return False
     if _are_configured_as_one(ours, theirs):
         return True
-    if ours.voters > 1:
+    if ours.voters > 1 or not ours.is_in_charge:
         return False
     if not has_addresses and theirs.lists_peer and theirs.has_peer_as_member and theirs.voters > 1:
         return True  # the server that the others join has bootstrapped again

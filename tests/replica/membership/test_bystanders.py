@@ -76,7 +76,7 @@ def test_staging_copy_at_the_address_of_its_original_stops_no_server() -> None:
     assert serving(cluster) == [n0, n1, copy]
 
 
-@fails_with(must_yield, "if ours.voters > 1:", "if False:")
+@fails_with(must_yield, "ours.voters > 1 or ", "")
 def test_unused_staging_cluster_is_not_stopped_by_production() -> None:
     cluster = established()
     staging(cluster.machines[2], ["s1", "s2"], writes=0, is_forced=False)
@@ -179,6 +179,25 @@ def test_server_with_its_own_addresses_does_not_yield_to_a_namesake() -> None:
     other.seeds = [other.address, "other-n1:1"]
     other.take_address_of(n2)
     assert serving(cluster) == [n0, n1, other]
+
+
+@fails_with(must_yield, " or not ours.is_in_charge", "")
+def test_joining_server_without_data_does_not_yield_to_a_staging_copy() -> None:
+    cluster = established()
+    n0, _, n2 = cluster.machines
+    (copy,) = staging(n2, [], writes=1, is_forced=True)
+    cluster.network.heal()
+    joining = cluster.add("n3")
+    joining.seeds = [n0.address]
+    joining.start()
+    joining.journal.hold = True
+    cluster.until(lambda: joining.replica.cluster_id)
+    joining.seeds = [n0.address, copy.address]
+    cluster.network.cut(joining.name, n0.name)
+    cluster.until(lambda: joining.replica.history_conflict, 60.0)
+    cluster.run(10)
+    assert not joining.replica.raft.membership.voters
+    assert joining.fatal is None
 
 
 @pytest.mark.parametrize("by_client", [False, True])
