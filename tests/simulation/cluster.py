@@ -2,8 +2,8 @@
 
 In the safety phase, the nemesis injects faults while clients run the workloads. In the liveness phase,
 faults stop on all machines, or on a majority of the voters. Within a time limit, the cluster must then
-elect a leader, respond to every request, admit every running node and converge to one state. Finally,
-each workload checks that state.
+elect a leader, accept a write through every node, respond to every request, admit every running node and
+converge to one state. Finally, each workload checks that state.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from kvnode.replica.requests import large_deletions
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.store import store
 from kvnode.store.commands.base import Command, unwrap
+from kvnode.store.commands.kv import KvSet
 from tests.simulation.bench import Bench, Client
 from tests.simulation.checkers import Invariants, Violation
 from tests.simulation.nemesis import Nemesis
@@ -299,6 +300,24 @@ class Simulation(Cluster):
         limit = self.world.now + 60.0
         while (missing := self._missing()) is not None:
             self._advance(limit, missing)
+        self._await_writable()
+
+    def _await_writable(self) -> None:
+        """Require that every node accepts a write that needs disk space, as no defence applies any more."""
+        limit, written, errors = self.world.now + 30.0, set(), {}
+
+        def done(name: str, _result: object, error: KvnodeError | None) -> None:
+            errors[name] = error
+            if error is None:
+                written.add(name)
+
+        def write(node: SimNode) -> None:
+            node.replica.write(KvSet(b"writable", b""), partial(done, node.name))
+
+        while waiting := [node for node in self.up() if node.name not in written]:
+            for node in waiting:
+                self.bench.in_process(node, 0.0, partial(write, node))
+            self._advance(limit, f"a write through each node: {errors}")
 
     def _start_newer_versions(self) -> None:
         """Upgrade the nodes on the released build that the cluster rejects as too old.

@@ -13,6 +13,7 @@ from kvnode.errors import KvnodeError
 from kvnode.raft.types import Membership, NodeId
 from kvnode.store.commands.kv import KvDelete
 from tests.simulation import mishaps
+from tests.simulation.bystander import BystanderFault
 from tests.simulation.node import SimNode
 from tests.simulation.space_faults import SpaceFaults
 from tests.simulation.swarm import ABSENCE
@@ -49,6 +50,7 @@ class Nemesis:
         """Volume copies by node name."""
         self.had_absence = False
         self.space = SpaceFaults(sim)
+        self.bystander = BystanderFault(sim)
         self.twins: list[SimNode] = []
         """Processes that were started on cloned volumes."""
 
@@ -76,6 +78,9 @@ class Nemesis:
         if rng.random() < 0.3:
             node.move()
         self.sim.world.after(rng.choice((0.0, 0.1, 1.0, 4.0)) * rng.random(), self.sim.start, node)
+
+    def _fault_bystander(self) -> None:
+        self.bystander.strike()
 
     def _fault_crash(self) -> None:
         if self.sim.up():

@@ -248,6 +248,8 @@ class SimNode(Machine):
         self.notify("event", self, event, fields)
         if event == "state_discarded":
             self.on_state_discarded()
+        if event == "cluster_superseded":
+            raise Violation(f"{self.name} yielded to a bystander: {fields}")
         if event == "completion_failed":
             raise Violation(f"{self.name}: a completion raised {fields}")
 

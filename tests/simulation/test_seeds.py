@@ -33,6 +33,7 @@ FAULT_EFFECTS = {
     **dict.fromkeys(("wipe", "wipe_crash"), "wiped"),
     **dict.fromkeys(USURPERS, "lease attacked"),
     "absence": "long absence",
+    "bystander": "event second_cluster_found",
     "clone": "volume cloned",
     "disk_error": "stopped by DiskFailed",
     "full_volume": "event volume_full",
