@@ -64,8 +64,11 @@ class SimNode(Machine):
             # second cluster while the first one is down.
             self.settings = replace(self.settings, bootstrap_expect=0)
         if "large_values" in cluster.swarm.faults:
-            self.settings = fit_to_size(self.settings, CAPACITY)
+            self.settings = fit_to_size(
+                replace(self.settings, log_bytes_max=CAPACITY // 16), CAPACITY
+            )
         self.on_state_discarded = lambda: None
+        self._capacity = CAPACITY
         self._waits_for_space = False
         self.expects_fatal = False
         """Whether a fault was injected that may stop the node."""
@@ -82,8 +85,8 @@ class SimNode(Machine):
     def repair(self) -> bool:
         """Clear the disk's faults, and return whether it had any."""
         disk = self.disk
-        was_faulty = disk.fails_writes or disk.fails_syncs or disk.capacity != CAPACITY
-        disk.fails_writes, disk.fails_syncs, disk.capacity = False, False, CAPACITY
+        was_faulty = disk.fails_writes or disk.fails_syncs or disk.capacity != self._capacity
+        disk.fails_writes, disk.fails_syncs, disk.capacity = False, False, self._capacity
         return was_faulty
 
     def corrupt(self, path: str, at: int, data: bytes) -> None:
@@ -267,7 +270,7 @@ class SimNode(Machine):
         self._waits_for_space = isinstance(error, DiskFull) and not self.expects_fatal
         expected = (
             isinstance(error, Removed)
-            or (self._waits_for_space and self.ballast_bytes > CAPACITY // 2)
+            or (self._waits_for_space and self._explain_full_volume())
             or (isinstance(error, DiskFailed) and self.expects_fatal)
             or (isinstance(error, CorruptLog) and (self.decayed or self.outdated))
         )
@@ -275,6 +278,15 @@ class SimNode(Machine):
             raise Violation(f"{self.name} stopped: {type(error).__name__}: {error}") from error
         if self.replica is not None:
             self.cluster.world.after(0.0, self._exit)
+
+    def _explain_full_volume(self) -> bool:
+        """Return whether a fault has filled the volume between two checks. If data has, enlarge it."""
+        if "large_values" not in self.cluster.swarm.faults:
+            return self.ballast_bytes not in (0, CAPACITY // 2)
+        # On so small a volume, one batch of entries can exceed the reserve.
+        self.cluster.note("volume enlarged")
+        self._capacity = self.disk.capacity = self._capacity + CAPACITY // 2
+        return True
 
     def _is_too_old(self, error: MustStop) -> bool:
         """Return whether the released build was started after the feature level was raised.

@@ -13,7 +13,7 @@ from tests.simulation.node import CAPACITY, SimNode
 if TYPE_CHECKING:
     from tests.simulation.cluster import Simulation
 
-VALUE = bytes(range(1, 256)) * 128
+VALUE = b"x" * 32_000
 LASTING_KEYS = CAPACITY * 2 // 5 // len(VALUE)
 """These keys stay, so that no volume has space for two copies of the state and the reserve."""
 AGENT_ORDINAL = 99
