@@ -8,6 +8,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import closing
+from itertools import chain, count, islice
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -40,7 +41,7 @@ RocksEngine(Path(sys.argv[1]), Config(), create=False).close()
 """
 
 
-def locks(count: int) -> list[Command]:
+def locks(triples: int) -> list[Command]:
     rng = random.Random(0)
     return [
         TrimHistory(0, bytes_max=100_000),
@@ -55,7 +56,7 @@ def locks(count: int) -> list[Command]:
                 PutMode.LOCK,
                 ttl_ns=number % 2,
             )
-            for number, size in enumerate([0, 100, 60_000] * count)
+            for number, size in enumerate([0, 100, 60_000] * triples)
         ],
     ]
 
@@ -82,25 +83,30 @@ def test_crash_at_any_job_leaves_the_old_or_the_new_rows(
     overwrite, index = KvSet(b"89", b"short"), store.applied_index + 1
     overwritten = rows_after(*locks(30), END, overwrite)
     monkeypatch.setattr(store_module, "SPILL_BYTES", spill_bytes)
+    store.close()
     seen = set()
-
-    def crash() -> None:
-        store.engine.compact(b"\0", b"\1")  # so that no flush runs during the copy
-        copy = shutil.copytree(tmp_path / "state", tmp_path / "copy")
-        with closing(Store(RocksEngine(copy, CONFIG, create=False))) as restarted:
+    for jobs in count():
+        path = shutil.copytree(tmp_path / "state", tmp_path / "running")
+        with closing(Store(RocksEngine(path, CONFIG, create=False))) as running:
+            # The empty job is the moment right after the commit.
+            steps = chain(running.applying([(index, END)]), [lambda: None], running.settling())
+            for job in islice(filter(None, steps), jobs):
+                job()
+            running.engine.close()  # the steps do not clean up, as if the process had been killed
+            left = shutil.copytree(path, tmp_path / "left")
+        del steps
+        with closing(Store(RocksEngine(left, CONFIG, create=False))) as restarted:
             is_applied = restarted.applied_index == index
             seen.add((is_applied, restarted.engine.has_patches))
             assert rows(restarted) == (after if is_applied else before)
-            apply(restarted, *([] if is_applied else [END]))
+            if not is_applied:
+                apply(restarted, END)
             apply(restarted, overwrite)
             assert rows(restarted) == overwritten
-        shutil.rmtree(copy)
-
-    for steps in (store.applying([(index, END)]), store.settling()):
-        for job in filter(None, steps):
-            crash()
-            job()
-    crash()
+        shutil.rmtree(path)
+        shutil.rmtree(left)
+        if (True, False) in seen:
+            break
     assert seen == {(False, False), (True, True), (True, False)}
 
 
