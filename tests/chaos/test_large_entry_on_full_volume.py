@@ -16,10 +16,10 @@ from typing import Any
 import aiohttp
 import pytest
 
+from tests.chaos.full_cluster import FullCluster, fullness
 from tests.chaos.guarantees import digests_equal, healthy
 from tests.chaos.machines import lacks_volumes
 from tests.chaos.sandbox_cluster import SandboxNode
-from tests.chaos.test_nearly_full_cluster import FullCluster, fullness
 from tests.support.tiers import sized, soak
 from tests.upgrades import released
 
