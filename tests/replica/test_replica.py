@@ -23,6 +23,7 @@ from kvnode.raft.types import Index, LogId, NodeId, Role, SnapshotMeta, Term
 from kvnode.replica.facade import Consistency
 from kvnode.store.commands.kv import KvDelete
 from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.mistakes import restart, serving
 
 
 @pytest.fixture
@@ -478,6 +479,21 @@ def test_removed_node_persists_its_removal_fails_its_requests_and_stops(cluster:
     assert waiting.calls == 1
     assert n2.replica.status().state == "removed"
     assert n2.replica.pending.count == 0
+
+
+def test_removal_that_is_never_committed_stops_no_node(cluster: Cluster) -> None:
+    """RC-47: the next leader truncates it."""
+    n0, n1, n2 = cluster.machines
+    cluster.run(0.5)
+    n1.journal.hold = n2.journal.hold = True
+    n0.replica.remove_member(NodeId("n2"), Completion())
+    cluster.until(lambda: not n0.replica.raft.membership.member(NodeId("n2")))
+    restart(n1, n2)
+    cluster.network.cut(n0.name, n1.name)
+    cluster.until(lambda: n1.replica.is_leader or n2.replica.is_leader)
+    cluster.network.heal()
+    assert serving(cluster) == cluster.machines
+    assert not n2.stored_identity.set_aside
 
 
 def test_request_from_a_callback_during_shutdown_is_rejected(cluster: Cluster) -> None:

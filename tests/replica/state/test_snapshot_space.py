@@ -9,6 +9,7 @@ import pytest
 
 from kvnode.errors import CorruptLog, DiskNearlyFull, NoLeader
 from kvnode.raft import replication
+from kvnode.raft.messages import PreVoteReply, VoteReply
 from kvnode.raft.types import LogId
 from kvnode.replica.facade import Consistency
 from kvnode.replica.listener import TransportListener
@@ -140,6 +141,21 @@ def test_node_without_a_state_votes_but_acknowledges_no_entries() -> None:
     assert late.replica.raft.log.last == last
     limit(late)
     cluster.until(lambda: caught_up(other, late))
+
+
+def test_node_without_a_state_stops_if_it_is_elected() -> None:
+    """Only a voter that has lost data can grant it a vote."""
+    cluster, other, late = discarded()
+    other.kill()
+    raft = late.replica.raft
+    cluster.until(lambda: raft.leader_id is None)
+    raft.campaign()
+    raft.step(PreVoteReply(other.name, raft.id, raft.term + 1, True))
+    raft.step(VoteReply(other.name, raft.id, raft.term, True))
+    late.replica.wake()
+    cluster.until(lambda: late.replica.is_leader)
+    late.replica.snapshot_space.request_snapshot()
+    assert "other voters have lost data" in str(late.fatal)
 
 
 @fails_with(SnapshotSpace._may_discard, " and not node.raft.log.matches(committed)", "")
