@@ -513,8 +513,7 @@ class Agent:
                 await stopped.wait()
         except TimeoutError:
             _LOG.warning("hand_over_timed_out", after_s=limit)
-            replica.stopped = True  # its timers would otherwise read the closed store
-            replica.node.fail_requests()
+            replica.halt()  # its timers would otherwise read the closed store
         await asyncio.gather(*closed)
 
     # -- callbacks for the components ---------------------------------------------------------------

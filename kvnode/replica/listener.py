@@ -57,7 +57,7 @@ class TransportListener:
             messages = self._forks.screen(messages)
         # The core receives a snapshot only once it is complete and durable, never from this message.
         # Without space (RC-70) or without a state (RC-79), entries are dropped as if lost in transit.
-        drops_entries = node.is_volume_full or node.store.is_discarded
+        drops_entries = node.is_volume_full or not node.life.has_data
         ignored = (InstallSnapshot, AppendEntries) if drops_entries else InstallSnapshot
         try:
             for message in messages:
@@ -75,7 +75,7 @@ class TransportListener:
 
     def _listens_to(self, sender: Hello) -> bool:
         node = self._node
-        if node.stopped or node.is_suspended or not node.cluster_id:
+        if not node.life.may_vote or not node.cluster_id:
             return False
         return sender.node_id not in self._forks.forked
 

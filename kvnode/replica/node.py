@@ -22,6 +22,7 @@ from kvnode.errors import (
 from kvnode.ports import IdentityStore, Journal, LogBase, Scheduler, Transport, Worker
 from kvnode.raft import RaftConfig, RawNode
 from kvnode.raft.types import Entry, HardState, Index, Member, NodeId, Role
+from kvnode.replica.lifecycle import Event, Lifecycle
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.scheduling import budget_table
 from kvnode.scheduling.budget import TimeBudget
@@ -39,8 +40,8 @@ class NodeContext:
     # ``Replica`` sets these three callbacks once it has built the components that implement them.
     run_cycle: Callable[[], None]
     """Runs one driver cycle. Components request one with ``wake``."""
-    close_requests: Callable[[bool], bool]
-    """Starts (True) or stops (False) rejecting new requests. Returns whether any request is pending."""
+    has_requests: Callable[[], bool]
+    """Returns whether any request is pending."""
     fail_requests: Callable[[], None]
     """Fails all pending requests because the node is stopping."""
 
@@ -49,6 +50,7 @@ class NodeContext:
         *,
         settings: ReplicaSettings,
         identity: IdentityStore,
+        life: Lifecycle,
         store: Store,
         hard_state: HardState,
         base: LogBase,
@@ -72,17 +74,14 @@ class NodeContext:
         self.rng = rng
         self.trace = trace
         self._on_fatal = on_fatal
+        self.life = life
         self.store = store
         applied = base.last.index if store.is_discarded else Index(store.applied_index)
         self.raft: RawNode = self.make_raft(hard_state, base, entries, applied)
         """Replaced when this node bootstraps a cluster, so components must not cache it."""
-        self.state, self.reason = "starting", ""
-        self.stopped = False
         self.volume = volume
         self.free_bytes = 0
         """The volume's free space. ``DiskSpace`` updates it, ``write_refusal`` and ``is_volume_full``."""
-        self.is_suspended = False
-        """Whether the node has stopped taking part in Raft, although its process still runs."""
         self.write_refusal = ""
         """Why writes that add data are rejected (RC-70); empty if they are accepted."""
         self.is_volume_full = False
@@ -122,7 +121,12 @@ class NodeContext:
     @property
     def no_leader_message(self) -> str:
         """The message for a request that finds no leader. It names this node's state if that is why."""
-        return no_leader_message(self.state, self.reason)
+        return no_leader_message(self.life.name, self.life.reason)
+
+    @property
+    def stopped(self) -> bool:
+        """Whether the node has stopped processing input. Every callback checks this."""
+        return self.life.is_stopped
 
     def wake(self) -> None:
         """Schedule a driver cycle, unless one is already scheduled."""
@@ -138,22 +142,23 @@ class NodeContext:
         """Stop the node after a fatal error: send nothing more, and notify the agent (RC-8, RC-75)."""
         if self.stopped:
             return
-        self.stopped = True
-        if self.state != "removed":
-            self.state, self.reason = "failed", str(error)
+        self.life.handle(Event.FAIL, str(error))
         self._on_fatal(error)
+
+    def halt(self) -> None:
+        """Stop the node without an error, and fail its pending requests. Idempotent."""
+        self.life.handle(Event.STOP)
+        self.fail_requests()
 
     def suspend(self, reason: str) -> None:
         """Stop taking part in Raft for the rest of this process. Only stale reads succeed afterwards."""
-        self.is_suspended = True
-        if self.state == "running":
-            self.state, self.reason = "suspended", reason
+        self.life.handle(Event.SUSPEND, reason)
         self.raft.forget_leader()
         self.wake()
 
     def fail_permanently(self, error: MustStop) -> None:
         """Stop the node, and mark its data so that no later process starts on it (decision 0008)."""
-        if self.stopped or self.is_suspended:
+        if not self.life.may_vote:
             return
 
         def marked(failure: KvnodeError | None) -> None:
@@ -164,7 +169,7 @@ class NodeContext:
 
     def rejoin(self, reason: str) -> None:
         """Stop this read replica, so that its next process quarantines the data and joins as a new member."""
-        if self.stopped or self.is_suspended:
+        if not self.life.may_vote:
             return
         self.suspend(reason)
         self.identity.set_aside(self.if_durable(lambda: self.fail(Removed(reason, served=False))))

@@ -34,6 +34,7 @@ from kvnode.raft.types import (
     HardState,
     Index,
     Membership,
+    SnapshotMeta,
 )
 from kvnode.replica import pods
 from kvnode.replica.clocks.check_timers import CheckTimers
@@ -48,6 +49,7 @@ from kvnode.replica.facade import Consistency, Status
 from kvnode.replica.isolation import LEADERLESS_MS, Isolation
 from kvnode.replica.last_contact import LeaderContact
 from kvnode.replica.lease import LeaderLease
+from kvnode.replica.lifecycle import Lifecycle
 from kvnode.replica.listener import TransportListener
 from kvnode.replica.membership.addresses import AddressBook, current_address
 from kvnode.replica.membership.admission import Admission
@@ -152,6 +154,7 @@ class Replica:
         node = self.node = NodeContext(
             settings=settings,
             identity=identity,
+            life=Lifecycle(recovery.data),
             store=recovery.store,
             hard_state=recovery.hard_state,
             base=recovery.base,
@@ -167,9 +170,7 @@ class Replica:
         )
         # Each step uses only the components of the steps before it.
         self._build_watches(node)
-        self._build_state(node, engines, snapshots)
-        self.applier.loading = recovery.pending_snapshot
-        self.snapshot_space.awaited = recovery.awaited
+        self._build_state(node, engines, snapshots, recovery.awaited)
         self._build_intake(node, lease_clock or scheduler.time)
         self._build_discovery(node, discover, tried)
         self._build_membership(node, scale)
@@ -198,7 +199,11 @@ class Replica:
         self.isolation = Isolation()
 
     def _build_state(
-        self, node: NodeContext, engines: EngineFactory, snapshots: SnapshotStore
+        self,
+        node: NodeContext,
+        engines: EngineFactory,
+        snapshots: SnapshotStore,
+        awaited: SnapshotMeta | None,
     ) -> None:
         """Build the components that apply entries and snapshots to the store and complete requests."""
         settings = node.settings
@@ -220,12 +225,18 @@ class Replica:
             applied=self._applied,
         )
         self.precomputer = Precomputer(
-            node, lambda: self.applier.is_busy or self.applier.is_replacing_store
+            node, lambda: self.applier.is_busy or not node.life.may_apply
         )
-        self.digest_checker = DigestChecker(node, self.applier)
-        self.sender = SnapshotSender(node, self.applier)
+        self.digest_checker = DigestChecker(node)
+        self.sender = SnapshotSender(node)
         self.snapshot_space = SnapshotSpace(
-            node, self.applier, self.restorer, engines, snapshots, lambda at: self.upgrade.mark(at)
+            node,
+            self.applier,
+            self.restorer,
+            engines,
+            snapshots,
+            awaited,
+            lambda at: self.upgrade.mark(at),
         )
         self.receiver = SnapshotReceiver(
             node,
@@ -308,14 +319,11 @@ class Replica:
             self.leader_clock,
             renew=self.sessions.timers.renew,
             confirm_leader=self.intake.confirm_leader,
-            is_restoring=lambda: self.applier.rebuilding,
-            is_closing=lambda: self.intake.closing,
         )
 
     def _build_disk_space(self, node: NodeContext) -> None:
         self.disk_space = DiskSpace(
             node,
-            self.applier,
             self.sender,
             self.snapshot_space,
             self.lag,
@@ -383,7 +391,7 @@ class Replica:
             rollback=self.rollback,
         )
         node.run_cycle = self.driver.run_cycle
-        node.close_requests = self._close_requests
+        node.has_requests = lambda: bool(self.pending.count or self.renewals.count)
         node.fail_requests = self._fail_requests
 
     def _connect_store(self, node: NodeContext) -> None:
@@ -529,21 +537,17 @@ class Replica:
     @property
     def state(self) -> str:
         """The lifecycle state; see ``Status.state``."""
-        return self.node.state
+        return self.node.life.name
 
     @property
     def reason(self) -> str:
         """Why the node is stopping, was removed or has failed; otherwise empty."""
-        return self.node.reason
+        return self.node.life.reason
 
     @property
     def stopped(self) -> bool:
         """Whether the node has stopped processing input."""
         return self.node.stopped
-
-    @stopped.setter
-    def stopped(self, stopped: bool) -> None:
-        self.node.stopped = stopped
 
     @property
     def write_refusal(self) -> str:
@@ -559,6 +563,10 @@ class Replica:
     def reserve_bytes(self) -> int:
         """The disk space that must stay free (RC-70)."""
         return self.node.volume.thresholds.reserve
+
+    def halt(self) -> None:
+        """Stop immediately, without a graceful shutdown."""
+        self.node.halt()
 
     def wake(self) -> None:
         """Schedule a driver cycle."""
@@ -609,10 +617,7 @@ class Replica:
     def start(self) -> None:
         """Start ticking, connect to peers, and bootstrap or join a cluster if necessary."""
         node = self.node
-        node.state = "running" if node.cluster_id else "joining"
-        if not node.cluster_id and node.settings.bootstrap_expect:
-            node.state = "bootstrapping"
-        if self.applier.loading:
+        if node.life.is_loading:
             self.receiver.discard_loaded()
         self.peers.refresh()
         self.formation.start()
@@ -638,7 +643,7 @@ class Replica:
     def _run_jobs(self, now: float) -> None:
         """Run the jobs that are due on every tick, on every sweep, and about once a second."""
         node = self.node
-        if not node.is_suspended and not self.rivals.delays_startup:
+        if not node.life.is_suspended and not self.rivals.delays_startup:
             node.raft.tick()
         self.rivals.poll(now)
         self.forks.poll()
@@ -668,7 +673,7 @@ class Replica:
             self.lag.tick(SWEEP_TICKS, stalled_s)
             self._watch_disk(stalled_s)
             self._watch_isolation(stalled_s)
-            if node.cluster_id and not node.is_suspended:
+            if node.cluster_id and not node.life.is_suspended:
                 self.outage.poll()
                 self.rollback.poll()
                 self.upgrade.run()
@@ -716,7 +721,7 @@ class Replica:
         # A leader's data is never behind an acknowledged write.
         behind_s = 0.0 if self.node.is_leader else max(hung_s, self.lag.own_stuck_s)
         self.contact.stalled_ms = int(behind_s * 1000)
-        is_behind = behind_s > 0 or self.node.store.is_discarded
+        is_behind = behind_s > 0 or not self.node.life.has_data
         self.isolation.update(is_behind or self.contact.lost_ms() >= LEADERLESS_MS)
 
     # -- callbacks that involve several components --------------------------------------------------
@@ -780,11 +785,6 @@ class Replica:
         self.event_watches.wake()
         self.query_watches.wake()
 
-    def _close_requests(self, closing: bool) -> bool:
-        """Start or stop rejecting new requests. Return whether any request is pending."""
-        self.intake.closing = closing
-        return bool(self.pending.count or self.renewals.count)
-
     def _fail_requests(self) -> None:
         """Fail all pending requests because the node is stopping."""
         self.pending.fail_all()
@@ -811,14 +811,14 @@ class Replica:
 
     def _campaign(self) -> None:
         node = self.node
-        if not node.stopped and not node.is_suspended and node.raft.leader_id is None:
+        if node.life.may_vote and node.raft.leader_id is None:
             node.raft.campaign()
             node.wake()
 
     def step_snapshot(self, message: InstallSnapshot) -> None:
         """Pass a fully received, durable snapshot to the core, and act on its decision immediately."""
         try:
-            if not self.node.is_suspended:
+            if not self.node.life.is_suspended:
                 self.node.raft.step(message)
         except MustStop as error:
             self.node.fail(error)

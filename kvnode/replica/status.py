@@ -34,7 +34,7 @@ def describe(
     """
     raft, log = node.raft, node.raft.log
     leader = raft.membership.member(raft.leader_id) if raft.leader_id is not None else None
-    reasons = (node.reason, *problems, _role_mismatch_warning(node))
+    reasons = (node.life.reason, *problems, _role_mismatch_warning(node))
     behind = lag.problem
     connected = node.transport.connected()
     return Status(
@@ -62,7 +62,7 @@ def describe(
             _member(node, book, lag, member, connected=bool(connected.get(member.node_id)))
             for member in raft.membership.members
         ),
-        state=node.state,
+        state=node.life.name,
         reason=next(filter(None, reasons), ""),
     )
 

@@ -455,8 +455,12 @@ class Store(ReadableStore):
         old = self.engine
         self.discard_precomputed()
         self._open(empty)
-        self.is_discarded = True
+        self.mark_discarded()
         return old
+
+    def mark_discarded(self) -> None:
+        """Reject reads until ``replace``."""
+        self.is_discarded = True
 
     def require_data(self) -> None:
         """Raise ``NoLeader`` if the data was discarded, for a read that runs later than it was permitted."""

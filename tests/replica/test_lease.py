@@ -5,6 +5,7 @@ from __future__ import annotations
 from kvnode.feature_levels import LEVEL
 from kvnode.raft.messages import Lease
 from kvnode.replica.facade import Consistency
+from kvnode.replica.lifecycle import Event
 from tests.support.cluster import Cluster, Completion, Machine
 
 PROMISED_S = 0.5
@@ -57,11 +58,11 @@ def test_leased_read_is_synchronous_once_everything_is_applied() -> None:
     assert leader.read_now(Consistency.CONSISTENT) is None
     assert follower.read_now(Consistency.DEFAULT) is None
     assert follower.read_now(Consistency.STALE).known_leader
-    leader.applier.loading = True
+    leader.node.life.handle(Event.BEGIN_LOAD)
     found.machines[0].write(b"a")
     found.until(lambda: leader.raft.log.commit_index > leader.store.applied_index)
     assert leader.read_now(Consistency.DEFAULT) is leader.read_now(Consistency.STALE) is None
-    leader.applier.loading = False
+    leader.node.life.handle(Event.END_LOAD)
     found.run(0.1)
     assert leader.read_now(Consistency.DEFAULT) is not None
     found.isolate(found.machines[0])

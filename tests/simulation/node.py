@@ -25,6 +25,7 @@ from kvnode.replica.replica import Replica
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.space.quarantine_cleanup import RECEIPT_NAME
 from tests.simulation.checkers import NoInvariants, Violation
+from tests.simulation.lifecycle_checker import LifecycleChecker
 from tests.support.builds import CURRENT, Build
 from tests.support.clock import NodeClock, derive
 from tests.support.disk import SimCrash
@@ -172,6 +173,7 @@ class SimNode(Machine):
         self.applied = 0
         """The highest index whose digest was checked in the current process."""
         self._has_unreported_applies = False
+        self._life_checker = LifecycleChecker()
         self._observed: tuple[Any, ...] | None = None
         """The Raft state at the last invariant check. The check is repeated only after a change."""
         self._latency_rng = derive(cluster.seed, f"latency/{self.name}/{self.life + 1}")
@@ -309,7 +311,7 @@ class SimNode(Machine):
             return
         self.cluster.trace(f"{self.name} is killed, power lost: {power_lost}")
         self.cluster.note(f"ended as {self.replica.raft.role.value}")
-        self.replica.stopped = True  # Guarantee that no code of a dead process runs.
+        self.freeze()
         self.journal.interrupt(self._process_rng)
         self.worker.interrupt(self._process_rng)
         self._end_of_life(power_lost=power_lost)
@@ -328,6 +330,8 @@ class SimNode(Machine):
         replica = self.replica
         if replica is None:
             return
+        if self.build.is_current:
+            self._life_checker.check(replica)
         invariants = self.invariants
         raft = replica.raft
         log = raft.log
@@ -354,7 +358,9 @@ class SimNode(Machine):
             self._has_unreported_applies = True
         if self._has_unreported_applies:
             applier = replica.applier
-            if applier.rebuilding or not getattr(applier, "is_busy", False):
+            is_current = self.build.is_current
+            is_restoring = replica.node.life.is_restoring if is_current else applier.rebuilding
+            if is_restoring or not getattr(applier, "is_busy", False):
                 # Wait until the applier is idle, because notifying watchers can take several
                 # iterations.
                 self._has_unreported_applies = False

@@ -376,7 +376,7 @@ def _drops_unflushed(self: Housekeeper, now: float) -> None:
     log = node.raft.log
     if (
         log.last_index - log.base.index > node.settings.log_entries_max
-        and not self._applier.loading
+        and not self._node.life.is_loading
     ):
         self._drop(Index(node.store.applied_index))
 

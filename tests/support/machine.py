@@ -20,6 +20,7 @@ from kvnode.ports import Hello, IdentityRecord, Recovered, ScaleSource
 from kvnode.raft.messages import Message
 from kvnode.raft.types import Entry, HardState, Member, NodeId, Term
 from kvnode.replica.facade import Consistency
+from kvnode.replica.lifecycle import Event
 from kvnode.replica.membership.bootstrap import first_entries
 from kvnode.replica.replica import Replica
 from kvnode.replica.settings import ReplicaSettings
@@ -247,8 +248,16 @@ class Machine:
         self.clock.kill()
         self.disk.kill()
         if self.is_up:
-            self.is_up, self.replica.stopped = False, True
+            self.is_up = False
+            self.freeze()
             self.transport.stop()
+
+    def freeze(self) -> None:
+        """Guarantee that no more code of the process runs."""
+        if self.build.is_current:
+            self.replica.node.life.handle(Event.STOP)
+        else:
+            self.replica.stopped = True
 
     # -- hooks that the simulator overrides -----------------------------------------------------
 

@@ -88,8 +88,6 @@ class Renewals:
         *,
         renew: Callable[[str], Session | None],
         confirm_leader: Callable[[Done[Index]], None],
-        is_restoring: Callable[[], bool],
-        is_closing: Callable[[], bool],
     ) -> None:
         """Create an empty queue.
 
@@ -98,15 +96,11 @@ class Renewals:
             clock: The clock that measures TTLs while this node is the leader.
             renew: Restarts a session's TTL on the leader.
             confirm_leader: Calls back with the commit index once a quorum has confirmed this leader.
-            is_restoring: Whether a restore is replacing the store.
-            is_closing: Whether the node is shutting down and rejects new requests.
         """
         self._node = node
         self._clock = clock
         self._renew_session = renew
         self._confirm_leader = confirm_leader
-        self._is_restoring = is_restoring
-        self._is_closing = is_closing
         self._waiting: deque[_Renewal] = deque()
         self._confirmed: deque[_Confirmed] = deque()
         """Batches that are waiting for this leader's store to catch up."""
@@ -128,7 +122,7 @@ class Renewals:
         error: KvnodeError | None = None
         if not is_session_id(session_id):
             error = BadRequest("a session ID must have 36 characters")
-        elif node.stopped or self._is_closing():
+        elif not node.life.may_serve:
             error = NoLeader(STOPPING)
         elif self.count >= node.settings.waiting_requests_max:
             error = Overloaded("too many renewals are waiting on this node")
@@ -210,7 +204,7 @@ class Renewals:
         if applied >= index or not node.is_leader:
             return True
         # Once an entry of this term is applied, so is everything that earlier leaders acknowledged.
-        return self._is_restoring() and node.raft.log.term_at(applied) == node.raft.term
+        return self._node.life.is_restoring and node.raft.log.term_at(applied) == node.raft.term
 
     def _complete_early(self, now: float) -> None:
         """Complete the batches that have waited too long for the entry that is being applied.
@@ -222,7 +216,7 @@ class Renewals:
         if not waiting or waiting[0].deadline > overdue:
             return
         is_applying = node.raft.log.applied_index > node.store.applied_index
-        if not is_applying or self._clock.term is None or self._is_restoring():
+        if not is_applying or self._clock.term is None or self._node.life.is_restoring:
             return
         scanned = self._ending.scan()
         while waiting and waiting[0].index <= scanned:
@@ -244,7 +238,9 @@ class Renewals:
             session = self._renew_session(session_id)
             if session is not None:
                 bytes_left -= _size(session)
-            found.append(RETRY_LATER if session is None and self._is_restoring() else session)
+            found.append(
+                RETRY_LATER if session is None and self._node.life.is_restoring else session
+            )
         return found
 
     def _on_response(self, batch: list[_Renewal], found: Any, error: KvnodeError | None) -> None:

@@ -21,6 +21,7 @@ from typing import Any
 from kvnode.errors import KvnodeError
 from kvnode.ports import Scale
 from kvnode.raft.types import NodeId
+from kvnode.replica.lifecycle import Event
 from kvnode.replica.membership.leadership import Leadership
 from kvnode.replica.membership.manager import MembershipManager
 from kvnode.replica.membership.quorum_check import QuorumCheck
@@ -114,10 +115,10 @@ class Departure:
         node = self._node
         assert self._done is None, "shutdown was started twice"
         self._done, self._drain = done, drain
-        if self._removal.is_stored:  # the node has left the cluster (``leave``)
+        if node.life.has_left:  # the node has left the cluster (``leave``)
             self._finish()
             return
-        node.state, node.reason = "stopping", _STOPPING
+        node.life.handle(Event.SHUT_DOWN, _STOPPING)
         node.transport.hello = node.transport.hello._replace(stopping=True)
         now = node.scheduler.time()
         self._wait_max_s = node.settings.majority_wait_s if awaits_quorum else 0.0
@@ -177,7 +178,7 @@ class Departure:
 
     def _report_missing(self, missing: list[str]) -> None:
         node, names = self._node, ", ".join(missing)
-        node.reason = (
+        node.life.explain_shutdown(
             f"{_STOPPING} and is waiting for {names} to be up and caught up, because the other "
             "voters have no majority without it"
         )
@@ -190,7 +191,7 @@ class Departure:
         node = self._node
         if self._awaited:
             node.trace(event, {"after_s": round(self._waited_s, 1)})
-            node.reason = _STOPPING
+            node.life.explain_shutdown(_STOPPING)
         self._await_transfer(node.scheduler.time() + node.settings.stop_wait_s)
 
     # -- leadership ---------------------------------------------------------------------------------
@@ -239,16 +240,16 @@ class Departure:
             self._scale is None and now < self._retry_scale_until
         )
         should_wait = is_unknown or (self._was_surplus and not wanted_again)
-        if node.stopped or self._removal.is_stored or not should_wait or now >= deadline:
-            if should_wait and not self._removal.is_stored:
-                node.trace("removal_not_reached", {"reason": node.reason})
+        if node.stopped or node.life.has_left or not should_wait or now >= deadline:
+            if should_wait and not node.life.has_left:
+                node.trace("removal_not_reached", {"reason": node.life.reason})
             self._finish()
             return
         if node.is_leader:
             self._transfer()
         elif self._scaling.is_on and now - self._scale_at >= SCALE_AGE_S:
             self._fetch_scale()
-        elif self._is_surplus and not self._is_requesting_removal and not self._removal.is_known:
+        elif self._is_surplus and not self._is_requesting_removal and not node.life.is_removed:
             self._request_removal()
         node.scheduler.call_later(REMOVAL_PAUSE_S, self._await_removal, deadline)
 
@@ -260,8 +261,8 @@ class Departure:
             self._is_requesting_removal = False
             if error is None:
                 self._removal.removed(node.cluster_id)
-            elif not node.stopped and not self._removal.is_known:
-                node.reason = f"{_STOPPING} and is waiting to be removed: {error}"
+            elif not node.stopped and not node.life.is_removed:
+                node.life.explain_shutdown(f"{_STOPPING} and is waiting to be removed: {error}")
 
         self._manager.remove(node.raft.id, on_response)
 
@@ -270,8 +271,8 @@ class Departure:
     def _finish(self) -> None:
         """Finish pending requests for at most ``stop_wait_s``, then stop."""
         node = self._node
-        if self._removal.is_known:
-            node.close_requests(True)  # the leader no longer accepts requests from this node
+        if node.life.is_removed:
+            node.life.handle(Event.DRAIN)  # the leader no longer accepts requests from this node
         drained = False
 
         def on_drained() -> None:
@@ -279,7 +280,9 @@ class Departure:
             drained = True
 
         def end_when_done(deadline: float) -> None:
-            is_open = not drained or node.close_requests(True)
+            if drained:
+                node.life.handle(Event.DRAIN)
+            is_open = not drained or node.has_requests()
             if is_open and not node.stopped and node.scheduler.time() < deadline:
                 node.scheduler.call_later(node.settings.tick_s, end_when_done, deadline)
             else:
@@ -290,6 +293,5 @@ class Departure:
 
     def _end(self) -> None:
         assert self._done is not None
-        self._node.stopped = True
-        self._node.fail_requests()
+        self._node.halt()
         self._done()

@@ -22,6 +22,7 @@ from typing import Any
 from kvnode.errors import KvnodeError, MembershipRefused
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Entry, Member
+from kvnode.replica.lifecycle import Event
 from kvnode.replica.membership.addresses import AddressBook
 from kvnode.replica.membership.bootstrap import (
     Pledge,
@@ -95,7 +96,9 @@ class Formation:
         """Complete an interrupted bootstrap, or start the discovery rounds."""
         node = self._node
         if node.cluster_id:
+            node.life.handle(Event.BECOME_MEMBER)
             return
+        node.life.handle(Event.BOOTSTRAP if node.settings.bootstrap_expect else Event.JOIN)
         pledge = own_pledge(node)
         if pledge is not None and node.raft.log.last_index > 0:
             # The first entry was written but the cluster id was not, so the cluster already exists.
@@ -278,8 +281,7 @@ class Formation:
         node = self._node
         self.reason = f"asking {hello.name} to join its cluster"
         self._joining = True
-        if node.state == "bootstrapping":
-            node.state = "joining"
+        node.life.handle(Event.JOIN)
 
         def on_response(value: tuple[Hello, Any] | None, error: KvnodeError | None) -> None:
             self._joining = False
@@ -320,7 +322,7 @@ class Formation:
     def _adopted(self, cluster_id: str) -> None:
         node = self._node
         node.transport.hello = node.transport.hello._replace(cluster_id=cluster_id)
-        node.state, node.reason = "running", ""
+        node.life.handle(Event.BECOME_MEMBER)
         node.trace("cluster_joined", {"cluster": cluster_id, "term": node.raft.term})
         self._peers.refresh()
         node.wake()

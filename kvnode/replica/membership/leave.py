@@ -47,16 +47,16 @@ class Leave:
 
     def start(self) -> None:
         """Begin to leave. ``done`` is called in a later event-loop iteration."""
-        self._removal.pending_leaves += 1
+        self._removal.count_leave(1)
         self._node.scheduler.call_soon(self._advance)
 
     def _advance(self) -> None:
-        node, removal = self._node, self._removal
-        if removal.is_stored or not node.cluster_id or self._is_last_voter():
+        node = self._node
+        if node.life.has_left or not node.cluster_id or self._is_last_voter():
             self._finish(None)
         elif node.stopped:
             self._finish(NotNow("this node has stopped", took_effect="unknown"))
-        elif removal.is_known:
+        elif node.life.is_removed:
             node.scheduler.call_later(node.settings.tick_s, self._advance)
         elif self._obstacle and node.scheduler.time() >= self._deadline:
             self._give_up()
@@ -110,5 +110,5 @@ class Leave:
             self._finish(MembershipRefused(text))
 
     def _finish(self, error: KvnodeError | None) -> None:
-        self._removal.pending_leaves -= 1
-        self._done(self._removal.is_stored if error is None else None, error)
+        self._removal.count_leave(-1)
+        self._done(self._node.life.has_left if error is None else None, error)

@@ -58,7 +58,7 @@ class QuorumCheck:
     def is_possible(self) -> bool:
         """Whether waiting can help. It cannot with only one or two voters, or if this node is a learner."""
         raft = self._node.raft
-        return is_expendable(raft.id, raft.membership.voters) and not self._node.is_suspended
+        return is_expendable(raft.id, raft.membership.voters) and not self._node.life.is_suspended
 
     def staying(self) -> frozenset[NodeId]:
         """Return the other voters that are connected and not stopping."""

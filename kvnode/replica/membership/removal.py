@@ -6,6 +6,7 @@ from functools import partial
 
 from kvnode.errors import Removed
 from kvnode.net.cluster_ids import is_successor
+from kvnode.replica.lifecycle import Event
 from kvnode.replica.membership.formation import Formation
 from kvnode.replica.membership.lag import LagMonitor
 from kvnode.replica.membership.supersession import Supersession
@@ -28,22 +29,22 @@ class Removal:
         self._formation = formation
         self._lag = lag
         self._supersession = supersession
-        self.is_known = False
-        self.is_stored = False
-        self.pending_leaves = 0
-        """The number of ``Leave`` requests that wait for the removal."""
+        self._leaves = 0
+
+    def count_leave(self, change: int) -> None:
+        """Add to the number of ``Leave`` requests that wait for the removal."""
+        self._leaves += change
 
     def removed(self, cluster_id: str) -> None:
         """Handle a report that ``cluster_id`` has removed this node: persist the removal, then stop."""
         node = self._node
-        if node.stopped or self.is_known:
+        if node.stopped or node.life.is_removed:
             return
         if is_successor(cluster_id, node.cluster_id):
             self._supersession.yield_to(cluster_id)
             return
         if not node.cluster_id and not self._formation.may_start_over(cluster_id):
             return
-        self.is_known = True
         log = node.raft.log
         committed = Position(
             node.cluster_id or cluster_id, log.term_at(log.commit_index) or 0, log.commit_index
@@ -51,24 +52,24 @@ class Removal:
         # If this fails, the copy is only kept for longer. The same worker writes the identity afterwards.
         receipt = partial(write_receipt, node.volume, node.raft.id, committed)
         node.worker.submit(receipt, lambda _value, _error: None)
-        if node.state == "stopping" or self.pending_leaves:
+        if node.life.name == "stopping" or self._leaves:
+            node.life.handle(Event.BEGIN_LEAVE)
             node.identity.set_aside(node.if_durable(self._leave))
             return
         served = bool(self._lag.start_index)
-        node.state, node.reason = "removed", "the cluster removed this node"
+        node.life.handle(Event.REMOVE, "the cluster removed this node")
         node.trace("removed_from_cluster", {"term": node.raft.term})
         node.identity.set_aside(node.if_durable(lambda: self._end(served)))
 
     def _leave(self) -> None:
         """Record a removal that this node has requested. ``leave`` or ``departure`` then continues."""
         node = self._node
-        self.is_stored = True
-        node.state, node.reason = "removed", "this node left the cluster"
+        node.life.handle(Event.END_LEAVE, "this node left the cluster")
         node.trace("left_cluster", {"term": node.raft.term})
 
     def _end(self, served: bool) -> None:
         node = self._node
-        node.close_requests(True)
+        node.life.handle(Event.DRAIN)
         node.fail_requests()
         text = "the cluster removed this node; its data is quarantined at the next start"
         node.fail(Removed(text, served=served))

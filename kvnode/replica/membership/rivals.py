@@ -119,7 +119,7 @@ class RivalSearch:
         has_leader = node.raft.leader_id is not None
         if has_leader:
             self._election_from = now
-        if self._open or not node.cluster_id or node.is_suspended:
+        if self._open or not node.cluster_id or node.life.is_suspended:
             return
         if not self._first_address and predecessor_of(node.cluster_id):
             self._first_address = node.transport.hello.address
@@ -291,7 +291,7 @@ class RivalSearch:
         is_electing = since is not None and node.scheduler.time() < since + election_s
         return Standing(
             cluster_id=node.cluster_id,
-            is_superseded=node.is_suspended,
+            is_superseded=node.life.is_suspended,
             is_serving=self._is_serving,
             has_leader=raft.leader_id is not None or is_electing,
             is_read_replica=node.is_read_replica,

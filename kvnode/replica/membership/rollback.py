@@ -122,7 +122,7 @@ class RollbackDetector:
     def on_rejected_as_rolled_back(self) -> None:
         """Mark the data directory and stop, because a member reported that this volume is an old copy."""
         node = self._node
-        if not node.stopped and not node.is_suspended:
+        if node.life.may_vote:
             node.trace("volume_rolled_back", {"term": node.raft.term})
             node.fail_permanently(VolumeRolledBack(ROLLED_BACK))
 

@@ -42,7 +42,7 @@ class Supersession:
         ``address`` is where that cluster responded. ``kvnode operator reinstate`` looks for it there.
         """
         node = self._node
-        if node.stopped or node.is_suspended:
+        if not node.life.may_vote:
             return
         if node.is_leader:
             self._notify_members(winner)

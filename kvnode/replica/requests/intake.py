@@ -54,8 +54,6 @@ class Intake:
         self._lease = lease
         self._stale = WorkQueue(node.settings.reads_budget_s, node.scheduler)
         self._use = UseRecorder(node, self.write)
-        self.closing = False
-        """Set during shutdown: pending requests complete, but new ones are rejected (RC-57)."""
 
     def write_for_client(self, command: Command, done: Done[Result]) -> None:
         """Replicate a client's command, which makes this a cluster that clients have used (RC-76)."""
@@ -128,9 +126,9 @@ class Intake:
     def read_now(self, consistency: Consistency) -> ReadView | None:
         """Return a view if the store can be read without waiting; see ``ReplicaFacade.read_now``."""
         node = self._node
-        if consistency is _STALE and not node.store.is_discarded:
+        if consistency is _STALE and node.life.has_data:
             view = self._stale_view()
-        elif consistency is _DEFAULT and self._lease.holds() and not (node.stopped or self.closing):
+        elif consistency is _DEFAULT and self._lease.holds() and node.life.may_serve:
             view = LINEARIZABLE
         else:
             return None
@@ -164,9 +162,9 @@ class Intake:
 
     def _admit(self, request: WriteRequest | ReadRequest) -> None:
         error: KvnodeError
-        if self._node.stopped or self.closing:
+        if not self._node.life.may_serve:
             error = NoLeader(STOPPING)
-        elif self._node.store.is_discarded:
+        elif not self._node.life.has_data:
             error = NoLeader(AWAITING_DATA)
         else:
             try:
@@ -181,7 +179,7 @@ class Intake:
 
 def _completing_read(node: NodeContext, done: Done[ReadView], view: ReadView) -> Steps[None]:
     yield  # wait for an iteration with time budget left
-    if node.store.is_discarded:
+    if not node.life.has_data:
         done(None, NoLeader(AWAITING_DATA))
     else:
         done(view, None)

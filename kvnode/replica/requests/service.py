@@ -102,7 +102,7 @@ class PeerService:
         elif name not in _FOR_OTHER_CLUSTERS and are_different(sender.cluster_id, node.cluster_id):
             text = f"refused: cluster {sender.cluster_id}, ours is {node.cluster_id}"
             fail(PeerUnreachable(text, took_effect="no"))
-        elif name not in _FOR_OTHER_CLUSTERS and node.is_suspended:
+        elif name not in _FOR_OTHER_CLUSTERS and node.life.is_suspended:
             fail(NotLeader(None))
         elif name in _BY_THE_LEADER and not node.is_leader:
             fail(NotLeader(node.raft.leader_id))

@@ -21,6 +21,7 @@ from typing import Final
 from kvnode.errors import InvariantBroken, KvnodeError, MustStop
 from kvnode.raft.types import Entry, EntryKind, Index, Role
 from kvnode.replica.codec import decode, stamp_of
+from kvnode.replica.lifecycle import Event
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.pending import PendingRequests
 from kvnode.replica.state.restored_state import Rebuilt
@@ -99,27 +100,16 @@ class Applier:
         self._waits_for_worker = False
         self._due = 0
         """Entries up to this index are applied as soon as possible instead of being deferred."""
-        self.loading = False
-        """Whether a snapshot from the leader is replacing the store; see ``snapshot_receiver``."""
-        self.rebuilding = False
-        """Whether a restore is replacing the store."""
-
-    @property
-    def is_replacing_store(self) -> bool:
-        """Whether a snapshot or a restore is replacing the store, so that nothing may be applied
-        (RC-38).
-        """
-        return self.loading or self.rebuilding or self._node.store.is_discarded
 
     @property
     def is_busy(self) -> bool:
         """Whether entries that the core has handed over are still unapplied."""
-        return self._work is not None or self.rebuilding
+        return self._work is not None or self._node.life.is_restoring
 
     @property
     def wants_entries(self) -> bool:
         """Whether committed entries can be applied now, and should not be deferred."""
-        if self._work is not None or self.is_replacing_store:
+        if self._work is not None or not self._node.life.may_apply:
             return False
         raft = self._node.raft
         log = raft.log
@@ -159,7 +149,7 @@ class Applier:
             MustStop: As for ``Store.apply_batch``.
         """
         node, work = self._node, self._work
-        if work is None or self._waits_for_worker or self.loading:
+        if work is None or self._waits_for_worker or node.life.is_loading:
             return  # while a snapshot loads, a restore must not replace the store as well
         try:
             job = node.run_slice(work)
@@ -262,7 +252,7 @@ class Applier:
     def _begin_restore(self, entry: Entry, command: RestoreFinish, rest: Sequence[Entry]) -> None:
         """Finish building the restored state, switch to it, and then apply ``rest``."""
         node = self._node
-        self.rebuilding = True
+        node.life.handle(Event.BEGIN_RESTORE)
         node.trace("restore_applying", {"term": entry.term, "index": entry.index})
 
         def done(rebuilt: Rebuilt | None, error: KvnodeError | None) -> None:
@@ -285,7 +275,7 @@ class Applier:
         node = self._node
         store = node.store
         fresh, problem = rebuilt
-        self.rebuilding = False
+        node.life.handle(Event.END_RESTORE)
         if fresh is None:
             # A failed restore only drops its staged data, so that all nodes keep the same state.
             store.apply_batch([(entry.index, RestoreDrop(command.restore_id))])

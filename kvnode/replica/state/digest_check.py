@@ -16,15 +16,13 @@ from kvnode.errors import KvnodeError, StateDiverged
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import NodeId
 from kvnode.replica.node import NodeContext
-from kvnode.replica.state.applier import Applier
 
 
 class DigestChecker:
     """Compares digests while this node is the leader, and serves its own digest in any role."""
 
-    def __init__(self, node: NodeContext, applier: Applier) -> None:
+    def __init__(self, node: NodeContext) -> None:
         self._node = node
-        self._applier = applier
         self._next_at = 0.0
         self._index = 0
         """The applied index at the start of the previous round, which the next round compares."""
@@ -35,7 +33,7 @@ class DigestChecker:
     def run(self, now: float) -> None:
         """Start a comparison round if one is due. Called about once a second."""
         node = self._node
-        if not node.is_leader or self._applier.is_replacing_store:
+        if not node.is_leader or not self._node.life.may_apply:
             self._index = 0
             return
         if now < self._next_at or self._open:

@@ -8,7 +8,6 @@ from typing import Final
 
 from kvnode.replica.membership.lag import LagMonitor
 from kvnode.replica.node import NodeContext
-from kvnode.replica.state.applier import Applier
 from kvnode.replica.state.snapshot_sender import SnapshotSender
 from kvnode.replica.state.snapshot_space import SnapshotSpace
 from kvnode.space.monitor import DiskSpaceMonitor
@@ -26,7 +25,6 @@ class DiskSpace:
     def __init__(
         self,
         node: NodeContext,
-        applier: Applier,
         sender: SnapshotSender,
         snapshot_space: SnapshotSpace,
         lag: LagMonitor,
@@ -36,7 +34,6 @@ class DiskSpace:
     ) -> None:
         """``has_passed`` is ``WallClock.has_passed``, which must confirm the local ``wall_clock``."""
         self._node = node
-        self._applier = applier
         self._sender = sender
         self._snapshot_space = snapshot_space
         self._lag = lag
@@ -76,7 +73,7 @@ class DiskSpace:
             return
         self._reclaimer.poll(free, may_sweep=not self._sender.retains_files)
         self._sender.give_way(self._reclaimer.is_urgent)
-        if node.state == "running":
+        if node.life.is_running:
             is_short = bool(
                 free < node.volume.thresholds.give_way
                 or node.write_refusal
@@ -86,7 +83,7 @@ class DiskSpace:
 
     def _usage(self) -> Usage | None:
         node, store = self._node, self._node.store
-        if node.stopped or self._applier.is_replacing_store:
+        if node.stopped or not self._node.life.may_apply:
             return None
         if not node.write_refusal and store.staging() is not None:
             return None
@@ -97,7 +94,7 @@ class DiskSpace:
         node, log = self._node, self._node.raft.log
         if node.raft.leader_id is None:
             return None
-        if self._lag.start_index and not node.store.is_discarded:
+        if self._lag.start_index and node.life.has_data:
             return Position(node.cluster_id, log.term_at(log.commit_index) or 0, log.commit_index)
         offered = self._snapshot_space.offered
         if is_short and offered is not None:

@@ -154,7 +154,7 @@ class ForkCheck:
     def poll(self) -> None:
         """Query the connected peers that are not verified yet. Called on every tick."""
         node = self._node
-        if not self._unverified or node.stopped or node.is_suspended:
+        if not self._unverified or not node.life.may_vote:
             return
         now, connected = node.scheduler.time(), node.transport.connected()
         for peer, check in self._unverified.items():

@@ -143,7 +143,7 @@ class Housekeeper:
     def compact_log(self, now: float) -> None:
         """Compact a log that is oversized or holds a purge, after flushing the store (RC-10, RC-39)."""
         node, log = self._node, self._node.raft.log
-        if self._flushing or self._applier.is_replacing_store:
+        if self._flushing or not self._node.life.may_apply:
             return
         target = self.purges.advance(now) or Index(self._oversized_part())
         hold = self._sender.hold_index(now)
@@ -157,7 +157,7 @@ class Housekeeper:
             self._flushing = False
             if isinstance(error, MustStop):
                 node.fail(error)
-            elif error is None and not self._applier.is_replacing_store:
+            elif error is None and self._node.life.may_apply:
                 self._drop(target)
 
         node.worker.submit(node.store.engine.flush, flushed)

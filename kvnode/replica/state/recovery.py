@@ -11,6 +11,7 @@ from typing import NamedTuple
 from kvnode.errors import CorruptLog
 from kvnode.ports import Journal, LogBase, Recovered, SnapshotStore
 from kvnode.raft.types import Entry, HardState, SnapshotMeta
+from kvnode.replica.lifecycle import Data
 from kvnode.replica.state.incoming_snapshot import DISCARDED, LOADED, load_snapshot
 from kvnode.store.engine import EngineFactory
 from kvnode.store.store import Store
@@ -27,6 +28,13 @@ class Recovery(NamedTuple):
     """Whether a complete snapshot file must be deleted once all queued journal writes are durable."""
     awaited: SnapshotMeta | None = None
     """The snapshot for which the state was discarded, if the store is still empty (RC-79)."""
+
+    @property
+    def data(self) -> Data:
+        """The state in which the node's life cycle begins."""
+        if self.awaited is not None:
+            return Data.DISCARDED
+        return Data.LOADING if self.pending_snapshot else Data.INTACT
 
 
 def recover(
@@ -45,7 +53,7 @@ def recover(
     engine = engines.open_current()
     if complete is not None and marker == DISCARDED:
         if not (store := Store(engine)).applied_index:
-            store.is_discarded = True
+            store.mark_discarded()
             return Recovery(hard_state, base, entries, store, False, complete[0])
         snapshots.discard()  # before any entry is accepted, which the marker rules out
         complete = None

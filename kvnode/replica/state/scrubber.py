@@ -137,7 +137,7 @@ class Scrubber:
 
     def _stop_for_repair(self) -> None:
         node = self._node
-        if not self._is_fencing and not node.stopped and node.state == "running":
+        if not self._is_fencing and node.life.is_running:
             self._is_fencing = True
             stop = partial(node.fail, CorruptLog(node.corruption))
             node.identity.fence(node.corruption, node.if_durable(stop))

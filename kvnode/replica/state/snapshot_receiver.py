@@ -11,6 +11,7 @@ from kvnode.errors import DiskFull, InvariantBroken, KvnodeError, MustStop, Peer
 from kvnode.ports import Hello, SnapshotStore
 from kvnode.raft.messages import InstallSnapshot
 from kvnode.raft.types import SnapshotMeta, Term
+from kvnode.replica.lifecycle import Event
 from kvnode.replica.node import NodeContext
 from kvnode.replica.state.applier import Applier
 from kvnode.replica.state.incoming_snapshot import (
@@ -46,7 +47,7 @@ class SnapshotReceiver:
 
         Args:
             node: The node whose store is replaced.
-            applier: It pauses while a snapshot is loaded.
+            applier: Switches the store to the new engine.
             restorer: It must give up the next generation of the engine.
             space: Has responded to the offer.
             engines: Creates the engine for the new state.
@@ -93,10 +94,10 @@ class SnapshotReceiver:
         one.
         """
         node = self._node
-        if self._applier.loading or self._applier.rebuilding or term < node.raft.term:
+        if not node.life.may_load or term < node.raft.term:
             return False
         is_offered = term == self._space.offered_term
-        if not is_offered and (node.write_refusal or node.store.is_discarded):
+        if not is_offered and (node.write_refusal or not node.life.has_data):
             return False
         if not self._space.is_useful(meta.last):
             return False
@@ -106,7 +107,7 @@ class SnapshotReceiver:
             self._abort(self._writer, lambda _error: None)
         self._sender, self._term, self._meta = sender, Term(term), meta
         if is_offered:
-            self._applier.loading = True
+            node.life.handle(Event.BEGIN_LOAD)
             self._restorer.discard()
             self._writer = DirectSnapshot(self._engines, self._snapshots, meta, node.volume)
         else:
@@ -134,16 +135,17 @@ class SnapshotReceiver:
         if writer is None:
             done(PeerUnreachable("no snapshot of this sender is being received"))
             return
+        life, is_spooled = self._node.life, isinstance(writer, SpooledSnapshot)
         if not ok:
             self._abort(writer, done)
-        elif self._applier.rebuilding or (
-            self._applier.loading and isinstance(writer, SpooledSnapshot)
-        ):
+        elif is_spooled and not life.may_load:
             # Two states must not replace the store concurrently. The leader retries if necessary.
             busy = PeerUnreachable("a restore or another snapshot is in progress")
             self._abort(writer, lambda error: done(error or busy))
         else:
-            self._writer, self._received, self._applier.loading = None, writer, True
+            if is_spooled:  # a direct one has been loading since its first chunk
+                life.handle(Event.BEGIN_LOAD)
+            self._writer, self._received = None, writer
             self._submit(writer.commit, lambda error: self._committed(error, done))
 
     def drop_outdated_stream(self) -> None:
@@ -160,7 +162,7 @@ class SnapshotReceiver:
         self._writer = None
         self._submit(writer.abort, done)
         if isinstance(writer, DirectSnapshot):
-            self._applier.loading = False
+            self._node.life.handle(Event.END_LOAD)
             self._node.wake()
 
     def _writer_for(self, sender: Hello) -> IncomingSnapshot | None:
@@ -172,7 +174,7 @@ class SnapshotReceiver:
         def finished(_value: None, error: KvnodeError | None) -> None:
             # A snapshot that does not fit is dropped, and the node keeps running (RC-70).
             if isinstance(error, DiskFull):
-                self._space.has_run_out = True
+                self._space.ran_out()
             elif isinstance(error, MustStop):
                 self._node.fail(error)
             if not self._node.stopped:
@@ -212,7 +214,7 @@ class SnapshotReceiver:
         if done is not None:
             done(None)
 
-        self._space.awaited, self._space.has_run_out = None, False
+        self._space.satisfied()
         received = self._received
 
         def job() -> Engine:
@@ -231,6 +233,7 @@ class SnapshotReceiver:
         except InvariantBroken as failure:
             node.fail(failure)
             return
+        node.life.handle(Event.INSTALL)
         self._store_loaded()
         node.trace("snapshot_loaded", {"term": meta.last.term, "index": meta.last.index})
         # The reset of the log was queued earlier, so it is durable when a later empty save completes.
@@ -263,7 +266,8 @@ class SnapshotReceiver:
             if error is not None:
                 self._node.fail_job(error, "a snapshot could not be loaded")
                 return
-            self._received, self._applier.loading = None, False
+            self._received = None
+            self._node.life.handle(Event.END_LOAD)
             self._node.wake()
 
         self._node.worker.submit(job, finished)

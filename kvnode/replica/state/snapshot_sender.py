@@ -19,7 +19,6 @@ from kvnode.raft.messages import InstallSnapshot
 from kvnode.raft.types import Index, LogId, NodeId, SnapshotMeta, Term
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.service import LEVELS
-from kvnode.replica.state.applier import Applier
 from kvnode.space.volume import Volume
 from kvnode.store.snapshot import Dump
 
@@ -35,10 +34,9 @@ _PAUSE_FACTOR_MAX: Final = 32
 class SnapshotSender:
     """Sends the snapshots that the Raft core requests."""
 
-    def __init__(self, node: NodeContext, applier: Applier) -> None:
+    def __init__(self, node: NodeContext) -> None:
         """Start with no stream in progress."""
         self._node = node
-        self._applier = applier
         self._streams: dict[NodeId, _Reader | None] = {}
         """The reader of each stream in progress, or None while its offer is pending."""
         self._open_readers = 0
@@ -123,12 +121,7 @@ class SnapshotSender:
         now = node.scheduler.time()
         wait_s = self._not_before.get(follower, now) - now
         is_busy = self._rank(follower) in map(self._rank, self._streams)
-        if (
-            is_busy
-            or self._applier.is_replacing_store
-            or self._must_give_way(follower)
-            or wait_s > 0
-        ):
+        if is_busy or not self._node.life.may_apply or self._must_give_way(follower) or wait_s > 0:
             # The core does not request another snapshot until this one is reported as failed.
             pause = max(node.settings.snapshot_pause_s, wait_s)
             node.scheduler.call_later(pause, self._report_postponed, follower, term)
@@ -172,7 +165,7 @@ class SnapshotSender:
         if node.stopped or not node.is_leader or node.raft.term != term:
             # The stream is useless now, and it would block the next leader's.
             return PeerUnreachable("this node is no longer the leader", took_effect="no")
-        return _replaced() if self._applier.is_replacing_store else None
+        return _replaced() if not self._node.life.may_apply else None
 
     def _stream(
         self, follower: NodeId, term: Term, _response: object, error: KvnodeError | None

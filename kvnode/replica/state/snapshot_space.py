@@ -14,6 +14,7 @@ from typing import Any, Final
 from kvnode.errors import CorruptLog, DiskNearlyFull, KvnodeError, Overloaded, RemoteProtocolError
 from kvnode.ports import Done, Hello, SnapshotStore
 from kvnode.raft.types import Index, LogId, SnapshotMeta, Term
+from kvnode.replica.lifecycle import Event
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.service import LEVELS
 from kvnode.replica.state.applier import Applier
@@ -34,6 +35,7 @@ class SnapshotSpace:
         restorer: Restorer,
         engines: EngineFactory,
         snapshots: SnapshotStore,
+        awaited: SnapshotMeta | None,
         mark_level: Callable[[int], None],
     ) -> None:
         """``mark_level`` queues a worker job after which older versions reject the data directory."""
@@ -43,13 +45,13 @@ class SnapshotSpace:
         self._engines = engines
         self._snapshots = snapshots
         self._mark_level = mark_level
-        self.awaited: SnapshotMeta | None = None
+        self.awaited = awaited
         """The snapshot for which the state was discarded. No earlier one is accepted."""
         self.offered_term = 0
         """The term of the latest accepted offer."""
         self.offered: LogId | None = None
         """The position of the latest offer that this node needed, whether or not it fit."""
-        self.has_run_out = False
+        self._has_run_out = False
         """Whether the last stream did not fit, although its offer did."""
         self._shortage = ("", Index(0))
         """Why the latest offer did not fit, and its index."""
@@ -60,6 +62,14 @@ class SnapshotSpace:
         message, index = self._shortage
         return message if self._node.store.applied_index < index else ""
 
+    def ran_out(self) -> None:
+        """Record that a stream did not fit, so that the next offer discards the state."""
+        self._has_run_out = True
+
+    def satisfied(self) -> None:
+        """Record that the core has accepted a snapshot."""
+        self.awaited, self._has_run_out = None, False
+
     def is_useful(self, last: LogId) -> bool:
         """Return whether a snapshot that ends at ``last`` is recent enough."""
         if self.awaited is not None and last.index < self.awaited.last.index:
@@ -68,27 +78,23 @@ class SnapshotSpace:
 
     def serve_offer(self, _sender: Hello, payload: Any, done: Done[Any]) -> None:
         """Respond once there is space for the snapshot. The payload is term, position and size."""
-        node, applier = self._node, self._applier
+        node = self._node
         if not isinstance(payload, list | tuple) or [type(each) for each in payload] != [int] * 4:
             done(None, RemoteProtocolError("malformed snapshot offer"))
             return
         term, last, size = payload[0], LogId(Index(payload[1]), Term(payload[2])), payload[3]
-        if (
-            term != node.raft.term
-            or not self.is_useful(last)
-            or applier.loading
-            or applier.rebuilding
-        ):
+        if term != node.raft.term or not self.is_useful(last) or not node.life.may_load:
             done(None, Overloaded("not accepting a snapshot now"))
             return
-        applier.loading, self.offered = True, last
+        node.life.handle(Event.BEGIN_LOAD)
+        self.offered = last
         self._mark_level(LEVELS["offer_snapshot"])
         self._restorer.discard()
         decide = partial(self._decide, last, size, partial(self._respond, term, done))
         node.worker.submit(node.volume.free_bytes, decide)
 
     def _respond(self, term: int, done: Done[Any], error: KvnodeError | None) -> None:
-        self._applier.loading = False
+        self._node.life.handle(Event.END_LOAD)
         self._node.wake()
         if error is None:
             self.offered_term, self._shortage = term, ("", Index(0))
@@ -118,7 +124,7 @@ class SnapshotSpace:
             )
             self._shortage = (message, last.index)
             respond(DiskNearlyFull(message))
-        elif can_discard and (self.has_run_out or free < size + thresholds.keep_state):
+        elif can_discard and (self._has_run_out or free < size + thresholds.keep_state):
             node.trace("state_discarded", {"index": last.index, "bytes": size, "free_bytes": free})
             self._discard_state(SnapshotMeta(last, node.raft.membership), respond)
         else:
@@ -133,7 +139,9 @@ class SnapshotSpace:
         self, meta: SnapshotMeta, respond: Callable[[KvnodeError | None], None]
     ) -> None:
         node = self._node
-        self.awaited, node.store.is_discarded = meta, True
+        self.awaited = meta
+        node.life.handle(Event.DISCARD)
+        node.store.mark_discarded()
         self._applier.abandon()
 
         def switched(empty: Engine | None, error: KvnodeError | None) -> None:
@@ -148,7 +156,7 @@ class SnapshotSpace:
     def request_snapshot(self) -> None:
         """Request a snapshot if one is awaited, because a new leader may send entries instead."""
         node, leader = self._node, self._node.raft.leader_id
-        if self.awaited is None or leader is None or self._applier.loading:
+        if self.awaited is None or leader is None or node.life.is_loading:
             return
         if node.is_leader:
             lost = f"this node was elected without entry {self.awaited.last}: other voters have lost data"

@@ -12,6 +12,7 @@ import pytest
 from kvnode.errors import BadRequest, DiskNearlyFull, NoLeader, NotLeader, Overloaded, Timeout
 from kvnode.replica.clocks.renewals import RENEWALS_PER_REQUEST_MAX, RETRY_LATER
 from kvnode.replica.codec import decode
+from kvnode.replica.lifecycle import Event
 from kvnode.store.commands.kv import KvDelete, KvSet
 from kvnode.store.commands.sessions import KvLock, KvUnlock, SessionDestroy
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
@@ -230,12 +231,12 @@ def test_renewal_at_a_busy_leader_fails_with_timeout(
 ) -> None:
     leader = cluster.machines[0]
     submit(cluster, leader, create(A))
-    leader.replica.applier.loading = True
+    leader.replica.node.life.handle(Event.BEGIN_LOAD)
     leader.write(b"k")
     cluster.run(0.1)
     waiting = [renew(machine, A) for machine in cluster.machines[:2]]
     cluster.until(lambda: all(completion.calls for completion in waiting))
-    leader.replica.applier.loading = False
+    leader.replica.node.life.handle(Event.END_LOAD)
     assert [type(completion.error) for completion in waiting] == [Timeout, Timeout]
     assert [completion.effect for completion in waiting] == ["no", "no"]
     done(cluster, renew(leader, A))

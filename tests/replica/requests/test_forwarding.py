@@ -23,6 +23,7 @@ from kvnode.errors import (
 from kvnode.ports import Done
 from kvnode.raft.types import Index, NodeId
 from kvnode.replica.codec import encode
+from kvnode.replica.lifecycle import Event
 from kvnode.replica.requests.forwarding import (
     LONG_REQUESTS_MAX,
     READ_REQUESTS_MAX,
@@ -416,7 +417,7 @@ def test_write_without_a_result_is_not_retried_forever() -> None:
     """Otherwise its client would wait forever, and its idempotency key would eventually expire."""
     cluster = Cluster(3).found()
     leader = cluster.led_by(0)
-    leader.replica.applier.loading = True
+    leader.replica.node.life.handle(Event.BEGIN_LOAD)
     last = leader.replica.raft.log.last_index
     waiting = []
     for number in range(5):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from kvnode.errors import DiskNearlyFull, Overloaded
+from kvnode.replica.lifecycle import Event
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
 from tests.support.cluster import Cluster, Completion
 
@@ -84,7 +85,7 @@ def test_write_callback_is_never_called_synchronously() -> None:
     cluster.fill(node)
     completion = node.write(b"k")
     assert completion.calls == 0
-    node.replica.stopped = True
+    node.replica.node.life.handle(Event.STOP)
     late = node.read()
     assert late.calls == 0
     cluster.run(0.01)

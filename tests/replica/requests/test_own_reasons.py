@@ -7,6 +7,7 @@ from yarl import URL
 from kvnode.client.failures import error_from_response
 from kvnode.errors import NoLeader
 from kvnode.http.errors import error_response
+from kvnode.replica.lifecycle import Event
 from tests.support.cluster import Cluster, Completion, Machine
 
 
@@ -32,7 +33,8 @@ def test_node_without_its_data_reports_that() -> None:
     cluster = Cluster(3).found()
     cluster.led_by(0)
     late = cluster.machines[1]
-    late.replica.store.is_discarded = True
+    for event in (Event.BEGIN_LOAD, Event.DISCARD):
+        late.replica.node.life.handle(event)
     (message,) = messages(cluster, late, renews=False)  # a renewal needs no local data
     assert message.startswith("this node has discarded its data")
 

@@ -10,6 +10,7 @@ from kvnode.errors import KvnodeError, MembershipRefused, NotLeader, RemoteProto
 from kvnode.feature_levels import LEVEL
 from kvnode.ports import Hello
 from kvnode.raft.types import NodeId
+from kvnode.replica.lifecycle import Event
 from kvnode.replica.requests.service import FOR_MEMBERS
 from tests.support.cluster import Cluster, Completion
 
@@ -115,7 +116,7 @@ def test_transfer_without_a_target_picks_another_voter(cluster: Cluster, payload
 
 
 def test_stopped_node_rejects_requests(cluster: Cluster) -> None:
-    cluster.machines[0].replica.stopped = True
+    cluster.machines[0].replica.node.life.handle(Event.STOP)
     completion = Completion()
     cluster.machines[1].transport.request(NodeId("n0"), "who", None, 1.0, completion)
     cluster.until(lambda: completion.calls)

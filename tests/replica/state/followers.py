@@ -36,7 +36,7 @@ def caught_up(leader: Machine, late: Machine) -> bool:
     return (
         late.replica.store.applied_index == leader.replica.store.applied_index
         and late.replica.store.digest == leader.replica.store.digest
-        and not late.replica.applier.loading
+        and not late.replica.node.life.is_loading
     )
 
 

@@ -7,6 +7,7 @@ import pytest
 from kvnode.errors import KvnodeError, Overloaded, Timeout
 from kvnode.raft.types import Index, SnapshotMeta
 from kvnode.replica.facade import Consistency
+from kvnode.replica.lifecycle import Event
 from kvnode.store import store as store_module
 from kvnode.store.commands.kv import KvDeleteTree
 from kvnode.store.commands.kv_extra import KvCopy
@@ -118,12 +119,12 @@ def test_nothing_is_applied_while_a_snapshot_replaces_the_store() -> None:
     cluster, leader = start_cluster()
     begin(cluster, leader)
     follower = cluster.machines[1].replica
-    follower.applier.loading = True
+    follower.node.life.handle(Event.BEGIN_LOAD)
     release(cluster)
     cluster.until(lambda: not leader.replica.store.count())
     cluster.run(1.0)
     assert follower.store.count() == 9
-    follower.applier.loading = False
+    follower.node.life.handle(Event.END_LOAD)
     follower.wake()
     cluster.until(lambda: not follower.store.count())
     assert_identical(cluster)
@@ -149,11 +150,11 @@ def test_snapshot_abandons_the_entries_in_progress() -> None:
         receiver.chunk(hello, chunk, lambda _error: None)
     receiver.end(hello, True, lambda _error: None)
     assert victim.replica.applier.is_busy
-    cluster.until(lambda: not victim.replica.applier.loading)
+    cluster.until(lambda: not victim.replica.node.life.is_loading)
     victim.worker.held = in_progress
     cluster.network.heal()
     release(cluster)
-    cluster.until(lambda: not victim.replica.applier.loading)
+    cluster.until(lambda: not victim.replica.node.life.is_loading)
     assert not victim.replica.applier.is_busy
     assert list_keys(victim.replica.store) == [b"after"]
     assert_identical(cluster)

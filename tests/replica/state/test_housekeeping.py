@@ -8,6 +8,7 @@ import pytest
 
 from kvnode.errors import DiskFailed, Overloaded
 from kvnode.raft.types import Index
+from kvnode.replica.lifecycle import Event
 from kvnode.store.commands.kv import KvDelete
 from kvnode.store.store import Store
 from tests.store.memory import MemoryEngine
@@ -155,7 +156,7 @@ def test_nothing_is_compacted_while_a_snapshot_is_loaded() -> None:
     node.worker.hold = True
     fill(cluster, node, 40)
     cluster.until(lambda: len(node.worker.held))
-    node.replica.applier.loading = True
+    node.replica.node.life.handle(Event.BEGIN_LOAD)
     node.worker.release()
     assert node.replica.raft.log.base.index == 0
     node.worker.hold = False

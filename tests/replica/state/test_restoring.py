@@ -10,6 +10,7 @@ import pytest
 from kvnode.errors import DiskFull, DiskNearlyFull, KvnodeError
 from kvnode.raft.types import Index, LogId, SnapshotMeta
 from kvnode.replica.facade import Consistency
+from kvnode.replica.lifecycle import Event
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.commands.kv import KvSet
@@ -49,7 +50,7 @@ def submit(cluster: Cluster, machine: Machine, commands: list[Command]) -> list[
 
 def restored(machine: Machine) -> bool:
     store = machine.replica.store
-    return store.get(b"new/00") is not None and not machine.replica.applier.is_replacing_store
+    return store.get(b"new/00") is not None and machine.replica.node.life.may_apply
 
 
 def old(machine: Machine) -> bool:
@@ -90,7 +91,7 @@ def begin(cluster: Cluster, leader: Machine, finish: RestoreFinish) -> Completio
     for machine in cluster.machines:
         machine.worker.hold = True
     completion = leader.submit(finish)
-    cluster.until(lambda: all(m.replica.applier.rebuilding for m in cluster.machines))
+    cluster.until(lambda: all(m.replica.node.life.is_restoring for m in cluster.machines))
     return completion
 
 
@@ -312,7 +313,7 @@ def test_half_prepared_engine_is_not_used_for_the_new_state() -> None:
     rows = [key_row(b"new/%02d" % number) for number in range(LOAD_ROWS_MAX + 50)]
     rows.sort()
     assert submit(cluster, leader, pieces(rows, len(rows))) == [True, True]
-    cluster.until(lambda: victim.replica.applier.rebuilding)
+    cluster.until(lambda: victim.replica.node.life.is_restoring)
     victim.worker.hold = False
     victim.worker.release()
     cluster.until(lambda: all(map(restored, cluster.machines)))
@@ -431,13 +432,13 @@ def test_snapshot_that_completes_during_a_rebuild_is_rejected() -> None:
     last = LogId(Index(log.last_index + 50), follower.replica.raft.term)
     meta = SnapshotMeta(last, log.membership_at(log.commit_index))
     assert receiver.begin(hello, follower.replica.raft.term, meta)
-    follower.replica.applier.rebuilding = True
+    follower.replica.node.life.handle(Event.BEGIN_RESTORE)
     received: list[KvnodeError | None] = []
     receiver.end(hello, True, received.append)
     cluster.run(0.2)
     assert len(received) == 1
     assert received[0] is not None
-    assert not follower.replica.applier.loading
+    assert not follower.replica.node.life.is_loading
     assert not receiver.begin(hello, follower.replica.raft.term, meta), "no new stream is accepted"
 
 
@@ -566,7 +567,7 @@ def test_move_of_deferred_keys_pauses_for_space_and_survives_a_crash(then: str) 
     space = [100 * RESERVE]
 
     def free() -> int:
-        is_half_moved = follower.replica.applier.rebuilding and staged_pieces(follower) == 2
+        is_half_moved = follower.replica.node.life.is_restoring and staged_pieces(follower) == 2
         return 0 if is_half_moved and len(space) == 1 else space[0]
 
     cluster, leader, follower = tight(free)

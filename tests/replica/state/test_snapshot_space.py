@@ -116,7 +116,7 @@ def test_leader_ends_a_stream_that_fills_its_own_volume() -> None:
     assert "leader's volume filled up" in leader.events("snapshot_send_failed")[-1]["error"]
 
 
-@fails_with(intake._completing_read, "node.store.is_discarded", "False")
+@fails_with(intake._completing_read, "not node.life.has_data", "False")
 def test_node_without_a_state_serves_no_requests() -> None:
     cluster, _, late = discarded()
     stale = Completion()
@@ -129,7 +129,7 @@ def test_node_without_a_state_serves_no_requests() -> None:
         late.replica.store.view()
 
 
-@fails_with(TransportListener.on_messages, " or node.store.is_discarded", "")
+@fails_with(TransportListener.on_messages, " or not node.life.has_data", "")
 def test_node_without_a_state_votes_but_acknowledges_no_entries() -> None:
     cluster, other, late = discarded()
     last = late.replica.raft.log.last

@@ -20,6 +20,7 @@ from kvnode.errors import (
 from kvnode.raft.messages import Heartbeat, InstallSnapshot
 from kvnode.raft.types import HardState, Index, LogId, Member, NodeId, SnapshotMeta, Term
 from kvnode.replica.facade import Consistency
+from kvnode.replica.lifecycle import Event
 from tests.replica.state.followers import behind, caught_up, store_snapshot
 from tests.support.cluster import Cluster, Completion, Machine
 
@@ -150,7 +151,7 @@ def test_snapshot_that_does_not_fit_is_dropped_without_stopping_the_node(
     assert len(leader.events("snapshot_needed")) - requested <= 6, "retries do not flood the log"
     assert cluster.world.now - began >= 2 * leader.settings.snapshot_pause_s
     assert late.fatal is None
-    assert not late.replica.applier.loading or step == "commit"
+    assert not late.replica.node.life.is_loading or step == "commit"
     completion = leader.write(b"more")
     cluster.until(lambda: completion.calls)
     assert completion.error is None
@@ -253,7 +254,7 @@ def test_a_dump_is_closed_exactly_once_however_the_stream_ends(
     cluster.network.heal()
     cluster.until(lambda: dumps.open)
     if trouble == "refused":
-        late.replica.applier.loading = True
+        late.replica.node.life.handle(Event.BEGIN_LOAD)
     if trouble == "cut":
         cluster.isolate(late)
     cluster.until(lambda: dumps.closed)
@@ -384,7 +385,7 @@ def test_snapshot_that_the_core_no_longer_needs_is_dropped(
     r.node.worker.release()
     r.cluster.run(0.1)
     assert completions == [None]
-    assert not r.node.replica.applier.loading
+    assert not r.node.replica.node.life.is_loading
     assert r.node.snapshots.complete() is None
     assert r.node.fatal is None
 
@@ -416,7 +417,7 @@ def test_writes_skipped_by_a_snapshot_have_an_unknown_outcome() -> None:
     n0.replica.commits.wait(raft.log.last, 100.0, lambda e: committed(None, e))
     term = Term(raft.term + 1)
     meta = SnapshotMeta(LogId(Index(50), term), raft.membership)
-    n0.replica.applier.loading = True
+    n0.replica.node.life.handle(Event.BEGIN_LOAD)
     n0.replica.step_snapshot(InstallSnapshot(NodeId("n1"), raft.id, term, meta))
     assert completion.effect == "unknown"
     assert committed.effect == "unknown"
