@@ -14,6 +14,7 @@ Modules:
 
 - ``facade``: the interface for callers. ``replica``: builds the components and runs their periodic jobs.
 - ``node``: the context that all components share. ``driver``: the Raft loop.
+- ``lifecycle``: the states of the node, and their transitions. ``methods``: the declaration of peer methods.
 - ``listener``: events from the transport. ``codec``: the encoding of commands and results.
 - ``watches``: change notifications. ``isolation``, ``last_contact``: loss of contact with the leader.
 - ``lease``: lease-based reads. ``status``, ``pods``: the status of this node and of its peers.

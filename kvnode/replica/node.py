@@ -23,6 +23,7 @@ from kvnode.ports import IdentityStore, Journal, LogBase, Scheduler, Transport, 
 from kvnode.raft import RaftConfig, RawNode
 from kvnode.raft.types import Entry, HardState, Index, Member, NodeId, Role
 from kvnode.replica.lifecycle import Event, Lifecycle
+from kvnode.replica.methods import Handler, PeerMethod
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.scheduling import budget_table
 from kvnode.scheduling.budget import TimeBudget
@@ -90,6 +91,7 @@ class NodeContext:
         """The corruption that the scrubber has found in this node's files (RC-82), or empty."""
         self.report: Callable[[], dict[str, object]] = dict
         """Returns the fields of ``PodStatus`` that the node reports about itself. Set by the agent."""
+        self.handlers: dict[str, Handler] = {}
         self.is_cycle_due = False
         self._budget = TimeBudget(budget_table.STORE_S, scheduler)
 
@@ -127,6 +129,10 @@ class NodeContext:
     def stopped(self) -> bool:
         """Whether the node has stopped processing input. Every callback checks this."""
         return self.life.is_stopped
+
+    def serve(self, method: PeerMethod, handler: Handler) -> None:
+        """Register the handler of a method that peers can call."""
+        self.handlers[method.name] = handler
 
     def wake(self) -> None:
         """Schedule a driver cycle, unless one is already scheduled."""

@@ -12,7 +12,7 @@ import errno
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from kvnode.errors import KvnodeError, PeerUnreachable, RemoteProtocolError, Timeout
 from kvnode.feature_levels import version_of
@@ -22,8 +22,8 @@ from kvnode.raft.types import Membership, NodeId
 from kvnode.replica.facade import Consistency, PodStatus, PodValue, ReadView, ServerHealth
 from kvnode.replica.membership.addresses import AddressBook
 from kvnode.replica.membership.autopilot import decode_health
+from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
-from kvnode.replica.requests.service import LEVELS
 from kvnode.wire_limits import ADDRESSES_MAX
 
 QUERY_TIMEOUT_S = 1.0
@@ -36,6 +36,27 @@ UNREACHABLE = PodStatus(
     address="", reachable=False, error="", name="", node_id="", cluster_id="", role="", term=0,
     applied_index=0, lag=0, keys=0, digest_index=0, digest="",
 )  # fmt: skip
+
+POD: Final = PeerMethod("pod", Audience.OTHER_CLUSTERS)
+REPORT: Final = PeerMethod("report", Audience.OTHER_CLUSTERS, level=2)
+VALUE: Final = PeerMethod("value", Audience.MEMBERS, bytes, level=1)
+
+
+def serve_peers(node: NodeContext, read: Callable[[Consistency, Done[ReadView]], None]) -> None:
+    """Respond to the queries that this module sends from other nodes."""
+
+    def serve_pod(_sender: Hello, _payload: None, done: Done[Any]) -> None:
+        read(Consistency.STALE, lambda _view, _error: done(describe(node), None))
+
+    def serve_value(_sender: Hello, key: bytes, done: Done[Any]) -> None:
+        read(
+            Consistency.STALE,
+            lambda _view, error: done(None if error else value_of(node, key), error),
+        )
+
+    node.serve(POD, serve_pod)
+    node.serve(REPORT, lambda _sender, _payload, done: done(node.report(), None))
+    node.serve(VALUE, serve_value)
 
 
 def describe(node: NodeContext) -> list[Any]:
@@ -96,7 +117,7 @@ def query(
             continue
         node.transport.request_address(
             address,
-            "pod",
+            POD.name,
             None,
             QUERY_TIMEOUT_S,
             partial(on_status, address),
@@ -208,7 +229,7 @@ def _compare(node: NodeContext, rows: list[PodStatus], done: Done[list[PodStatus
     newest = max(row.applied_index for row in ours)
     digests: dict[str, str] = {}
     reports: dict[str, Any] = {own_address: node.report()}
-    reporting = [row for row in unique[1:] if row.cluster_id and row.level >= LEVELS["report"]]
+    reporting = [row for row in unique[1:] if row.cluster_id and row.level >= REPORT.level]
     expected = len(reports) + len(reporting)
 
     def finish_if_complete() -> None:
@@ -231,7 +252,7 @@ def _compare(node: NodeContext, rows: list[PodStatus], done: Done[list[PodStatus
 
     for row in reporting:
         node.transport.request_address(
-            row.address, "report", None, QUERY_TIMEOUT_S, partial(on_report, row.address)
+            row.address, REPORT.name, None, QUERY_TIMEOUT_S, partial(on_report, row.address)
         )
     for row in ours:
         if row.node_id == node.raft.id:
@@ -289,14 +310,14 @@ def query_values(
             elif pod.node_id == node.raft.id:
                 own = (node.transport.hello, value_of(node, key))
                 node.scheduler.call_soon(on_response, pod.address, own, None)
-            elif pod.level < LEVELS["value"]:
+            elif pod.level < VALUE.level:
                 error = PeerUnreachable(
                     f"kvnode {pod.version} does not support this query", took_effect="no"
                 )
                 node.scheduler.call_soon(on_response, pod.address, None, error)
             else:
                 node.transport.request_address(
-                    pod.address, "value", key, QUERY_TIMEOUT_S, partial(on_response, pod.address)
+                    pod.address, VALUE.name, key, QUERY_TIMEOUT_S, partial(on_response, pod.address)
                 )
 
     query_pods(addresses, on_pods)

@@ -15,7 +15,6 @@ from typing import Any
 from kvnode.errors import MustStop
 from kvnode.ports import (
     Done,
-    Hello,
     IdentityStore,
     Journal,
     LogBase,
@@ -45,7 +44,7 @@ from kvnode.replica.clocks.renewals import Renewals
 from kvnode.replica.clocks.sessions import SessionManager
 from kvnode.replica.clocks.wall_clock import WallClock
 from kvnode.replica.driver import Driver
-from kvnode.replica.facade import Consistency, Status
+from kvnode.replica.facade import Status
 from kvnode.replica.isolation import LEADERLESS_MS, Isolation
 from kvnode.replica.last_contact import LeaderContact
 from kvnode.replica.lease import LeaderLease
@@ -65,7 +64,7 @@ from kvnode.replica.membership.manager import MembershipManager
 from kvnode.replica.membership.manual_joins import ManualJoins
 from kvnode.replica.membership.outage import OutageReport
 from kvnode.replica.membership.parameters import autopilot_configuration
-from kvnode.replica.membership.peers import PeerFinder, serve_where
+from kvnode.replica.membership.peers import PeerFinder
 from kvnode.replica.membership.quorum_check import QuorumCheck
 from kvnode.replica.membership.removal import Removal
 from kvnode.replica.membership.rivals import RivalSearch
@@ -76,12 +75,12 @@ from kvnode.replica.membership.supersession import Supersession
 from kvnode.replica.membership.upgrade import Upgrade
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.dispatcher import Dispatcher
-from kvnode.replica.requests.forwarding import Forwarder, serve_writes
+from kvnode.replica.requests.forwarding import WRITE, Forwarder, serve_writes
 from kvnode.replica.requests.intake import Intake
 from kvnode.replica.requests.large_deletions import LargeDeletions
 from kvnode.replica.requests.pending import PendingRequests
 from kvnode.replica.requests.precomputer import Precomputer
-from kvnode.replica.requests.service import Method, PeerService
+from kvnode.replica.requests.service import PeerService
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.replica.state.applier import Applier
 from kvnode.replica.state.digest_check import DigestChecker
@@ -90,7 +89,8 @@ from kvnode.replica.state.fork_check import ForkCheck
 from kvnode.replica.state.history import HistoryTrimmer
 from kvnode.replica.state.housekeeping import Housekeeper
 from kvnode.replica.state.recovery import recover
-from kvnode.replica.state.restoring import Restorer, await_staged, serve_fits
+from kvnode.replica.state.restore_readiness import RestoreReadiness
+from kvnode.replica.state.restoring import Restorer
 from kvnode.replica.state.scrubber import Scrubber
 from kvnode.replica.state.snapshot_receiver import SnapshotReceiver
 from kvnode.replica.state.snapshot_sender import SnapshotSender
@@ -409,7 +409,9 @@ class Replica:
     def _connect_transport(self, node: NodeContext) -> None:
         """Route the messages and requests of peers to the components that handle them."""
         transport = node.transport
-        self.service = PeerService(node, self._methods())
+        node.serve(WRITE, partial(serve_writes, self.intake, node.settings.command_bytes_max))
+        pods.serve_peers(node, self.intake.read)
+        self.service = PeerService(node)
         transport.handler = TransportListener(
             node,
             self.contact,
@@ -442,51 +444,15 @@ class Replica:
         self.read, self.read_now = self.intake.read, self.intake.read_now
         self.pods = partial(pods.query, node, self.book, self.read)
         self.pod_values = partial(pods.query_values, node, self.pods)
-        self.await_restore_prepared = partial(
-            await_staged, node, self._when_restore_prepared, self.book.hello_of
-        )
+        self.await_restore_prepared = RestoreReadiness(
+            node, self.intake, self.restorer, self.housekeeper, self.book.hello_of
+        ).await_members
         self.stop = self.departure.begin
         self.renew_session = self.renewals.renew
         self.request_upgrade_status, self.finalize_upgrade = (
             self.upgrade.query,
             self.upgrade.finalize,
         )
-
-    def _methods(self) -> dict[str, Method]:
-        """Return the handler of each method that peers can call."""
-        return {
-            "who": self.formation.serve_who,
-            "pledge": self.formation.serve_pledge,
-            "invite": self.manual_joins.serve_invite,
-            "join": self.admission.serve_join,
-            "join_hop": self.admission.serve_join_hop,
-            "where": partial(serve_where, self.book),
-            "write": partial(serve_writes, self.intake, self.node.settings.command_bytes_max),
-            "read_index": self.intake.serve_read_index,
-            "lead": self.intake.serve_lead,
-            "renew": self.renewals.serve_renew,
-            "transfer": self.leadership.serve_transfer,
-            "remove": self.membership_manager.serve_remove,
-            "force_leave": self.membership_manager.serve_force_leave,
-            "health": self.autopilot.serve_health,
-            "upgrade": self.upgrade.serve_upgrade,
-            "pod": self._serve_pod,
-            "value": self._serve_value,
-            "report": self._serve_report,
-            "time": self.wall_clock.serve_time,
-            "digest": self.digest_checker.serve_digest,
-            "diverged": self.digest_checker.serve_diverged,
-            "offer_snapshot": self.snapshot_space.serve_offer,
-            "request_snapshot": self.sender.serve_request,
-            "restore_fits": partial(serve_fits, self.await_restore_prepared),
-            "has_entry": self.forks.serve_has_entry,
-            "standing": self.rivals.serve_standing,
-            "superseded": self.supersession.serve_superseded,
-            "has_room": self.step_down_monitor.serve_has_space,
-            "prepare": self.precomputer.serve_prepare,
-            "prepare_command": self.precomputer.serve_prepare_command,
-            "restore_prepared": lambda _sender, _payload, done: self._when_restore_prepared(done),
-        }
 
     # -- the node's state, for the agent, the HTTP API and the simulator ---------------------------
 
@@ -725,29 +691,6 @@ class Replica:
         self.isolation.update(is_behind or self.contact.lost_ms() >= LEADERLESS_MS)
 
     # -- callbacks that involve several components --------------------------------------------------
-
-    def _when_restore_prepared(self, done: Done[Any]) -> None:
-        """Call ``done`` once this node has applied and prepared every acknowledged piece of a restore."""
-
-        def applied(_view: object, _error: object) -> None:
-            # Pieces can outgrow the log's limit long before the next round of housekeeping.
-            self.housekeeper.compact_log(self.node.scheduler.time())
-            self.restorer.when_prepared(done)
-
-        self.read(Consistency.CONSISTENT, applied)
-
-    def _serve_pod(self, _sender: Hello, _payload: Any, done: Done[Any]) -> None:
-        self.read(Consistency.STALE, lambda _view, _error: done(pods.describe(self.node), None))
-
-    def _serve_report(self, _sender: Hello, _payload: Any, done: Done[Any]) -> None:
-        done(self.node.report(), None)
-
-    def _serve_value(self, _sender: Hello, payload: Any, done: Done[Any]) -> None:
-        key = payload if type(payload) is bytes else b""
-        self.read(
-            Consistency.STALE,
-            lambda _view, error: done(None if error else pods.value_of(self.node, key), error),
-        )
 
     def _session_changed(self, index: int, session_id: str, session: Session | None) -> None:
         self.session_watches.changed(index, session_id.encode(), not session_id)

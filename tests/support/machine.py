@@ -305,6 +305,13 @@ class Machine:
         self.replica.write(command, completion)
         return completion
 
+    def serve(self, sender: Hello, method: str, payload: Any) -> Completion:
+        """Handle a peer's request, without a network."""
+        done = Completion()
+        reply, fail = partial(done, error=None), partial(done, None)
+        self.transport.handler.on_request(sender, method, payload, reply, fail)
+        return done
+
     def read(self) -> Completion:
         completion = Completion()
         self.replica.read(Consistency.CONSISTENT, completion)

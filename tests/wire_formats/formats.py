@@ -21,6 +21,7 @@ import kvnode.store
 from kvnode import feature_levels
 from kvnode.raft import messages
 from kvnode.raft.types import EntryKind
+from kvnode.replica.methods import METHODS
 from kvnode.replica.requests import service
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.permissions import Access
@@ -157,8 +158,8 @@ def found() -> list[str]:
         lines.add((level, f"message {tag} {kind.__name__} {fields}"))
     lines.update(enumerated(EntryKind))
     lines.update(enumerated(handshake.Lane))
-    methods = {*service.FOR_ANY_NODE, *service.FOR_MEMBERS, *service.LEVELS}
-    lines.update((level_in(service, name), f"method {name}") for name in methods)
+    levels = {name: method.level for name, method in METHODS.items()} | service.LEVELS
+    lines.update((level, f"method {name}") for name, level in levels.items())
     return [
         f"{level} {text}" for level, text in sorted((at, as_listed(text)) for at, text in lines)
     ]

@@ -38,12 +38,13 @@ from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index
 from kvnode.replica.clocks.ending_sessions import EndingSessions
 from kvnode.replica.clocks.leader_clock import LeaderClock
+from kvnode.replica.methods import Audience, PeerMethod, array_of
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.batching import Arrivals
 from kvnode.store.commands.base import check_command
 from kvnode.store.commands.sessions import SessionCreate
 from kvnode.store.encoding.records import Session
-from kvnode.store.encoding.validation import is_session_id
+from kvnode.store.encoding.validation import SessionId, is_session_id
 from kvnode.wire_limits import ARRAY_LEN_MAX
 
 RENEWALS_PER_REQUEST_MAX: Final = 256
@@ -78,6 +79,11 @@ class _Confirmed(NamedTuple):
     deadline: float
 
 
+RENEW: Final = PeerMethod(
+    "renew", Audience.MEMBERS, array_of(SessionId, 1, RENEWALS_PER_REQUEST_MAX)
+)
+
+
 class Renewals:
     """The pending renewals of this node's clients and peers."""
 
@@ -110,6 +116,7 @@ class Renewals:
         """The number of batches in flight."""
         self._sent = 0
         """The number of renewals in those batches."""
+        node.serve(RENEW, self.serve_renew)
 
     @property
     def count(self) -> int:
@@ -156,21 +163,15 @@ class Renewals:
                 self._renew_confirmed(ids, done)
             else:
                 timeout_s = node.settings.read_index_timeout_s
-                node.transport.request(leader, "renew", ids, timeout_s, done)
+                node.transport.request(leader, RENEW.name, ids, timeout_s, done)
 
-    def serve_renew(self, _sender: Hello, payload: Any, done: Done[Any]) -> None:
+    def serve_renew(self, _sender: Hello, ids: tuple[str, ...], done: Done[Any]) -> None:
         """Serve renewals that a peer has forwarded. They are never forwarded again (RC-59)."""
-        if (
-            not isinstance(payload, (list, tuple))
-            or not 0 < len(payload) <= RENEWALS_PER_REQUEST_MAX
-            or not all(map(is_session_id, payload))
-        ):
-            done(None, RemoteProtocolError("forwarded renewals are malformed"))
-        elif not self._node.is_leader:
+        if not self._node.is_leader:
             done(None, NotLeader(self._node.raft.leader_id))
         else:
             self._renew_confirmed(
-                list(payload), lambda found, error: done(_encode_for_peer(found), error)
+                list(ids), lambda found, error: done(_encode_for_peer(found), error)
             )
 
     def _renew_confirmed(self, ids: list[str], done: Done[Any]) -> None:

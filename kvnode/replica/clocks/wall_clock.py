@@ -15,8 +15,8 @@ from typing import Any, Final
 from kvnode.errors import KvnodeError
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import NodeId
+from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
-from kvnode.replica.requests.service import LEVELS
 
 INTERVAL_S: Final = 10.0
 ROUND_TRIP_MAX_S: Final = 1.0
@@ -26,6 +26,8 @@ SKEW_MAX_S: Final = 5.0
 _READINGS_AGE_MAX_S: Final = 3 * INTERVAL_S
 _TIME_MAX: Final = 1e11
 """Limits a peer's time to the range of ``datetime``."""
+
+TIME: Final = PeerMethod("time", Audience.MEMBERS, level=3)
 
 
 class WallClock:
@@ -52,6 +54,7 @@ class WallClock:
         """The monotonic time at which the process started or the local clock last jumped."""
         self._offset = local() - self._steady_since
         self._was_skewed = False
+        node.serve(TIME, self.serve_time)
 
     def time(self) -> float:
         """Return the Unix time: the local clock's, unless the other clocks show that it is wrong."""
@@ -130,7 +133,7 @@ class WallClock:
                 self._log_change()
 
         for peer in peers:
-            node.transport.request(peer, "time", None, ROUND_TRIP_MAX_S, on_response)
+            node.transport.request(peer, TIME.name, None, ROUND_TRIP_MAX_S, on_response)
 
     def _peers(self) -> list[NodeId]:
         """Return the connected voters that report their time, plus other members if there are too few."""
@@ -140,7 +143,7 @@ class WallClock:
             for peer in membership.nodes()
             if connected.get(peer)
             and (hello := self._hello_of(peer)) is not None
-            and hello.level >= LEVELS["time"]
+            and hello.level >= TIME.level
         ]
         voters = [peer for peer in peers if peer in membership.voters]
         others = [peer for peer in peers if peer not in membership.voters]
@@ -153,6 +156,6 @@ class WallClock:
             event = "clock_skewed" if is_skewed else "clock_synchronized"
             self._node.trace(event, {"seconds": round(self.skew_s, 1)})
 
-    def serve_time(self, _sender: Hello, _payload: Any, done: Done[Any]) -> None:
+    def serve_time(self, _sender: Hello, _payload: None, done: Done[Any]) -> None:
         """Respond with the uncorrected local time, so that every reading is independent."""
         done(float(self.local()), None)

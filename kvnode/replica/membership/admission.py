@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
 from kvnode.errors import MembershipRefused, NotLeader, RemoteProtocolError
 from kvnode.feature_levels import version_too_old_message
@@ -12,18 +12,27 @@ from kvnode.replica.membership.addresses import AddressBook
 from kvnode.replica.membership.leadership import Leadership
 from kvnode.replica.membership.manager import MembershipManager
 from kvnode.replica.membership.upgrade import Upgrade
+from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.service import LEVELS
 
+_Text = Annotated[str, lambda text: 0 < len(text) <= 512]
+
 
 class _JoinRequest(NamedTuple):
-    """A node that requests to join."""
+    """A node that requests to join. Only a forwarding follower appends the last two fields."""
 
-    member: Member
-    read_replica: bool
+    node_id: _Text
+    name: _Text
+    address: _Text
+    read_replica: bool = False
     level: int = 0
     """The highest feature level that the node supports, from its ``Hello``."""
     version: str = ""
+
+
+JOIN: Final = PeerMethod("join", Audience.NEWCOMERS, _JoinRequest)
+JOIN_HOP: Final = PeerMethod("join_hop", Audience.MEMBERS, _JoinRequest)
 
 
 class Admission:
@@ -42,69 +51,45 @@ class Admission:
         self._leadership = leadership
         self._manager = manager
         self._upgrade = upgrade
+        node.serve(JOIN, self.serve_join)
+        node.serve(JOIN_HOP, self.serve_join_hop)
 
-    def serve_join(self, sender: Hello, payload: Any, done: Done[Any]) -> None:
+    def serve_join(self, sender: Hello, request: _JoinRequest, done: Done[Any]) -> None:
         """Handle a join request sent by the joining node itself."""
         node = self._node
-        request = _parse(payload)
-        if request is None or request.member[:2] != (sender.node_id, sender.name):
+        if (request.node_id, request.name) != (sender.node_id, sender.name):
             done(None, RemoteProtocolError("malformed join request"))
             return
         request = request._replace(level=sender.level, version=sender.version)
         if not node.cluster_id:
             done(None, NotLeader(None))
-        elif self._is_member(request.member.node_id):
+        elif self._is_member(sender.node_id):
             # Respond without the leader: the cluster may need this node's vote to elect one.
             done(node.raft.id, None)
         elif node.is_leader:
             self._admit(request, done)
         else:
             leader = self._book.hello_of(node.raft.leader_id or node.raft.id)
-            forwarded = list(payload)
+            forwarded = list(request[: 4 if request.read_replica else 3])
             if leader is not None and leader.level >= LEVELS["join_hop with a version"]:
-                forwarded = [*request.member, *request[1:]]
-            self._leadership.request("join_hop", forwarded, done)
+                forwarded = list(request)
+            self._leadership.request(JOIN_HOP.name, forwarded, done)
 
-    def serve_join_hop(self, _sender: Hello, payload: Any, done: Done[Any]) -> None:
+    def serve_join_hop(self, _sender: Hello, request: _JoinRequest, done: Done[Any]) -> None:
         """Handle a join request forwarded by a follower."""
-        request = _parse(payload)
-        if request is None:
-            done(None, RemoteProtocolError("malformed join request"))
-        else:
-            self._admit(request, done)
+        self._admit(request, done)
 
     def _admit(self, request: _JoinRequest, done: Done[Any]) -> None:
         level = self._upgrade.level_needed()
         if request.level < level:
-            message = version_too_old_message(request.member.name, request.version, level)
+            message = version_too_old_message(request.name, request.version, level)
             done(None, MembershipRefused(message))
         else:
-            self._manager.admit(request.member, done, read_replica=request.read_replica)
+            member = Member(NodeId(request.node_id), request.name, request.address)
+            self._manager.admit(member, done, read_replica=request.read_replica)
 
     def _is_member(self, node_id: NodeId) -> bool:
         """Whether a node is in the committed membership or in the bootstrap entry."""
         log = self._node.raft.log
         settled = max(log.commit_index, Index(min(1, log.last_index)))
         return log.membership_at(settled).member(node_id) is not None
-
-
-def _parse(payload: Any) -> _JoinRequest | None:
-    """Parse a join request, or return None if it is malformed.
-
-    The payload is ``[id, name, address]``, followed by ``True`` for a read replica. A forwarding
-    follower may instead append ``[read_replica, level, version]``.
-    """
-    match payload:
-        case (str(node_id), str(name), str(address), *rest) if all(
-            0 < len(message) <= 512 for message in (node_id, name, address)
-        ):
-            member = Member(NodeId(node_id), name, address)
-        case _:
-            return None
-    match rest:
-        case [] | [True]:
-            return _JoinRequest(member, bool(rest))
-        case [bool(read_replica), int(level), str(version)]:
-            return _JoinRequest(member, read_replica, level, version)
-        case _:
-            return None

@@ -17,7 +17,7 @@ data itself: the removed minority could not serve requests anyway, and it rejoin
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from kvnode.errors import KvnodeError, RemoteProtocolError
 from kvnode.ports import Done, Hello
@@ -29,8 +29,11 @@ from kvnode.replica.membership.leadership import Leadership
 from kvnode.replica.membership.manager import MembershipManager
 from kvnode.replica.membership.parameters import NS, autopilot_configuration
 from kvnode.replica.membership.scaling import Scaling
+from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 from kvnode.store.commands.cluster import AutopilotConfiguration
+
+HEALTH: Final = PeerMethod("health", Audience.MEMBERS_OF_LEADER)
 
 
 class Autopilot:
@@ -53,6 +56,7 @@ class Autopilot:
         """For each member, whether it is healthy and the monotonic time when that last changed."""
         self._silent: dict[NodeId, float] = {}
         self._removing = False
+        node.serve(HEALTH, self.serve_health)
 
     # -- periodic work --------------------------------------------------------------------------------
 
@@ -129,9 +133,9 @@ class Autopilot:
             except RemoteProtocolError as failure:
                 done(None, failure)
 
-        self._leadership.request("health", None, on_response)
+        self._leadership.request(HEALTH.name, None, on_response)
 
-    def serve_health(self, _sender: Hello, _payload: Any, done: Done[Any]) -> None:
+    def serve_health(self, _sender: Hello, _payload: None, done: Done[Any]) -> None:
         """Handle a member's request for the cluster's health."""
         done(encode_health(self.evaluate()), None)
 

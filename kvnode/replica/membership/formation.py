@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from kvnode.errors import KvnodeError, MembershipRefused
 from kvnode.ports import Done, Hello
@@ -33,8 +33,12 @@ from kvnode.replica.membership.bootstrap import (
 )
 from kvnode.replica.membership.manual_joins import QUERY_TIMEOUT_S, ManualJoins
 from kvnode.replica.membership.peers import PeerFinder, join_request, own_pledge
+from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 from kvnode.wire_limits import ADDRESSES_MAX
+
+WHO: Final = PeerMethod("who", Audience.NEWCOMERS)
+PLEDGE: Final = PeerMethod("pledge", Audience.NEWCOMERS, str | None)
 
 
 class Formation:
@@ -80,6 +84,8 @@ class Formation:
         """Total number of identity writes started."""
         self.reason = "looking for peers"
         """The reason that the node is waiting, as a message for operators."""
+        node.serve(WHO, self.serve_who)
+        node.serve(PLEDGE, self.serve_pledge)
 
     def may_start_over(self, removed_by: str) -> bool:
         """Whether this node is empty and has no pledge to a cluster other than ``removed_by``.
@@ -165,7 +171,7 @@ class Formation:
 
         for address in wanted:
             self._node.transport.request_address(
-                address, "who", None, QUERY_TIMEOUT_S, partial(on_response, address)
+                address, WHO.name, None, QUERY_TIMEOUT_S, partial(on_response, address)
             )
 
     def _decide(self, responses: list[WhoResponse], queried: int) -> None:
@@ -230,7 +236,7 @@ class Formation:
         for member in others:
             self._node.transport.request_address(
                 member.address,
-                "pledge",
+                PLEDGE.name,
                 pledge.encode(),
                 QUERY_TIMEOUT_S,
                 partial(on_response, member.name),
@@ -245,15 +251,15 @@ class Formation:
             entries = first_entries(pledge.members, level)
             self._write_first(entries, lambda: self._adopt(pledge.cluster_id))
 
-    def serve_who(self, _sender: Hello, _payload: Any, done: Done[Any]) -> None:
+    def serve_who(self, _sender: Hello, _payload: None, done: Done[Any]) -> None:
         """Handle ``who``: report whether this node is empty and which cluster it has pledged to."""
         pledge = own_pledge(self._node)
         done([self._node.is_empty, pledge.cluster_id if pledge else ""], None)
 
-    def serve_pledge(self, sender: Hello, payload: Any, done: Done[Any]) -> None:
+    def serve_pledge(self, sender: Hello, text: str | None, done: Done[Any]) -> None:
         """Handle a request for this node's pledge. Responds with True only after the pledge is durable."""
         try:
-            pledge = Pledge.decode(payload) if isinstance(payload, str) else None
+            pledge = Pledge.decode(text) if text else None
         except ValueError:
             pledge = None
         expect = self._node.settings.bootstrap_expect

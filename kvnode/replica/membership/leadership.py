@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from kvnode.errors import MembershipRefused, NoLeader, NotLeader, Timeout
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import NodeId, Term
+from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
+
+TRANSFER: Final = PeerMethod("transfer", Audience.MEMBERS, str | None)
 
 
 class Leadership:
@@ -15,6 +18,7 @@ class Leadership:
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
+        node.serve(TRANSFER, self.serve_transfer)
 
     def request(self, method: str, payload: Any, done: Done[Any]) -> None:
         """Send a request from a follower to the leader. Fails with ``NoLeader`` if none is known."""
@@ -30,7 +34,7 @@ class Leadership:
         if self._node.is_leader:
             self.transfer_here(target, done)
         else:
-            self.request("transfer", target or "", done)
+            self.request(TRANSFER.name, target or "", done)
 
     def transfer_here(self, target: NodeId | None, done: Done[Any]) -> None:
         """Leader: transfer leadership, and call ``done`` with the new leader's id once it is known.
@@ -57,11 +61,9 @@ class Leadership:
         self._await_successor(raft.term, deadline, done)
         node.wake()
 
-    def serve_transfer(self, _sender: Hello, payload: Any, done: Done[Any]) -> None:
-        """Handle a member's transfer request. The payload is the target's id, or empty for the best
-        voter.
-        """
-        target = NodeId(payload) if isinstance(payload, str) and payload else None
+    def serve_transfer(self, _sender: Hello, target: NodeId | None, done: Done[Any]) -> None:
+        """Handle a member's transfer request. An empty target means the best voter."""
+        target = target or None
         self.transfer_here(target, done)
 
     def _await_successor(self, term: Term, deadline: float, done: Done[Any]) -> None:

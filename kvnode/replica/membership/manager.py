@@ -8,9 +8,9 @@ been unreachable for a long time (``autopilot``).
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final, NamedTuple
 
-from kvnode.errors import KvnodeError, MembershipRefused, NotLeader, RemoteProtocolError
+from kvnode.errors import KvnodeError, MembershipRefused, NotLeader
 from kvnode.ports import Done, Hello
 from kvnode.raft.quorum import has_majority
 from kvnode.raft.types import LogId, Member, Membership, NodeId, Role
@@ -18,10 +18,20 @@ from kvnode.replica.membership.commits import CommitWaiters
 from kvnode.replica.membership.leadership import Leadership
 from kvnode.replica.membership.parameters import NS, autopilot_configuration
 from kvnode.replica.membership.promotion import LearnerProgress
+from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 
 CHANGE_TIMEOUT_S = 5.0
 READMIT_S_MAX = 3600.0
+
+
+class _TemporaryRemoval(NamedTuple):
+    node_id: NodeId
+    readmit_s: int
+
+
+REMOVE: Final = PeerMethod("remove", Audience.MEMBERS, str | _TemporaryRemoval)
+FORCE_LEAVE: Final = PeerMethod("force_leave", Audience.MEMBERS_OF_LEADER, str)
 
 
 class MembershipManager:
@@ -35,6 +45,8 @@ class MembershipManager:
         self._rejections: dict[NodeId, str] = {}
         self._banned_since: dict[str, float] = {}
         """For each banned name, when this node learned of the ban."""
+        node.serve(REMOVE, self.serve_remove)
+        node.serve(FORCE_LEAVE, self.serve_force_leave)
 
     # -- periodic work ----------------------------------------------------------------------------
 
@@ -178,24 +190,21 @@ class MembershipManager:
             if error is not None:
                 done(None, error)
             else:
-                self._leadership.request("remove", payload, done)
+                self._leadership.request(REMOVE.name, payload, done)
 
         if not node.is_leader:
-            self._leadership.request("remove", payload, done)
+            self._leadership.request(REMOVE.name, payload, done)
         elif node_id == node.raft.id and len(node.raft.membership.voters) > 1:
             self._leadership.transfer_here(None, on_transferred)
         else:
             self.remove_here(node_id, done, readmit_s=readmit_s)
 
-    def serve_remove(self, _sender: Hello, payload: Any, done: Done[Any]) -> None:
-        """Handle a member's removal request. The payload is ``id`` or ``[id, readmit_s]``."""
-        match payload:
-            case str(node_id):
-                self.remove_here(NodeId(node_id), done)
-            case (str(node_id), int(readmit_s)):
-                self.remove_here(NodeId(node_id), done, readmit_s=readmit_s)
-            case _:
-                done(None, RemoteProtocolError("malformed removal request"))
+    def serve_remove(
+        self, _sender: Hello, request: str | _TemporaryRemoval, done: Done[Any]
+    ) -> None:
+        """Handle a member's request to remove the node with this ID."""
+        node_id, readmit_s = (NodeId(request), 0) if isinstance(request, str) else request
+        self.remove_here(node_id, done, readmit_s=readmit_s)
 
     def remove_here(self, node_id: NodeId, done: Done[Any], *, readmit_s: float = 0) -> None:
         """Leader: remove a member, and call ``done`` on commit, or immediately if it was already
@@ -273,7 +282,7 @@ class MembershipManager:
         """
         node, raft = self._node, self._node.raft
         if not node.is_leader:
-            self._leadership.request("force_leave", name, done)
+            self._leadership.request(FORCE_LEAVE.name, name, done)
             return
         found = [m.node_id for m in raft.membership.members if name in (m.name, m.node_id)]
         unreachable = [node_id for node_id in found if not raft.is_reachable(node_id)]
@@ -282,9 +291,9 @@ class MembershipManager:
         else:
             node.scheduler.call_soon(done, bool(found), None)
 
-    def serve_force_leave(self, _sender: Hello, payload: Any, done: Done[Any]) -> None:
+    def serve_force_leave(self, _sender: Hello, name: str, done: Done[Any]) -> None:
         """Handle a member's ``force_leave`` request."""
-        self.force_leave(str(payload), done)
+        self.force_leave(name, done)
 
     def _remove_all(self, node_ids: list[NodeId], done: Done[Any]) -> None:
         first, *rest = node_ids

@@ -7,12 +7,15 @@ from typing import Any, Final
 from kvnode.errors import BadRequest, KvnodeError
 from kvnode.net.addresses import parse_address, peer_address_for_serf
 from kvnode.ports import Done, Hello
+from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 
 ADDRESS_CHARACTERS_MAX: Final = 512
 MANUAL_JOINS_MAX: Final = 16
 """Only this many of the most recent addresses are kept."""
 QUERY_TIMEOUT_S: Final = 2.0
+
+INVITE: Final = PeerMethod("invite", Audience.NEWCOMERS)
 
 
 class ManualJoins:
@@ -21,6 +24,7 @@ class ManualJoins:
     def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._addresses: dict[str, None] = {}
+        node.serve(INVITE, self.serve_invite)
 
     @property
     def addresses(self) -> tuple[str, ...]:
@@ -35,7 +39,7 @@ class ManualJoins:
             while len(self._addresses) > MANUAL_JOINS_MAX:
                 del self._addresses[next(iter(self._addresses))]
 
-    def serve_invite(self, sender: Hello, _payload: Any, done: Done[Any]) -> None:
+    def serve_invite(self, sender: Hello, _payload: None, done: Done[Any]) -> None:
         """Handle ``invite``: look for a cluster at the sender's address too."""
         self.add(sender.address)
         done(True, None)
@@ -70,7 +74,7 @@ class ManualJoins:
             hello, _ = value
             if not hello.cluster_id:
                 transport.request_address(
-                    address, "invite", None, QUERY_TIMEOUT_S, lambda _value, _error: None
+                    address, INVITE.name, None, QUERY_TIMEOUT_S, lambda _value, _error: None
                 )
             done(hello.name, None)
 

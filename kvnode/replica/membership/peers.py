@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
-from kvnode.errors import KvnodeError, RemoteProtocolError
+from kvnode.errors import KvnodeError
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Membership, NodeId
 from kvnode.replica.membership.addresses import AddressBook
 from kvnode.replica.membership.bootstrap import Pledge
+from kvnode.replica.methods import Audience, PeerMethod, array_of
 from kvnode.replica.node import NodeContext
 
 WHERE_MAX = 64
 """Maximum number of nodes in one ``where`` request."""
 WHERE_TIMEOUT_S = 1.0
+
+WHERE: Final = PeerMethod("where", Audience.MEMBERS, array_of(str, 0, WHERE_MAX))
 
 
 class PeerFinder:
@@ -29,6 +32,7 @@ class PeerFinder:
         self._discovering = False
         self._next_search_at = 0.0
         self._peers: dict[NodeId, tuple[str, ...]] = {}
+        node.serve(WHERE, self.serve_where)
 
     def on_hello(self, hello: Hello) -> None:
         """Record a peer's ``Hello``, which may contain a new address."""
@@ -94,7 +98,12 @@ class PeerFinder:
 
         payload = [str(peer) for peer in missing[:WHERE_MAX]]
         target = node.rng.choice(connected)
-        node.transport.request(target, "where", payload, WHERE_TIMEOUT_S, on_response)
+        node.transport.request(target, WHERE.name, payload, WHERE_TIMEOUT_S, on_response)
+
+    def serve_where(self, _sender: Hello, nodes: tuple[NodeId, ...], done: Done[Any]) -> None:
+        """Respond with the ID, boot number and address of each requested node that is known."""
+        hellos = filter(None, map(self._book.hello_of, nodes))
+        done([[hello.node_id, hello.boot, hello.address] for hello in hellos], None)
 
     def refresh(self) -> None:
         """Pass the current peers and their candidate addresses to the transport."""
@@ -133,24 +142,6 @@ def join_request(node: NodeContext) -> list[Any]:
     """Return the payload of this node's join request; see ``admission``."""
     member: list[Any] = list(node.own_member())
     return [*member, True] if node.settings.read_replica else member
-
-
-def serve_where(book: AddressBook, _sender: Hello, payload: Any, done: Done[Any]) -> None:
-    """Handle ``where``: respond with the id, boot number and address of each requested node that is
-    known.
-    """
-    if (
-        not isinstance(payload, (list, tuple))
-        or len(payload) > WHERE_MAX
-        or not all(isinstance(node, str) for node in payload)
-    ):
-        done(None, RemoteProtocolError("malformed address request"))
-        return
-    hellos = [book.hello_of(NodeId(node)) for node in payload]
-    done(
-        [[hello.node_id, hello.boot, hello.address] for hello in hellos if hello is not None],
-        None,
-    )
 
 
 def _learn_addresses(book: AddressBook, queried: list[NodeId], response: Any) -> bool:

@@ -6,7 +6,7 @@ one of the other node. Logs only grow, so two leaders that decide concurrently d
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from kvnode.net.cluster_ids import is_related, is_successor
 
@@ -44,14 +44,6 @@ class Standing(NamedTuple):
     """The cluster was recovered, and the node has run at another address since. It may belong to a copy,
     and have taken over the address of a member.
     """
-
-    @staticmethod
-    def parse(payload: Any) -> Standing | None:
-        """Parse a peer's standing, or return None if it is malformed."""
-        types = (str, bool, bool, bool, bool, bool, bool, bool, int, int, bool, bool, bool, bool)
-        fields = payload[: len(types)] if isinstance(payload, (list, tuple)) else ()
-        is_valid = tuple(map(type, fields)) in (types, types[:-1])  # 0.4.0 sends no ``has_moved``
-        return Standing(*fields) if is_valid else None
 
     @property
     def is_serving_voter(self) -> bool:

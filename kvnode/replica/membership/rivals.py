@@ -19,6 +19,7 @@ from kvnode.replica.membership.addresses import AddressBook
 from kvnode.replica.membership.lag import LagMonitor
 from kvnode.replica.membership.precedence import Standing, must_yield
 from kvnode.replica.membership.supersession import Supersession
+from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.use import is_tentative, is_used
 
@@ -49,6 +50,9 @@ class _Caller(NamedTuple):
 
     name: str
     reported_until: float
+
+
+STANDING: Final = PeerMethod("standing", Audience.OTHER_CLUSTERS, Standing, level=3)
 
 
 class RivalSearch:
@@ -85,6 +89,7 @@ class RivalSearch:
         self._role = (False, False)
         """Whether this node was serving, and whether it was in charge, at the start of the last round."""
         self._after_round: Callable[[], None] | None = None
+        node.serve(STANDING, self.serve_standing)
 
     @property
     def problem(self) -> str:
@@ -169,7 +174,7 @@ class RivalSearch:
         return [address for address in addresses if address not in explained]
 
     def _query(
-        self, address: str, method: str, payload: Any, then: Callable[[str, Hello, Any], object]
+        self, address: str, method: str, payload: Any, then: Callable[[str, Hello, Any], None]
     ) -> None:
         def on_response(value: tuple[Hello, Any] | None, _error: KvnodeError | None) -> None:
             if value is None:
@@ -201,12 +206,15 @@ class RivalSearch:
             self._log_found(hello)
             if self._election_from is not None and not node.is_read_replica:
                 self._election_from = node.scheduler.time()  # a partition may just have healed
-        self._query(address, "standing", tuple(self._standing(hello)), self._compare)
+        self._query(address, STANDING.name, tuple(self._standing(hello)), self._on_standing)
 
-    def serve_standing(self, sender: Hello, payload: Any, done: Done[Any]) -> None:
+    def _on_standing(self, address: str, peer: Hello, response: object) -> None:
+        if isinstance(theirs := STANDING.parse(response), Standing):
+            self._compare(address, peer, theirs)
+
+    def serve_standing(self, sender: Hello, theirs: Standing, done: Done[Any]) -> None:
         """Handle ``standing``: compare the sender's cluster with this one, and describe this one."""
-        theirs = self._compare(sender.address, sender, payload)
-        if theirs is None:
+        if not self._compare(sender.address, sender, theirs):
             done(None, RemoteProtocolError("malformed standing"))
             return
         if theirs.is_serving_voter:
@@ -230,19 +238,15 @@ class RivalSearch:
     def _log_found(self, hello: Hello) -> None:
         self._node.trace("second_cluster_found", {"name": hello.name, "cluster": hello.cluster_id})
 
-    def _compare(self, address: str, peer: Hello, payload: Any) -> Standing | None:
-        """Yield to the peer's cluster if necessary. Return its standing, or None if that is invalid."""
-        theirs = Standing.parse(payload)
-        if (
-            theirs is None
-            or theirs.cluster_id != peer.cluster_id
-            or not are_different(peer.cluster_id, self._node.cluster_id)
-        ):
-            return None
+    def _compare(self, address: str, peer: Hello, theirs: Standing) -> bool:
+        """Yield to the peer's cluster if necessary. Return False if the standing is not that cluster's."""
+        cluster_id = peer.cluster_id
+        if theirs.cluster_id != cluster_id or not are_different(cluster_id, self._node.cluster_id):
+            return False
         ours, has_agents = self._standing(peer), bool(self._node.raft.membership.read_replicas)
         if must_yield(ours, theirs, has_addresses=self._has_addresses, has_agents=has_agents):
             self._supersession.yield_to(peer.cluster_id, address)
-        return theirs
+        return True
 
     @property
     def _has_addresses(self) -> bool:

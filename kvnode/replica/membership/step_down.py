@@ -17,8 +17,8 @@ from kvnode.raft.types import NodeId
 from kvnode.replica.membership.addresses import AddressBook
 from kvnode.replica.membership.leadership import Leadership
 from kvnode.replica.membership.slow_disk import SlowDiskDetector
+from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
-from kvnode.replica.requests.service import LEVELS
 
 POLL_INTERVAL_S: Final = 2.0
 """Seconds between two rounds of ``has_space`` requests, and before the first one. If all volumes fill at
@@ -33,6 +33,8 @@ COOLDOWN_MAX_S: Final = 3600.0
 """After a transfer because of a slow disk, this node starts no other one for ``COOLDOWN_S``, doubling up to
 this limit. Leadership therefore settles even if the slowness follows the leader, as it can under load."""
 
+HAS_SPACE: Final = PeerMethod("has_room", Audience.MEMBERS, level=1)
+
 
 class StepDownMonitor:
     """Checks at every sweep whether another voter should lead."""
@@ -46,6 +48,7 @@ class StepDownMonitor:
         self._rejected_at = float("-inf")
         self._cooldown_s = COOLDOWN_S
         self._cooldown_until = float("-inf")
+        node.serve(HAS_SPACE, self.serve_has_space)
 
     def _candidates(self) -> frozenset[NodeId]:
         """Return the voters that should lead instead of this node, provided that they have free space."""
@@ -70,11 +73,10 @@ class StepDownMonitor:
         elif now >= self._poll_at:
             self._poll_at = now + POLL_INTERVAL_S
             for voter in sorted(candidates & self._node.raft.reachable()):
-                hello = self._book.hello_of(voter)
-                if hello is not None and hello.level >= LEVELS["has_room"]:
+                if HAS_SPACE.is_known_to(self._book.hello_of(voter)):
                     on_response = partial(self._on_response, voter)
                     self._node.transport.request(
-                        voter, "has_room", None, POLL_INTERVAL_S, on_response
+                        voter, HAS_SPACE.name, None, POLL_INTERVAL_S, on_response
                     )
 
     def _on_response(self, voter: NodeId, has_space: Any, _error: KvnodeError | None) -> None:
@@ -97,7 +99,7 @@ class StepDownMonitor:
             self._cooldown_s = min(2 * self._cooldown_s, COOLDOWN_MAX_S)
         self._leadership.transfer_here(voter, lambda _leader, _error: None)
 
-    def serve_has_space(self, _sender: Hello, _payload: Any, done: Done[Any]) -> None:
+    def serve_has_space(self, _sender: Hello, _payload: None, done: Done[Any]) -> None:
         """Handle ``has_space``: report whether this node is intact and would accept writes that add data."""
         has_recovered = self._node.scheduler.time() - self._rejected_at >= RECOVERY_S
         done(has_recovered and not self._node.write_refusal and not self._node.corruption, None)

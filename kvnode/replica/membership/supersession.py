@@ -9,16 +9,17 @@ conflict and serve stale reads. A read replica quarantines its data and joins th
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Any, Final
 
 from kvnode.errors import ClusterReplaced
 from kvnode.net.cluster_ids import are_different, is_successor
 from kvnode.ports import Done, Hello
 from kvnode.replica.membership.addresses import AddressBook
+from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
-from kvnode.replica.requests.service import LEVELS
 
-_CLUSTER_ID_LEN_MAX = 512
+_ClusterId = Annotated[str, lambda text: len(text) <= 512]
+SUPERSEDED: Final = PeerMethod("superseded", Audience.MEMBERS, _ClusterId | None, level=3)
 
 
 class Supersession:
@@ -29,6 +30,7 @@ class Supersession:
         self._book = book
         self.problem = ""
         """A message for the operator once this node has yielded; otherwise empty."""
+        node.serve(SUPERSEDED, self.serve_superseded)
 
     def start(self) -> None:
         """Enforce the decision of an earlier process."""
@@ -68,16 +70,14 @@ class Supersession:
         """Members that miss the message lack a quorum, or elect a leader that decides again."""
         node = self._node
         for member in node.raft.membership.nodes():
-            hello = self._book.hello_of(member)
-            if hello is not None and hello.level >= LEVELS["superseded"]:
+            if SUPERSEDED.is_known_to(self._book.hello_of(member)):
                 timeout = node.settings.leader_wait_s
-                node.transport.request(member, "superseded", winner, timeout, lambda *_: None)
+                node.transport.request(member, SUPERSEDED.name, winner, timeout, lambda *_: None)
 
-    def serve_superseded(self, sender: Hello, payload: Any, done: Done[Any]) -> None:
+    def serve_superseded(self, sender: Hello, winner: str | None, done: Done[Any]) -> None:
         """Handle ``superseded``: follow the decision of the current leader."""
         node = self._node
-        is_id = isinstance(payload, str) and len(payload) <= _CLUSTER_ID_LEN_MAX
         is_from_leader = sender.node_id == node.raft.leader_id
-        if is_id and is_from_leader and are_different(payload, node.cluster_id):
-            self.yield_to(payload)
+        if winner and is_from_leader and are_different(winner, node.cluster_id):
+            self.yield_to(winner)
         done(True, None)

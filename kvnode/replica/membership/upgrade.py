@@ -13,7 +13,7 @@ members support (``formation``).
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from kvnode.errors import KvnodeError, LevelTooLow, NoLeader, RemoteProtocolError
 from kvnode.feature_levels import LEVEL, level_of, release_of, version_of
@@ -22,11 +22,13 @@ from kvnode.raft.types import Member, NodeId, Role
 from kvnode.replica.facade import UpgradeStatus
 from kvnode.replica.membership.addresses import AddressBook
 from kvnode.replica.membership.leadership import Leadership
+from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
-from kvnode.replica.requests.service import LEVELS
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.results import Result
+
+UPGRADE: Final = PeerMethod("upgrade", Audience.MEMBERS_OF_LEADER, level=1)
 
 
 class Upgrade:
@@ -53,6 +55,7 @@ class Upgrade:
         """The level that this leader most recently allowed into the log, and the tick when it did."""
         self._marked = node.identity.record.level
         """The level that is recorded, or being recorded, in the data directory."""
+        node.serve(UPGRADE, self.serve_upgrade)
 
     # -- periodic work --------------------------------------------------------------------------------
 
@@ -214,7 +217,7 @@ class Upgrade:
         """
         node = self._node
         leader = node.raft.leader_id
-        if node.is_leader or leader is None or self._level_of(leader) < LEVELS["upgrade"]:
+        if node.is_leader or leader is None or self._level_of(leader) < UPGRADE.level:
             node.scheduler.call_soon(done, self.describe(), None)
             return
 
@@ -226,9 +229,9 @@ class Upgrade:
                     malformed = RemoteProtocolError("malformed upgrade status from the leader")
                     done(None, error or malformed)
 
-        self._leadership.request("upgrade", None, on_response)
+        self._leadership.request(UPGRADE.name, None, on_response)
 
-    def serve_upgrade(self, _sender: Hello, _payload: Any, done: Done[Any]) -> None:
+    def serve_upgrade(self, _sender: Hello, _payload: None, done: Done[Any]) -> None:
         """Handle a member's request for the upgrade status."""
         done(list(self.describe()), None)
 

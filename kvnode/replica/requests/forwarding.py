@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import repeat
-from typing import Any
+from typing import Any, Final
 
 from kvnode.errors import (
     BadRequest,
@@ -37,7 +37,8 @@ from kvnode.replica.codec import (
     encoding_result,
     is_long,
 )
-from kvnode.replica.requests.intake import Intake
+from kvnode.replica.methods import Audience, PeerMethod, array_of
+from kvnode.replica.requests.intake import READ_INDEX, Intake
 from kvnode.replica.requests.large_deletions import may_be_large
 from kvnode.replica.requests.pending import SENT, PendingRequests, ReadRequest, WriteRequest
 from kvnode.replica.requests.service import LEVELS
@@ -96,6 +97,9 @@ class _Window:
     def is_open(self) -> bool:
         """Whether another batch of writes may be sent."""
         return self.writes < WRITE_REQUESTS_MAX and self.weight < UNSENT_BYTES_MAX
+
+
+WRITE: Final = PeerMethod("write", Audience.MEMBERS, array_of(object, 1, WRITES_PER_REQUEST_MAX))
 
 
 class Forwarder:
@@ -248,7 +252,7 @@ class Forwarder:
 
         payload = [request.data for request in batch]
         timeout = self._settings.request_timeout_s + wait_s
-        self._transport.request(leader, "write", payload, timeout, on_response)
+        self._transport.request(leader, WRITE.name, payload, timeout, on_response)
 
     def _settle(self, request: WriteRequest, response: Any) -> bool:
         """Complete one write. Return False if it should be requeued instead."""
@@ -311,7 +315,7 @@ class Forwarder:
             self._on_progress()
 
         timeout = self._settings.read_index_timeout_s
-        self._transport.request(leader, "read_index", None, timeout, on_response)
+        self._transport.request(leader, READ_INDEX.name, None, timeout, on_response)
 
 
 def _weight(request: WriteRequest) -> int:
@@ -336,16 +340,13 @@ def serve_writes(
     intake: Intake,
     command_bytes_max: int,
     sender: Hello,
-    payload: Any,
+    payload: tuple[Any, ...],
     done: Done[Any],
 ) -> None:
     """Propose a follower's batch, and respond once every write in it has an outcome.
 
     The writes come from different clients, so an invalid one is rejected without affecting the others.
     """
-    if not isinstance(payload, (list, tuple)) or not 0 < len(payload) <= WRITES_PER_REQUEST_MAX:
-        done(None, RemoteProtocolError("a forwarded batch is malformed"))
-        return
     allows_deferral = sender.level >= LEVELS["write of a large deletion"]
     responses: list[Any] = [None] * len(payload)
     long: dict[int, Result] = {}

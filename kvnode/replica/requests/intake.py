@@ -19,6 +19,7 @@ from kvnode.replica.codec import encode
 from kvnode.replica.facade import LINEARIZABLE, Consistency, ReadView
 from kvnode.replica.last_contact import LeaderContact
 from kvnode.replica.lease import LeaderLease
+from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.pending import PendingRequests, ReadRequest, WriteRequest
 from kvnode.replica.requests.use import UseRecorder
@@ -30,6 +31,9 @@ from kvnode.store.results import Result
 
 _DEFAULT: Final = Consistency.DEFAULT
 _STALE: Final = Consistency.STALE
+
+READ_INDEX: Final = PeerMethod("read_index", Audience.MEMBERS)
+LEAD: Final = PeerMethod("lead", Audience.NEWCOMERS)
 
 
 class Intake:
@@ -54,6 +58,8 @@ class Intake:
         self._lease = lease
         self._stale = WorkQueue(node.settings.reads_budget_s, node.scheduler)
         self._use = UseRecorder(node, self.write)
+        node.serve(READ_INDEX, self.serve_read_index)
+        node.serve(LEAD, self.serve_lead)
 
     def write_for_client(self, command: Command, done: Done[Result]) -> None:
         """Replicate a client's command, which makes this a cluster that clients have used (RC-76)."""
@@ -142,7 +148,7 @@ class Intake:
             return ReadView(False, max(age_ms, contact.stalled_ms))
         return ReadView(node.raft.leader_id is not None, age_ms)
 
-    def serve_read_index(self, _sender: Hello, _payload: Any, done: Done[Any]) -> None:
+    def serve_read_index(self, _sender: Hello, _payload: None, done: Done[Any]) -> None:
         """Respond to a follower's request for a read index."""
         self.confirm_leader(done)
 
@@ -152,7 +158,7 @@ class Intake:
         deadline = node.scheduler.time() + node.stall_timeout_s
         self._admit(ReadRequest(done, deadline, local_only=True))
 
-    def serve_lead(self, sender: Hello, _payload: Any, done: Done[Any]) -> None:
+    def serve_lead(self, sender: Hello, _payload: None, done: Done[Any]) -> None:
         """Respond with the current term once a quorum has confirmed that this node is the leader."""
         self.serve_read_index(
             sender,

@@ -24,8 +24,7 @@ from kvnode.replica.codec import encode
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.copy_space import CopySpace
 from kvnode.replica.requests.pending import DEFERRED, PendingRequests, WriteRequest
-from kvnode.replica.requests.precomputer import Precomputer
-from kvnode.replica.requests.service import LEVELS
+from kvnode.replica.requests.precomputer import PREPARE, PREPARE_COMMAND, Precomputer
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDeleteTree
 from kvnode.store.precompute import extents_of
@@ -201,18 +200,17 @@ class LargeDeletions:
         """Start the precomputation locally and on every reachable peer that supports it."""
         node, at = self._node, self._at
         self._precomputer.prepare(command, at)
-        method, data = "prepare_command", encode(command)
+        method, data = PREPARE_COMMAND, encode(command)
         if isinstance(command, KvDeleteTree):
-            method, data = "prepare", command.prefix
+            method, data = PREPARE, command.prefix
         raft = node.raft
         for peer in sorted(raft.reachable() - {raft.id}):
-            hello = self._hello_of(peer)
-            if hello is not None and hello.level >= LEVELS[method]:
+            if method.is_known_to(self._hello_of(peer)):
                 if peer in raft.membership.voters:
                     self._preparing.add(peer)
                 done = partial(self._on_peer_response, self._preparing, peer)
                 wait_s = node.settings.deletion_wait_s
-                node.transport.request(peer, method, (data, at, raft.term), wait_s, done)
+                node.transport.request(peer, method.name, (data, at, raft.term), wait_s, done)
 
     def _on_peer_response(
         self, preparing: set[NodeId], peer: NodeId, _value: None, _error: KvnodeError | None

@@ -7,17 +7,31 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final, NamedTuple
 
 from kvnode.errors import KvnodeError, RemoteProtocolError
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index, Term
 from kvnode.replica.codec import decode_foreign
+from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 from kvnode.scheduling.steps import Job, Steps
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDeleteTree
 from kvnode.store.precompute import PrecomputedEntry, extents_of
+
+
+class Announcement(NamedTuple):
+    """A large command that the leader of ``term`` will append at ``at``."""
+
+    data: bytes
+    """The prefix of a tree delete, or any other command in its encoding."""
+    at: Index
+    term: int
+
+
+PREPARE: Final = PeerMethod("prepare", Audience.MEMBERS, Announcement, level=1)
+PREPARE_COMMAND: Final = PeerMethod("prepare_command", Audience.MEMBERS, Announcement, level=1)
 
 
 class Precomputer:
@@ -33,6 +47,8 @@ class Precomputer:
         self._at_worker: PrecomputedEntry | None = None
         self._waiting_request: tuple[Index, Done[Any]] | None = None
         """The index that the leader asked for, and the callback to invoke once it is precomputed."""
+        node.serve(PREPARE, self.serve_prepare)
+        node.serve(PREPARE_COMMAND, self.serve_prepare_command)
 
     def prepare(self, command: Command, at: Index) -> None:
         """Precompute ``command`` for log index ``at``, as soon as no entry is being applied."""
@@ -40,23 +56,25 @@ class Precomputer:
         self._term = self._node.raft.term
         self._node.wake()
 
-    def serve_prepare(self, sender: Hello, payload: Any, done: Done[Any]) -> None:
+    def serve_prepare(self, sender: Hello, announced: Announcement, done: Done[Any]) -> None:
         """Precompute a tree delete that the leader announces, and respond when done."""
-        if self._is_announcement(sender, payload):
-            self._precompute_for_leader(KvDeleteTree(payload[0]), Index(payload[1]), done)
+        if self._is_from_leader(sender, announced):
+            self._precompute_for_leader(KvDeleteTree(announced.data), announced.at, done)
         else:
             done(None, None)
 
-    def serve_prepare_command(self, sender: Hello, payload: Any, done: Done[Any]) -> None:
+    def serve_prepare_command(
+        self, sender: Hello, announced: Announcement, done: Done[Any]
+    ) -> None:
         """Precompute any other large command that the leader announces, and respond when done."""
-        if self._is_announcement(sender, payload):
+        if self._is_from_leader(sender, announced):
             try:
-                command = decode_foreign(payload[0], self._node.settings.command_bytes_max)
+                command = decode_foreign(announced.data, self._node.settings.command_bytes_max)
             except RemoteProtocolError as error:
                 done(None, error)
                 return
             if any(extent[0] is command for extent in extents_of(command)):
-                self._precompute_for_leader(command, Index(payload[1]), done)
+                self._precompute_for_leader(command, announced.at, done)
                 return
         done(None, None)
 
@@ -70,14 +88,8 @@ class Precomputer:
         if request is not None:
             request[1](None, None)
 
-    def _is_announcement(self, sender: Hello, payload: Any) -> bool:
-        """Whether ``payload`` is a ``(data, index, term)`` announcement from the current leader."""
-        raft = self._node.raft
-        return (
-            isinstance(payload, (list, tuple))
-            and [type(value) for value in payload] == [bytes, int, int]
-            and (raft.leader_id, raft.term) == (sender.node_id, payload[2])
-        )
+    def _is_from_leader(self, sender: Hello, announced: Announcement) -> bool:
+        return (self._node.raft.leader_id, self._node.raft.term) == (sender.node_id, announced.term)
 
     def is_working(self, at: Index) -> bool:
         """Whether the precomputation for index ``at`` is queued or in progress."""

@@ -10,12 +10,22 @@ from __future__ import annotations
 
 from collections import Counter
 from functools import partial
-from typing import Any
+from typing import Any, Final, NamedTuple
 
 from kvnode.errors import KvnodeError, StateDiverged
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import NodeId
+from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
+
+
+class _MajorityDigest(NamedTuple):
+    at: int
+    digest: str
+
+
+DIGEST: Final = PeerMethod("digest", Audience.NEWCOMERS, int | None)
+DIVERGED: Final = PeerMethod("diverged", Audience.MEMBERS, _MajorityDigest | None)
 
 
 class DigestChecker:
@@ -29,6 +39,8 @@ class DigestChecker:
         self._open = 0
         self.alarm = ""
         """A message for the operator if members differ and no digest has a majority. Otherwise empty."""
+        node.serve(DIGEST, self.serve_digest)
+        node.serve(DIVERGED, self.serve_diverged)
 
     def run(self, now: float) -> None:
         """Start a comparison round if one is due. Called about once a second."""
@@ -60,7 +72,9 @@ class DigestChecker:
 
         timeout = node.settings.compare_interval_s
         for member in others:
-            node.transport.request(member, "digest", index, timeout, partial(on_response, member))
+            node.transport.request(
+                member, DIGEST.name, index, timeout, partial(on_response, member)
+            )
 
     def _compare(self, index: int, digests: dict[NodeId, str], voters: frozenset[NodeId]) -> None:
         node = self._node
@@ -82,25 +96,28 @@ class DigestChecker:
             if member != node.raft.id:
                 timeout = node.settings.compare_interval_s
                 node.transport.request(
-                    member, "diverged", [index, digest], timeout, lambda _value, _error: None
+                    member, DIVERGED.name, [index, digest], timeout, lambda _value, _error: None
                 )
         if node.raft.id in wrong:
             self._stop(index)
 
-    def serve_digest(self, _sender: Hello, payload: Any, done: Done[Any]) -> None:
+    def serve_digest(self, _sender: Hello, index: int | None, done: Done[Any]) -> None:
         """Respond with this node's digest at an index, or an empty string if it is not available."""
-        index = payload if type(payload) is int else -1
-        done(self._node.store.digest_at(index) or "", None)
+        done(self._node.store.digest_at(-1 if index is None else index) or "", None)
 
-    def serve_diverged(self, sender: Hello, payload: Any, done: Done[Any]) -> None:
+    def serve_diverged(
+        self, sender: Hello, majority: _MajorityDigest | None, done: Done[Any]
+    ) -> None:
         """Stop this node if its digest differs from the majority digest that the leader reports."""
         node = self._node
-        match payload:
-            case [int(index), str(digest)] if sender.node_id == node.raft.leader_id:
-                own = node.store.digest_at(index)
-                if own is not None and own != digest:
-                    node.trace("digest_mismatch", {"index": index, "member": node.raft.id})
-                    self._stop(index)
+        is_from_leader = sender.node_id == node.raft.leader_id
+        if (
+            majority
+            and is_from_leader
+            and node.store.digest_at(majority.at) not in (None, majority.digest)
+        ):
+            node.trace("digest_mismatch", {"index": majority.at, "member": node.raft.id})
+            self._stop(majority.at)
         done(True, None)
 
     def _stop(self, index: int) -> None:

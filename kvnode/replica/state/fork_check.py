@@ -17,13 +17,13 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 from zlib import crc32
 
-from kvnode.errors import KvnodeError, RemoteProtocolError, StateDiverged
+from kvnode.errors import KvnodeError, StateDiverged
 from kvnode.ports import Done, Hello
 from kvnode.raft.log import RaftLog
 from kvnode.raft.messages import AppendEntries, Heartbeat, Message
 from kvnode.raft.types import Index, NodeId
+from kvnode.replica.methods import Audience, PeerMethod, array_of
 from kvnode.replica.node import NodeContext
-from kvnode.replica.requests.service import LEVELS
 
 RETRY_S: Final = 0.5
 """The interval between queries to a peer that could not decide yet. The leader is queried on every tick."""
@@ -94,6 +94,9 @@ class _Check:
     retry_at: float = 0.0
 
 
+HAS_ENTRY: Final = PeerMethod("has_entry", Audience.MEMBERS, array_of(Fingerprint, 1), level=3)
+
+
 class ForkCheck:
     """Compares this node's committed log with that of each peer, once per process."""
 
@@ -103,6 +106,7 @@ class ForkCheck:
         self._unverified: dict[NodeId, _Check] = {}
         self.forked: set[NodeId] = set()
         """The peers that have committed a different history."""
+        node.serve(HAS_ENTRY, self.serve_has_entry)
 
     def is_verified(self, peer: NodeId) -> bool:
         """Whether the peer has every entry that this node had committed when they met."""
@@ -162,8 +166,8 @@ class ForkCheck:
             if check.is_open or not is_due or not connected.get(peer):
                 continue
             check.retry_at = now + RETRY_S
-            if check.hello.level >= LEVELS["has_entry"]:
-                self._request(check, "has_entry", [tuple(e) for e in (check.entry, *check.tail)])
+            if HAS_ENTRY.is_known_to(check.hello):
+                self._request(check, HAS_ENTRY.name, [tuple(e) for e in (check.entry, *check.tail)])
             else:
                 self._on_verdict(check, None)
 
@@ -183,7 +187,7 @@ class ForkCheck:
         is_current = self._unverified.get(check.hello.node_id) is check
         if error is not None or not is_current or self._node.stopped:
             return
-        if method == "has_entry":
+        if method == HAS_ENTRY.name:
             self._on_verdict(check, value)
         elif type(value) is int:
             self._on_read_index(check, value)
@@ -204,21 +208,19 @@ class ForkCheck:
             self.stop(
                 f"the leader {hello.name} does not continue this node's log at entry {committed}"
             )
-        elif hello.level < LEVELS["has_entry"]:
+        elif not HAS_ENTRY.is_known_to(hello):
             self._accept(hello.node_id)
 
     def _accept(self, peer: NodeId) -> None:
         del self._unverified[peer]
         self._node.wake()
 
-    def serve_has_entry(self, _sender: Hello, payload: Any, done: Done[Any]) -> None:
+    def serve_has_entry(
+        self, _sender: Hello, entries: tuple[Fingerprint, ...], done: Done[Any]
+    ) -> None:
         """Handle ``has_entry``, whose payload is a committed entry's fingerprint and a ``sample_tail``."""
-        rows = payload[: TAIL_ENTRIES_MAX + 2] if isinstance(payload, (list, tuple)) else ()
-        if not rows or not all(map(_is_fingerprint, rows)):
-            done(None, RemoteProtocolError("malformed fingerprint"))
-            return
         log = self._node.raft.log
-        committed, *tail = [Fingerprint(*row) for row in rows]
+        committed, *tail = entries[: TAIL_ENTRIES_MAX + 2]
         is_forked = any(contradicts(log, entry) for entry in tail)
         done(False if is_forked else has_entry(log, committed), None)
 
@@ -233,7 +235,3 @@ class ForkCheck:
             node.rejoin(text)
         else:
             node.fail_permanently(StateDiverged(text))
-
-
-def _is_fingerprint(row: Any) -> bool:
-    return isinstance(row, (list, tuple)) and tuple(map(type, row)) == (int, int, int)

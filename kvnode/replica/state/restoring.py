@@ -11,22 +11,19 @@ decides this for itself, because the result is the same.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from kvnode.errors import DiskFull, DiskNearlyFull, KvnodeError, MustStop
-from kvnode.ports import Done, Hello
-from kvnode.raft.types import Index, NodeId
+from kvnode.errors import DiskFull, KvnodeError, MustStop
+from kvnode.ports import Done
+from kvnode.raft.types import Index
 from kvnode.replica.node import NodeContext
-from kvnode.replica.requests.service import LEVELS
 from kvnode.replica.state.restored_state import Rebuilt, RestoredState, can_defer_keys
 from kvnode.store.commands.restore import PIECES, PIECES_END, RestoreFinish
 from kvnode.store.engine import Engine, EngineFactory
 
 UNPREPARED_PIECES_MAX: Final = 16
 """Maximum number of pieces (8 MiB) that a node may build in its reserved disk space."""
-_RELAY_S_MAX: Final = 300.0
 _SPACE_RETRY_S: Final = 0.1
 _SPACE_RETRIES: Final = 600
 """Maximum number of pauses for free space while the deferred keys of one restore are moved."""
@@ -205,57 +202,3 @@ class Restorer:
                 done(rebuilt, None)
 
         node.worker.submit(job, moved)
-
-
-def await_staged(
-    node: NodeContext,
-    here: Callable[[Done[Any]], None],
-    hello_of: Callable[[NodeId], Hello | None],
-    wait_s: float,
-    done: Done[None],
-) -> None:
-    """Implement ``ReplicaFacade.await_restore_prepared``.
-
-    ``here`` calls back once this node has prepared its own pieces.
-    """
-    raft, membership = node.raft, node.raft.membership
-    peers = [
-        peer
-        for peer in sorted(set(membership.nodes()) - {raft.id})
-        if (hello := hello_of(peer)) is not None and hello.level >= LEVELS["restore_prepared"]
-    ]
-    missing = {raft.id, *peers}
-
-    def on_response(member: NodeId, full: object = None, error: KvnodeError | None = None) -> None:
-        if member not in missing:
-            return
-        missing.remove(member)
-        if isinstance(full, str):
-            # The final entry would stop that node, which can neither apply it nor skip it.
-            error = DiskNearlyFull(f"{full} has no disk space for the restored state")
-        if isinstance(error, DiskNearlyFull):
-            missing.clear()
-            done(None, error)
-        elif not missing:
-            done(None, None)
-
-    node.scheduler.call_later(wait_s, partial(on_response, raft.id))
-    here(partial(on_response, raft.id))
-    # Read replicas are not connected to each other, so the leader queries them on this node's behalf.
-    relays = raft.id in membership.read_replicas and node.store.level() >= LEVELS["restore_fits"]
-    for peer in peers:
-        respond = partial(on_response, peer)
-        if relays and peer == raft.leader_id:
-            node.transport.request(peer, "restore_fits", round(1000 * wait_s), wait_s, respond)
-        else:
-            node.transport.request(peer, "restore_prepared", None, wait_s, respond)
-
-
-def serve_fits(
-    await_members: Callable[[float, Done[None]], None],
-    _sender: Hello,
-    payload: Any,
-    done: Done[Any],
-) -> None:
-    """Run ``await_staged`` for a read replica. The payload is the timeout in milliseconds."""
-    await_members(min(payload / 1000, _RELAY_S_MAX) if type(payload) is int else 0.0, done)

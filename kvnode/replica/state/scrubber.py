@@ -20,6 +20,7 @@ from kvnode.ports import Done
 from kvnode.raft.quorum import has_majority
 from kvnode.raft.types import NodeId
 from kvnode.replica.facade import ClusterHealth
+from kvnode.replica.membership.step_down import HAS_SPACE
 from kvnode.replica.node import NodeContext
 
 BYTES_PER_S: Final = 4 << 20
@@ -133,7 +134,7 @@ class Scrubber:
         for server in health.servers:
             if server.voter and server.healthy and server.node_id != node.raft.id:
                 done = partial(on_response, server.node_id)
-                node.transport.request(server.node_id, "has_room", None, REPAIR_POLL_S, done)
+                node.transport.request(server.node_id, HAS_SPACE.name, None, REPAIR_POLL_S, done)
 
     def _stop_for_repair(self) -> None:
         node = self._node

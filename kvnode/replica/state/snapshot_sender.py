@@ -11,14 +11,15 @@ reclaiming space, so those of non-voters end, and start over later, when writes 
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from kvnode.errors import DiskNearlyFull, KvnodeError, MustStop, PeerUnreachable
 from kvnode.ports import Done, Hello
 from kvnode.raft.messages import InstallSnapshot
 from kvnode.raft.types import Index, LogId, NodeId, SnapshotMeta, Term
+from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
-from kvnode.replica.requests.service import LEVELS
+from kvnode.replica.state.snapshot_space import OFFER_SNAPSHOT
 from kvnode.space.volume import Volume
 from kvnode.store.snapshot import Dump
 
@@ -29,6 +30,17 @@ _OUTRANKED_PAUSE_S: Final = 2.0
 """The interval between chunks while a more important stream runs. It is far below the stall timeout."""
 _PAUSE_FACTOR_MAX: Final = 32
 """The pause doubles with each stream that fails midway, up to this multiple of ``snapshot_pause_s``."""
+
+
+class _Awaited(NamedTuple):
+    """The requester's term, and the position that the snapshot must reach."""
+
+    term: int
+    last_index: Index
+    last_term: Term
+
+
+REQUEST_SNAPSHOT: Final = PeerMethod("request_snapshot", Audience.MEMBERS, _Awaited, level=3)
 
 
 class SnapshotSender:
@@ -46,6 +58,7 @@ class SnapshotSender:
         self._not_before: dict[NodeId, float] = {}
         """The earliest time of the next attempt, for each follower whose last one failed."""
         self._pause_factors: dict[NodeId, int] = {}
+        node.serve(REQUEST_SNAPSHOT, self.serve_request)
 
     def is_sending_to(self, follower: NodeId) -> bool:
         """Return whether an offer or a stream to a member is in progress."""
@@ -106,13 +119,12 @@ class SnapshotSender:
         }
         return min((index for index, _ in self._holds.values()), default=None)
 
-    def serve_request(self, sender: Hello, payload: Any, done: Done[Any]) -> None:
+    def serve_request(self, sender: Hello, awaited: _Awaited, done: Done[Any]) -> None:
         """Handle the request of a follower that has discarded its state, and so cannot use entries."""
         node = self._node
-        match payload:
-            case [int(term), int(index), int(log_term)] if term == node.raft.term:
-                node.raft.require_snapshot(sender.node_id, LogId(Index(index), Term(log_term)))
-                node.wake()
+        if awaited.term == node.raft.term:
+            node.raft.require_snapshot(sender.node_id, LogId(awaited.last_index, awaited.last_term))
+            node.wake()
         done(None, None)
 
     def start(self, message: InstallSnapshot) -> None:
@@ -127,7 +139,7 @@ class SnapshotSender:
             node.scheduler.call_later(pause, self._report_postponed, follower, term)
             return
         self._streams[follower] = None
-        if node.store.level() < LEVELS["offer_snapshot"]:
+        if node.store.level() < OFFER_SNAPSHOT.level:
             self._stream(follower, term, None, None)
             return
         self._offer(follower, term, now + _RECONNECT_S)
@@ -151,7 +163,7 @@ class SnapshotSender:
                 self._stream(follower, term, response, error)
 
         offer = [term, *self._position(), node.store.engine.size_bytes()]
-        node.transport.request(follower, "offer_snapshot", offer, _OFFER_TIMEOUT_S, on_response)
+        node.transport.request(follower, OFFER_SNAPSHOT.name, offer, _OFFER_TIMEOUT_S, on_response)
 
     def _position(self) -> LogId:
         applied = Index(self._node.store.applied_index)

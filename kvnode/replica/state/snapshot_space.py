@@ -9,20 +9,32 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-from kvnode.errors import CorruptLog, DiskNearlyFull, KvnodeError, Overloaded, RemoteProtocolError
+from kvnode.errors import CorruptLog, DiskNearlyFull, KvnodeError, Overloaded
 from kvnode.ports import Done, Hello, SnapshotStore
 from kvnode.raft.types import Index, LogId, SnapshotMeta, Term
 from kvnode.replica.lifecycle import Event
+from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
-from kvnode.replica.requests.service import LEVELS
 from kvnode.replica.state.applier import Applier
 from kvnode.replica.state.incoming_snapshot import switch_to_empty
 from kvnode.replica.state.restoring import Restorer
 from kvnode.store.engine import Engine, EngineFactory
 
 _REQUEST_TIMEOUT_S: Final = 1.0
+
+
+class Offer(NamedTuple):
+    """The leader's term, and the position and size of its snapshot."""
+
+    term: int
+    last_index: Index
+    last_term: Term
+    size: int
+
+
+OFFER_SNAPSHOT: Final = PeerMethod("offer_snapshot", Audience.MEMBERS, Offer, level=3)
 
 
 class SnapshotSpace:
@@ -55,6 +67,7 @@ class SnapshotSpace:
         """Whether the last stream did not fit, although its offer did."""
         self._shortage = ("", Index(0))
         """Why the latest offer did not fit, and its index."""
+        node.serve(OFFER_SNAPSHOT, self.serve_offer)
 
     @property
     def shortage(self) -> str:
@@ -76,19 +89,16 @@ class SnapshotSpace:
             return False
         return last.index > self._node.raft.log.commit_index
 
-    def serve_offer(self, _sender: Hello, payload: Any, done: Done[Any]) -> None:
-        """Respond once there is space for the snapshot. The payload is term, position and size."""
+    def serve_offer(self, _sender: Hello, offer: Offer, done: Done[Any]) -> None:
+        """Respond once there is space for the snapshot."""
         node = self._node
-        if not isinstance(payload, list | tuple) or [type(each) for each in payload] != [int] * 4:
-            done(None, RemoteProtocolError("malformed snapshot offer"))
-            return
-        term, last, size = payload[0], LogId(Index(payload[1]), Term(payload[2])), payload[3]
+        term, last, size = offer.term, LogId(offer.last_index, offer.last_term), offer.size
         if term != node.raft.term or not self.is_useful(last) or not node.life.may_load:
             done(None, Overloaded("not accepting a snapshot now"))
             return
         node.life.handle(Event.BEGIN_LOAD)
         self.offered = last
-        self._mark_level(LEVELS["offer_snapshot"])
+        self._mark_level(OFFER_SNAPSHOT.level)
         self._restorer.discard()
         decide = partial(self._decide, last, size, partial(self._respond, term, done))
         node.worker.submit(node.volume.free_bytes, decide)

@@ -308,12 +308,9 @@ def test_stopping_node_fails_all_pending_renewals(cluster: Cluster) -> None:
     "payload", [None, [], "text", ["short"], [A, 5], [A] * (RENEWALS_PER_REQUEST_MAX + 1)]
 )
 def test_malformed_forwarded_renewals_are_rejected(cluster: Cluster, payload: Any) -> None:
-    completion, sender = Completion(), cluster.machines[2].transport.hello
-    cluster.machines[0].replica.renewals.serve_renew(sender, payload, completion)
-    assert completion.error is not None
-    hop = Completion()
-    cluster.machines[1].replica.renewals.serve_renew(sender, [A], hop)
-    assert isinstance(hop.error, NotLeader)
+    sender = cluster.machines[2].transport.hello
+    assert cluster.machines[0].serve(sender, "renew", payload).error is not None
+    assert isinstance(cluster.machines[1].serve(sender, "renew", [A]).error, NotLeader)
 
 
 @pytest.mark.parametrize(

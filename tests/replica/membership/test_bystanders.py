@@ -9,7 +9,8 @@ import pytest
 from kvnode.errors import ClusterReplaced
 from kvnode.replica.membership import precedence
 from kvnode.replica.membership.precedence import Standing, must_yield
-from kvnode.replica.membership.rivals import RivalSearch
+from kvnode.replica.membership.rivals import STANDING, RivalSearch
+from kvnode.replica.methods import MALFORMED
 from kvnode.replica.requests.use import UseRecorder
 from kvnode.store.commands.catalog import Register
 from kvnode.store.commands.sessions import KvPut
@@ -323,5 +324,6 @@ def test_reinstated_servers_serve_again_once_the_other_cluster_is_gone() -> None
 
 def test_standing_of_the_previous_release_is_understood() -> None:
     fields = ["id", False, True, True, False, True, False, True, 3, 9, True, True, False]
-    assert Standing.parse(fields) == Standing(*fields, has_moved=False)
-    assert Standing.parse(fields[:-1]) is None
+    assert STANDING.parse(fields) == Standing(*fields, has_moved=False)
+    assert STANDING.parse([*fields, True, "appended"]).has_moved
+    assert STANDING.parse(fields[:-1]) is MALFORMED

@@ -423,11 +423,11 @@ def test_invalid_pledge_request_is_rejected(change: str) -> None:
         sender = hello(n0, node_id=NodeId("x"))
     if change == "expects":
         sender = hello(n0, expect=5)
-    completions: list[bool] = []
-    text = payload.encode() if isinstance(payload, Pledge) else payload
-    n1.replica.formation.serve_pledge(sender, text, lambda given, _error: completions.append(given))
+    response = n1.serve(
+        sender, "pledge", payload.encode() if isinstance(payload, Pledge) else payload
+    )
     cluster.run(0.1)
-    assert completions == [False]
+    assert response.value is False
     assert n1.record.pledge == ""
 
 

@@ -221,7 +221,7 @@ def request_across_clusters(method: str, payload: Any) -> Completion:
     return response
 
 
-@fails_with(PeerService.handle, "are_different(sender.cluster_id, node.cluster_id)", "False")
+@fails_with(PeerService._denial, "are_different(sender.cluster_id, node.cluster_id)", "False")
 def test_node_of_another_cluster_cannot_join() -> None:
     response = request_across_clusters("join", ["other0", "other0", "other0:1"])
     assert isinstance(response.error, PeerUnreachable)

@@ -11,8 +11,10 @@ from kvnode.feature_levels import LEVEL
 from kvnode.ports import Hello
 from kvnode.raft.types import NodeId
 from kvnode.replica.lifecycle import Event
-from kvnode.replica.requests.service import FOR_MEMBERS
+from kvnode.replica.methods import METHODS
 from tests.support.cluster import Cluster, Completion
+
+FOR_ANY_NODE = {"pod", "standing", "report", "who", "pledge", "join", "invite", "digest", "lead"}
 
 
 @pytest.fixture
@@ -39,7 +41,7 @@ def submit(cluster: Cluster, number: int, method: str, payload: Any, **sender: A
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("method", sorted(FOR_MEMBERS))
+@pytest.mark.parametrize("method", sorted(METHODS.keys() - FOR_ANY_NODE))
 @pytest.mark.parametrize("cluster_id", ["", "another"])
 def test_non_members_cannot_call_member_methods(
     cluster: Cluster, method: str, cluster_id: str

@@ -24,9 +24,7 @@ def start(count: int = 3, **settings: Any) -> Cluster:
 
 
 def report_divergence(machine: Machine, sender: Hello, payload: Any) -> Completion:
-    completion = Completion()
-    machine.replica.digest_checker.serve_diverged(sender, payload, completion)
-    return completion
+    return machine.serve(sender, "diverged", payload)
 
 
 def diverge(machine: Machine) -> None:

@@ -163,12 +163,12 @@ def test_node_that_holds_the_offered_entry_keeps_its_state() -> None:
     """The entry may be committed only because of this node."""
     cluster, leader, late = nearly_full()
     cluster.until(lambda: caught_up(leader, late))
-    raft, response = late.replica.raft, Completion()
+    raft = late.replica.raft
     leader.write(b"key")
     cluster.until(lambda: raft.log.last_index > raft.log.commit_index)
     leader.kill()
     offer = [raft.term, *raft.log.last, 70_000]
-    late.replica.snapshot_space.serve_offer(leader.transport.hello, offer, response)
+    response = late.serve(leader.transport.hello, "offer_snapshot", offer)
     cluster.until(lambda: response.calls)
     assert not late.replica.store.is_discarded
 

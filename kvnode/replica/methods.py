@@ -1,0 +1,128 @@
+"""Declares the methods that peers can call, and parses their payloads.
+
+To add a method, declare a ``PeerMethod`` beside its handler, and pass both to ``NodeContext.serve``.
+``requests.service`` then authorizes the caller and parses the payload. Check ``is_known_to`` before a call.
+
+| Payload type | Accepts |
+|---|---|
+| ``str``, ``bytes``, ``int``, ``bool`` | a value of exactly that type |
+| a named tuple | an array. Missing fields take their defaults, and appended ones are ignored |
+| ``array_of(X, 1, 64)`` | an array with so many items, as a tuple |
+| ``Annotated[X, predicate]`` | an ``X`` that satisfies the predicate |
+| ``X | Y`` | the first alternative that fits |
+| ``None`` | anything, which it replaces with None. ``X | None`` thus tolerates a malformed payload |
+| ``object`` | anything, unchanged |
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from enum import Enum, auto
+from types import NoneType, UnionType
+from typing import Annotated, Any, Final, NamedTuple, Union, get_args, get_origin, get_type_hints
+
+from kvnode.ports import Done, Hello
+
+Handler = Callable[[Hello, Any, Done[Any]], None]
+"""Takes the sender, the parsed payload and a callback, which it calls exactly once, now or later. To build a
+large response in slices, pass the callback a generator that returns it.
+"""
+Parser = Callable[[Any], Any]
+"""Returns the parsed value, or ``MALFORMED``."""
+MALFORMED: Final = object()
+
+
+class Audience(Enum):
+    """The nodes that may call a method."""
+
+    OTHER_CLUSTERS = auto()
+    """Any node. The method only describes this node, so a suspended node serves it too."""
+    NEWCOMERS = auto()
+    """The members, and nodes that have no cluster yet."""
+    MEMBERS = auto()
+    MEMBERS_OF_LEADER = auto()
+    """The members, and only while this node is the leader."""
+
+
+class PeerMethod:
+    """A method's name on the wire, its audience, its payload type and its feature level."""
+
+    def __init__(self, name: str, audience: Audience, payload: Any = None, level: int = 0) -> None:
+        assert name not in METHODS, "name in use"
+        self.name = name
+        self.audience = audience
+        self.level = level
+        self.parse: Parser = _parser(payload)
+        METHODS[name] = self
+
+    def is_known_to(self, peer: Hello | None) -> bool:
+        """Return whether a peer's version has this method. False if the peer has not connected yet."""
+        return peer is not None and peer.level >= self.level
+
+
+METHODS: Final[dict[str, PeerMethod]] = {}
+"""All declared methods, by name."""
+
+
+class _Array(NamedTuple):
+    item: Any
+    count_min: int
+    count_max: int
+
+
+def array_of(item: Any, count_min: int, count_max: int = sys.maxsize) -> Any:
+    """Return the payload type of an array whose length is in this inclusive range."""
+    return _Array(item, count_min, count_max)
+
+
+def _parser(hint: Any) -> Parser:
+    hint = getattr(hint, "__supertype__", hint)
+    origin, inside = get_origin(hint), get_args(hint)
+    if hint in (None, NoneType):
+        return lambda _value: None
+    if hint is object:
+        return lambda value: value
+    if origin is Annotated:
+        plain, is_valid = _parser(inside[0]), inside[1]
+        return lambda v: MALFORMED if (p := plain(v)) is MALFORMED or not is_valid(p) else p
+    if origin in (Union, UnionType):
+        parsers = [_parser(each) for each in inside]
+        return lambda v: next(
+            (p for parse in parsers if (p := parse(v)) is not MALFORMED), MALFORMED
+        )
+    if isinstance(hint, _Array):
+        return _array_parser(hint)
+    if hasattr(hint, "_fields"):
+        return _record_parser(hint)
+    return lambda value: value if type(value) is hint else MALFORMED
+
+
+def _array_parser(array: _Array) -> Parser:
+    item = _parser(array.item)
+
+    def parse(value: Any) -> Any:
+        if (
+            not isinstance(value, list | tuple)
+            or not array.count_min <= len(value) <= array.count_max
+        ):
+            return MALFORMED
+        return tuple(value) if array.item is object else _whole(tuple(map(item, value)))
+
+    return parse
+
+
+def _record_parser(kind: Any) -> Parser:
+    fields = [_parser(hint) for hint in get_type_hints(kind, include_extras=True).values()]
+    required = len(fields) - len(kind._field_defaults)
+
+    def parse(value: Any) -> Any:
+        if not isinstance(value, list | tuple) or len(value) < required:
+            return MALFORMED
+        return _whole(kind(*[field(each) for field, each in zip(fields, value, strict=False)]))
+
+    return parse
+
+
+def _whole(items: tuple[Any, ...]) -> Any:
+    return MALFORMED if MALFORMED in items else items
