@@ -313,12 +313,12 @@ class Agent:
         # A restore replaces the engine, so the one to close is looked up at the end. The workers may
         # still be using it, so they stop first.
         stack.callback(lambda: replica.store.close())
-        stack.callback(replica.applier.abandon)
-        stack.callback(replica.restorer.close)
-        stack.callback(replica.receiver.close)
+        stack.callback(replica.storage.applier.abandon)
+        stack.callback(replica.storage.restorer.close)
+        stack.callback(replica.storage.receiver.close)
         stack.callback(worker.close)
         stack.callback(sweeper.close)
-        stack.callback(replica.disk_space.monitor.stop)
+        stack.callback(replica.storage.disk_space.monitor.stop)
         self._replica = replica
         self._logs.name_of = partial(_name_of, replica)
         return replica
@@ -343,7 +343,7 @@ class Agent:
         monitors: _Monitors,
     ) -> HttpServer:
         config, data_dir, journal = self._config, disk.data_dir, disk.journal
-        space = replica.disk_space.monitor
+        space = replica.storage.disk_space.monitor
         stall_monitor, times, gaps, checks, catalog_counter = monitors
         volume_size = volume_bytes(config.data_dir)
         self._http = http = HttpServer(
@@ -616,7 +616,7 @@ def _listen_errors(flag: str, host: str, port: int) -> Iterator[None]:
 def _start_scrubber(disk: _Disk, replica: Replica) -> None:
     log = partial(scrub_log, OsFileSystem(), disk.data_dir.path, disk.journal.extents)
     store = EngineVerifier()
-    replica.scrubber.start(lambda: chain(log(), store.scrub(_engine_of(replica))))
+    replica.storage.scrubber.start(lambda: chain(log(), store.scrub(_engine_of(replica))))
 
 
 def _engine_of(replica: Replica) -> RocksEngine:
@@ -626,7 +626,7 @@ def _engine_of(replica: Replica) -> RocksEngine:
 
 
 def _name_of(replica: Replica, node_id: str) -> str:
-    known = replica.raft.membership.member(NodeId(node_id)) or replica.book.hello_of(
+    known = replica.raft.membership.member(NodeId(node_id)) or replica.members.book.hello_of(
         NodeId(node_id)
     )
     return known.name if known is not None else ""

@@ -81,7 +81,10 @@ class RaftCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Yield the current Raft metrics."""
-        statistics, pending = self._replica.driver.statistics, self._replica.pending
+        statistics, pending = (
+            self._replica.dispatch.driver.statistics,
+            self._replica.requests.pending,
+        )
         yield histogram_family(
             "kvnode_raft_commit_duration_seconds",
             "Time from appending a batch of entries to committing it. Observed by the leader.",
@@ -112,7 +115,7 @@ class RaftCollector(Collector):
             "Reads and writes that wait for a leader, a commit or the store.",
             value=pending.count,
         )
-        scrubber = self._replica.scrubber
+        scrubber = self._replica.storage.scrubber
         yield CounterMetricFamily(
             "kvnode_scrub_passes",
             "Background verifications of this node's files that found no corruption.",

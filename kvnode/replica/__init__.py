@@ -12,7 +12,7 @@ during bootstrap.
 
 Modules:
 
-- ``facade``: the interface for callers. ``replica``: builds the components and runs their periodic jobs.
+- ``facade``: the interface for callers. ``replica``: holds the ``subsystems``, which build the components.
 - ``node``: the context that all components share. ``driver``: the Raft loop.
 - ``lifecycle``: the states of the node, and their transitions. ``methods``: the declaration of peer methods.
 - ``listener``: events from the transport. ``codec``: the encoding of commands and results.

@@ -118,8 +118,7 @@ class Driver:
 
     def run_cycle(self) -> None:
         """Process all input that has arrived since the previous cycle."""
-        self._node.is_cycle_due = False
-        if self._node.stopped:
+        if not self._node.begin_cycle():
             return
         try:
             self._leader_clock.follow()

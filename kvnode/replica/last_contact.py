@@ -20,6 +20,10 @@ class LeaderContact:
         """Record a message from the current leader."""
         self._heard_at = self._scheduler.time()
 
+    def stalled_for(self, seconds: float) -> None:
+        """Set ``stalled_ms``."""
+        self.stalled_ms = int(seconds * 1000)
+
     def leader_known(self, known: bool) -> None:
         """Record whether a leader is currently known."""
         if known:

@@ -21,7 +21,7 @@ from kvnode.errors import (
 )
 from kvnode.ports import IdentityStore, Journal, LogBase, Scheduler, Transport, Worker
 from kvnode.raft import RaftConfig, RawNode
-from kvnode.raft.types import Entry, HardState, Index, Member, NodeId, Role
+from kvnode.raft.types import ZERO, Entry, HardState, Index, Member, Membership, NodeId, Role
 from kvnode.replica.lifecycle import Event, Lifecycle
 from kvnode.replica.methods import Handler, PeerMethod
 from kvnode.replica.settings import ReplicaSettings
@@ -78,7 +78,7 @@ class NodeContext:
         self.life = life
         self.store = store
         applied = base.last.index if store.is_discarded else Index(store.applied_index)
-        self.raft: RawNode = self.make_raft(hard_state, base, entries, applied)
+        self.raft: RawNode = self._make_raft(hard_state, base, entries, applied)
         """Replaced when this node bootstraps a cluster, so components must not cache it."""
         self.volume = volume
         self.free_bytes = 0
@@ -95,7 +95,11 @@ class NodeContext:
         self.is_cycle_due = False
         self._budget = TimeBudget(budget_table.STORE_S, scheduler)
 
-    def make_raft(
+    def restart_raft(self, hard_state: HardState, entries: Sequence[Entry]) -> None:
+        """Replace the core of an empty node with one that has the first entries of a new cluster."""
+        self.raft = self._make_raft(hard_state, LogBase(ZERO, Membership()), entries, Index(0))
+
+    def _make_raft(
         self, hard_state: HardState, base: LogBase, entries: Sequence[Entry], applied: Index
     ) -> RawNode:
         """Create a Raft core from durable state."""
@@ -139,6 +143,23 @@ class NodeContext:
         if not self.is_cycle_due and not self.stopped:
             self.is_cycle_due = True
             self.scheduler.call_soon(self.run_cycle)
+
+    def begin_cycle(self) -> bool:
+        """Let ``wake`` schedule another cycle. Return False if the node has stopped."""
+        self.is_cycle_due = False
+        return not self.stopped
+
+    def note_space(self, free_bytes: int, write_refusal: str, *, is_full: bool) -> None:
+        """Publish the latest measurement of the volume."""
+        self.free_bytes, self.write_refusal, self.is_volume_full = (
+            free_bytes,
+            write_refusal,
+            is_full,
+        )
+
+    def note_corruption(self, corruption: str) -> None:
+        """Publish a finding of the scrubber."""
+        self.corruption = corruption
 
     def run_slice(self, work: Steps[Any]) -> Job | None:
         """Run sliced work on the store for one time budget; see ``steps.run_slice``."""

@@ -27,7 +27,7 @@ def test_partitioned_read_replica_reports_no_leader_until_it_is_reconnected() ->
     reader = cluster.add("reader")
     reader.settings = Cluster(0, read_replica=True).settings
     reader.start()
-    cluster.until(lambda: reader.replica.lag.start_index)
+    cluster.until(lambda: reader.replica.members.lag.start_index)
     cluster.run(1.0)
     calls = notifications(reader)
 

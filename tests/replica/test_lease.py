@@ -108,4 +108,4 @@ def test_lease_ends_before_leadership_is_transferred() -> None:
     found = cluster(read_mode="lease")
     leader = found.machines[0]
     leader.replica.raft.transfer_leadership(found.machines[1].record.node_id)
-    assert not leader.replica.lease.holds()
+    assert not leader.replica.requests.lease.holds()

@@ -127,10 +127,10 @@ def test_read_replica_stays_healthy_under_write_load() -> None:
         cluster.run(0.01)
         raft = leader.replica.raft
         lacking = max(lacking, raft.log.commit_index - raft.match_index(reader.record.node_id))
-        assert leader.replica.autopilot.evaluate().healthy
+        assert leader.replica.members.autopilot.evaluate().healthy
     assert lacking > 500
     cluster.isolate(reader)
-    cluster.until(lambda: not leader.replica.autopilot.evaluate().healthy, 1.0)
+    cluster.until(lambda: not leader.replica.members.autopilot.evaluate().healthy, 1.0)
 
 
 def test_read_replica_counts_in_no_quorum_and_never_becomes_leader() -> None:

@@ -186,11 +186,11 @@ def test_messages_posted_after_a_fatal_error_are_not_sent(cluster: Cluster) -> N
     replica, raft = leader.replica, leader.replica.raft
     messages = sent(leader)
     stop: Any = lambda _message: replica.fail(InvariantBroken("found on the way"))  # noqa: E731
-    replica.sender.start = stop  # type: ignore[method-assign]
+    replica.storage.sender.start = stop  # type: ignore[method-assign]
     meta = SnapshotMeta(raft.log.base, raft.membership)
-    replica.driver._post(InstallSnapshot(raft.id, NodeId("n1"), raft.term, meta))
-    replica.driver._post(Heartbeat(raft.id, NodeId("n1"), raft.term, Index(0), 0))
-    replica.driver._send_outbox()
+    replica.dispatch.driver._post(InstallSnapshot(raft.id, NodeId("n1"), raft.term, meta))
+    replica.dispatch.driver._post(Heartbeat(raft.id, NodeId("n1"), raft.term, Index(0), 0))
+    replica.dispatch.driver._send_outbox()
     assert messages == []
 
 
@@ -204,13 +204,13 @@ def test_input_that_changes_nothing_triggers_no_cycle(monkeypatch: pytest.Monkey
     cluster.run(2.0)
     iterations: Counter[str] = Counter()
     for machine in cluster.machines:
-        follow = machine.replica.leader_clock.follow
+        follow = machine.replica.timers.leader_clock.follow
 
         def counted(name: str = machine.name, follow: Callable[[], None] = follow) -> None:
             iterations[name] += 1
             follow()
 
-        monkeypatch.setattr(machine.replica.leader_clock, "follow", counted)
+        monkeypatch.setattr(machine.replica.timers.leader_clock, "follow", counted)
     completion = leader.write(b"k")
     cluster.run(0.009)  # the followers learn of the commit only after this
     assert completion.calls
@@ -226,9 +226,9 @@ def test_exception_in_a_cycle_stops_the_node(
     def broken() -> None:
         raise ValueError("a bug")
 
-    monkeypatch.setattr(leader.replica.leader_clock, "follow", broken)
+    monkeypatch.setattr(leader.replica.timers.leader_clock, "follow", broken)
     with pytest.raises(InvariantBroken, match="a bug"):
-        leader.replica.driver.run_cycle()
+        leader.replica.dispatch.driver.run_cycle()
 
 
 def test_node_stops_when_it_sees_two_leaders_in_one_term(cluster: Cluster) -> None:
@@ -248,7 +248,7 @@ def test_reads_of_a_deposed_leader_are_served_by_its_successor(cluster: Cluster)
     n0 = cluster.machines[0]
     cluster.isolate(n0)
     own, forwarded = n0.read(), Completion()
-    n0.replica.intake.serve_read_index(n0.transport.hello, None, forwarded)
+    n0.replica.requests.intake.serve_read_index(n0.transport.hello, None, forwarded)
     cluster.until(lambda: forwarded.calls)
     assert isinstance(forwarded.error, NotLeader)
     assert own.calls == 0
@@ -337,14 +337,14 @@ def test_zero_leader_wait_still_allows_a_known_leader_to_respond() -> None:
 
 
 def test_catch_up_index_is_learned_from_the_leader_after_a_start(cluster: Cluster) -> None:
-    cluster.until(lambda: all(m.replica.lag.start_index for m in cluster.machines))
+    cluster.until(lambda: all(m.replica.members.lag.start_index for m in cluster.machines))
     n2 = cluster.machines[2]
     n2.kill()
     completion = cluster.machines[0].write(b"k")
     cluster.until(lambda: completion.calls)
     n2.start()
-    assert n2.replica.lag.start_index == 0
-    cluster.until(lambda: n2.replica.lag.start_index)
+    assert n2.replica.members.lag.start_index == 0
+    cluster.until(lambda: n2.replica.members.lag.start_index)
     assert n2.replica.store.get(b"k") is not None
 
 
@@ -418,8 +418,8 @@ def test_read_in_the_core_fails_at_shutdown(cluster: Cluster) -> None:
     cluster.run(0.02)
     read = n0.read()
     cluster.run(0.02)
-    assert not n0.replica.pending.reads
-    n0.replica.pending.fail_all()
+    assert not n0.replica.requests.pending.reads
+    n0.replica.requests.pending.fail_all()
     assert isinstance(read.error, NoLeader)
 
 
@@ -429,7 +429,7 @@ def test_forwarded_write_has_an_unknown_outcome_at_shutdown(cluster: Cluster) ->
     cluster.run(0.01)
     completion = n1.write(b"k")
     cluster.run(0.01)
-    n1.replica.pending.fail_all()
+    n1.replica.requests.pending.fail_all()
     assert completion.effect == "unknown"
 
 
@@ -467,7 +467,7 @@ def test_stopped_node_ignores_messages_and_serves_nothing(cluster: Cluster) -> N
 def test_removed_node_persists_its_removal_fails_its_requests_and_stops(cluster: Cluster) -> None:
     """RC-47."""
     leader, _, n2 = cluster.machines
-    cluster.until(lambda: n2.replica.lag.start_index)
+    cluster.until(lambda: n2.replica.members.lag.start_index)
     gone = Completion()
     leader.replica.remove_member(NodeId("n2"), gone)
     waiting = n2.submit(KvDelete(b"k"))
@@ -478,7 +478,7 @@ def test_removed_node_persists_its_removal_fails_its_requests_and_stops(cluster:
     assert n2.stored_identity.set_aside, "durable before the process exits"
     assert waiting.calls == 1
     assert n2.replica.status().state == "removed"
-    assert n2.replica.pending.count == 0
+    assert n2.replica.requests.pending.count == 0
 
 
 def test_removal_that_is_never_committed_stops_no_node(cluster: Cluster) -> None:
@@ -507,7 +507,7 @@ def test_request_from_a_callback_during_shutdown_is_rejected(cluster: Cluster) -
     cluster.until(lambda: n2.replica.raft.leader_id is None)
     n2.replica.write(KvDelete(b"k"), done)
     n2.replica.write(KvDelete(b"k"), done)
-    n2.replica.removal.removed(n2.replica.cluster_id)
+    n2.replica.members.removal.removed(n2.replica.cluster_id)
     cluster.until(lambda: n2.fatal)
     cluster.run(0.01)
     assert [type(found.error) for found in again] == [NoLeader, NoLeader]

@@ -34,7 +34,7 @@ def test_losing_and_finding_a_leader() -> None:
 def test_status_of_each_role() -> None:
     cluster = Cluster(3).found()
     leader = cluster.led_by(0)
-    cluster.until(lambda: all(m.replica.lag.start_index for m in cluster.machines))
+    cluster.until(lambda: all(m.replica.members.lag.start_index for m in cluster.machines))
     cluster.run(0.5)
     status = leader.replica.status()
     assert (status.state, status.reason) == ("running", "")

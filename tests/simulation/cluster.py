@@ -332,7 +332,7 @@ class Simulation(Cluster):
                     node.replica.transport.connected().values()
                 )
             else:
-                is_refused = "start that version there" in node.replica.formation.reason
+                is_refused = "start that version there" in node.replica.members.formation.reason
             if is_refused:
                 self.note("refused as too old")
                 node.kill(False)
@@ -346,7 +346,7 @@ class Simulation(Cluster):
             states = "\n".join(
                 f"  {n.name} up {n.is_up} "
                 + (
-                    f"{n.replica.state} ({n.replica.reason or n.replica.formation.reason}) "
+                    f"{n.replica.state} ({n.replica.reason or n.replica.members.formation.reason}) "
                     f"{n.replica.raft.describe()}"
                     if n.replica is not None
                     else ""
@@ -401,7 +401,7 @@ class Simulation(Cluster):
             if (missing := workload.missing()) is not None:
                 return f"{workload.name}: {missing}"
         for node in self.up():
-            if node.build.is_current and node.replica.housekeeper.purges.retained_from:
+            if node.build.is_current and node.replica.storage.housekeeper.purges.retained_from:
                 return f"{node.name} to compact its log past a purge"
         return None if self._has_converged() else "equal states"
 
@@ -414,7 +414,7 @@ class Simulation(Cluster):
             for n in self.up()
             if n.replica is not None
         }
-        return len(states) == 1 and not leader.replica.pending.count
+        return len(states) == 1 and not leader.replica.requests.pending.count
 
 
 def _settings(swarm: Swarm) -> ReplicaSettings:

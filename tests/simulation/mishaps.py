@@ -61,13 +61,13 @@ def corrupt_running_node(sim: Simulation, node: SimNode) -> None:
     rng, replica = sim.nemesis.rng, node.replica
     path, end = rng.choice(sorted(node.journal.extents().items()))
     node.disk.flip_in_place(path, rng.randrange(8 * end))
-    node.decayed, passes = True, replica.scrubber.passes
+    node.decayed, passes = True, replica.storage.scrubber.passes
     sim.trace(f"a bit of {path} flips while {node.name} runs")
 
     def check() -> None:
         if node.replica is not replica or replica.node.corruption:
             return
-        if replica.scrubber.passes < passes + 2:
+        if replica.storage.scrubber.passes < passes + 2:
             sim.world.after(0.2, check)
         elif path in node.journal.extents():
             raise Violation(f"the scrubber of {node.name} missed the corruption of {path}")

@@ -340,12 +340,12 @@ class SimNode(Machine):
             invariants.observe(raft.id, raft)
             self._observed = now
         if invariants.newest_term > raft.term and self.settings.read_mode == "lease":
-            lease = getattr(replica, "lease", None)  # The released build has no leases.
+            lease = getattr(replica.requests, "lease", None)  # The released build has no leases.
             if lease is not None and lease.holds():
                 invariants.check_lease_is_exclusive(raft.id, raft.term)
         applied = replica.store.applied_index
         if getattr(replica.store, "is_discarded", False):
-            if replica.snapshot_space.awaited is not None:
+            if replica.storage.snapshot_space.awaited is not None:
                 invariants.check_state_is_dispensable(raft)
         elif applied != self.applied:
             if applied < self.applied:
@@ -357,7 +357,7 @@ class SimNode(Machine):
             self.applied = applied
             self._has_unreported_applies = True
         if self._has_unreported_applies:
-            applier = replica.applier
+            applier = replica.storage.applier
             is_current = self.build.is_current
             is_restoring = replica.node.life.is_restoring if is_current else applier.rebuilding
             if is_restoring or not getattr(applier, "is_busy", False):
@@ -365,7 +365,7 @@ class SimNode(Machine):
                 # iterations.
                 self._has_unreported_applies = False
                 self.notify("applied", self)
-        pending = replica.pending
+        pending = replica.requests.pending
         if pending.count < 0 or pending.bytes < 0:
             raise Violation(f"{self.name}: negative pending count or size: {pending.count}")
 

@@ -139,6 +139,9 @@ def _released_replica(build: Build) -> Callable[..., Replica]:
     old: type[Any] = build.module("replica.replica").Replica
     old_store: type[Any] = build.module("store.store").Store
     # Workloads use these under their current names.
+    for subsystem in ("requests", "members", "storage", "timers", "dispatch"):
+        assert not hasattr(old, subsystem)
+        setattr(old, subsystem, property(lambda replica: replica))
     if build.level < 2:
         old_store.catalog = old_store.registry
     if build.level < 1:

@@ -236,7 +236,7 @@ class Machine:
         self.is_up = True
         if build.is_current:
             scrub = partial(scrub_log, disk, DATA, self.journal.extents, lambda _path: None)
-            self.replica.scrubber.start(scrub)
+            self.replica.storage.scrubber.start(scrub)
 
     def _volume(self) -> Volume:
         """Return the volume of a new process. Its checks do not wait for a ``worker`` that a test holds."""

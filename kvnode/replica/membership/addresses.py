@@ -42,6 +42,10 @@ class AddressBook:
         self.seeds: list[str] = []
         """The latest addresses from discovery, in their original order."""
 
+    def learn_seeds(self, addresses: Iterable[str]) -> None:
+        """Replace ``seeds``."""
+        self.seeds = list(addresses)
+
     def learn(self, hello: Hello) -> bool:
         """Record a peer's ``Hello`` and return whether it differs from the previous one."""
         known = self._heard.pop(hello.node_id, None)

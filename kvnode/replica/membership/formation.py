@@ -143,7 +143,7 @@ class Formation:
             self.reason = f"discovery failed: {error}"
         wanted = list(addresses or self._book.seeds)[:ADDRESSES_MAX]
         if addresses:
-            self._book.seeds = list(wanted)
+            self._book.learn_seeds(wanted)
         pledge = own_pledge(self._node)
         pledged = [member.address for member in pledge.members] if pledge is not None else []
         wanted = list(dict.fromkeys((*wanted, *self._manual_joins.addresses, *pledged)))

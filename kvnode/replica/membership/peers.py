@@ -60,7 +60,7 @@ class PeerFinder:
             self._discovering = False
             self._next_search_at = node.scheduler.time() + self._pause()
             if addresses and not node.stopped:
-                self._book.seeds = list(addresses)
+                self._book.learn_seeds(addresses)
                 self.refresh()
                 self._repeat_join_request(addresses)
 

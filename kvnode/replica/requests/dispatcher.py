@@ -63,6 +63,8 @@ class Dispatcher:
         is_overloaded: Callable[[], bool],
         has_lease: Callable[[], bool],
         wall_clock: Callable[[], float],
+        on_report: Callable[[Command, int], None],
+        may_forward_to: Callable[[NodeId], bool],
     ) -> None:
         """Create a dispatcher.
 
@@ -76,6 +78,8 @@ class Dispatcher:
             is_overloaded: Whether the apply backlog is too large for further proposals.
             has_lease: Whether this leader currently holds a read lease.
             wall_clock: Returns the Unix time with which entries are stamped.
+            on_report: Called with each appended command that may update a health check, and its log index.
+            may_forward_to: Whether a leader is known to continue this node's history (RC-77).
         """
         self._node = node
         self._pending = pending
@@ -86,10 +90,8 @@ class Dispatcher:
         self._is_overloaded = is_overloaded
         self._has_lease = has_lease
         self._wall_clock = wall_clock
-        self.on_report: Callable[[Command, int], None] = lambda _command, _index: None
-        """Called with each appended command that may update a health check, and its log index."""
-        self.may_forward_to: Callable[[NodeId], bool] = lambda _leader: True
-        """Whether a leader is known to continue this node's history (RC-77)."""
+        self._on_report = on_report
+        self._may_forward_to = may_forward_to
         self._growth = GrowthGuard(node.store)
         self._writes = Arrivals(node)
         self._reads = Arrivals(node)
@@ -122,7 +124,7 @@ class Dispatcher:
             # Expire overdue requests first. No deadline applies to a write in flight, so it could
             # otherwise be resent indefinitely.
             pending.sweep(node.scheduler.time(), raft.log.commit_index, has_leader=True)
-            if self.may_forward_to(leader):
+            if self._may_forward_to(leader):
                 sends_writes = bool(pending.writes) and not delay.holds_writes
                 self._forwarder.flush(leader, with_short_writes=sends_writes)
                 if sends_writes:
@@ -245,7 +247,7 @@ class Dispatcher:
             pending.set_deadline(request, deadline)
             pending.proposed(Index(first + offset), last.term, request)
             if type(request.command) in _CHECK_UPDATES:
-                self.on_report(request.command, first + offset)
+                self._on_report(request.command, first + offset)
         self._delay.dispatched()
 
     def _stamped(self, commands: list[bytes]) -> list[bytes]:

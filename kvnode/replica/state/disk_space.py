@@ -67,8 +67,7 @@ class DiskSpace:
 
     def _measured(self, free: int) -> None:
         node, monitor = self._node, self.monitor
-        node.free_bytes = free
-        node.write_refusal, node.is_volume_full = monitor.write_refusal, monitor.is_full
+        node.note_space(free, monitor.write_refusal, is_full=monitor.is_full)
         if node.stopped:
             return
         self._reclaimer.poll(free, may_sweep=not self._sender.retains_files)

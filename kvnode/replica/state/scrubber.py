@@ -89,7 +89,7 @@ class Scrubber:
             self.passes += 1
             self._schedule_pass(total)
         elif isinstance(error, CorruptLog) or os.strerror(errno.EIO) in str(error):
-            node.corruption = str(error)
+            node.note_corruption(str(error))
             node.trace("corruption_found", {"detail": self.problem})
             if node.settings.heal_corruption:
                 self._await_repair()

@@ -33,7 +33,7 @@ def stall(monkeypatch: pytest.MonkeyPatch, command: Command) -> tuple[Cluster, M
     monkeypatch.setattr(store_module, "SMALL_BATCH_ROWS_MAX", 0)
     leader.worker.hold = True
     leader.write(b"slow")
-    cluster.until(lambda: leader.replica.applier.is_busy)
+    cluster.until(lambda: leader.replica.storage.applier.is_busy)
     log = leader.replica.raft.log
     index = log.last_index + 1
     leader.submit(command)

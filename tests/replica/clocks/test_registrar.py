@@ -403,11 +403,11 @@ def test_catalog_is_scanned_one_page_per_round(monkeypatch: pytest.MonkeyPatch) 
     for name in ("a", "b", "c", "d", "e", "f", "z"):
         check = Check(name, "serfHealth", "c", "passing", is_local=name in "az")
         submit(cluster, leader, Register(name, Node("", name, "10.0.0.1"), checks=(check,)))
-    leader.replica.registrar.members_changed()
+    leader.replica.timers.registrar.members_changed()
     cluster.until(lambda: catalog(leader).node("a") is None)
-    rounds = leader.replica.registrar._rounds
+    rounds = leader.replica.timers.registrar._rounds
     cluster.until(lambda: catalog(leader).node("z") is None)
-    assert leader.replica.registrar._rounds >= rounds + 4
+    assert leader.replica.timers.registrar._rounds >= rounds + 4
     assert len(catalog(leader).nodes()) == 8
 
 

@@ -175,7 +175,7 @@ def test_expiry_is_not_forwarded_to_the_next_leader(cluster: Cluster) -> None:
     old = cluster.machines[0]
     submit(cluster, old, create(A))
     cluster.run(0.1)
-    old.replica.sessions._end(A)
+    old.replica.timers.sessions._end(A)
     old.replica.raft.transfer_leadership(cluster.machines[1].record.node_id)
     cluster.until(lambda: cluster.machines[1].replica.is_leader)
     cluster.run(5.0)
@@ -263,7 +263,7 @@ def test_many_renewals_share_rounds_and_frames(cluster: Cluster) -> None:
         None,
     ]
     assert requested.count("renew") == 2
-    assert follower.replica.renewals.count == 0
+    assert follower.replica.timers.renewals.count == 0
 
 
 def test_pending_renewals_are_limited(cluster: Cluster) -> None:
@@ -283,7 +283,7 @@ def test_large_sessions_are_split_across_responses(cluster: Cluster) -> None:
         submit(cluster, leader, create(who, name="x" * 500_000))
     cluster.run(0.5)
     whole = Completion()
-    leader.replica.renewals.serve_renew(follower.transport.hello, ids, whole)
+    leader.replica.timers.renewals.serve_renew(follower.transport.hello, ids, whole)
     assert [item is RETRY_LATER for item in done(cluster, whole)] == [*[False] * 3, True, True]
     waiting = [renew(follower, who) for who in ids]
     cluster.until(lambda: all(completion.calls for completion in waiting))

@@ -231,7 +231,7 @@ def test_force_leave_keeps_live_members_and_reports_unknown_names() -> None:
 def test_health_report_round_trips() -> None:
     cluster, leader = start()
     cluster.run(1.0)
-    report = leader.replica.autopilot.evaluate()
+    report = leader.replica.members.autopilot.evaluate()
     assert decode_health(encode_health(report)) == report
 
 
@@ -305,7 +305,7 @@ def test_number_of_manual_join_addresses_is_limited() -> None:
     cluster, _ = start()
     new = start_undiscovered(cluster, "n3")
     for number in range(100):
-        new.replica.manual_joins.add(f"host-{number}:1")
-    new.replica.manual_joins.add("x" * 1000)
-    assert len(new.replica.manual_joins.addresses) == MANUAL_JOINS_MAX
-    assert "host-99:1" in new.replica.manual_joins.addresses
+        new.replica.members.manual_joins.add(f"host-{number}:1")
+    new.replica.members.manual_joins.add("x" * 1000)
+    assert len(new.replica.members.manual_joins.addresses) == MANUAL_JOINS_MAX
+    assert "host-99:1" in new.replica.members.manual_joins.addresses

@@ -12,7 +12,7 @@ def test_change_succeeds_only_if_its_own_entry_is_committed() -> None:
     replica = cluster.led_by(0).replica
     log = replica.raft.log
     seen: dict[str, list[KvnodeError | None]] = {name: [] for name in ("same", "other", "never")}
-    commits = replica.commits
+    commits = replica.members.commits
     commits.wait(log.last, 9.0, seen["same"].append)
     other = LogId(log.last.index, Term(log.last.term + 5))
     commits.wait(other, 9.0, seen["other"].append)
@@ -32,7 +32,7 @@ def test_shutdown_fails_all_waiters() -> None:
     leader = cluster.led_by(0)
     cluster.isolate(leader)
     seen: list[KvnodeError | None] = []
-    leader.replica.commits.wait(LogId(Index(999), Term(9)), 99.0, seen.append)
+    leader.replica.members.commits.wait(LogId(Index(999), Term(9)), 99.0, seen.append)
     done: list[bool] = []
     leader.replica.stop(lambda: done.append(True))
     cluster.until(lambda: done)

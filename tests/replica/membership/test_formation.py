@@ -53,7 +53,7 @@ def request_pledge(machine: Machine, sender: Hello, pledge: str | Pledge) -> lis
     """Ask a machine for its pledge. Its response is appended to the returned list."""
     completions: list[bool] = []
     payload = pledge.encode() if isinstance(pledge, Pledge) else pledge
-    machine.replica.formation.serve_pledge(
+    machine.replica.members.formation.serve_pledge(
         sender, payload, lambda given, _error: completions.append(given)
     )
     return completions
@@ -366,8 +366,10 @@ def test_pledge_is_not_released_while_the_cluster_id_is_being_written() -> None:
     request_pledge(n1, hello(n0), pledge_of(cluster, 0))
     cluster.until(lambda: n1.record.pledge)
     n1.worker.hold = True
-    n1.replica.formation.on_hello(hello(n0, cluster_id="c1"))
-    n1.replica.formation._decide([WhoResponse(hello(n0), empty=True, pledged_to="")], queried=1)
+    n1.replica.members.formation.on_hello(hello(n0, cluster_id="c1"))
+    n1.replica.members.formation._decide(
+        [WhoResponse(hello(n0), empty=True, pledged_to="")], queried=1
+    )
     n1.worker.release()
     assert n1.record.cluster_id == "c1"
 
@@ -444,7 +446,9 @@ def test_cluster_member_gives_no_pledge() -> None:
 def test_node_with_a_pending_join_request_gives_no_pledge() -> None:
     cluster = idle()
     n0, n1, n2 = cluster.machines
-    n1.replica.formation._join(Hello(PROTOCOL, "other", NodeId("z"), "z", 1, n2.address, "", 0))
+    n1.replica.members.formation._join(
+        Hello(PROTOCOL, "other", NodeId("z"), "z", 1, n2.address, "", 0)
+    )
     assert request_pledge(n1, hello(n0), pledge_of(cluster, 0)) == [False]
 
 
@@ -456,11 +460,11 @@ def test_pledged_node_adopts_its_cluster_from_a_hello() -> None:
     n0, n1, _ = cluster.machines
     request_pledge(n1, hello(n0), pledge_of(cluster, 0))
     cluster.run(0.01)
-    n1.replica.formation.on_hello(hello(n0, cluster_id="another"))
+    n1.replica.members.formation.on_hello(hello(n0, cluster_id="another"))
     cluster.run(0.01)
     assert not n1.record.cluster_id
-    n1.replica.formation.on_hello(hello(n0, cluster_id="c1"))
-    n1.replica.formation.on_hello(hello(n0, cluster_id="c1"))
+    n1.replica.members.formation.on_hello(hello(n0, cluster_id="c1"))
+    n1.replica.members.formation.on_hello(hello(n0, cluster_id="c1"))
     cluster.run(0.01)
     assert n1.record.cluster_id == "c1"
     assert n1.record.pledge == ""
@@ -472,7 +476,7 @@ def test_bootstrapper_does_not_adopt_its_cluster_before_creating_it() -> None:
     n2.worker.hold = True  # one pledge is still missing
     cluster.until(lambda: n0.record.pledge)
     mine = Pledge.decode(n0.record.pledge)
-    n0.replica.formation.on_hello(hello(n1, cluster_id=mine.cluster_id))
+    n0.replica.members.formation.on_hello(hello(n1, cluster_id=mine.cluster_id))
     cluster.run(0.1)
     assert not n0.record.cluster_id
     n2.worker.hold = False
@@ -548,7 +552,7 @@ def test_empty_node_that_was_removed_before_it_learned_of_its_admission_starts_o
     for step in ("join", "remove"):
         responses = Completion()
         if step == "join":
-            leader.replica.membership_manager.admit(new.member(), responses)
+            leader.replica.members.manager.admit(new.member(), responses)
         else:
             leader.replica.remove_member(new.record.node_id, responses)
         cluster.until(lambda responses=responses: responses.calls)  # type: ignore[misc]
@@ -576,7 +580,7 @@ def pledged_to(cluster_id: str) -> tuple[Cluster, Machine]:
 def test_pledged_node_ignores_a_removal_by_another_cluster() -> None:
     """The pledge holds even if that cluster once removed the node."""
     cluster, machine = pledged_to("c")
-    machine.replica.removal.removed("another")
+    machine.replica.members.removal.removed("another")
     cluster.run(1.0)
     assert machine.fatal is None
     assert not machine.stored_identity.set_aside
@@ -586,7 +590,7 @@ def test_pledged_node_ignores_a_removal_by_another_cluster() -> None:
 def test_pledged_node_starts_over_if_its_own_cluster_removed_it() -> None:
     """It was an initial member but never heard from the cluster, and would otherwise wait forever."""
     cluster, machine = pledged_to("c")
-    machine.replica.removal.removed("c")
+    machine.replica.members.removal.removed("c")
     cluster.until(lambda: machine.fatal is not None)
     assert isinstance(machine.fatal, Removed)
     assert machine.stored_identity.set_aside

@@ -56,7 +56,7 @@ def test_follower_without_entries_is_reported_by_itself_and_the_leader() -> None
     cluster = Cluster(3).found()
     leader = cluster.led_by(0)
     follower = cluster.machines[2]
-    cluster.until(lambda: all(m.replica.lag.start_index for m in cluster.machines))
+    cluster.until(lambda: all(m.replica.members.lag.start_index for m in cluster.machines))
     responses = leader.write(b"first")
     cluster.until(lambda: responses.calls)
     cluster.run(2 * CHECK_INTERVAL_S)

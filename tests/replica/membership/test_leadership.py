@@ -71,6 +71,6 @@ def test_operator_request_fails_immediately_without_a_leader() -> None:
 def test_transfer_here_fails_on_a_follower() -> None:
     cluster, machines = start()
     completion = Completion()
-    machines[1].replica.leadership.transfer_here(None, completion)
+    machines[1].replica.members.leadership.transfer_here(None, completion)
     cluster.run(0.01)
     assert isinstance(completion.error, NotLeader)

@@ -19,7 +19,7 @@ def start(count: int = 3, **settings: float) -> tuple[Cluster, Machine]:
 
 def join(machine: Machine, node_id: str, name: str) -> Completion:
     completion = Completion()
-    machine.replica.membership_manager.admit(Member(NodeId(node_id), name, f"{name}:1"), completion)
+    machine.replica.members.manager.admit(Member(NodeId(node_id), name, f"{name}:1"), completion)
     return completion
 
 
@@ -65,7 +65,7 @@ def test_learner_that_falls_behind_restarts_its_stabilization_time() -> None:
     cluster, leader = start(promote_stable_s=2.0, promote_lag_entries=5)
     new = cluster.add("n3")
     new.start()
-    manager: MembershipManager = leader.replica.membership_manager
+    manager: MembershipManager = leader.replica.members.manager
     cluster.until(lambda: NodeId("n3") in manager._learners._candidates)
     new.journal.hold = True
     for number in range(10):
@@ -162,7 +162,7 @@ def test_follower_neither_adds_nor_removes_members() -> None:
     completion = join(cluster.machines[1], "x", "x")
     assert isinstance(completion.error, NotLeader)
     removed = Completion()
-    cluster.machines[1].replica.membership_manager.remove_here(NodeId("n2"), removed)
+    cluster.machines[1].replica.members.manager.remove_here(NodeId("n2"), removed)
     assert isinstance(removed.error, NotLeader)
 
 
@@ -172,7 +172,7 @@ def test_rejected_promotion_is_logged_once() -> None:
     cluster, leader = start(5)
     new = cluster.add("n5")
     new.start()
-    cluster.until(lambda: leader.replica.membership_manager._learners._candidates)
+    cluster.until(lambda: leader.replica.members.manager._learners._candidates)
     for machine in cluster.machines[3:5]:
         machine.kill()
     replica = leader.replica
@@ -192,7 +192,7 @@ def test_rejected_promotion_is_logged_once() -> None:
 def test_rejected_change_does_not_block_the_next_one() -> None:
     """The pending changes are tried in order until one is accepted."""
     _, leader = start(3, promote_stable_s=0.0)
-    manager, raft = leader.replica.membership_manager, leader.replica.raft
+    manager, raft = leader.replica.members.manager, leader.replica.raft
     tried: list[str] = []
 
     def changes(_now: float) -> list[tuple[str, NodeId, object]]:
@@ -227,7 +227,7 @@ def test_deposed_leader_forgets_which_learners_have_caught_up() -> None:
     cluster, leader = start(promote_stable_s=1000.0)
     new = cluster.add("n3")
     new.start()
-    manager = leader.replica.membership_manager
+    manager = leader.replica.members.manager
     cluster.until(lambda: manager._learners._candidates)
     cluster.isolate(leader)
     cluster.until(lambda: not leader.replica.is_leader)
@@ -239,7 +239,7 @@ def test_removal_on_a_partitioned_leader_does_not_succeed() -> None:
     cluster, leader = start()
     cluster.isolate(leader)
     completion = Completion()
-    leader.replica.membership_manager.remove_here(NodeId("n2"), completion)
+    leader.replica.members.manager.remove_here(NodeId("n2"), completion)
     cluster.until(lambda: completion.calls)
     assert completion.value is None
     assert completion.effect in ("unknown", "no")

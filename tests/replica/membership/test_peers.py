@@ -20,13 +20,13 @@ def peers(machine: Machine) -> list[str]:
 def count_discoveries(machine: Machine) -> list[int]:
     """Count discovery queries from now on, in the first element of the returned list."""
     count = [0]
-    discover = machine.replica.peers._discover
+    discover = machine.replica.members.peers._discover
 
     def spy(done: object) -> None:
         count[0] += 1
         discover(done)  # type: ignore[arg-type]
 
-    machine.replica.peers._discover = spy
+    machine.replica.members.peers._discover = spy
     return count
 
 
@@ -125,7 +125,7 @@ def test_two_nodes_that_moved_find_each_other_through_a_third(
 def test_malformed_where_response_changes_nothing(response: object) -> None:
     cluster = Cluster(3).found()
     machine = cluster.led_by(0)
-    book = machine.replica.book
+    book = machine.replica.members.book
     before = book.candidates(NodeId("n1"), machine.replica.raft.membership, "")
     assert not _learn_addresses(book, [NodeId("n1")], response)
     assert book.candidates(NodeId("n1"), machine.replica.raft.membership, "") == before
@@ -147,7 +147,7 @@ def test_node_responds_to_a_leader_whose_removal_was_rolled_back() -> None:
     """The uncommitted removal is truncated with the log (RC-42), so the leader is a peer again."""
     cluster, lonely = with_uncommitted_removal()
     cluster.run(3.0)
-    lonely.replica.peers.refresh()
+    lonely.replica.members.peers.refresh()
     successor = cluster.machines[2]
     if cluster.leader() is not successor:
         cluster.transfer_leadership_to(2)
@@ -194,7 +194,7 @@ def test_learner_whose_admission_was_rolled_back_joins_again() -> None:
 def test_node_responds_to_a_leader_whose_removal_is_uncommitted_in_its_log() -> None:
     """Otherwise it could not report the conflict, and the leader would never replace that entry."""
     _, lonely = with_uncommitted_removal()
-    lonely.replica.peers.refresh()
+    lonely.replica.members.peers.refresh()
     assert peers(lonely) == ["n1", "n2"]
 
 

@@ -13,8 +13,8 @@ from kvnode.replica.membership import precedence
 from kvnode.replica.membership.precedence import Standing, must_yield
 from kvnode.replica.membership.rivals import RivalSearch
 from kvnode.replica.membership.supersession import Supersession
-from kvnode.replica.replica import Replica
 from kvnode.replica.requests.service import PeerService
+from kvnode.replica.subsystems.membership import Members
 from tests.support.cluster import Cluster, Completion, Machine
 from tests.support.mistakes import (
     bootstrap_alone,
@@ -52,7 +52,7 @@ def restart_with_all_addresses(*machines: Machine) -> None:
     restart(*machines)
 
 
-@fails_with(Replica.start, "self.rivals.before_serving(self._campaign)", "self._campaign()")
+@fails_with(Members.start, "self.rivals.before_serving(self._campaign)", "self._campaign()")
 def test_node_that_was_recovered_from_a_healthy_cluster_never_serves() -> None:
     cluster = established(has_agent=True)
     *servers, agent = cluster.machines
@@ -70,7 +70,7 @@ def test_unused_recovery_behind_a_partition_does_not_stop_the_cluster() -> None:
     cluster.isolate(n2)
     recover(n2)
     cluster.until(lambda: n2.replica.is_leader)
-    n2.replica.rivals.poll = lambda _now: None  # the old cluster notices first
+    n2.replica.members.rivals.poll = lambda _now: None  # the old cluster notices first
     cluster.network.heal()
     assert serving(cluster) == [n0, n1]
 

@@ -101,7 +101,7 @@ def test_follower_removes_no_member() -> None:
     statefulset.replicas = 2
     cluster.machines[2].kill()
     leader.scale = None
-    leader.replica.scaling._source = None
+    leader.replica.members.scaling._source = None
     cluster.run(60.0)
     assert len(voters(leader)) == 3
 

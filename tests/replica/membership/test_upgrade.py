@@ -264,6 +264,6 @@ def test_data_directory_is_marked_before_data_of_the_new_level_arrives() -> None
         (member._replace(cluster_level=1, node_id="stranger"), 0),
         (member._replace(cluster_level=9), 1),
     ):
-        follower.replica.upgrade.on_hello(hello)
+        follower.replica.members.upgrade.on_hello(hello)
         found.run(1)
         assert follower.record.level == level

@@ -26,7 +26,7 @@ def step(cluster: Cluster, machine: Machine, reads: int) -> None:
 
 
 def is_held(machine: Machine) -> bool:
-    return bool(machine.replica.pending.writes)
+    return bool(machine.replica.requests.pending.writes)
 
 
 def hold_a_write(cluster: Cluster, machine: Machine) -> Completion:
@@ -98,4 +98,4 @@ def test_long_write_does_not_wait(through: str) -> None:
     machine.write(b"long", bytes(300))
     cluster.run(0)
     assert not is_held(machine)
-    assert not machine.replica.pending.long_writes
+    assert not machine.replica.requests.pending.long_writes

@@ -70,7 +70,7 @@ def test_short_write_overtakes_transactions_with_many_operations(
     cluster.run(0.5)
     ops = tuple([TxnOp(Verb.SET, b"k-%03d" % number, value) for number in range(operations)])
     transactions = [leader.submit(Txn(ops, 0)) for _ in range(100)]
-    cluster.until(lambda: leader.replica.pending.has_proposed)
+    cluster.until(lambda: leader.replica.requests.pending.has_proposed)
     short = leader.write(b"short")
     cluster.until(lambda: short.calls)
     assert sum(each.calls for each in transactions) * len(ops) < 1000

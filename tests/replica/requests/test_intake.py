@@ -54,7 +54,7 @@ def test_excess_requests_are_rejected_before_they_are_appended() -> None:
     cluster = Cluster(3, waiting_requests_max=10).found()
     leader = cluster.led_by(0)
     # The new leader's own registrations count against the limit too.
-    cluster.until(lambda: not leader.replica.pending.count)
+    cluster.until(lambda: not leader.replica.requests.pending.count)
     completions = [leader.write(b"%d" % number) for number in range(15)]
     cluster.until(lambda: all(found.calls for found in completions))
     rejected = [found for found in completions if found.error is not None]

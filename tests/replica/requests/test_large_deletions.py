@@ -257,7 +257,7 @@ def test_a_small_tree_is_not_worth_thousands_of_empty_entries(
     """A busy log and many other keys put the reserved index far ahead."""
     monkeypatch.setattr(large_deletions, "_S_PER_KEY", 100)
     cluster, leader = filled(level=0)
-    while leader.replica.deletions._rate < 1:
+    while leader.replica.dispatch.deletions._rate < 1:
         leader.write(b"other")
         cluster.run(0.01)
     last = leader.replica.raft.log.last_index
@@ -299,7 +299,7 @@ def test_writes_proposed_on_a_tick_do_not_overshoot_the_reserved_index(used: lis
         others.append(leader.write(b"other"))
         cluster.until(lambda: others[-1].calls)
     others += [leader.write(b"other") for _ in range(40)]
-    replica.dispatcher.propose_stragglers()
+    replica.dispatch.dispatcher.propose_stragglers()
     release(leader)
     cluster.until(lambda: completion.calls and all(other.calls for other in others))
     assert completion.value.index == prepared.at

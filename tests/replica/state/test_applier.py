@@ -40,7 +40,7 @@ def begin(cluster: Cluster, leader: Machine) -> Completion:
     for machine in cluster.machines:
         machine.worker.hold = True
     completion = leader.submit(KvDeleteTree(b"big/"))
-    cluster.until(lambda: all(m.replica.applier.is_busy for m in cluster.machines))
+    cluster.until(lambda: all(m.replica.storage.applier.is_busy for m in cluster.machines))
     return completion
 
 
@@ -143,19 +143,19 @@ def test_snapshot_abandons_the_entries_in_progress() -> None:
     raft, store = leader.replica.raft, leader.replica.store
     meta = SnapshotMeta(raft.log.last, raft.membership)
     assert meta.last.index == store.applied_index
-    receiver, hello = victim.replica.receiver, leader.transport.hello
+    receiver, hello = victim.replica.storage.receiver, leader.transport.hello
     in_progress, victim.worker.held, victim.worker.hold = victim.worker.held, [], False
     assert receiver.begin(hello, raft.term, meta)
     for chunk in store.dump():
         receiver.chunk(hello, chunk, lambda _error: None)
     receiver.end(hello, True, lambda _error: None)
-    assert victim.replica.applier.is_busy
+    assert victim.replica.storage.applier.is_busy
     cluster.until(lambda: not victim.replica.node.life.is_loading)
     victim.worker.held = in_progress
     cluster.network.heal()
     release(cluster)
     cluster.until(lambda: not victim.replica.node.life.is_loading)
-    assert not victim.replica.applier.is_busy
+    assert not victim.replica.storage.applier.is_busy
     assert list_keys(victim.replica.store) == [b"after"]
     assert_identical(cluster)
 
@@ -165,7 +165,9 @@ def test_precomputation_waits_for_the_entries_in_progress() -> None:
     cluster, leader = start_cluster()
     begin(cluster, leader)
     replica = leader.replica
-    replica.precomputer.prepare(KvDeleteTree(b"big/"), Index(replica.raft.log.last_index + 50))
+    replica.dispatch.precomputer.prepare(
+        KvDeleteTree(b"big/"), Index(replica.raft.log.last_index + 50)
+    )
     cluster.run(0.5)
     assert replica.store.precomputed is None
     release(cluster)
@@ -217,7 +219,7 @@ def test_node_can_stop_in_the_middle_of_an_entry() -> None:
     cluster.until(lambda: stopped)
     release(cluster)
     cluster.run(1.0)
-    follower.replica.applier.abandon()
+    follower.replica.storage.applier.abandon()
     assert follower.replica.store.count() == 9
 
 
@@ -226,8 +228,8 @@ def test_abandoned_entry_never_takes_effect() -> None:
     cluster, leader = start_cluster()
     begin(cluster, leader)
     follower = cluster.machines[1].replica
-    follower.applier.abandon()
-    assert not follower.applier.is_busy
+    follower.storage.applier.abandon()
+    assert not follower.storage.applier.is_busy
     release(cluster)
     cluster.until(lambda: not leader.replica.store.count())
     assert follower.store.count() == 9

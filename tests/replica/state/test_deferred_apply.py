@@ -85,13 +85,13 @@ def test_new_leader_applies_deferred_entries_before_starting_its_timers(cluster:
     write(cluster)
     assert not has_applied(follower)
     begun: list[bool] = []
-    begin = follower.replica.check_timers.begin
+    begin = follower.replica.timers.check_timers.begin
 
     def spy() -> None:
         begun.append(has_applied(follower))
         begin()
 
-    follower.replica.check_timers.begin = spy  # type: ignore[method-assign]
+    follower.replica.timers.check_timers.begin = spy  # type: ignore[method-assign]
     leader.replica.transfer_leadership(follower.record.node_id, Completion())
     cluster.until(lambda: begun)
     assert begun == [True]

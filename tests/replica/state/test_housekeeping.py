@@ -97,7 +97,7 @@ def test_unapplied_entries_are_not_compacted() -> None:
 def test_snapshot_stream_delays_compaction_up_to_a_size_limit() -> None:
     """RC-39: the entries that it needs are retained, but a slow receiver cannot exhaust the memory."""
     cluster, node = start(snapshot_hold_s=5.0)
-    sender = node.replica.sender
+    sender = node.replica.storage.sender
     fill(cluster, node, 5)
     held = Index(node.replica.store.applied_index)
     sender._holds["follower"] = (held, cluster.world.now)
@@ -111,7 +111,7 @@ def test_snapshot_stream_delays_compaction_up_to_a_size_limit() -> None:
 
 def test_slow_snapshot_stream_stops_delaying_compaction() -> None:
     cluster, node = start(snapshot_hold_s=2.0)
-    sender = node.replica.sender
+    sender = node.replica.storage.sender
     fill(cluster, node, 5)
     held = Index(node.replica.store.applied_index)
     sender._holds["follower"] = (held, cluster.world.now)

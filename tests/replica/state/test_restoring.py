@@ -210,8 +210,8 @@ def test_crash_during_the_rebuild_leaves_the_old_or_the_new_state(when: str, who
     cluster, leader, finish = staged()
     victim = cluster.machines[who]
     if when == "created":
-        victim.replica.restorer.close()  # as after a restart, nothing is prepared
-    victim.replica.restorer._state._engines = Dying(victim, when)  # type: ignore[assignment]
+        victim.replica.storage.restorer.close()  # as after a restart, nothing is prepared
+    victim.replica.storage.restorer._state._engines = Dying(victim, when)  # type: ignore[assignment]
     leader.submit(finish)
     with pytest.raises(SimCrash):
         cluster.run(10.0)
@@ -228,7 +228,7 @@ def test_crash_during_the_rebuild_leaves_the_old_or_the_new_state(when: str, who
 def test_node_that_crashes_while_preparing_still_completes_the_restore(who: int) -> None:
     cluster, _leader = used()
     victim = cluster.machines[who]
-    victim.replica.restorer._state._engines = Dying(victim, "created")  # type: ignore[assignment]
+    victim.replica.storage.restorer._state._engines = Dying(victim, "created")  # type: ignore[assignment]
     commands = pieces(ROWS, 3)
     cluster.machines[2].submit(commands[0])
     with pytest.raises(SimCrash):
@@ -247,10 +247,10 @@ def test_prepared_state_is_discarded_with_the_pieces() -> None:
     cluster, leader = used()
     submit(cluster, leader, [*pieces([key_row(b"new/00", b"first"), key_row(b"z")], 1)[:2]])
     cluster.run(1.0)
-    assert all(m.replica.restorer._state._rebuild is not None for m in cluster.machines)
+    assert all(m.replica.storage.restorer._state._rebuild is not None for m in cluster.machines)
     submit(cluster, leader, [RestoreDrop(RESTORE)])
     cluster.run(1.0)
-    assert all(m.replica.restorer._state._rebuild is None for m in cluster.machines)
+    assert all(m.replica.storage.restorer._state._rebuild is None for m in cluster.machines)
     assert submit(cluster, leader, pieces(ROWS, 3)) == [True] * 5
     assert not leader.replica.store.get(b"z")
     cluster.until(lambda: all(map(restored, cluster.machines)))
@@ -261,17 +261,17 @@ def test_full_disk_while_preparing_does_not_stop_the_node() -> None:
     """The restore may never finish, or space may be free by then."""
     cluster, leader = used()
     victim = cluster.machines[2]
-    engines = victim.replica.restorer._state._engines
+    engines = victim.replica.storage.restorer._state._engines
 
     class Full(Dying):
         def create_next(self) -> Any:
             raise DiskFull("no space")
 
-    victim.replica.restorer._state._engines = Full(victim, "")  # type: ignore[assignment]
+    victim.replica.storage.restorer._state._engines = Full(victim, "")  # type: ignore[assignment]
     commands = pieces(ROWS, 3)
     submit(cluster, leader, commands[:-1])
     cluster.run(1.0)
-    victim.replica.restorer._state._engines = engines
+    victim.replica.storage.restorer._state._engines = engines
     assert submit(cluster, leader, commands[-1:]) == [True]
     cluster.until(lambda: all(map(restored, cluster.machines)))
     assert_converged(cluster)
@@ -308,7 +308,7 @@ def test_half_prepared_engine_is_not_used_for_the_new_state() -> None:
             created.append(FullOnce(fresh))
             return created[0]
 
-    victim.replica.restorer._state._engines = Engines(victim, "")  # type: ignore[assignment]
+    victim.replica.storage.restorer._state._engines = Engines(victim, "")  # type: ignore[assignment]
     victim.worker.hold = True
     rows = [key_row(b"new/%02d" % number) for number in range(LOAD_ROWS_MAX + 50)]
     rows.sort()
@@ -360,7 +360,7 @@ def test_node_without_space_at_the_final_entry_stops() -> None:
         def create_next(self) -> Any:
             raise DiskFull("no space")
 
-    victim.replica.restorer._state._engines = Full(victim, "")  # type: ignore[assignment]
+    victim.replica.storage.restorer._state._engines = Full(victim, "")  # type: ignore[assignment]
     leader.submit(finish)
     cluster.until(lambda: victim.fatal is not None)
     assert isinstance(victim.fatal, DiskFull)
@@ -390,7 +390,7 @@ def test_prepared_state_is_discarded_when_a_snapshot_brings_another_restore() ->
     late = cluster.machines[2]
     submit(cluster, leader, [*pieces([key_row(b"new/00", b"first"), key_row(b"z")], 1)[:2]])
     cluster.run(1.0)
-    assert late.replica.restorer._state._rebuild is not None
+    assert late.replica.storage.restorer._state._rebuild is not None
     cluster.isolate(late)
     *others, finish = pieces(ROWS, 3)
     submit(cluster, leader, [RestoreDrop(RESTORE), *others])
@@ -426,7 +426,7 @@ def test_snapshot_that_completes_during_a_rebuild_is_rejected() -> None:
     """Otherwise two states would replace the store concurrently."""
     cluster, _leader, _finish = staged()
     follower = cluster.machines[1]
-    receiver = follower.replica.receiver
+    receiver = follower.replica.storage.receiver
     hello = cluster.machines[0].transport.hello
     log = follower.replica.raft.log
     last = LogId(Index(log.last_index + 50), follower.replica.raft.term)

@@ -30,8 +30,8 @@ def test_intact_log_with_long_frames_passes() -> None:
     cluster = start(1)
     (machine,) = cluster.machines
     cluster.submit(machine, KvSet(b"a", random.Random(1).randbytes(400_000)))
-    cluster.until(lambda: machine.replica.scrubber.passes == 2)
-    assert machine.replica.scrubber.bytes_read > 800_000
+    cluster.until(lambda: machine.replica.storage.scrubber.passes == 2)
+    assert machine.replica.storage.scrubber.bytes_read > 800_000
 
 
 @pytest.mark.parametrize("suffix", [".seg", "base", "identity.json"])

@@ -154,7 +154,7 @@ def test_node_without_a_state_stops_if_it_is_elected() -> None:
     raft.step(VoteReply(other.name, raft.id, raft.term, True))
     late.replica.wake()
     cluster.until(lambda: late.replica.is_leader)
-    late.replica.snapshot_space.request_snapshot()
+    late.replica.storage.snapshot_space.request_snapshot()
     assert "other voters have lost data" in str(late.fatal)
 
 
@@ -177,10 +177,10 @@ def test_node_that_holds_the_offered_entry_keeps_its_state() -> None:
 def test_node_without_a_state_accepts_no_earlier_snapshot() -> None:
     """After a restart, that could take it behind the state that it has served."""
     _, _, late = discarded()
-    last = late.replica.snapshot_space.awaited.last
+    last = late.replica.storage.snapshot_space.awaited.last
     cut_power(late)
-    assert late.replica.snapshot_space.is_useful(last)
-    assert not late.replica.snapshot_space.is_useful(LogId(last.index - 1, last.term))
+    assert late.replica.storage.snapshot_space.is_useful(last)
+    assert not late.replica.storage.snapshot_space.is_useful(LogId(last.index - 1, last.term))
 
 
 @fails_with(replication.require_snapshot, "core.log.matches(committed)", "False")

@@ -134,8 +134,8 @@ def test_a_leader_that_loads_a_snapshot_has_none_to_send() -> None:
     raft, before = late.replica.raft, late.replica.store.applied_index
     assert before < raft.log.base.index
     meta = SnapshotMeta(raft.log.base, raft.membership)
-    late.replica.sender.start(InstallSnapshot(raft.id, NodeId("n1"), raft.term, meta))
-    assert not late.replica.sender.is_sending_to(NodeId("n1"))
+    late.replica.storage.sender.start(InstallSnapshot(raft.id, NodeId("n1"), raft.term, meta))
+    assert not late.replica.storage.sender.is_sending_to(NodeId("n1"))
 
 
 @pytest.mark.parametrize("step", ["begin", "write", "commit"])
@@ -260,7 +260,7 @@ def test_a_dump_is_closed_exactly_once_however_the_stream_ends(
     cluster.until(lambda: dumps.closed)
     cluster.run(5.0)
     assert (dumps.open, dumps.closed) == (1, 1)
-    assert not leader.replica.sender.is_sending_to(late.record.node_id)
+    assert not leader.replica.storage.sender.is_sending_to(late.record.node_id)
 
 
 def test_a_deposed_leader_ends_its_stream() -> None:
@@ -297,7 +297,7 @@ class Receiving:
         self.node = self.cluster.machines[2]
         self.cluster.isolate(self.node)
         self.cluster.run(0.01)
-        self.receiver = self.node.replica.receiver
+        self.receiver = self.node.replica.storage.receiver
         raft = self.node.replica.raft
         self.term = raft.term
         self.meta = SnapshotMeta(LogId(Index(50), self.term), raft.membership)
@@ -398,7 +398,7 @@ def test_the_hard_state_is_saved_before_the_log_is_reset(receiving: Receiving) -
     term = Term(r.term + 3)
     meta = SnapshotMeta(LogId(Index(50), Term(r.term + 2)), r.meta.membership)
     r.node.journal.hold = True
-    r.node.replica.step_snapshot(InstallSnapshot(NodeId("n1"), NodeId("n2"), term, meta))
+    r.node.replica.dispatch.step_snapshot(InstallSnapshot(NodeId("n1"), NodeId("n2"), term, meta))
     assert [type(operation) for operation, _ in r.node.journal.held[:2]] == [Save, Reset]
     r.node.journal.release(2)  # the machine checks the terms, as a restart would
     assert r.node.stored_log().hard_state == HardState(term, None)
@@ -414,11 +414,11 @@ def test_writes_skipped_by_a_snapshot_have_an_unknown_outcome() -> None:
     cluster.run(0.01)
     raft = n0.replica.raft
     committed = Completion()
-    n0.replica.commits.wait(raft.log.last, 100.0, lambda e: committed(None, e))
+    n0.replica.members.commits.wait(raft.log.last, 100.0, lambda e: committed(None, e))
     term = Term(raft.term + 1)
     meta = SnapshotMeta(LogId(Index(50), term), raft.membership)
     n0.replica.node.life.handle(Event.BEGIN_LOAD)
-    n0.replica.step_snapshot(InstallSnapshot(NodeId("n1"), raft.id, term, meta))
+    n0.replica.dispatch.step_snapshot(InstallSnapshot(NodeId("n1"), raft.id, term, meta))
     assert completion.effect == "unknown"
     assert committed.effect == "unknown"
 
@@ -451,10 +451,10 @@ def test_status_reports_the_progress_of_a_snapshot() -> None:
     replica, sender = cluster.machines[1].replica, cluster.machines[0].transport.hello
     assert replica.status().reason == ""
     meta = SnapshotMeta(LogId(Index(1000), Term(9)), replica.raft.membership)
-    assert replica.receiver.begin(sender, 9, meta)
+    assert replica.storage.receiver.begin(sender, 9, meta)
     completions = []
-    replica.receiver.chunk(sender, b"x" * (3 << 20), completions.append)
+    replica.storage.receiver.chunk(sender, b"x" * (3 << 20), completions.append)
     assert replica.status().reason == "copying the data of n0: 3 MiB so far"
-    replica.receiver.end(sender, ok=False, done=completions.append)
+    replica.storage.receiver.end(sender, ok=False, done=completions.append)
     cluster.run(0.1)
     assert replica.status().reason == ""

@@ -146,7 +146,7 @@ class KvExtensions(Workload):
     def started(self, node: SimNode) -> None:
         """Intercept the node's key expiry proposals."""
         assert node.replica is not None
-        timers = node.replica.key_timers
+        timers = node.replica.timers.key_timers
         propose = timers._expire
 
         def watched(keys: tuple[Timed, ...]) -> None:

@@ -1,0 +1,148 @@
+"""Finds the peers, and adds, monitors, upgrades and removes members."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from kvnode.ports import (
+    Done,
+    ScaleSource,
+)
+from kvnode.raft.types import (
+    Entry,
+    HardState,
+    NodeId,
+)
+from kvnode.replica.membership.addresses import AddressBook
+from kvnode.replica.membership.admission import Admission
+from kvnode.replica.membership.autopilot import Autopilot
+from kvnode.replica.membership.bootstrap import FIRST_TERM
+from kvnode.replica.membership.commits import CommitWaiters
+from kvnode.replica.membership.departure import Departure
+from kvnode.replica.membership.formation import Formation
+from kvnode.replica.membership.lag import LagMonitor
+from kvnode.replica.membership.leadership import Leadership
+from kvnode.replica.membership.leave import Leave
+from kvnode.replica.membership.manager import MembershipManager
+from kvnode.replica.membership.manual_joins import ManualJoins
+from kvnode.replica.membership.outage import OutageReport
+from kvnode.replica.membership.peers import PeerFinder
+from kvnode.replica.membership.quorum_check import QuorumCheck
+from kvnode.replica.membership.removal import Removal
+from kvnode.replica.membership.rivals import RivalSearch
+from kvnode.replica.membership.rollback import RollbackDetector
+from kvnode.replica.membership.scaling import Scaling
+from kvnode.replica.membership.step_down import StepDownMonitor
+from kvnode.replica.membership.supersession import Supersession
+from kvnode.replica.membership.upgrade import Upgrade
+from kvnode.replica.node import NodeContext
+from kvnode.replica.subsystems.requests import Requests
+
+FIRST_CAMPAIGN_TICKS: Final = 4
+
+
+class Members:
+    """The components of ``kvnode.replica.membership``."""
+
+    def __init__(
+        self,
+        node: NodeContext,
+        requests: Requests,
+        *,
+        discover: Callable[[Done[list[str]]], None],
+        tried: Callable[[str, str], None],
+        scale: ScaleSource | None,
+        is_receiving_snapshot: Callable[[NodeId], bool],
+    ) -> None:
+        self._node = node
+        book = self.book = AddressBook()
+        self.peers = PeerFinder(node, book, discover)
+        self.manual_joins = ManualJoins(node)
+        self.formation = Formation(
+            node,
+            book,
+            self.peers,
+            self.manual_joins,
+            discover=discover,
+            tried=tried,
+            write_first=self._bootstrap,
+        )
+        self.rollback = RollbackDetector(node)
+        self.supersession = Supersession(node, book)
+        self.outage = OutageReport(node, requests.contact)
+        leadership = self.leadership = Leadership(node)
+        self.step_down_monitor = StepDownMonitor(node, book, leadership)
+        self.commits = CommitWaiters(node)
+        manager = self.manager = MembershipManager(node, leadership, self.commits)
+        self.scaling = Scaling(node, manager, scale)
+        self.autopilot = Autopilot(node, book, leadership, manager, self.scaling)
+        self.lag = LagMonitor(node, requests.intake.read, is_receiving_snapshot)
+        self.removal = Removal(node, self.formation, self.lag, self.supersession)
+        self.quorum_check = QuorumCheck(node, book, self.autopilot.query)
+        self.departure = Departure(
+            node, leadership, manager, self.scaling, self.quorum_check, self.removal
+        )
+        self.upgrade = Upgrade(node, book, leadership, requests.intake.write)
+        self.admission = Admission(node, book, leadership, manager, self.upgrade)
+        self.rivals = RivalSearch(node, book, self.lag, self.supersession, discover)
+
+    def start(self) -> None:
+        """Connect to the peers, and bootstrap or join a cluster if necessary."""
+        raft = self._node.raft
+        self.peers.refresh()
+        self.formation.start()
+        self.supersession.start()
+        if raft.membership.voters == {raft.id}:
+            self.rivals.before_serving(self._campaign)
+
+    def leave(self, done: Done[bool]) -> None:
+        """Remove this node from the cluster; see ``Leave``. Stop the replica if that succeeds."""
+        Leave(self._node, self.manager, self.quorum_check, self.removal, done).start()
+
+    def tick(self, now: float) -> None:
+        """Look for a second cluster, and measure the disk."""
+        self.rivals.poll(now)
+        self.step_down_monitor.slow_disk.tick()
+
+    def sweep(self, now: float, *, may_step_down: bool) -> None:
+        """Look for unreachable peers, and advance the changes of the membership."""
+        node = self._node
+        self.commits.sweep(now)
+        self.peers.poll(now)
+        self.lag.learn_start()
+        if node.cluster_id and not node.life.is_suspended:
+            self.outage.poll()
+            self.rollback.poll()
+            self.upgrade.run()
+            self.manager.run(now)
+            self.autopilot.run(now)
+            if may_step_down:
+                self.step_down_monitor.run(now)
+
+    def maintain(self, now: float) -> None:
+        """Remove the members that were scaled away."""
+        self.scaling.run(now)
+
+    def _bootstrap(self, entries: list[Entry], then: Callable[[], None]) -> None:
+        """Write the first entries of a new cluster (RC-55)."""
+        node = self._node
+        assert node.is_empty, "only an empty node can bootstrap a cluster"
+        hard_state = HardState(FIRST_TERM, None)
+
+        def saved() -> None:
+            node.restart_raft(hard_state, entries)
+            voters = len(node.raft.membership.voters)
+            node.trace("cluster_founded", {"term": FIRST_TERM, "index": 1, "voters": voters})
+            then()
+            # The other nodes must adopt the cluster ID first, or they would drop the pre-vote.
+            delay = FIRST_CAMPAIGN_TICKS * node.settings.tick_s
+            node.scheduler.call_later(delay, self._campaign)
+
+        node.journal.save(hard_state, entries, node.if_durable(saved))
+
+    def _campaign(self) -> None:
+        node = self._node
+        if node.life.may_vote and node.raft.leader_id is None:
+            node.raft.campaign()
+            node.wake()

@@ -1,0 +1,48 @@
+"""Accepts the reads and writes of clients and peers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from kvnode.replica import pods
+from kvnode.replica.last_contact import LeaderContact
+from kvnode.replica.lease import LeaderLease
+from kvnode.replica.node import NodeContext
+from kvnode.replica.requests.forwarding import WRITE, serve_writes
+from kvnode.replica.requests.intake import Intake
+from kvnode.replica.requests.pending import PendingRequests
+
+
+class Requests:
+    """The entry point for requests, and the requests that are pending."""
+
+    def __init__(
+        self, node: NodeContext, lease_clock: Callable[[], float], apply_soon: Callable[[], None]
+    ) -> None:
+        self._node = node
+        settings = node.settings
+        self.pending = PendingRequests(
+            settings.waiting_requests_max,
+            settings.waiting_bytes_max,
+            long_bytes=settings.long_write_bytes,
+        )
+        self.pending.callback_failed = lambda error: node.trace(
+            "completion_failed", {"error": repr(error)}
+        )
+        self.contact = LeaderContact(node.scheduler)
+        self.lease = LeaderLease(node, lease_clock)
+        self.intake = Intake(node, self.pending, self.contact, apply_soon, self.lease)
+        node.serve(WRITE, partial(serve_writes, self.intake, settings.command_bytes_max))
+        pods.serve_peers(node, self.intake.read)
+
+    def tick(self) -> None:
+        """Renew the lease."""
+        self.lease.tick()
+
+    def sweep(self, now: float) -> None:
+        """Fail the requests whose deadline has passed."""
+        raft, message = self._node.raft, self._node.no_leader_message
+        self.pending.sweep(
+            now, raft.log.commit_index, has_leader=raft.leader_id is not None, no_leader=message
+        )

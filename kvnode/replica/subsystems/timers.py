@@ -1,0 +1,66 @@
+"""Expires sessions, keys and checks, and tracks the members' health, by the leader's clock."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from kvnode.ports import (
+    Done,
+)
+from kvnode.replica.clocks.check_timers import CheckTimers
+from kvnode.replica.clocks.key_timers import KeyTimers
+from kvnode.replica.clocks.leader_clock import LeaderClock
+from kvnode.replica.clocks.registrar import Registrar
+from kvnode.replica.clocks.renewals import Renewals
+from kvnode.replica.clocks.sessions import SessionManager
+from kvnode.replica.node import NodeContext
+from kvnode.replica.subsystems.membership import Members
+from kvnode.replica.subsystems.requests import Requests
+from kvnode.replica.subsystems.watchers import Watchers
+from kvnode.store.commands.base import Command
+from kvnode.store.results import Result
+
+
+class Timers:
+    """The components of ``kvnode.replica.clocks``."""
+
+    def __init__(
+        self,
+        node: NodeContext,
+        watchers: Watchers,
+        requests: Requests,
+        members: Members,
+        propose_now: Callable[[Command, Done[Result]], None],
+    ) -> None:
+        """``propose_now`` is that of ``Dispatcher``."""
+        clock = self.leader_clock = LeaderClock(node)
+        propose_here = partial(requests.intake.write, local_only=True)
+        self.sessions = SessionManager(node, clock, propose_here)
+        self.key_timers = KeyTimers(node.store, clock, propose_here)
+        self.renewals = Renewals(
+            node,
+            clock,
+            renew=self.sessions.timers.renew,
+            confirm_leader=requests.intake.confirm_leader,
+        )
+        self.check_timers = CheckTimers(
+            node.store,
+            clock,
+            propose_now,
+            lambda: watchers.keys.settled - node.store.meta.index_offset,
+        )
+        self.registrar = Registrar(node, clock, members.book, propose_now)
+        clock.drive(self.check_timers, self.registrar, self.sessions, self.key_timers)
+
+    def tick(self) -> None:
+        """Advance the leader's clock, which expires everything that is due."""
+        self.leader_clock.tick()
+
+    def sweep(self, now: float) -> None:
+        """Fail the renewals whose deadline has passed."""
+        self.renewals.sweep(now)
+
+    def maintain(self) -> None:
+        """Delete the lock-delays that have ended."""
+        self.sessions.reap()
