@@ -149,6 +149,7 @@ docs: install-dev ## regenerate the reference pages, the chart's README and sche
 	$(BIN)/python -m kvnode.config.documentation > docs/reference/settings.md
 	$(BIN)/python -m kvnode.http.documentation > docs/reference/routes.md
 	$(BIN)/python -m kvnode.cli.documentation > docs/reference/cli.md
+	$(BIN)/python -m kvnode.features docs/operations/upgrades.md
 	$(BIN)/python scripts/chart_docs.py
 	$(BIN)/python -m tests.upgrades.interface
 	$(BIN)/python scripts/metrics_docs.py

@@ -8,16 +8,17 @@ is in effect from that entry on. Level 0 is version 0.1.0, which predates featur
 
 To add a feature:
 
-1. Use ``LEVEL`` if it is unreleased. Otherwise increment it, and add the release to ``RELEASES``.
-2. For a command, decorate its class with ``@since(4)``. For a field of a command or record, append it to
-   the class with a default, and name it in the decorator: ``@since(retries=4)``. The field is omitted while
-   it has its default, so older nodes can read the rest. For a new value of an existing field, write
-   ``@since(mode={Mode.MOVE: 4})``.
-3. For a frame type, Raft message, peer method, table or record format, add a line to ``LEVELS`` in its
-   module. Call a method only on peers whose ``Hello.level`` supports it. Rows normally result from commands,
-   but ``RestorePiece`` carries encoded rows, so ``kvnode.backup.archive.load`` must check their level.
+1. Add it to ``kvnode.features`` with ``LEVEL``. If that level is released, first add the next release to
+   ``RELEASES``.
+2. For a command, decorate its class with ``@since(Feature.X)``. For a field of a command or record, append it
+   to the class with a default, and name it in the decorator: ``@since(retries=Feature.X)``. The field is
+   omitted while it has its default, so older nodes can read the rest. For a new value of an existing field,
+   write ``@since(mode={Mode.MOVE: Feature.X})``. For a peer method, pass the feature to ``PeerMethod``.
+3. Before you use a new frame type, Raft message, table or record format, compare the level of the peer or the
+   store with ``Feature.X.level``. Rows normally result from commands, but ``RestorePiece`` carries encoded
+   rows, so ``kvnode.backup.archive.load`` must check their level.
 4. To change the effect of an existing entry, check ``read_level(batch.get)`` in its handler.
-5. Run ``pytest tests/wire_formats``. It prints the lines to add to ``tests/wire_formats/formats.txt``.
+5. Run ``make docs`` and ``pytest tests/wire_formats``, which prints the lines to add to its ``formats.txt``.
 
 Nothing else is needed. Until the level is in effect, every node rejects the request with
 ``LevelTooLow``, which names the outdated members.
@@ -28,10 +29,10 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple, TypeVar, get_args, get_type_hints
 
-LEVEL: Final = 4
+from kvnode.features import RELEASES, Feature
+
+LEVEL: Final = max(RELEASES)
 """The highest level that this build supports. It also supports all lower levels."""
-RELEASES: Final = {0: "0.1.0", 1: "0.2.0", 2: "0.3.0", 3: "0.4.0", 4: "0.5.0"}
-"""The first release that supports each level."""
 
 T = TypeVar("T", bound=type)
 
@@ -54,28 +55,30 @@ class _Shape(NamedTuple):
 _SHAPES: Final[dict[type, _Shape]] = {}
 
 
-def since(level: int = 0, /, **fields: int | Mapping[int, int]) -> Callable[[T], T]:
-    """Declare the level that a ``NamedTuple`` class, or some of its fields, requires.
+def since(
+    feature: Feature | None = None, /, **fields: Feature | Mapping[int, Feature]
+) -> Callable[[T], T]:
+    """Declare the feature that a ``NamedTuple`` class, or some of its fields, requires.
 
     Args:
-        level: The level of the class itself.
-        fields: The level of a new field, or a mapping from new values of an existing field to levels.
+        feature: The feature of the class itself.
+        fields: The feature of a new field, or a mapping from new values of an existing field to features.
     """
 
     def declare(kind: T) -> T:
         names: tuple[str, ...] = kind._fields  # type: ignore[attr-defined]  # a NamedTuple
         defaults: dict[str, Any] = kind._field_defaults  # type: ignore[attr-defined]
-        new = {name: since for name, since in fields.items() if isinstance(since, int)}
+        new = {name: each.level for name, each in fields.items() if isinstance(each, Feature)}
         written = len(names) - len(new)
         assert set(names[written:]) == set(new), "new fields go to the end"
         _SHAPES[kind] = _Shape(
-            level,
+            feature.level if feature else 0,
             tuple([(names.index(name), at, defaults[name]) for name, at in new.items()]),
             tuple(
                 [
-                    (names.index(name), levels)
-                    for name, levels in fields.items()
-                    if not isinstance(levels, int)
+                    (names.index(name), {value: each.level for value, each in values.items()})
+                    for name, values in fields.items()
+                    if not isinstance(values, Feature)
                 ]
             ),
             written,

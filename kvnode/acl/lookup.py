@@ -33,6 +33,7 @@ from kvnode.acl.rules import (
 )
 from kvnode.acl.templates import rules_for
 from kvnode.errors import PermissionDenied
+from kvnode.features import Feature
 from kvnode.gocompat.go_text import quote
 from kvnode.store.commands.acl import AclRow, read_acl_row, read_acl_rows
 from kvnode.store.commands.cluster import read_level
@@ -66,8 +67,6 @@ READ_ONLY: Final = Policy(
     "Builtin Policy that grants unlimited read-only access to all components",
     _rules_for_everything("read"),
 )
-_READ_ONLY_LEVEL: Final = 2
-"""The feature level from which ``READ_ONLY`` exists. Earlier releases ignore a link to it."""
 _DISCOVERY_RULES: Final = (
     Rule("node", "", True, Access.READ),
     Rule("service", "", True, Access.READ),
@@ -182,7 +181,7 @@ def find(source: RowSource, kind: type[D], row_id: str) -> D | None:
 def built_in_policies(source: RowSource) -> list[Policy]:
     """Return the policies that exist without a row. A restore from Consul stores its read-only policy."""
     is_stored = read_acl_row(source.get, KINDS[Policy], READ_ONLY_ID) is not None
-    if is_stored or read_level(source.get) < _READ_ONLY_LEVEL:
+    if is_stored or read_level(source.get) < Feature.READ_ONLY_POLICY.level:
         return [MANAGEMENT]
     return [MANAGEMENT, READ_ONLY]
 

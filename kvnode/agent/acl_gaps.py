@@ -15,7 +15,7 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from kvnode.config import Config
-from kvnode.feature_levels import RELEASES
+from kvnode.features import RELEASES
 from kvnode.replica.facade import MemberStatus
 from kvnode.transport.secret import PeerSecrets
 

@@ -31,6 +31,7 @@ from kvnode.disk.quarantine import check_corruption_marker
 from kvnode.disk.rocks import RocksEngineFactory
 from kvnode.disk.snapshots import FileSnapshotStore
 from kvnode.errors import BadRequest, KvnodeError
+from kvnode.features import Feature
 from kvnode.net.cluster_ids import new_successor_id, predecessor_of
 from kvnode.ports import IdentityRecord, LogBase
 from kvnode.raft.types import Entry, EntryKind, HardState, Index, LogId, Member, Membership, Term
@@ -41,7 +42,7 @@ from kvnode.replica.state.restored_state import RestoredState, can_defer_keys
 from kvnode.scheduling.steps import finish
 from kvnode.store.commands.restore import RestoreDrop, RestoreFinish
 from kvnode.store.commands.sessions import SessionDestroy
-from kvnode.store.commands.use import USE_LEVEL, RecordUse, read_use
+from kvnode.store.commands.use import RecordUse, read_use
 from kvnode.store.engine import EngineFactory
 from kvnode.store.index_jump import jump_to
 from kvnode.store.store import Store
@@ -226,7 +227,7 @@ class Survivor:
     def _record_use(self, is_forced: bool) -> None:
         """Record that clients have used only earlier clusters. ``--force`` counts as use of the new one."""
         store, cluster_id = self._store, self._identity.record.cluster_id
-        if store.level() >= USE_LEVEL:
+        if store.level() >= Feature.USE_RECORD.level:
             earlier = read_use(store.engine.get) or predecessor_of(cluster_id)
             command = RecordUse(cluster_id if is_forced else earlier)
             store.apply_batch([(store.applied_index + 1, command)])

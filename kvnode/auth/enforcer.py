@@ -27,14 +27,15 @@ from kvnode.auth.revocation import any_changed, row_versions
 from kvnode.auth.scope import idempotency_scope
 from kvnode.config import Config
 from kvnode.errors import BadRequest, PermissionDenied
+from kvnode.features import Feature
 from kvnode.limits import HIDDEN_RANGES, LimitError
 from kvnode.ports import Done
 from kvnode.replica.facade import ReplicaFacade
-from kvnode.store.commands.acl import AUTHOR_LEVEL, Permitted, read_acl_index
+from kvnode.store.commands.acl import Permitted, read_acl_index
 from kvnode.store.commands.base import DECLARATIONS, Command, unwrap
-from kvnode.store.commands.idempotency import SCOPE_LEVEL, Idempotent
+from kvnode.store.commands.idempotency import Idempotent
 from kvnode.store.commands.permissions import Permission
-from kvnode.store.commands.txn import HIDDEN_LEVEL, Txn, Verb
+from kvnode.store.commands.txn import Txn, Verb
 from kvnode.store.encoding.history import AUTHOR_BYTES_MAX
 from kvnode.store.encoding.records import named
 from kvnode.store.results import Result
@@ -234,7 +235,7 @@ class AccessControl:
             raise PermissionDenied
         fresh = declared.needs_fresh_rows
         store = self._replica.store
-        is_scoped = idempotent is not None and store.level() >= SCOPE_LEVEL
+        is_scoped = idempotent is not None and store.level() >= Feature.SCOPED_IDEMPOTENCY.level
         # A node that has not yet applied the new level would not find a first attempt that has a scope.
         if not is_caught_up and (
             (fresh(inner, store.engine) if callable(fresh) else fresh)
@@ -243,7 +244,7 @@ class AccessControl:
             raise PermissionDenied
         if isinstance(inner, Txn):
             used = authorize_operations(found.authorizer, inner, store)
-            if store.level() >= HIDDEN_LEVEL:
+            if store.level() >= Feature.HIDDEN_KEYS.level:
                 inner = _with_hidden_ranges(found.authorizer, inner)
         else:
             used = list(declared.permissions(inner, store.engine))
@@ -254,7 +255,7 @@ class AccessControl:
             self.audit.granted(caller, found.public_id, granted)
         if idempotent is not None:
             inner = idempotent._replace(command=inner, scope=found.scope if is_scoped else b"")
-        author = found.author if store.level() >= AUTHOR_LEVEL else b""
+        author = found.author if store.level() >= Feature.HISTORY_DETAILS.level else b""
         # Without ACL rows nothing can have changed, and a cluster at level 0 does not know ``Permitted``.
         if self._as_of or author:
             inner = named(Permitted, (self._as_of, inner, author))

@@ -24,6 +24,7 @@ from kvnode.backup.report import AclOutcome, ClusterHasKeys, RestoreOptions, Res
 from kvnode.backup.staging import Staging
 from kvnode.catalog.prepared_queries import rows_to_write
 from kvnode.errors import BadRequest, LevelTooLow, Overloaded
+from kvnode.features import Feature
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.commands.acl import (
     RULES_CHANGED,
@@ -36,14 +37,11 @@ from kvnode.store.commands.restore import header_row
 from kvnode.store.commands.restore_catalog import AclMode
 from kvnode.store.encoding.catalog import check_key, encode_record, node_key, service_key
 from kvnode.store.engine import Row
-from kvnode.store.quotas import QUOTA_LEVEL
 from kvnode.store.results import Refused
 from kvnode.store.view import View
 
 _LOG = structlog.get_logger("kvnode.backup")
 
-COMPLETE_LEVEL: Final = 2
-"""The feature level from which a restore stages every kind of record."""
 _FINISH_ATTEMPTS: Final = 50
 """How often the final entry is proposed while other clients keep changing the ACLs."""
 _ACL_OUTCOMES: Final[dict[AclMode, AclOutcome]] = {
@@ -69,9 +67,9 @@ async def restore(
     """
     with closing(Staging(replica)) as staging:
         await staging.catch_up()
-        if replica.store.level() < QUOTA_LEVEL:
+        if replica.store.level() < Feature.QUOTAS.level:
             loaded = _without_quotas(loaded)
-        if replica.store.level() >= COMPLETE_LEVEL:
+        if replica.store.level() >= Feature.ATOMIC_RESTORE.level:
             if loaded.catalog.has_members and not options.bump_index:  # Consul has no feeds
                 members = {member.node_id for member in replica.status().members}
                 gap = index_gap(meta, members, replica.store.data_index, replica.wall_clock.time())

@@ -29,8 +29,6 @@ FORMAT_LEVELLED = 2
 """The format above feature level 0. Version 0.1.0 does not know feature levels, and rejects this format."""
 FORMAT_RECOVERING = 3
 """The format while a disaster recovery is unfinished, so that earlier versions reject the directory too."""
-LEVELS = {"FORMAT_LEVELLED": 1, "FORMAT_RECOVERING": 2}
-"""The feature level that introduced each format; see ``kvnode.feature_levels``."""
 RUNS_KEPT = 16
 """The number of past starts that are stored. After more starts than this without contact to a peer, a
 restored old copy of the directory is not detected.

@@ -7,12 +7,9 @@ Every message starts with ``sender``, ``to`` and ``term``. Except in ``PreVote``
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from kvnode.raft.types import Entry, Index, LogId, NodeId, SnapshotMeta, Term
-
-LEVELS: Final = {"Lease": 1, "LeaseReply": 1}
-"""The feature level that each newer message requires; see ``kvnode.feature_levels``."""
 
 
 class PreVote(NamedTuple):

@@ -32,8 +32,6 @@ from kvnode.store.results import Refused, Result, TxnError, TxnOutcome, TxnRecor
 PAIRS_PER_STEP = 2000
 """Key-value pairs of a transaction result to process per step. Decoding this many takes 2 ms."""
 
-STAMP_LEVEL: Final = 2
-"""The feature level from which entries have a time."""
 _STAMPED: Final = 0xC1
 """The first byte of an entry with a time. msgpack never uses this byte."""
 _STAMP_END: Final[int] = 1 + STAMP_TIME.size

@@ -22,6 +22,7 @@ from enum import Enum, auto
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, NamedTuple, Union, get_args, get_origin, get_type_hints
 
+from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 
 Handler = Callable[[Hello, Any, Done[Any]], None]
@@ -46,13 +47,15 @@ class Audience(Enum):
 
 
 class PeerMethod:
-    """A method's name on the wire, its audience, its payload type and its feature level."""
+    """A method's name on the wire, its audience, its payload type and the feature that introduced it."""
 
-    def __init__(self, name: str, audience: Audience, payload: Any = None, level: int = 0) -> None:
+    def __init__(
+        self, name: str, audience: Audience, payload: Any = None, feature: Feature | None = None
+    ) -> None:
         assert name not in METHODS, "name in use"
         self.name = name
         self.audience = audience
-        self.level = level
+        self.level = feature.level if feature else 0
         self.parse: Parser = _parser(payload)
         METHODS[name] = self
 

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from kvnode.errors import KvnodeError, PeerUnreachable, RemoteProtocolError, Timeout
 from kvnode.feature_levels import version_of
+from kvnode.features import Feature
 from kvnode.net.cluster_ids import are_different
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Membership, NodeId
@@ -38,8 +39,8 @@ UNREACHABLE = PodStatus(
 )  # fmt: skip
 
 POD: Final = PeerMethod("pod", Audience.OTHER_CLUSTERS)
-REPORT: Final = PeerMethod("report", Audience.OTHER_CLUSTERS, level=2)
-VALUE: Final = PeerMethod("value", Audience.MEMBERS, bytes, level=1)
+REPORT: Final = PeerMethod("report", Audience.OTHER_CLUSTERS, feature=Feature.POD_REPORTS)
+VALUE: Final = PeerMethod("value", Audience.MEMBERS, bytes, feature=Feature.POD_VALUES)
 
 
 def serve_peers(node: NodeContext, read: Callable[[Consistency, Done[ReadView]], None]) -> None:

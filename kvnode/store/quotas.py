@@ -12,14 +12,11 @@ from typing import Final, NamedTuple
 from kvnode.store.encoding.records import QUOTAS, NumbersRecord, key_range, stored_bytes
 from kvnode.store.engine import Row, RowSource
 
-QUOTA_LEVEL: Final = 3
 QUOTAS_MAX: Final = 1024
 """Changing this would make replicas diverge."""
 _VERSION: Final = 1
 _RECORD: Final = NumbersRecord("qqQQ", _VERSION, "the quota")
 """The limits, with -1 for none, and the usage."""
-LEVELS: Final = {"_VERSION": QUOTA_LEVEL}
-"""See ``kvnode.feature_levels``."""
 
 Usage = dict[bytes, tuple[int, int]]
 """The change in keys and bytes, by the prefix of a quota."""

@@ -6,6 +6,7 @@ from enum import IntEnum
 from typing import Any, NamedTuple
 
 from kvnode.feature_levels import as_written, since
+from kvnode.features import Feature
 from kvnode.store.encoding.catalog import AnyRecord
 from kvnode.store.encoding.records import KVPair
 
@@ -37,7 +38,7 @@ class RefusalReason(IntEnum):
     """``Refused.key`` is the prefix of the exceeded quota, and ``Refused.number`` is its limit."""
 
 
-@since(reason={RefusalReason.KEYS_QUOTA: 3, RefusalReason.BYTES_QUOTA: 3})
+@since(reason={RefusalReason.KEYS_QUOTA: Feature.QUOTAS, RefusalReason.BYTES_QUOTA: Feature.QUOTAS})
 class Refused(NamedTuple):
     """The result of a command that was rejected and changed nothing."""
 
@@ -71,7 +72,7 @@ class TxnErrorReason(IntEnum):
     """``TxnError.detail``: why a node, service or check cannot be registered."""
 
 
-@since(reason={TxnErrorReason.REGISTRY: 1})
+@since(reason={TxnErrorReason.REGISTRY: Feature.CATALOG_TRANSACTIONS})
 class TxnError(NamedTuple):
     """One failed operation."""
 
@@ -81,7 +82,7 @@ class TxnError(NamedTuple):
     detail: int | str = 0
 
 
-@since(1)
+@since(Feature.CATALOG_TRANSACTIONS)
 class TxnRecord(NamedTuple):
     """A node, service or check that an operation returned."""
 
@@ -90,7 +91,7 @@ class TxnRecord(NamedTuple):
     record: AnyRecord
 
 
-@since(records=1)
+@since(records=Feature.CATALOG_TRANSACTIONS)
 class TxnOutcome(NamedTuple):
     """The result of a transaction. It took effect if and only if there are no errors."""
 

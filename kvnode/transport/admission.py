@@ -6,14 +6,13 @@ from collections import OrderedDict
 from typing import Final
 
 from kvnode.feature_levels import version_too_old_message
+from kvnode.features import Feature
 from kvnode.net.cluster_ids import are_different, is_successor
 from kvnode.ports import Hello, TransportHandler
 from kvnode.raft.types import NodeId
 from kvnode.transport.handshake import PROTOCOL_OLDEST, Greeting, Lane, RefusedFrame, RejectReason
 
 BOOTS_MAX: Final = 4096
-STANDING_LEVEL: Final = 3
-"""From this feature level on, nodes of different clusters may query each other on the ask lane (RC-76)."""
 
 
 def check_peer(
@@ -45,7 +44,7 @@ def check_peer(
             f"protocol {theirs.protocol}, oldest supported {PROTOCOL_OLDEST}",
         )
     if are_different(ours.cluster_id, theirs.cluster_id):
-        may_query = lane is Lane.ASK and min(ours.level, theirs.level) >= STANDING_LEVEL
+        may_query = lane is Lane.ASK and min(ours.level, theirs.level) >= Feature.STANDINGS.level
         return None if may_query else (RejectReason.CLUSTER, _other_cluster(ours, theirs))
     if theirs.node_id == ours.node_id:
         return _check_own_id(ours, theirs, lane)
@@ -120,7 +119,7 @@ def obey_rejection(
     theirs, reason = refused.cluster_id, refused.refusal
     if is_successor(theirs, ours.cluster_id):
         is_too_old = lane is Lane.ASK and reason is RejectReason.CLUSTER
-        if is_too_old and ours.cluster_level < STANDING_LEVEL:
+        if is_too_old and ours.cluster_level < Feature.STANDINGS.level:
             handler.on_removed(theirs)
     elif theirs and ours.cluster_id in ("", theirs):
         if reason is RejectReason.REMOVED:

@@ -47,7 +47,6 @@ SNAPSHOT_DONE: Final = 13
 CHALLENGE: Final = 14
 PROOF: Final = 15
 SNAPSHOT_DEFLATED: Final = 16
-LEVELS: Final = {"SNAPSHOT_DEFLATED": 3}
 
 _LIMITS: Final = {"max_array_len": ARRAY_LEN_MAX, "max_map_len": MAP_LEN_MAX, "max_ext_len": 0}
 _ENTRIES_DEPTH: Final = 3

@@ -28,6 +28,7 @@ from zlib import crc32
 from isal import isal_zlib
 
 from kvnode.errors import KvnodeError, PeerUnreachable, RemoteProtocolError
+from kvnode.features import Feature
 from kvnode.ports import Done, Hello, TransportHandler
 from kvnode.raft.types import SnapshotMeta
 from kvnode.transport import framing
@@ -37,9 +38,10 @@ from kvnode.transport.framing import pack_frame
 
 CHUNK_SLACK_BYTES = 1024
 """Space reserved for the other fields of a chunk's frame."""
-WIDE_WINDOW_LEVEL: Final = 2
 NARROW_WINDOW: Final = 4
-"""A receiver below ``WIDE_WINDOW_LEVEL`` closes the stream when more chunks than this are unacknowledged."""
+"""Without ``Feature.WIDE_SNAPSHOT_WINDOW``, a receiver closes the stream above this many unacknowledged
+chunks.
+"""
 BACKLOG_BYTES = 1 << 20
 _BACKLOG_CHUNKS: Final = 32
 """The network counts as slow once this many consecutive chunks found ``BACKLOG_BYTES`` of unsent data."""
@@ -63,9 +65,9 @@ class SnapshotStreamSender:
         self._unacknowledged: deque[int] = deque()
         """Sizes of the chunks in flight."""
         peer = connection.peer
-        is_wide = peer is not None and peer.level >= WIDE_WINDOW_LEVEL
+        is_wide = peer is not None and peer.level >= Feature.WIDE_SNAPSHOT_WINDOW.level
         self._window = self._settings.snapshot_window if is_wide else NARROW_WINDOW
-        self._may_compress = peer is not None and peer.level >= framing.LEVELS["SNAPSHOT_DEFLATED"]
+        self._may_compress = peer is not None and peer.level >= Feature.COMPRESSED_SNAPSHOTS.level
         self._backlogged = 0
         connection.snapshot = self
 

@@ -15,7 +15,8 @@ from kvnode.disk.journal import Operation, Reset, Save, open_journal
 from kvnode.disk.quarantine import quarantine_corrupt_data
 from kvnode.disk.scrub import scrub_log
 from kvnode.errors import KvnodeError, MustStop
-from kvnode.feature_levels import LEVEL, RELEASES
+from kvnode.feature_levels import LEVEL
+from kvnode.features import RELEASES
 from kvnode.ports import Hello, IdentityRecord, Recovered, ScaleSource
 from kvnode.raft.messages import Message
 from kvnode.raft.types import Entry, HardState, Member, NodeId, Term

@@ -11,7 +11,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-from kvnode.feature_levels import RELEASES
+from kvnode.features import RELEASES
 
 ROOT: Final = Path(__file__).parents[2]
 FIRST: Final = "0.1.0"

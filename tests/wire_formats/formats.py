@@ -19,10 +19,9 @@ from typing import Any, cast, get_args, get_type_hints
 import kvnode.disk
 import kvnode.store
 from kvnode import feature_levels
-from kvnode.raft import messages
+from kvnode.features import Feature
 from kvnode.raft.types import EntryKind
 from kvnode.replica.methods import METHODS
-from kvnode.replica.requests import service
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.permissions import Access
 from kvnode.store.commands.table import KINDS
@@ -30,6 +29,8 @@ from kvnode.store.results import Refused, Result, TxnOutcome
 from kvnode.transport import codec, framing, handshake
 
 FILE = Path(__file__).with_name("formats.txt")
+UNDECLARED = -1
+"""The level of a format that has no declaration. It takes its level from formats.txt, or else 0."""
 FORMS = ("VERSION", "FORMAT", "TIMED", "MAGIC", "KEY")
 """A constant with one of these words in its name identifies an encoding."""
 FORMER_NAMES = {
@@ -67,11 +68,6 @@ def modules(package: ModuleType) -> list[ModuleType]:
     return [importlib.import_module(each.name) for each in found if ".rocks" not in each.name]
 
 
-def level_in(module: ModuleType, name: str) -> int:
-    """Return the feature level of a name from the module's ``LEVELS`` table, or 0."""
-    return int(getattr(module, "LEVELS", {}).get(name, 0))
-
-
 def values(kind: Any, seen: set[Any]) -> Iterator[tuple[int, str]]:
     """Yield the level and line of each field of a named tuple and of the types nested in it."""
     if kind in seen:
@@ -100,9 +96,8 @@ def enumerated(kind: type[IntEnum]) -> Iterator[tuple[int, str]]:
         for value, level in declared.items()
         if type(value) is kind
     }
-    level = level_in(sys.modules[kind.__module__], kind.__name__)
     for member in kind:
-        yield new.get(member, level), f"value {kind.__name__}.{member.name} {member.value}"
+        yield new.get(member, UNDECLARED), f"value {kind.__name__}.{member.name} {member.value}"
 
 
 def constants(module: ModuleType) -> Iterator[tuple[int, str]]:
@@ -112,7 +107,7 @@ def constants(module: ModuleType) -> Iterator[tuple[int, str]]:
         own = is_form and re.search(rf"^{name}(: Final)? = ", source, re.MULTILINE)
         if own and not name.endswith(("_AT", "_MAX", "_BYTES")):
             place = module.__name__.removeprefix("kvnode.")
-            yield level_in(module, name), f"form {place}.{name} {value!r}"
+            yield UNDECLARED, f"form {place}.{name} {value!r}"
 
 
 def as_listed(line: str) -> str:
@@ -147,22 +142,25 @@ def found() -> list[str]:
     records = cast(ModuleType, importlib.import_module("kvnode.store.encoding.records"))
     for name, value in vars(records).items():
         if type(value) is bytes and value in records.TABLES:
-            lines.add((level_in(records, name), f"table {name} {value.decode()}"))
+            lines.add((UNDECLARED, f"table {name} {value.decode()}"))
     for name, value in vars(framing).items():
         bound = name.startswith("_") or name.endswith(("_MAX", "_BYTES"))
         if type(value) is int and name.isupper() and not bound:
-            lines.add((level_in(framing, name), f"frame {value} {name}"))
+            lines.add((UNDECLARED, f"frame {value} {name}"))
     for kind, tag in codec.TAGS.items():
-        level = level_in(messages, kind.__name__)
         fields = " ".join(cast(Any, kind)._fields)
-        lines.add((level, f"message {tag} {kind.__name__} {fields}"))
+        lines.add((UNDECLARED, f"message {tag} {kind.__name__} {fields}"))
     lines.update(enumerated(EntryKind))
     lines.update(enumerated(handshake.Lane))
-    levels = {name: method.level for name, method in METHODS.items()} | service.LEVELS
+    levels = {name: method.level for name, method in METHODS.items()}
+    levels["join_hop with a version"] = Feature.UPGRADES.level
+    levels["write of a large deletion"] = Feature.PRECOMPUTATION.level
     lines.update((level, f"method {name}") for name, level in levels.items())
-    return [
-        f"{level} {text}" for level, text in sorted((at, as_listed(text)) for at, text in lines)
-    ]
+    known = (line.partition(" ") for line in FILE.read_text().splitlines())
+    listed = {text: int(level) for level, _, text in known}
+    named = [(level, as_listed(text)) for level, text in lines]
+    final = [(listed.get(text, 0) if at == UNDECLARED else at, text) for at, text in named]
+    return [f"{level} {text}" for level, text in sorted(final)]
 
 
 if __name__ == "__main__":

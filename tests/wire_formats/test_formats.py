@@ -9,7 +9,8 @@ from typing import NamedTuple
 import pytest
 
 from kvnode import feature_levels
-from kvnode.feature_levels import LEVEL, RELEASES, as_written, level_of, may_need_level, since
+from kvnode.feature_levels import LEVEL, as_written, level_of, may_need_level, since
+from kvnode.features import RELEASES, Feature, with_table
 from tests.wire_formats.formats import FILE, found
 
 RELEASED_DIGESTS = {
@@ -38,6 +39,12 @@ def test_everything_new_has_a_level() -> None:
     assert sorted(RELEASES) == list(range(LEVEL + 1))
 
 
+def test_table_of_levels_in_the_manual_is_current() -> None:
+    page = (FILE.parents[2] / "docs/operations/upgrades.md").read_text()
+    assert with_table(page) == page, "run make docs"
+    assert with_table(page.replace("lease reads", "")).count("lease reads")
+
+
 class Colour(IntEnum):
     RED = 1
     BLUE = 2
@@ -58,7 +65,7 @@ class Holder(NamedTuple):
 @pytest.fixture
 def declared(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(feature_levels, "_SHAPES", {})
-    since(colour={Colour.BLUE: 1}, weight=1, height=2)(Old)
+    since(colour={Colour.BLUE: Feature.ACLS}, weight=Feature.ACLS, height=Feature.BACKUP_TIME)(Old)
 
 
 @pytest.mark.usefixtures("declared")
@@ -84,4 +91,4 @@ def test_trailing_new_fields_with_default_values_are_omitted() -> None:
 @pytest.mark.usefixtures("declared")
 def test_new_field_must_be_last() -> None:
     with pytest.raises(AssertionError, match="to the end"):
-        since(colour=1)(Old)
+        since(colour=Feature.ACLS)(Old)

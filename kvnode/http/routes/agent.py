@@ -24,7 +24,7 @@ from kvnode.catalog.filter_fields import MEMBER
 from kvnode.catalog.filters import parse_filter
 from kvnode.catalog.serializers import node_meta
 from kvnode.errors import KvnodeError, MembershipRefused
-from kvnode.feature_levels import RELEASES
+from kvnode.features import RELEASES
 from kvnode.http import metrics, route_permissions
 from kvnode.http.bodies import Stream
 from kvnode.http.conditions import SELECTORS

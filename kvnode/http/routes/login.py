@@ -35,6 +35,7 @@ from kvnode.auth.selectors import parse_selector
 from kvnode.auth.users import login_accessor
 from kvnode.errors import BadRequest, LevelTooLow, PermissionDenied
 from kvnode.feature_levels import release_of
+from kvnode.features import Feature
 from kvnode.gocompat.go_json import JsonFields
 from kvnode.gocompat.go_text import format_duration, quote
 from kvnode.http.context import HttpSettings
@@ -64,10 +65,6 @@ _WRITE: Final = (PRETTY, DC)
 _OF_METHOD: Final = Parameter("authmethod", "Only rules of this auth method.")
 _TOKEN_TTL_MIN_NS: Final = 10**9
 """The minimum ``MaxTokenTTL``. It catches a number of seconds where nanoseconds are expected."""
-_EXTENSIONS_LEVEL: Final = 2
-"""The feature level of ``BindType: policy``, and of ``BoundAudiences`` in a Kubernetes method. Earlier
-releases fail a login that uses either.
-"""
 
 
 class _VerifiedLogin(NamedTuple):
@@ -357,9 +354,9 @@ def _read_method(members: JsonFields, name_in_path: str) -> AuthMethod:
 
 
 def _require_level(feature: str, level: int) -> None:
-    if level < _EXTENSIONS_LEVEL:
+    if level < Feature.LOGIN_EXTENSIONS.level:
         raise LevelTooLow(
-            f"{feature} needs kvnode {release_of(_EXTENSIONS_LEVEL)} on all members "
+            f"{feature} needs kvnode {release_of(Feature.LOGIN_EXTENSIONS.level)} on all members "
             "and a finalized upgrade (kvnode operator upgrade status)"
         )
 

@@ -30,7 +30,7 @@ from kvnode.backup.archive import (
 )
 from kvnode.backup.archive.scratch import Scratch
 from kvnode.backup.report import ClusterHasKeys, RestoreFailed, RestoreOptions, RestoreReport
-from kvnode.backup.restore import COMPLETE_LEVEL, restore
+from kvnode.backup.restore import restore
 from kvnode.backup.spool import ShrinkingFile
 from kvnode.errors import (
     BadArchive,
@@ -41,6 +41,7 @@ from kvnode.errors import (
     Overloaded,
     PermissionDenied,
 )
+from kvnode.features import Feature
 from kvnode.http.backup_time import BackupTime
 from kvnode.http.bodies import (
     NO_SPACE_ADVICE,
@@ -295,7 +296,7 @@ class SnapshotRoutes:
         self, upload: Upload, state: IO[bytes]
     ) -> tuple[ArchiveMeta, LoadedArchive]:
         limit = self._settings.upload_bytes_max * UNPACKED_FACTOR
-        is_stored_once = self._replica.store.level() >= COMPLETE_LEVEL
+        is_stored_once = self._replica.store.level() >= Feature.ATOMIC_RESTORE.level
         stop = threading.Event()
 
         def checkpoint(size: int) -> None:

@@ -25,6 +25,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
+from kvnode.features import Feature
 from kvnode.net.addresses import parse_address
 from kvnode.raft.types import Index, Member
 from kvnode.replica.clocks.leader_clock import LeaderClock, Propose
@@ -49,8 +50,6 @@ RECOVERY_S: Final = 1.0
 """A member must be continuously reachable for this long before it is healthy again."""
 RESTART_FACTOR: Final = 3
 """After a graceful shutdown, a member has this many times ``node_unreachable_s`` to return."""
-UNREACHABLE_LEVEL: Final = 2
-"""The feature level that ``_node_unreachable`` requires. An older leader would never remove it."""
 ROUND_S: Final = 0.25
 """The interval between reconciliation rounds."""
 SETTLED_S: Final = 5.0
@@ -175,7 +174,10 @@ class Registrar:
         if catalog.check(name, UNREACHABLE_CHECK) is not None:
             if contact.heard_s >= RECOVERY_S:
                 self._propose(name, Deregister(name, check_id=UNREACHABLE_CHECK))
-        elif self._is_unreachable(contact) and self._node.store.level() >= UNREACHABLE_LEVEL:
+        elif (
+            self._is_unreachable(contact)
+            and self._node.store.level() >= Feature.UNREACHABLE_CHECK.level
+        ):
             check = Check(
                 name, UNREACHABLE_CHECK, "Node Unreachable", CRITICAL, output=_LOST, is_local=True
             )

@@ -13,6 +13,7 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 from kvnode.errors import KvnodeError
+from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import NodeId
 from kvnode.replica.methods import Audience, PeerMethod
@@ -27,7 +28,7 @@ _READINGS_AGE_MAX_S: Final = 3 * INTERVAL_S
 _TIME_MAX: Final = 1e11
 """Limits a peer's time to the range of ``datetime``."""
 
-TIME: Final = PeerMethod("time", Audience.MEMBERS, level=3)
+TIME: Final = PeerMethod("time", Audience.MEMBERS, feature=Feature.CLOCK_COMPARISON)
 
 
 class WallClock:

@@ -6,6 +6,7 @@ from typing import Annotated, Any, Final, NamedTuple
 
 from kvnode.errors import MembershipRefused, NotLeader, RemoteProtocolError
 from kvnode.feature_levels import version_too_old_message
+from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index, Member, NodeId
 from kvnode.replica.membership.addresses import AddressBook
@@ -14,7 +15,6 @@ from kvnode.replica.membership.manager import MembershipManager
 from kvnode.replica.membership.upgrade import Upgrade
 from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
-from kvnode.replica.requests.service import LEVELS
 
 _Text = Annotated[str, lambda text: 0 < len(text) <= 512]
 
@@ -71,7 +71,7 @@ class Admission:
         else:
             leader = self._book.hello_of(node.raft.leader_id or node.raft.id)
             forwarded = list(request[: 4 if request.read_replica else 3])
-            if leader is not None and leader.level >= LEVELS["join_hop with a version"]:
+            if leader is not None and leader.level >= Feature.UPGRADES.level:
                 forwarded = list(request)
             self._leadership.request(JOIN_HOP.name, forwarded, done)
 

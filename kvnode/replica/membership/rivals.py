@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 from kvnode.errors import KvnodeError, RemoteProtocolError
+from kvnode.features import Feature
 from kvnode.net.addresses import is_ip
 from kvnode.net.cluster_ids import are_different, is_related, predecessor_of
 from kvnode.ports import Done, Hello
@@ -52,7 +53,9 @@ class _Caller(NamedTuple):
     reported_until: float
 
 
-STANDING: Final = PeerMethod("standing", Audience.OTHER_CLUSTERS, Standing, level=3)
+STANDING: Final = PeerMethod(
+    "standing", Audience.OTHER_CLUSTERS, Standing, feature=Feature.STANDINGS
+)
 
 
 class RivalSearch:

@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, Final
 
 from kvnode.errors import KvnodeError
+from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import NodeId
 from kvnode.replica.membership.addresses import AddressBook
@@ -33,7 +34,7 @@ COOLDOWN_MAX_S: Final = 3600.0
 """After a transfer because of a slow disk, this node starts no other one for ``COOLDOWN_S``, doubling up to
 this limit. Leadership therefore settles even if the slowness follows the leader, as it can under load."""
 
-HAS_SPACE: Final = PeerMethod("has_room", Audience.MEMBERS, level=1)
+HAS_SPACE: Final = PeerMethod("has_room", Audience.MEMBERS, feature=Feature.SPACE_QUERY)
 
 
 class StepDownMonitor:

@@ -12,6 +12,7 @@ from __future__ import annotations
 from typing import Annotated, Any, Final
 
 from kvnode.errors import ClusterReplaced
+from kvnode.features import Feature
 from kvnode.net.cluster_ids import are_different, is_successor
 from kvnode.ports import Done, Hello
 from kvnode.replica.membership.addresses import AddressBook
@@ -19,7 +20,9 @@ from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 
 _ClusterId = Annotated[str, lambda text: len(text) <= 512]
-SUPERSEDED: Final = PeerMethod("superseded", Audience.MEMBERS, _ClusterId | None, level=3)
+SUPERSEDED: Final = PeerMethod(
+    "superseded", Audience.MEMBERS, _ClusterId | None, feature=Feature.STANDINGS
+)
 
 
 class Supersession:

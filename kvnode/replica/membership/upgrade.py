@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from kvnode.errors import KvnodeError, LevelTooLow, NoLeader, RemoteProtocolError
 from kvnode.feature_levels import LEVEL, level_of, release_of, version_of
+from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Member, NodeId, Role
 from kvnode.replica.facade import UpgradeStatus
@@ -28,7 +29,7 @@ from kvnode.store.commands.base import Command
 from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.results import Result
 
-UPGRADE: Final = PeerMethod("upgrade", Audience.MEMBERS_OF_LEADER, level=1)
+UPGRADE: Final = PeerMethod("upgrade", Audience.MEMBERS_OF_LEADER, feature=Feature.UPGRADES)
 
 
 class Upgrade:

@@ -10,9 +10,10 @@ from typing import Final
 
 from kvnode.catalog.growth import GrowthGuard
 from kvnode.errors import KvnodeError, NotLeader, NotNow, Overloaded
+from kvnode.features import Feature
 from kvnode.ports import JOURNAL_CALLS_MAX, Done
 from kvnode.raft.types import Index, NodeId
-from kvnode.replica.codec import MAY_BE_NEW, STAMP_LEVEL, encode, stamp_prefix
+from kvnode.replica.codec import MAY_BE_NEW, encode, stamp_prefix
 from kvnode.replica.facade import LINEARIZABLE
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.batching import FEW, Arrivals, CommitDelay
@@ -252,7 +253,7 @@ class Dispatcher:
 
     def _stamped(self, commands: list[bytes]) -> list[bytes]:
         """Prefix encoded commands with the current time, if the feature level allows it."""
-        if self._node.store.level() < STAMP_LEVEL:
+        if self._node.store.level() < Feature.HISTORY_DETAILS.level:
             return commands
         prefix = stamp_prefix(self._wall_clock())
         return [prefix + data for data in commands]

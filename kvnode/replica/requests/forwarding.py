@@ -27,6 +27,7 @@ from kvnode.errors import (
     RemoteProtocolError,
     Timeout,
 )
+from kvnode.features import Feature
 from kvnode.ports import Done, Hello, Transport
 from kvnode.raft.types import Index, NodeId
 from kvnode.replica.codec import (
@@ -41,7 +42,6 @@ from kvnode.replica.methods import Audience, PeerMethod, array_of
 from kvnode.replica.requests.intake import READ_INDEX, Intake
 from kvnode.replica.requests.large_deletions import may_be_large
 from kvnode.replica.requests.pending import SENT, PendingRequests, ReadRequest, WriteRequest
-from kvnode.replica.requests.service import LEVELS
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.scheduling.steps import Steps, finish
 from kvnode.store.commands.base import DECLARATIONS, Command, unwrap
@@ -347,7 +347,7 @@ def serve_writes(
 
     The writes come from different clients, so an invalid one is rejected without affecting the others.
     """
-    allows_deferral = sender.level >= LEVELS["write of a large deletion"]
+    allows_deferral = sender.level >= Feature.PRECOMPUTATION.level
     responses: list[Any] = [None] * len(payload)
     long: dict[int, Result] = {}
     missing = len(payload)

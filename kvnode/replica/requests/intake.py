@@ -14,6 +14,7 @@ from kvnode.errors import (
     NotNow,
     ValueTooLarge,
 )
+from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.replica.codec import encode
 from kvnode.replica.facade import LINEARIZABLE, Consistency, ReadView
@@ -196,6 +197,6 @@ def _needs_space(node: NodeContext, command: Command) -> bool:
 
     The first piece of a restore is accepted, so that a small archive can replace the data of a full node.
     """
-    if type(command) is RestorePiece and node.store.level() >= 2:
+    if type(command) is RestorePiece and node.store.level() >= Feature.ATOMIC_RESTORE.level:
         return command.number > 0
     return adds_data(command)

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 from kvnode.errors import KvnodeError, RemoteProtocolError
+from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index, Term
 from kvnode.replica.codec import decode_foreign
@@ -30,8 +31,12 @@ class Announcement(NamedTuple):
     term: int
 
 
-PREPARE: Final = PeerMethod("prepare", Audience.MEMBERS, Announcement, level=1)
-PREPARE_COMMAND: Final = PeerMethod("prepare_command", Audience.MEMBERS, Announcement, level=1)
+PREPARE: Final = PeerMethod(
+    "prepare", Audience.MEMBERS, Announcement, feature=Feature.PRECOMPUTATION
+)
+PREPARE_COMMAND: Final = PeerMethod(
+    "prepare_command", Audience.MEMBERS, Announcement, feature=Feature.PRECOMPUTATION
+)
 
 
 class Precomputer:

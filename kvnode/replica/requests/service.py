@@ -14,10 +14,6 @@ from kvnode.replica.node import NodeContext
 from kvnode.scheduling.budget import WorkQueue
 from kvnode.scheduling.steps import Steps
 
-LEVELS: Final = {"join_hop with a version": 1, "write of a large deletion": 1}
-"""The feature level of each later addition to a method. The second one means that the peer allows extra time
-for a large delete that it has forwarded.
-"""
 _FOR_MEMBERS: Final = (Audience.MEMBERS, Audience.MEMBERS_OF_LEADER)
 
 

@@ -18,6 +18,7 @@ from typing import Any, Final, NamedTuple
 from zlib import crc32
 
 from kvnode.errors import KvnodeError, StateDiverged
+from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.raft.log import RaftLog
 from kvnode.raft.messages import AppendEntries, Heartbeat, Message
@@ -94,7 +95,9 @@ class _Check:
     retry_at: float = 0.0
 
 
-HAS_ENTRY: Final = PeerMethod("has_entry", Audience.MEMBERS, array_of(Fingerprint, 1), level=3)
+HAS_ENTRY: Final = PeerMethod(
+    "has_entry", Audience.MEMBERS, array_of(Fingerprint, 1), feature=Feature.FORK_CHECK
+)
 
 
 class ForkCheck:

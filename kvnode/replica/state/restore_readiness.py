@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any, Final
 
 from kvnode.errors import DiskNearlyFull, KvnodeError
+from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import NodeId
 from kvnode.replica.facade import Consistency
@@ -17,8 +18,12 @@ from kvnode.replica.state.housekeeping import Housekeeper
 from kvnode.replica.state.restoring import Restorer
 
 _RELAY_S_MAX: Final = 300.0
-RESTORE_PREPARED: Final = PeerMethod("restore_prepared", Audience.MEMBERS, level=1)
-RESTORE_FITS: Final = PeerMethod("restore_fits", Audience.MEMBERS, int, level=3)
+RESTORE_PREPARED: Final = PeerMethod(
+    "restore_prepared", Audience.MEMBERS, feature=Feature.PRECOMPUTATION
+)
+RESTORE_FITS: Final = PeerMethod(
+    "restore_fits", Audience.MEMBERS, int, feature=Feature.RELAYED_RESTORE_CHECK
+)
 
 
 class RestoreReadiness:

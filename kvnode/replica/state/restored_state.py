@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from kvnode.features import Feature
 from kvnode.store.commands.restore import (
-    LEVELS,
     Rebuild,
     RestoreFinish,
     has_deferred_keys,
@@ -24,7 +24,7 @@ Rebuilt = tuple[Engine | None, str]
 
 def can_defer_keys(store: Store) -> bool:
     """Return whether the store's feature level allows a restore to defer keys."""
-    return store.level() >= LEVELS["MOVE_KEY"]
+    return store.level() >= Feature.ATOMIC_RESTORE.level
 
 
 class RestoredState:

@@ -14,6 +14,7 @@ from __future__ import annotations
 from typing import Any, Final, NamedTuple
 
 from kvnode.errors import DiskNearlyFull, KvnodeError, MustStop, PeerUnreachable
+from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.raft.messages import InstallSnapshot
 from kvnode.raft.types import Index, LogId, NodeId, SnapshotMeta, Term
@@ -40,7 +41,9 @@ class _Awaited(NamedTuple):
     last_term: Term
 
 
-REQUEST_SNAPSHOT: Final = PeerMethod("request_snapshot", Audience.MEMBERS, _Awaited, level=3)
+REQUEST_SNAPSHOT: Final = PeerMethod(
+    "request_snapshot", Audience.MEMBERS, _Awaited, feature=Feature.SNAPSHOT_OFFERS
+)
 
 
 class SnapshotSender:

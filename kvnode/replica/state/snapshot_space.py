@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from kvnode.errors import CorruptLog, DiskNearlyFull, KvnodeError, Overloaded
+from kvnode.features import Feature
 from kvnode.ports import Done, Hello, SnapshotStore
 from kvnode.raft.types import Index, LogId, SnapshotMeta, Term
 from kvnode.replica.lifecycle import Event
@@ -34,7 +35,9 @@ class Offer(NamedTuple):
     size: int
 
 
-OFFER_SNAPSHOT: Final = PeerMethod("offer_snapshot", Audience.MEMBERS, Offer, level=3)
+OFFER_SNAPSHOT: Final = PeerMethod(
+    "offer_snapshot", Audience.MEMBERS, Offer, feature=Feature.SNAPSHOT_OFFERS
+)
 
 
 class SnapshotSpace:

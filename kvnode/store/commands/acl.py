@@ -15,6 +15,7 @@ from typing import Annotated, Final, NamedTuple
 
 from kvnode.errors import CorruptLog
 from kvnode.feature_levels import since
+from kvnode.features import Feature
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.commands.base import (
@@ -50,8 +51,6 @@ _INDEX_KEY: Final = INDEXES + ACL_INDEX.encode()
 QUERY_INDEX: Final = "acl.queries"
 """Name of the index of prepared queries. It begins with ``ACL_INDEX``, so one prefix watch covers both."""
 _QUERY_INDEX_KEY: Final = INDEXES + QUERY_INDEX.encode()
-_QUERY_INDEX_LEVEL: Final = 2
-"""Below this feature level a write of a prepared query advances ``ACL_INDEX``."""
 QUERY_KIND: Final = "query"
 QUERY_NAME_KIND: Final = "query-name"
 """The kinds of rows that hold prepared queries. They grant no permissions."""
@@ -59,13 +58,9 @@ RULES_CHANGED: Final = 11
 """``Refused.reason`` if the ACLs changed after the command was authorized. ``Refused.number`` is the
 index of that change. Only commands above feature level 0 have this result.
 """
-AUTHOR_LEVEL: Final = 2
-"""The feature level that ``Permitted.author`` requires."""
 _VERSION: Final = 1
 _HEAD: Final = Struct("<BQQ")
 """Version, create index and modify index. The document follows."""
-LEVELS: Final = {"_VERSION": 1, "_INDEX_KEY": 1, "_QUERY_INDEX_KEY": _QUERY_INDEX_LEVEL}
-"""See ``kvnode.feature_levels``."""
 
 
 class AclRow(NamedTuple):
@@ -77,7 +72,7 @@ class AclRow(NamedTuple):
     modify_index: int
 
 
-@since(1)
+@since(Feature.ACLS)
 class AclPut(NamedTuple):
     """An ACL row to create or replace."""
 
@@ -86,7 +81,7 @@ class AclPut(NamedTuple):
     document: bytes
 
 
-@since(1)
+@since(Feature.ACLS)
 class AclWrite(NamedTuple):
     """Write and remove ACL rows atomically. Result: True, or ``Refused`` if any row changed after
     ``as_of``.
@@ -115,7 +110,7 @@ def write_acl(batch: Batch, index: int, command: AclWrite) -> Steps[Result]:
     is_query = (
         bool(kinds)
         and kinds <= {QUERY_KIND, QUERY_NAME_KIND}
-        and read_level(batch.get) >= _QUERY_INDEX_LEVEL
+        and read_level(batch.get) >= Feature.QUERY_INDEX.level
     )
     changed = read_query_index(batch.get) if is_query else read_acl_index(batch.get)
     if changed > command.as_of:
@@ -141,7 +136,7 @@ def _is_plain(command: Command) -> bool:
     return kind in DECLARATIONS and kind not in (AclWrite, Permitted) and checker(kind)(command)
 
 
-@since(1, author=AUTHOR_LEVEL)
+@since(Feature.ACLS, author=Feature.HISTORY_DETAILS)
 class Permitted(NamedTuple):
     """Wraps a command that was authorized against the ACLs at index ``as_of``.
 
@@ -151,7 +146,7 @@ class Permitted(NamedTuple):
     as_of: int
     command: Annotated[Command, _is_plain]
     author: Annotated[bytes, bytes_between(0, AUTHOR_BYTES_MAX)] = b""
-    """The accessor ID of the client's token, for the history. Empty below ``AUTHOR_LEVEL``."""
+    """The accessor ID of the client's token, for the history. Empty without ``Feature.HISTORY_DETAILS``."""
 
 
 @applies(Permitted, 41, INTERNAL)

@@ -11,8 +11,8 @@ The handlers are deterministic (RC-28) and never read a clock; the leader runs t
 from __future__ import annotations
 
 from contextlib import closing
-from typing import Final
 
+from kvnode.features import Feature
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.catalog_reads import CatalogReader
@@ -69,8 +69,6 @@ from kvnode.store.results import RefusalReason, Refused, Result
 
 _NO_NODE = "Missing node registration"
 _NO_SERVICE = "Missing service registration"
-_FORMER_OWNER_LEVEL: Final = 4
-"""From this feature level on, a service's index advances whenever one of its instances loses a check."""
 
 
 class RegistrationError(Exception):
@@ -413,7 +411,7 @@ def _check_left(batch: Batch, index: int, check: Check) -> Steps[None]:
 
     The check's own copy of its service's name is outdated if the instance was renamed.
     """
-    if read_level(batch.get) < _FORMER_OWNER_LEVEL:
+    if read_level(batch.get) < Feature.FORMER_OWNER_INDEX.level:
         return
     if not check.service_id:
         yield from _touch_services_of(batch, index, check.node)

@@ -14,12 +14,13 @@ from typing import Annotated, Final, NamedTuple
 
 from kvnode.errors import CorruptLog, VersionTooOld
 from kvnode.feature_levels import LEVEL, release_of, since
+from kvnode.features import Feature
 from kvnode.store.batch import Batch
 from kvnode.store.commands.base import INTERNAL, applies
 from kvnode.store.commands.permissions import (
     write,
 )
-from kvnode.store.commands.use import BOOTSTRAP_INDEX, USE_LEVEL, RecordUse, record_use
+from kvnode.store.commands.use import BOOTSTRAP_INDEX, RecordUse, record_use
 from kvnode.store.encoding.records import (
     EVENTS,
     MARK_BYTES,
@@ -46,8 +47,6 @@ _LEVEL: Final = NumbersRecord("I", _LEVEL_VERSION, "the cluster's feature level"
 BACKUP_KEY: Final = PARAMETERS + b"backup"
 _BACKUP_VERSION: Final = 1
 _BACKUP: Final = NumbersRecord("Q", _BACKUP_VERSION, "the time of the last backup")
-LEVELS: Final = {"LEVEL_KEY": 1, "_LEVEL_VERSION": 1, "BACKUP_KEY": 2, "_BACKUP_VERSION": 2}
-"""See ``kvnode.feature_levels``."""
 _EVENT_VERSION: Final = 1
 _INDEX: Final = Struct(">Q")
 
@@ -119,7 +118,7 @@ def set_autopilot(batch: Batch, index: int, command: AutopilotSet) -> Result:
     return Result(True, index, index)
 
 
-@since(1)
+@since(Feature.UPGRADES)
 class RaiseLevel(NamedTuple):
     """Raise the cluster's feature level (``kvnode.feature_levels``). It is never lowered.
 
@@ -146,12 +145,12 @@ def raise_level(batch: Batch, index: int, command: RaiseLevel) -> Result:
     known = read_level(batch.get)
     if level > known:
         batch.put(LEVEL_KEY, _LEVEL.encode(LEVEL_KEY, level), batch.get(LEVEL_KEY))
-        if level >= USE_LEVEL and index == BOOTSTRAP_INDEX:
+        if level >= Feature.USE_RECORD.level and index == BOOTSTRAP_INDEX:
             record_use(batch, index, RecordUse(""))
     return Result(max(level, known), index)
 
 
-@since(2)
+@since(Feature.BACKUP_TIME)
 class RecordBackup(NamedTuple):
     """Record the time of a successful backup. Result: True.
 

@@ -23,6 +23,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from kvnode.errors import Compacted, ValuePurged
+from kvnode.features import Feature
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.commands.base import INTERNAL, applies
@@ -52,8 +53,6 @@ from kvnode.store.revisions import RevisionReader
 
 LINKS_MAX: Final = 256
 """A page of changes ends early once it has followed this many links of chains (see ``store.revisions``)."""
-_RANGE_LEVEL: Final = 2
-"""From this feature level on, a trim deletes ranges. Older versions would not finish it after a crash."""
 
 TRIM_ROWS_MAX: Final = 2000
 """Maximum number of rows that one trim removes, from feature level 1 on. Later entries wait for the
@@ -148,13 +147,15 @@ def trim_history(batch: Batch, index: int, command: TrimHistory) -> Steps[Result
     if batch.history_rows and upto > batch.history_base:
         start = change_stop(batch.history_base)  # avoid scanning over rows that are already deleted
         with closing(batch.scan_in_order(start, change_stop(upto))) as rows:
-            removed = yield from batch.forget(islice(rows, TRIM_ROWS_MAX if level >= 1 else None))
+            removed = yield from batch.forget(
+                islice(rows, TRIM_ROWS_MAX if level >= Feature.LIMITED_TRIM.level else None)
+            )
             left = next(rows, None)
         if left is not None:
             removed_upto = decode_change_key(left[0])[0] - 1
             batch.emptied += ((start, left[0]),)  # the next trim begins at the same place
         stop = start
-        if level >= _RANGE_LEVEL and removed_upto > batch.history_base:
+        if level >= Feature.RANGE_TRIM.level and removed_upto > batch.history_base:
             stop = change_stop(removed_upto)
             stamps = stamp_key(batch.history_base + 1), stamp_key(removed_upto + 1)
             batch.cleared += ((start, stop), stamps)

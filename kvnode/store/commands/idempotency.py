@@ -15,6 +15,7 @@ from typing import Annotated, Final, NamedTuple
 
 from kvnode.errors import CorruptLog
 from kvnode.feature_levels import since
+from kvnode.features import Feature
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.commands.base import (
@@ -145,8 +146,6 @@ def decode_count(record: bytes | None) -> tuple[int, int]:
 FINGERPRINT_BYTES: Final = 16
 IDEMPOTENCY_KEY_BYTES_MAX: Final = 255
 SCOPE_BYTES: Final = 16
-SCOPE_LEVEL: Final = 2
-"""The feature level that ``Idempotent.scope`` requires."""
 
 
 def is_repeatable(command: Command) -> bool:
@@ -155,7 +154,7 @@ def is_repeatable(command: Command) -> bool:
     return kind in DECLARATIONS and DECLARATIONS[kind].idempotent and checker(kind)(command)
 
 
-@since(scope=SCOPE_LEVEL)
+@since(scope=Feature.SCOPED_IDEMPOTENCY)
 class Idempotent(NamedTuple):
     """Wraps a command so that it is executed only once, however often it is sent (RC-58).
 
@@ -174,7 +173,7 @@ class Idempotent(NamedTuple):
     """Larger results are not stored. A retry of such a write is not executed and returns ``NOT_KEPT``."""
     command: Annotated[Command, is_repeatable]
     scope: Annotated[bytes, bytes_between(0, SCOPE_BYTES)] = b""
-    """The caller's namespace of keys. Empty if ACLs are disabled, and below ``SCOPE_LEVEL``."""
+    """The caller's namespace of keys. Empty without ACLs or ``Feature.SCOPED_IDEMPOTENCY``."""
 
 
 @applies(Idempotent, 34, INTERNAL)

@@ -7,6 +7,7 @@ from contextlib import closing
 from typing import Final, NamedTuple
 
 from kvnode.errors import CorruptLog
+from kvnode.features import Feature
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.changes import KeyChange
@@ -39,8 +40,6 @@ HISTORY_PRECHECK_KEYS: Final = 300_000
 """In a store with this many keys, a tree delete first checks whether its history fits."""
 EMPTIED_KEYS_MIN: Final = 1000
 """After deleting this many keys, notify the engine that their range is empty."""
-_ROOT_TOMBSTONE_LEVEL: Final = 4
-"""Below this feature level the empty prefix gets no tombstone, so a list can fall back to an older index."""
 _DELETE_TREE = int(Cause.DELETE_TREE)
 
 
@@ -127,7 +126,7 @@ def delete_tree(batch: Batch, index: int, command: KvDeleteTree) -> Steps[Result
         batch.count -= deleted
         if deleted >= EMPTIED_KEYS_MIN:
             batch.emptied += (key_range(KV, prefix),)
-        if prefix or read_level(batch.get) >= _ROOT_TOMBSTONE_LEVEL:
+        if prefix or read_level(batch.get) >= Feature.ROOT_TOMBSTONE.level:
             batch.add_tombstone(TREE_TOMBSTONES, prefix, index)
         batch.kv_index = index
         batch.changes.append(KeyChange(index, prefix, True))

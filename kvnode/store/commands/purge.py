@@ -6,6 +6,7 @@ from contextlib import closing
 from typing import NamedTuple
 
 from kvnode.feature_levels import since
+from kvnode.features import Feature
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.commands.base import AuditRecord, applies
@@ -29,7 +30,7 @@ from kvnode.store.encoding.records import KV, MARK_BYTES, decode_key, marked
 from kvnode.store.results import Result
 
 
-@since(2)
+@since(Feature.HISTORY_DETAILS)
 class PurgeHistory(NamedTuple):
     """Erase all values of a key except its current one. Result: the number of erased values.
 

@@ -6,6 +6,7 @@ from contextlib import closing
 from typing import NamedTuple
 
 from kvnode.feature_levels import since
+from kvnode.features import Feature
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.commands.base import AuditRecord, applies
@@ -13,11 +14,11 @@ from kvnode.store.commands.permissions import write
 from kvnode.store.encoding.records import KV, QUOTAS, key_range, stored_bytes
 from kvnode.store.encoding.validation import Int63
 from kvnode.store.engine import RowSource
-from kvnode.store.quotas import QUOTA_LEVEL, QUOTAS_MAX, Quota, decode_quota, read_prefixes
+from kvnode.store.quotas import QUOTAS_MAX, Quota, decode_quota, read_prefixes
 from kvnode.store.results import Result
 
 
-@since(QUOTA_LEVEL)
+@since(Feature.QUOTAS)
 class SetQuota(NamedTuple):
     """Replace the limits of a prefix. Result: True, or False if there are ``QUOTAS_MAX`` other quotas."""
 

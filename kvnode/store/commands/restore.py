@@ -40,6 +40,7 @@ from typing import Annotated, Final, NamedTuple
 
 from kvnode.errors import CorruptLog, InvariantBroken
 from kvnode.feature_levels import since
+from kvnode.features import Feature
 from kvnode.store.batch import Batch
 from kvnode.store.changes import StagingChange
 from kvnode.store.commands.acl import RULES_CHANGED, read_acl_index
@@ -124,8 +125,6 @@ MOVE_KEY: Final = RESTORE + b"\4"
 """Marks a new engine that still lacks deferred keys. It counts the moved pieces and all pieces."""
 _MOVE_VERSION: Final = 1
 _MOVE: Final = NumbersRecord("QQ", _MOVE_VERSION, "the progress of a restore")
-LEVELS: Final = {"HEADER_KEY": 2, "_HEADER_VERSION": 2, "MOVE_KEY": 2, "_MOVE_VERSION": 2}
-"""The feature level that introduced each format; see ``kvnode.feature_levels``."""
 _MERGED: Final = (ACL, NODES, SERVICES, CHECKS)
 """The tables that only a complete restore may stage."""
 ORDER: Final = (RESTORE, QUOTAS, *_MERGED, SESSIONS, DELAYS, KV)
@@ -207,7 +206,11 @@ def stage(batch: Batch, index: int, command: RestorePiece) -> Result:
     return Result(True, index)
 
 
-@since(acls=2, acls_as_of=2, if_no_keys=2)
+@since(
+    acls=Feature.ATOMIC_RESTORE,
+    acls_as_of=Feature.ATOMIC_RESTORE,
+    if_no_keys=Feature.ATOMIC_RESTORE,
+)
 class RestoreFinish(NamedTuple):
     """Switch to the staged state at this entry.
 

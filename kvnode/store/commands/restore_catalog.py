@@ -63,10 +63,6 @@ class AclMode(IntEnum):
     """Use only the staged ACLs."""
 
 
-LEVELS: Final = {"AclMode": 2}
-"""See ``kvnode.feature_levels``."""
-
-
 def is_member(get: Callable[[bytes], bytes | None], node: str) -> bool:
     """Return whether the leader registered this node of the catalog as a cluster member."""
     check = find(get, check_key(node, MEMBER_CHECK), decode_check)

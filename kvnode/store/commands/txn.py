@@ -6,13 +6,12 @@ from enum import IntEnum
 from typing import Annotated, Final, NamedTuple
 
 from kvnode.feature_levels import since
+from kvnode.features import Feature
 from kvnode.store.encoding.catalog import AnyRecord
 from kvnode.store.encoding.validation import one_of
 
 PAIR_OVERHEAD: Final = 64
 """Bytes counted for each returned pair in addition to its key and value."""
-HIDDEN_LEVEL: Final = 2
-"""The feature level that ``Txn.hidden`` requires."""
 
 
 class Verb(IntEnum):
@@ -46,7 +45,7 @@ def _is_one_record(value: object) -> bool:
     return isinstance(value, AnyRecord) and sum(part is not None for part in value) == 1
 
 
-@since(record=1)
+@since(record=Feature.CATALOG_TRANSACTIONS)
 class TxnOp(NamedTuple):
     """One operation on keys or on the catalog. Fields that the verb does not use are ignored."""
 
@@ -61,7 +60,7 @@ class TxnOp(NamedTuple):
     """A node, service or check to set, get or delete; ``key`` is empty then. Its indexes are ignored."""
 
 
-@since(hidden=HIDDEN_LEVEL)
+@since(hidden=Feature.HIDDEN_KEYS)
 class Txn(NamedTuple):
     """Several operations that are applied atomically (RC-66). Result: a ``TxnOutcome``."""
 

@@ -17,21 +17,19 @@ from typing import Final, NamedTuple
 
 from kvnode.errors import CorruptLog
 from kvnode.feature_levels import since
+from kvnode.features import Feature
 from kvnode.store.batch import Batch
 from kvnode.store.commands.base import INTERNAL, applies
 from kvnode.store.encoding.records import MARK_BYTES, PARAMETERS, marked
 from kvnode.store.results import Result
 
-USE_LEVEL: Final = 4
 USE_KEY: Final = PARAMETERS + b"use"
 _USE_VERSION: Final = 1
-LEVELS: Final = {"USE_KEY": USE_LEVEL, "_USE_VERSION": USE_LEVEL}
-"""See ``kvnode.feature_levels``."""
 BOOTSTRAP_INDEX: Final = 2
 """The index of the entry that sets the feature level of a new cluster. No client's write precedes it."""
 
 
-@since(USE_LEVEL)
+@since(Feature.USE_RECORD)
 class RecordUse(NamedTuple):
     """Record that clients write to a cluster. Result: True."""
 

@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from kvnode.errors import CorruptLog
 from kvnode.feature_levels import as_written, since
+from kvnode.features import Feature
 from kvnode.store.encoding.records import (
     BOUND,
     CHECKS,
@@ -92,19 +93,19 @@ class Service(NamedTuple):
 
 
 @since(
-    disable_redirects=1,
-    tls_server_name=1,
-    tcp_use_tls=1,
-    success_before_passing=1,
-    failures_before_warning=1,
-    failures_before_critical=1,
-    udp=2,
-    grpc=2,
-    grpc_use_tls=2,
-    h2ping=2,
-    h2ping_use_tls=2,
-    alias_node=2,
-    alias_service=2,
+    disable_redirects=Feature.CHECK_OPTIONS,
+    tls_server_name=Feature.CHECK_OPTIONS,
+    tcp_use_tls=Feature.CHECK_OPTIONS,
+    success_before_passing=Feature.CHECK_OPTIONS,
+    failures_before_warning=Feature.CHECK_OPTIONS,
+    failures_before_critical=Feature.CHECK_OPTIONS,
+    udp=Feature.MORE_CHECK_TYPES,
+    grpc=Feature.MORE_CHECK_TYPES,
+    grpc_use_tls=Feature.MORE_CHECK_TYPES,
+    h2ping=Feature.MORE_CHECK_TYPES,
+    h2ping_use_tls=Feature.MORE_CHECK_TYPES,
+    alias_node=Feature.MORE_CHECK_TYPES,
+    alias_service=Feature.MORE_CHECK_TYPES,
 )
 class CheckDefinition(NamedTuple):
     """The target and schedule of a health check. All defaults mean that the status is updated
@@ -178,7 +179,7 @@ class Check(NamedTuple):
 Record = Node | Service | Check
 
 
-@since(1)
+@since(Feature.CATALOG_TRANSACTIONS)
 class AnyRecord(NamedTuple):
     """A union of node, service and check. Exactly one field is set."""
 

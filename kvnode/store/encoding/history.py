@@ -37,8 +37,6 @@ STAMP_TIME: Final = Struct("<Q")
 AUTHOR_BYTES_MAX: Final = 64
 PURGED: Final = 0x80
 """This bit of the cause is set if the value was erased from the previous record."""
-LEVELS: Final = {"INLINE_VERSION": 2, "STAMP_VERSION": 2}
-"""See ``kvnode.feature_levels``."""
 CHANGE_OVERHEAD: Final = 8
 """Bytes counted for two length fields in each change (see ``change_bytes``)."""
 INDEX_MAX: Final = (1 << 64) - 1

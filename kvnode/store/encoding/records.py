@@ -105,8 +105,6 @@ RESTORE: Final = b"w"
 marks.
 """
 
-LEVELS: Final = {"ACL": 1, "STAMPS": 2, "QUOTAS": 3, "META_OFFSET_VERSION": 2}
-"""See ``kvnode.feature_levels``."""
 
 MARKED: Final = frozenset(
     {

@@ -95,7 +95,7 @@ def test_recovered_cluster_is_not_stopped_by_a_staging_copy_of_the_old_one() -> 
     assert serving(cluster) == [n1, *others]
 
 
-@fails_with(obey_rejection, " and ours.cluster_level < STANDING_LEVEL", "")
+@fails_with(obey_rejection, " and ours.cluster_level < Feature.STANDINGS.level", "")
 def test_old_copy_on_an_earlier_version_stops_no_server() -> None:
     cluster = established(has_agent=True)
     *servers, agent = cluster.machines

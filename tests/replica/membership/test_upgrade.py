@@ -8,6 +8,7 @@ import pytest
 
 from kvnode import feature_levels
 from kvnode.errors import LevelTooLow
+from kvnode.features import Feature
 from kvnode.replica import codec
 from kvnode.replica.requests import dispatcher, forwarding
 from kvnode.store.commands.cluster import RaiseLevel
@@ -205,7 +206,7 @@ def test_a_restore_leaves_the_level_alone() -> None:
 def deletes_are_new(monkeypatch: pytest.MonkeyPatch) -> None:
     """Pretend that ``KvDelete(cas=…)`` was introduced in level 1."""
     monkeypatch.setattr(feature_levels, "_SHAPES", {**feature_levels._SHAPES})
-    feature_levels.since(cas=1)(KvDelete)
+    feature_levels.since(cas=Feature.UPGRADES)(KvDelete)
     for module in (codec, dispatcher, forwarding):
         for name in {"MAY_BE_NEW", "_CHECKED"} & set(vars(module)):
             monkeypatch.setattr(module, name, getattr(module, name) | {KvDelete})

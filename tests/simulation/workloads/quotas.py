@@ -7,12 +7,13 @@
 
 from __future__ import annotations
 
+from kvnode.features import Feature
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.commands.kv_extra import KvCopy
 from kvnode.store.commands.quota import SetQuota
 from kvnode.store.encoding.records import KV, decode_key, key_range
-from kvnode.store.quotas import QUOTA_LEVEL, read_quotas
+from kvnode.store.quotas import read_quotas
 from kvnode.store.results import RefusalReason, Refused, Value
 from tests.simulation.bench import Bench, Client
 from tests.simulation.checkers import Violation
@@ -42,7 +43,7 @@ class Quotas(Workload):
         choices: list[Command] = [KvSet(key, bytes(rng.randrange(30)))] * 8
         choices += [KvDelete(key), KvDeleteTree(folder)]
         choices.append(KvCopy(folder, other, True, rng.random() < 0.5, True, None, 99, 9999, 99))
-        if node.level >= QUOTA_LEVEL:
+        if node.level >= Feature.QUOTAS.level:
             limits = rng.choice((None, 2, 5)), rng.choice((None, 60, 150))
             choices.append(SetQuota(rng.choice((_ROOT, folder)), *limits))
         self.bench.write(client, node, rng.choice(choices))

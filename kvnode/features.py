@@ -1,0 +1,100 @@
+"""The features that need a feature level; see ``kvnode.feature_levels``.
+
+``python -m kvnode.features PAGE`` rewrites the table of levels in the manual's page on upgrades.
+"""
+
+# ruff: noqa: PIE796  # ``Feature.__new__`` gives each member its own value
+
+from __future__ import annotations
+
+import re
+import sys
+from enum import Enum
+from pathlib import Path
+from typing import Final
+
+RELEASES: Final = {0: "0.1.0", 1: "0.2.0", 2: "0.3.0", 3: "0.4.0", 4: "0.5.0"}
+"""The first release that supports each level."""
+
+
+class Feature(Enum):
+    """Something that versions below ``level`` cannot read or would handle differently.
+
+    ``summary`` is its entry in the manual. Features that users do not notice have none.
+    """
+
+    level: int
+    summary: str
+
+    def __new__(cls, level: int, summary: str = "") -> Feature:
+        """Number the members, because members with equal values would be aliases."""
+        feature = object.__new__(cls)
+        feature._value_ = len(cls.__members__)
+        feature.level, feature.summary = level, summary
+        return feature
+
+    UPGRADES = 1
+    ACLS = 1, "ACLs; prepared queries"
+    LEASE_READS = 1, "lease reads"
+    CATALOG_TRANSACTIONS = 1, "catalog writes in transactions"
+    CHECK_OPTIONS = 1, "check thresholds, `DisableRedirects`, `TLSServerName` and `TCPUseTLS`"
+    SPACE_QUERY = 1
+    POD_VALUES = 1
+    PRECOMPUTATION = 1
+    """Members prepare large commands and restores ahead, and allow a forwarded large delete extra time."""
+    LIMITED_TRIM = 1
+
+    ATOMIC_RESTORE = 2, "[atomic restores](restore.md#during-an-upgrade)"
+    """A restore stages every kind of record, and may move its keys in steps."""
+    BACKUP_TIME = 2, "the replicated backup time"
+    HISTORY_DETAILS = 2, "times, authors and purges in the history"
+    RANGE_TRIM = 2
+    """A trim of the history deletes ranges. Older versions would not finish it after a crash."""
+    MORE_CHECK_TYPES = 2, "gRPC, UDP, HTTP/2 ping and alias checks"
+    UNREACHABLE_CHECK = 2, "`node_unreachable_s`"
+    """An older leader would never remove the check ``_node_unreachable``."""
+    READ_ONLY_POLICY = 2, "`builtin/global-read-only`"
+    """Earlier releases ignore a link to it."""
+    LOGIN_EXTENSIONS = 2, "`BindType: policy`; `BoundAudiences` in a Kubernetes auth method"
+    """Earlier releases fail a login that uses either."""
+    SCOPED_IDEMPOTENCY = 2, "idempotency keys per caller"
+    HIDDEN_KEYS = (
+        2,
+        "not counting hidden keys toward `txn_read_bytes_max` in a transaction that writes",
+    )
+    QUERY_INDEX = 2
+    """Before it, a write of a prepared query advances the ACL index."""
+    POD_REPORTS = 2
+    WIDE_SNAPSHOT_WINDOW = 2
+
+    QUOTAS = 3, "quotas"
+    SNAPSHOT_OFFERS = 3, "catching up on a volume that has no space for a second copy of the data"
+    COMPRESSED_SNAPSHOTS = 3
+    RELAYED_RESTORE_CHECK = 3
+    CLOCK_COMPARISON = 3
+    FORK_CHECK = 3
+    STANDINGS = 3
+    """Nodes of different clusters may query each other on the ask lane (RC-76)."""
+
+    USE_RECORD = (
+        4,
+        "a record of whether clients have [used the cluster](disaster-recovery.md#two-clusters)",
+    )
+    FORMER_OWNER_INDEX = 4, "waking blocking queries when a check moves to another owner"
+    """A service's index advances whenever one of its instances loses a check."""
+    ROOT_TOMBSTONE = 4, "a higher index after all keys are deleted"
+    """Before it, the empty prefix gets no tombstone, so a list can fall back to an older index."""
+
+
+def with_table(page: str) -> str:
+    """Return the page on upgrades with a current table of levels."""
+    rows = ["| Level | Release | Enables |\n|---|---|---|\n"]
+    for level in sorted({feature.level for feature in Feature}):
+        summaries = [each.summary for each in Feature if each.level == level and each.summary]
+        rows.append(f"| {level} | {RELEASES[level]} | {'; '.join(summaries)} |\n")
+    return re.sub(r"\| Level \| Release .*\n(\|.*\n)+", lambda _table: "".join(rows), page)
+
+
+if __name__ == "__main__":
+    path = Path(sys.argv[1])
+    path.write_text(with_table(path.read_text()))
