@@ -363,7 +363,7 @@ class TransportHandler(Protocol):
 
         The cluster is this node's own, or any cluster if the node has none. Called for every connection
         that is rejected for this reason, and also when a cluster that was recovered from this node's
-        cluster is too old to compare standings with it (``kvnode.replica.membership.precedence``).
+        cluster is too old to compare standings with it (``kvnode.replica.membership.yield_rule``).
         """
         ...
 

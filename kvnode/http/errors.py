@@ -33,7 +33,7 @@ from kvnode.http.messages import RETRY_AFTER, Response, error_head, json_respons
 from kvnode.net.api_error import ApiError
 from kvnode.net.error_codes import ErrorCode, default_code
 from kvnode.store.commands.base import Command
-from kvnode.store.commands.kv_extra import KvCopy
+from kvnode.store.commands.kv_copy import KvCopy
 from kvnode.store.results import RefusalReason, Refused
 
 _LOG = structlog.get_logger("kvnode.http")

@@ -34,7 +34,7 @@ from kvnode.replica.membership.rollback import RollbackDetector
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.dispatcher import Dispatcher
 from kvnode.replica.requests.forwarding import Forwarder
-from kvnode.replica.requests.large_deletions import LargeDeletions
+from kvnode.replica.requests.large_commands import LargeCommands
 from kvnode.replica.requests.pending import PendingRequests
 from kvnode.replica.requests.precomputer import Precomputer
 from kvnode.replica.state.applier import Applier
@@ -54,7 +54,7 @@ class Driver:
         pending: PendingRequests,
         dispatcher: Dispatcher,
         forwarder: Forwarder,
-        deletions: LargeDeletions,
+        deletions: LargeCommands,
         applier: Applier,
         precomputer: Precomputer,
         restorer: Restorer,

@@ -10,7 +10,7 @@ from kvnode.ports import Hello
 from kvnode.raft.messages import AppendEntries, InstallSnapshot, Message
 from kvnode.raft.types import NodeId, SnapshotMeta
 from kvnode.replica.last_contact import LeaderContact
-from kvnode.replica.membership.removal import Removal
+from kvnode.replica.membership.own_removal import OwnRemoval
 from kvnode.replica.membership.rollback import RollbackDetector
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.service import PeerService
@@ -27,7 +27,7 @@ class TransportListener:
         contact: LeaderContact,
         service: PeerService,
         receiver: SnapshotReceiver,
-        removal: Removal,
+        removal: OwnRemoval,
         rollback: RollbackDetector,
         forks: ForkCheck,
         on_stepped: Callable[[], None],

@@ -176,7 +176,7 @@ class Replica:
         self.join, self.leave = members.manual_joins.join, members.leave
         self.request_upgrade_status = members.upgrade.query
         self.finalize_upgrade = members.upgrade.finalize
-        self.stop, self.halt = members.departure.begin, node.halt
+        self.stop, self.halt = members.shutdown.begin, node.halt
         self.wake, self.fail = node.wake, node.fail
 
     # -- startup and periodic work ------------------------------------------------------------------
@@ -323,7 +323,7 @@ class Replica:
     def history_conflict(self) -> str:
         """A message for the operator while this node knows of a second history; otherwise empty."""
         return (
-            self.members.rivals.problem
+            self.members.cluster_search.problem
             or self.storage.forks.problem
             or self.storage.digest_checker.alarm
         )

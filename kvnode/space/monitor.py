@@ -3,7 +3,7 @@
 A full disk stops a node, because the log cannot grow and the engine cannot compact. Writes that add
 data are therefore rejected while a reserve is still free for votes, log maintenance, flushes,
 compactions and deletes. Writes are accepted again once there is space. A leader that rejects writes
-transfers leadership to a voter with free space (``kvnode.replica.membership.step_down``).
+transfers leadership to a voter with free space (``kvnode.replica.membership.unfit_leader``).
 
 Another process may keep filling the volume. Shortly before it is completely full, the node stops
 accepting entries of any kind, because the first failed write would terminate it (RC-8). It continues to

@@ -26,7 +26,9 @@ from kvnode.store.commands.cluster import AutopilotSet, EventFire, RaiseLevel, R
 from kvnode.store.commands.history import TrimHistory
 from kvnode.store.commands.idempotency import Idempotent, ReapIdempotencyKeys
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
-from kvnode.store.commands.kv_extra import KvAdd, KvCopy, KvExpire
+from kvnode.store.commands.kv_copy import KvCopy
+from kvnode.store.commands.kv_counter import KvAdd
+from kvnode.store.commands.kv_expiry import KvExpire
 from kvnode.store.commands.permissions import Access
 from kvnode.store.commands.purge import PurgeHistory
 from kvnode.store.commands.quota import SetQuota

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from kvnode.store.commands.idempotency import Idempotent
-from kvnode.store.commands.kv_extra import KvAdd
+from kvnode.store.commands.kv_counter import KvAdd
 from kvnode.store.commands.sessions import KvPut, PutMode, SessionCreate, SessionDestroy
 from kvnode.store.encoding.records import RELEASE
 from tests.support.cluster import Cluster

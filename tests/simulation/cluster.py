@@ -20,7 +20,7 @@ from kvnode.errors import ApiServerFailed, CorruptLog, KvnodeError, PeerUnreacha
 from kvnode.ports import Done, Scale
 from kvnode.raft.rawnode import RawNode
 from kvnode.raft.types import NodeId
-from kvnode.replica.requests import large_deletions
+from kvnode.replica.requests import large_commands
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.store import store
 from kvnode.store.commands.base import Command, unwrap
@@ -161,11 +161,11 @@ class Simulation(Cluster):
         Raises:
             Violation: An invariant was violated.
         """
-        ahead = 20 if self.swarm.precompute_keys_min < 1000 else large_deletions.AHEAD_MIN
+        ahead = 20 if self.swarm.precompute_keys_min < 1000 else large_commands.AHEAD_MIN
         with (
             mock.patch.object(store, "SMALL_BATCH_ROWS_MAX", self.swarm.write_at_once),
             mock.patch.object(store, "SPILL_BYTES", 500 * (1 + self.swarm.write_at_once)),
-            mock.patch.object(large_deletions, "AHEAD_MIN", ahead),
+            mock.patch.object(large_commands, "AHEAD_MIN", ahead),
         ):
             return self._run()
 

@@ -8,9 +8,10 @@ from unittest import mock
 from kvnode.replica.clocks.key_timers import KeyTimers
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
-from kvnode.store.commands import kv_extra
+from kvnode.store.commands import kv_copy, kv_expiry
 from kvnode.store.commands.idempotency import Idempotent
-from kvnode.store.commands.kv_extra import KvCopy, KvExpire
+from kvnode.store.commands.kv_copy import KvCopy
+from kvnode.store.commands.kv_expiry import KvExpire
 from kvnode.store.commands.table import HANDLERS
 from kvnode.store.encoding.records import KV, Cause
 from kvnode.store.results import Result
@@ -55,7 +56,7 @@ def _deletes_whatever(batch: Batch, index: int, command: KvExpire) -> Result:
     for key, _ in command.keys:
         old = batch.get(KV + key)
         if old is not None:
-            kv_extra.drop_key(batch, index, key, old, Cause.EXPIRE)
+            kv_expiry.drop_key(batch, index, key, old, Cause.EXPIRE)
             gone += 1
     return Result(gone, index)
 
@@ -69,7 +70,7 @@ def _does_it_again(batch: Batch, index: int, command: Idempotent) -> Result | St
 
 @replaces(HANDLERS, KvCopy, "a move that leaves its source", "RC-66", workloads=("beyond consul",))
 def _leaves_the_source(batch: Batch, index: int, command: KvCopy) -> Steps[Result]:
-    return kv_extra.copy_keys(batch, index, command._replace(move=False))
+    return kv_copy.copy_keys(batch, index, command._replace(move=False))
 
 
 plant(

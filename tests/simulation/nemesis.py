@@ -325,9 +325,7 @@ class Nemesis:
 
     def _fault_stop(self) -> None:
         """Shut a node down gracefully, as on SIGTERM, and restart it."""
-        up = [
-            n for n in self.sim.up() if n.replica and not n.replica.members.departure.is_under_way
-        ]
+        up = [n for n in self.sim.up() if n.replica and not n.replica.members.shutdown.is_under_way]
         if not up:
             return
         node = self.rng.choice(up)
@@ -535,7 +533,7 @@ class Nemesis:
     def terminate(self, node: SimNode) -> None:
         """Send SIGTERM to a pod, and kill it after the grace period."""
         replica, life = node.replica, node.life
-        if replica is None or replica.members.departure.is_under_way:
+        if replica is None or replica.members.shutdown.is_under_way:
             return
 
         def gone() -> None:

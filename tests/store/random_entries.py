@@ -10,7 +10,8 @@ from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.commands.history import TrimHistory
 from kvnode.store.commands.idempotency import Idempotent, ReapIdempotencyKeys
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
-from kvnode.store.commands.kv_extra import KvCopy, KvExpire
+from kvnode.store.commands.kv_copy import KvCopy
+from kvnode.store.commands.kv_expiry import KvExpire
 from kvnode.store.commands.quota import SetQuota
 from kvnode.store.commands.sessions import (
     KvLock,

@@ -18,7 +18,8 @@ from kvnode.store.commands.catalog import Register
 from kvnode.store.commands.cluster import AutopilotSet, EventFire, RaiseLevel, RecordBackup
 from kvnode.store.commands.history import TrimHistory
 from kvnode.store.commands.kv import KvDeleteTree, KvSet
-from kvnode.store.commands.kv_extra import KvAdd, KvCopy
+from kvnode.store.commands.kv_copy import KvCopy
+from kvnode.store.commands.kv_counter import KvAdd
 from kvnode.store.commands.purge import PurgeHistory
 from kvnode.store.commands.quota import SetQuota
 from kvnode.store.commands.sessions import KvLock, SessionCreate, SessionDestroy

@@ -52,7 +52,7 @@ from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import ReadView
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
-from kvnode.store.commands.kv_extra import KvCopy
+from kvnode.store.commands.kv_copy import KvCopy
 from kvnode.store.commands.sessions import KvLock, KvPut, KvUnlock, PutMode
 from kvnode.store.encoding.records import named
 from kvnode.store.paging import PageRequest

@@ -17,7 +17,8 @@ from kvnode.net.api_error import ApiError
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
-from kvnode.store.commands.kv_extra import KvAdd, KvCopy
+from kvnode.store.commands.kv_copy import KvCopy
+from kvnode.store.commands.kv_counter import KvAdd
 from kvnode.store.commands.sessions import KvLock, KvPut, PutMode
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.results import Result, TxnOutcome

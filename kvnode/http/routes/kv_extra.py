@@ -20,7 +20,8 @@ from kvnode.http.query_string import encode_query
 from kvnode.http.routes.session_ids import session_in_query
 from kvnode.net.api_error import ApiError
 from kvnode.store.commands.base import Command
-from kvnode.store.commands.kv_extra import KvAdd, KvCopy
+from kvnode.store.commands.kv_copy import KvCopy
+from kvnode.store.commands.kv_counter import KvAdd
 from kvnode.store.commands.sessions import KvPut, PutMode
 from kvnode.store.encoding.validation import INT64_MIN
 from kvnode.store.paging import PageRequest

@@ -11,7 +11,7 @@ from typing import Final
 
 from kvnode.replica.clocks.deadlines import Deadlines
 from kvnode.replica.clocks.leader_clock import LeaderClock, Propose
-from kvnode.store.commands.kv_extra import KvExpire
+from kvnode.store.commands.kv_expiry import KvExpire
 from kvnode.store.store import Store
 
 RETRY_S: Final = 1.0

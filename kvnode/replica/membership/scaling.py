@@ -1,6 +1,6 @@
 """Removes members after their StatefulSet was scaled down (RC-48).
 
-Most such members request their own removal during shutdown (``departure``). The leader handles those
+Most such members request their own removal during shutdown (``graceful_shutdown``). The leader handles those
 that died first. It removes a member that has been unreachable for a grace period *and* whose ordinal is
 outside the StatefulSet according to a fresh query. Removals happen one at a time under the Raft core's
 safety checks, so a majority of live voters always remains. No member is removed if the API server

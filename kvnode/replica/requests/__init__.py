@@ -3,7 +3,7 @@
 - ``intake`` accepts reads and writes. ``pending`` tracks them until they complete, under a common limit.
 - ``dispatcher`` passes them to the Raft core, or to ``forwarding`` if another node is the leader.
 - ``batching`` decides when they wait, so that more of them share one Raft round.
-- ``large_deletions`` and ``precomputer`` compute large deletes in advance, so that other writes continue.
+- ``large_commands`` and ``precomputer`` compute large deletes in advance, so that other writes continue.
 - ``use`` records that clients have written to this cluster.
 - ``service`` authorizes the requests of peers and routes them to components.
 

@@ -14,7 +14,7 @@ from kvnode.errors import DiskNearlyFull, KvnodeError
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.pending import PendingRequests, WriteRequest
 from kvnode.store.commands.base import Command, unwrap
-from kvnode.store.commands.kv_extra import KvCopy
+from kvnode.store.commands.kv_copy import KvCopy
 from kvnode.store.encoding.records import KV, key_range
 from kvnode.store.engine import EngineSnapshot
 

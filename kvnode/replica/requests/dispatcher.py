@@ -19,7 +19,7 @@ from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.batching import FEW, Arrivals, CommitDelay
 from kvnode.replica.requests.copy_space import reject_copy
 from kvnode.replica.requests.forwarding import Forwarder
-from kvnode.replica.requests.large_deletions import LargeDeletions
+from kvnode.replica.requests.large_commands import LargeCommands
 from kvnode.replica.requests.pending import (
     IN_CORE,
     PendingRequests,
@@ -57,7 +57,7 @@ class Dispatcher:
         node: NodeContext,
         pending: PendingRequests,
         forwarder: Forwarder,
-        deletions: LargeDeletions,
+        deletions: LargeCommands,
         *,
         check_level: Callable[[Command], KvnodeError | None],
         check_lock: Callable[[Command], Result | Command],

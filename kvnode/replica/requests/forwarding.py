@@ -40,7 +40,7 @@ from kvnode.replica.codec import (
 )
 from kvnode.replica.methods import Audience, PeerMethod, array_of
 from kvnode.replica.requests.intake import READ_INDEX, Intake
-from kvnode.replica.requests.large_deletions import may_be_large
+from kvnode.replica.requests.large_commands import may_be_large
 from kvnode.replica.requests.pending import SENT, PendingRequests, ReadRequest, WriteRequest
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.scheduling.steps import Steps, finish

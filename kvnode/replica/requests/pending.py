@@ -25,7 +25,7 @@ from kvnode.raft.types import Index, Term
 from kvnode.store.commands.acl import RULES_CHANGED
 from kvnode.store.commands.base import Command, unwrap
 from kvnode.store.commands.kv import KvSet
-from kvnode.store.commands.kv_extra import KvCopy
+from kvnode.store.commands.kv_copy import KvCopy
 from kvnode.store.commands.txn import Txn
 from kvnode.store.results import RefusalReason, Refused, Result
 

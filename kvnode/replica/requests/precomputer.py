@@ -1,6 +1,6 @@
 """Precomputes large commands in slices, while other entries continue to be applied.
 
-``kvnode.store.precompute`` does the work. The leader decides what to precompute (``large_deletions``).
+``kvnode.store.precompute`` does the work. The leader decides what to precompute (``large_commands``).
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ from kvnode.replica.listener import TransportListener
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.dispatcher import Dispatcher
 from kvnode.replica.requests.forwarding import Forwarder
-from kvnode.replica.requests.large_deletions import LargeDeletions
+from kvnode.replica.requests.large_commands import LargeCommands
 from kvnode.replica.requests.precomputer import Precomputer
 from kvnode.replica.requests.service import PeerService
 from kvnode.replica.subsystems.membership import Members
@@ -50,7 +50,7 @@ class Dispatch:
         self.precomputer = Precomputer(
             node, lambda: storage.applier.is_busy or not node.life.may_apply
         )
-        self.deletions = LargeDeletions(node, pending, self.precomputer, members.book.hello_of)
+        self.deletions = LargeCommands(node, pending, self.precomputer, members.book.hello_of)
         run_sliced = WorkQueue(0.0, node.scheduler).begin
         forwarder = Forwarder(
             node.settings,
@@ -128,7 +128,7 @@ class Dispatch:
     def tick(self, now: float) -> None:
         """Advance Raft's clock, and propose the writes that have waited for a batch."""
         node = self._node
-        if not node.life.is_suspended and not self._members.rivals.delays_startup:
+        if not node.life.is_suspended and not self._members.cluster_search.delays_startup:
             node.raft.tick()
         self._watch_loop(now)
         self._leader_clock.follow()

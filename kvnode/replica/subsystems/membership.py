@@ -19,23 +19,23 @@ from kvnode.replica.membership.admission import Admission
 from kvnode.replica.membership.autopilot import Autopilot
 from kvnode.replica.membership.bootstrap import FIRST_TERM
 from kvnode.replica.membership.commits import CommitWaiters
-from kvnode.replica.membership.departure import Departure
 from kvnode.replica.membership.formation import Formation
+from kvnode.replica.membership.graceful_shutdown import GracefulShutdown
 from kvnode.replica.membership.lag import LagMonitor
 from kvnode.replica.membership.leadership import Leadership
-from kvnode.replica.membership.leave import Leave
+from kvnode.replica.membership.leave_request import LeaveRequest
 from kvnode.replica.membership.manager import MembershipManager
 from kvnode.replica.membership.manual_joins import ManualJoins
 from kvnode.replica.membership.outage import OutageReport
+from kvnode.replica.membership.own_removal import OwnRemoval
 from kvnode.replica.membership.peers import PeerFinder
 from kvnode.replica.membership.quorum_check import QuorumCheck
-from kvnode.replica.membership.removal import Removal
-from kvnode.replica.membership.rivals import RivalSearch
 from kvnode.replica.membership.rollback import RollbackDetector
 from kvnode.replica.membership.scaling import Scaling
-from kvnode.replica.membership.step_down import StepDownMonitor
-from kvnode.replica.membership.supersession import Supersession
+from kvnode.replica.membership.second_cluster_search import SecondClusterSearch
+from kvnode.replica.membership.unfit_leader import UnfitLeaderMonitor
 from kvnode.replica.membership.upgrade import Upgrade
+from kvnode.replica.membership.yield_decision import YieldDecision
 from kvnode.replica.node import NodeContext
 from kvnode.replica.subsystems.requests import Requests
 
@@ -69,41 +69,43 @@ class Members:
             write_first=self._bootstrap,
         )
         self.rollback = RollbackDetector(node)
-        self.supersession = Supersession(node, book)
+        self.yield_decision = YieldDecision(node, book)
         self.outage = OutageReport(node, requests.contact)
         leadership = self.leadership = Leadership(node)
-        self.step_down_monitor = StepDownMonitor(node, book, leadership)
+        self.unfit_leader = UnfitLeaderMonitor(node, book, leadership)
         self.commits = CommitWaiters(node)
         manager = self.manager = MembershipManager(node, leadership, self.commits)
         self.scaling = Scaling(node, manager, scale)
         self.autopilot = Autopilot(node, book, leadership, manager, self.scaling)
         self.lag = LagMonitor(node, requests.intake.read, is_receiving_snapshot)
-        self.removal = Removal(node, self.formation, self.lag, self.supersession)
+        self.removal = OwnRemoval(node, self.formation, self.lag, self.yield_decision)
         self.quorum_check = QuorumCheck(node, book, self.autopilot.query)
-        self.departure = Departure(
+        self.shutdown = GracefulShutdown(
             node, leadership, manager, self.scaling, self.quorum_check, self.removal
         )
         self.upgrade = Upgrade(node, book, leadership, requests.intake.write)
         self.admission = Admission(node, book, leadership, manager, self.upgrade)
-        self.rivals = RivalSearch(node, book, self.lag, self.supersession, discover)
+        self.cluster_search = SecondClusterSearch(
+            node, book, self.lag, self.yield_decision, discover
+        )
 
     def start(self) -> None:
         """Connect to the peers, and bootstrap or join a cluster if necessary."""
         raft = self._node.raft
         self.peers.refresh()
         self.formation.start()
-        self.supersession.start()
+        self.yield_decision.start()
         if raft.membership.voters == {raft.id}:
-            self.rivals.before_serving(self._campaign)
+            self.cluster_search.before_serving(self._campaign)
 
     def leave(self, done: Done[bool]) -> None:
-        """Remove this node from the cluster; see ``Leave``. Stop the replica if that succeeds."""
-        Leave(self._node, self.manager, self.quorum_check, self.removal, done).start()
+        """Remove this node from the cluster; see ``LeaveRequest``. Stop the replica if that succeeds."""
+        LeaveRequest(self._node, self.manager, self.quorum_check, self.removal, done).start()
 
     def tick(self, now: float) -> None:
         """Look for a second cluster, and measure the disk."""
-        self.rivals.poll(now)
-        self.step_down_monitor.slow_disk.tick()
+        self.cluster_search.poll(now)
+        self.unfit_leader.slow_disk.tick()
 
     def sweep(self, now: float, *, may_step_down: bool) -> None:
         """Look for unreachable peers, and advance the changes of the membership."""
@@ -118,7 +120,7 @@ class Members:
             self.manager.run(now)
             self.autopilot.run(now)
             if may_step_down:
-                self.step_down_monitor.run(now)
+                self.unfit_leader.run(now)
 
     def maintain(self, now: float) -> None:
         """Remove the members that were scaled away."""

@@ -12,7 +12,7 @@ from kvnode.replica.clocks.key_timers import EXPIRY_BATCH_MAX, SCAN_BATCH_MAX, K
 from kvnode.store.changes import TtlChange
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDelete, KvSet
-from kvnode.store.commands.kv_extra import KvExpire
+from kvnode.store.commands.kv_expiry import KvExpire
 from kvnode.store.commands.sessions import KvPut
 from kvnode.store.results import Result
 from kvnode.store.store import Store

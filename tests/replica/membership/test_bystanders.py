@@ -7,9 +7,9 @@ from dataclasses import replace
 import pytest
 
 from kvnode.errors import ClusterReplaced
-from kvnode.replica.membership import precedence
-from kvnode.replica.membership.precedence import Standing, must_yield
-from kvnode.replica.membership.rivals import STANDING, RivalSearch
+from kvnode.replica.membership import yield_rule
+from kvnode.replica.membership.second_cluster_search import STANDING, SecondClusterSearch
+from kvnode.replica.membership.yield_rule import Standing, must_yield
 from kvnode.replica.methods import MALFORMED
 from kvnode.replica.requests.use import UseRecorder
 from kvnode.store.commands.catalog import Register
@@ -67,7 +67,7 @@ def test_staging_copy_at_the_address_of_a_member_stops_neither_cluster(
     assert serving(cluster) == [*production, *others]
 
 
-@fails_with(precedence._are_configured_as_one, " and not other.has_moved", "")
+@fails_with(yield_rule._are_configured_as_one, " and not other.has_moved", "")
 def test_staging_copy_at_the_address_of_its_original_stops_no_server() -> None:
     cluster = established()
     n0, n1, n2 = cluster.machines
@@ -263,7 +263,7 @@ def test_recovery_that_a_client_has_used_replaces_the_cluster() -> None:
     assert [type(machine.fatal) for machine in (n0, n1)] == [ClusterReplaced] * 2
 
 
-@fails_with(RivalSearch._standing, " or is_electing", "")
+@fails_with(SecondClusterSearch._standing, " or is_electing", "")
 def test_majority_that_reconnects_wins_over_an_unused_recovery() -> None:
     cluster = partitioned_recovery()
     n0, n1, _ = cluster.machines

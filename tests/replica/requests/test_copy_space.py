@@ -6,7 +6,7 @@ import pytest
 
 from kvnode.errors import DiskNearlyFull
 from kvnode.store.commands.kv import KvSet
-from kvnode.store.commands.kv_extra import KvCopy
+from kvnode.store.commands.kv_copy import KvCopy
 from kvnode.store.results import RefusalReason, Refused
 from tests.support.cluster import Cluster, Machine
 

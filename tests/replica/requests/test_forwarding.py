@@ -34,7 +34,7 @@ from kvnode.replica.requests.pending import PendingRequests, ReadRequest, WriteR
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.store.commands.idempotency import Idempotent
 from kvnode.store.commands.kv import KvDeleteTree, KvSet
-from kvnode.store.commands.kv_extra import KvAdd
+from kvnode.store.commands.kv_counter import KvAdd
 from kvnode.store.results import Result
 from tests.support.cluster import Cluster, Completion
 from tests.support.planted import fails_with

@@ -10,7 +10,7 @@ from kvnode.replica.facade import Consistency
 from kvnode.replica.lifecycle import Event
 from kvnode.store import store as store_module
 from kvnode.store.commands.kv import KvDeleteTree
-from kvnode.store.commands.kv_extra import KvCopy
+from kvnode.store.commands.kv_copy import KvCopy
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from tests.replica.state.followers import assert_identical
 from tests.store.memory import MemoryEngine

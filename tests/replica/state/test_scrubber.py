@@ -7,7 +7,7 @@ import random
 import pytest
 
 from kvnode.errors import CorruptLog
-from kvnode.replica.membership.step_down import StepDownMonitor
+from kvnode.replica.membership.unfit_leader import UnfitLeaderMonitor
 from kvnode.replica.state.scrubber import Scrubber
 from kvnode.store.commands.kv import KvSet
 from tests.support.cluster import Cluster, Machine
@@ -58,7 +58,7 @@ def test_repair_waits_until_the_other_voters_are_a_majority() -> None:
     cluster.until(lambda: isinstance(machine.fatal, CorruptLog))
 
 
-@fails_with(StepDownMonitor.serve_has_space, " and not self._node.corruption", "")
+@fails_with(UnfitLeaderMonitor.serve_has_space, " and not self._node.corruption", "")
 def test_two_corrupt_voters_of_three_keep_running() -> None:
     cluster = start()
     for machine in cluster.machines[1:]:

@@ -22,7 +22,9 @@ from kvnode.replica.facade import Consistency
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.idempotency import Idempotent, ReapIdempotencyKeys
 from kvnode.store.commands.kv import KvDelete, KvSet
-from kvnode.store.commands.kv_extra import KvAdd, KvCopy, KvExpire
+from kvnode.store.commands.kv_copy import KvCopy
+from kvnode.store.commands.kv_counter import KvAdd
+from kvnode.store.commands.kv_expiry import KvExpire
 from kvnode.store.commands.sessions import KvPut
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.results import Result, Value

@@ -17,7 +17,7 @@ from typing import Any
 
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDeleteTree, KvSet
-from kvnode.store.commands.kv_extra import KvCopy
+from kvnode.store.commands.kv_copy import KvCopy
 from kvnode.store.commands.restore import RestoreFinish, RestorePiece
 from kvnode.store.commands.sessions import SessionDestroy
 from kvnode.store.commands.txn import Txn, TxnOp, Verb

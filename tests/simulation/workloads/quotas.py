@@ -10,7 +10,7 @@ from __future__ import annotations
 from kvnode.features import Feature
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
-from kvnode.store.commands.kv_extra import KvCopy
+from kvnode.store.commands.kv_copy import KvCopy
 from kvnode.store.commands.quota import SetQuota
 from kvnode.store.encoding.records import KV, decode_key, key_range
 from kvnode.store.quotas import read_quotas

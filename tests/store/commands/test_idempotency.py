@@ -17,7 +17,8 @@ from kvnode.store.commands.idempotency import (
     encode_stored_result,
 )
 from kvnode.store.commands.kv import KvDelete, KvSet
-from kvnode.store.commands.kv_extra import KvAdd, KvCopy
+from kvnode.store.commands.kv_copy import KvCopy
+from kvnode.store.commands.kv_counter import KvAdd
 from kvnode.store.commands.sessions import SessionCreate
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.records import RELEASE, KVPair

@@ -37,7 +37,7 @@ this limit. Leadership therefore settles even if the slowness follows the leader
 HAS_SPACE: Final = PeerMethod("has_room", Audience.MEMBERS, feature=Feature.SPACE_QUERY)
 
 
-class StepDownMonitor:
+class UnfitLeaderMonitor:
     """Checks at every sweep whether another voter should lead."""
 
     def __init__(self, node: NodeContext, book: AddressBook, leadership: Leadership) -> None:

@@ -6,12 +6,12 @@ import pytest
 
 from kvnode.errors import KvnodeError, Timeout
 from kvnode.feature_levels import LEVEL
-from kvnode.replica.requests import large_deletions
+from kvnode.replica.requests import large_commands
 from kvnode.store import store as store_module
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.catalog import Deregister, Register
 from kvnode.store.commands.kv import KvDeleteTree, KvSet
-from kvnode.store.commands.kv_extra import KvCopy
+from kvnode.store.commands.kv_copy import KvCopy
 from kvnode.store.commands.sessions import KvLock, SessionCreate, SessionDestroy
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import Node, Service
@@ -163,7 +163,7 @@ def test_reserved_index_allows_for_writes_after_an_idle_period(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """New writes must not reach the reserved index early, because they would have to wait there."""
-    monkeypatch.setattr(large_deletions, "_S_PER_KEY", 0.1)
+    monkeypatch.setattr(large_commands, "_S_PER_KEY", 0.1)
     cluster, leader = filled()
     cluster.run(2.0)
     completion = begin(cluster, leader)
@@ -227,8 +227,8 @@ def test_empty_entries_do_not_count_as_load(
     monkeypatch: pytest.MonkeyPatch, used: list[bool]
 ) -> None:
     """Otherwise each delete would push the next one's reserved index further away."""
-    monkeypatch.setattr(large_deletions, "_S_PER_KEY", 0.01)
-    monkeypatch.setattr(large_deletions, "_RATE_MIN", 0)
+    monkeypatch.setattr(large_commands, "_S_PER_KEY", 0.01)
+    monkeypatch.setattr(large_commands, "_RATE_MIN", 0)
     cluster, leader = filled(level=0)
     cluster.run(1.0)
     last = leader.replica.raft.log.last_index
@@ -236,7 +236,7 @@ def test_empty_entries_do_not_count_as_load(
         assert cluster.submit(leader, KvDeleteTree(b"big/%d" % number))
         cluster.run(0.1)
     assert used == [True] * 4
-    assert leader.replica.raft.log.last_index < last + 4 * (large_deletions.AHEAD_MIN + 10)
+    assert leader.replica.raft.log.last_index < last + 4 * (large_commands.AHEAD_MIN + 10)
 
 
 def test_small_tree_in_a_large_store_reserves_a_nearby_index(
@@ -255,7 +255,7 @@ def test_a_small_tree_is_not_worth_thousands_of_empty_entries(
     monkeypatch: pytest.MonkeyPatch, used: list[bool]
 ) -> None:
     """A busy log and many other keys put the reserved index far ahead."""
-    monkeypatch.setattr(large_deletions, "_S_PER_KEY", 100)
+    monkeypatch.setattr(large_commands, "_S_PER_KEY", 100)
     cluster, leader = filled(level=0)
     while leader.replica.dispatch.deletions._rate < 1:
         leader.write(b"other")
@@ -271,7 +271,7 @@ def test_precomputation_is_used_despite_writes_in_every_cycle(
     monkeypatch: pytest.MonkeyPatch, used: list[bool]
 ) -> None:
     """Empty entries are appended in steps, the last one ahead of writes that would overshoot the index."""
-    monkeypatch.setattr(large_deletions, "FILL_BATCH_ENTRIES", 5)
+    monkeypatch.setattr(large_commands, "FILL_BATCH_ENTRIES", 5)
     cluster, leader = filled(level=0)
     completion = begin(cluster, leader)
     others = []

@@ -50,7 +50,7 @@ VOTER_GRACE_S: Final = 1.0
 """The leader waits for other voters as long as its own precomputation took, plus this many seconds."""
 
 
-class LargeDeletions:
+class LargeCommands:
     """Queues large deletes, and releases each one when its reserved index is reached."""
 
     def __init__(

@@ -1,7 +1,7 @@
 """Searches for a second cluster among the addresses at which this node expects its own (RC-76).
 
 A *round* queries each discovered address and each member's address at which no member is connected. If
-a node of another cluster responds, the two exchange their standings, and ``precedence`` decides on each
+a node of another cluster responds, the two exchange their standings, and ``yield_rule`` decides on each
 side. A node that is the only voter completes a round before it serves, because no election delays it.
 """
 
@@ -18,8 +18,8 @@ from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index, NodeId
 from kvnode.replica.membership.addresses import AddressBook
 from kvnode.replica.membership.lag import LagMonitor
-from kvnode.replica.membership.precedence import Standing, must_yield
-from kvnode.replica.membership.supersession import Supersession
+from kvnode.replica.membership.yield_decision import YieldDecision
+from kvnode.replica.membership.yield_rule import Standing, must_yield
 from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.use import is_tentative, is_used
@@ -58,7 +58,7 @@ STANDING: Final = PeerMethod(
 )
 
 
-class RivalSearch:
+class SecondClusterSearch:
     """Runs the rounds of one node, and responds to those of other clusters."""
 
     def __init__(
@@ -66,13 +66,13 @@ class RivalSearch:
         node: NodeContext,
         book: AddressBook,
         lag: LagMonitor,
-        supersession: Supersession,
+        yield_decision: YieldDecision,
         discover: Callable[[Done[list[str]]], None],
     ) -> None:
         self._node = node
         self._book = book
         self._lag = lag
-        self._supersession = supersession
+        self._yield_decision = yield_decision
         self._discover = discover
         self._seeds: list[str] = []
         self._owners: dict[str, NodeId] = {}
@@ -100,8 +100,8 @@ class RivalSearch:
         names = {rival.hello.name for rival in self._rivals.values()}
         if self._node.scheduler.time() < self._caller.reported_until:
             names.add(self._caller.name)
-        if self._supersession.problem or not names:
-            return self._supersession.problem
+        if self._yield_decision.problem or not names:
+            return self._yield_decision.problem
         return f"a second cluster runs on {', '.join(sorted(names))}"
 
     @property
@@ -248,7 +248,7 @@ class RivalSearch:
             return False
         ours, has_agents = self._standing(peer), bool(self._node.raft.membership.read_replicas)
         if must_yield(ours, theirs, has_addresses=self._has_addresses, has_agents=has_agents):
-            self._supersession.yield_to(peer.cluster_id, address)
+            self._yield_decision.yield_to(peer.cluster_id, address)
         return True
 
     @property

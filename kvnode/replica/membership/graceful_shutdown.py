@@ -24,8 +24,8 @@ from kvnode.raft.types import NodeId
 from kvnode.replica.lifecycle import Event
 from kvnode.replica.membership.leadership import Leadership
 from kvnode.replica.membership.manager import MembershipManager
+from kvnode.replica.membership.own_removal import OwnRemoval
 from kvnode.replica.membership.quorum_check import QuorumCheck
-from kvnode.replica.membership.removal import Removal
 from kvnode.replica.membership.scaling import Scaling
 from kvnode.replica.node import NodeContext
 
@@ -51,7 +51,7 @@ def drain_nothing(then: Callable[[], None]) -> None:
     then()
 
 
-class Departure:
+class GracefulShutdown:
     """Runs the graceful shutdown of one node. ``begin`` may be called only once."""
 
     def __init__(
@@ -61,7 +61,7 @@ class Departure:
         manager: MembershipManager,
         scaling: Scaling,
         quorum: QuorumCheck,
-        removal: Removal,
+        removal: OwnRemoval,
     ) -> None:
         """Store the dependencies. Nothing happens until ``begin`` is called.
 
@@ -115,7 +115,7 @@ class Departure:
         node = self._node
         assert self._done is None, "shutdown was started twice"
         self._done, self._drain = done, drain
-        if node.life.has_left:  # the node has left the cluster (``leave``)
+        if node.life.has_left:  # the node has left the cluster (``leave_request``)
             self._finish()
             return
         node.life.handle(Event.SHUT_DOWN, _STOPPING)

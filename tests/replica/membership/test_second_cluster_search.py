@@ -9,10 +9,10 @@ import pytest
 
 from kvnode.diagnosis import analyze
 from kvnode.errors import ClusterReplaced, PeerUnreachable
-from kvnode.replica.membership import precedence
-from kvnode.replica.membership.precedence import Standing, must_yield
-from kvnode.replica.membership.rivals import RivalSearch
-from kvnode.replica.membership.supersession import Supersession
+from kvnode.replica.membership import yield_rule
+from kvnode.replica.membership.second_cluster_search import SecondClusterSearch
+from kvnode.replica.membership.yield_decision import YieldDecision
+from kvnode.replica.membership.yield_rule import Standing, must_yield
 from kvnode.replica.requests.service import PeerService
 from kvnode.replica.subsystems.membership import Members
 from tests.support.cluster import Cluster, Completion, Machine
@@ -52,7 +52,7 @@ def restart_with_all_addresses(*machines: Machine) -> None:
     restart(*machines)
 
 
-@fails_with(Members.start, "self.rivals.before_serving(self._campaign)", "self._campaign()")
+@fails_with(Members.start, "self.cluster_search.before_serving(self._campaign)", "self._campaign()")
 def test_node_that_was_recovered_from_a_healthy_cluster_never_serves() -> None:
     cluster = established(has_agent=True)
     *servers, agent = cluster.machines
@@ -63,14 +63,14 @@ def test_node_that_was_recovered_from_a_healthy_cluster_never_serves() -> None:
     assert agent.replica.store.get(b"old")
 
 
-@fails_with(precedence._is_outranked, "ours.is_tentative and theirs.is_serving", "False")
+@fails_with(yield_rule._is_outranked, "ours.is_tentative and theirs.is_serving", "False")
 def test_unused_recovery_behind_a_partition_does_not_stop_the_cluster() -> None:
     cluster = established()
     n0, n1, n2 = cluster.machines
     cluster.isolate(n2)
     recover(n2)
     cluster.until(lambda: n2.replica.is_leader)
-    n2.replica.members.rivals.poll = lambda _now: None  # the old cluster notices first
+    n2.replica.members.cluster_search.poll = lambda _now: None  # the old cluster notices first
     cluster.network.heal()
     assert serving(cluster) == [n0, n1]
 
@@ -85,7 +85,7 @@ def test_forced_recovery_replaces_a_healthy_cluster_and_its_agent_follows() -> N
     assert serving(cluster) == [n2, agent]
 
 
-@fails_with(Supersession.start, "if record.superseded_by:", "if False:")
+@fails_with(YieldDecision.start, "if record.superseded_by:", "if False:")
 def test_replaced_servers_stay_stopped_while_the_recovered_cluster_is_down() -> None:
     cluster = established()
     n0, n1, n2 = cluster.machines
@@ -123,7 +123,7 @@ def test_recovery_by_an_earlier_version_replaces_the_cluster() -> None:
     assert serving(cluster) == [n2]
 
 
-@fails_with(precedence._are_configured_as_one, "one.has_peer_as_member", "False")
+@fails_with(yield_rule._are_configured_as_one, "one.has_peer_as_member", "False")
 def test_second_recovered_survivor_never_serves() -> None:
     cluster = established()
     n0, n1, n2 = cluster.machines
@@ -166,7 +166,7 @@ def test_first_node_that_bootstrapped_again_yields_and_keeps_its_data(lists_othe
     assert not any(machine.replica.history_conflict for machine in cluster.machines)
 
 
-@fails_with(precedence._is_outranked, "theirs.rank > ours.rank", "True")
+@fails_with(yield_rule._is_outranked, "theirs.rank > ours.rank", "True")
 def test_nodes_that_ran_alone_leave_the_one_with_the_most_writes() -> None:
     cluster = Cluster(3)
     for machine, writes in zip(cluster.machines, (5, 10, 1), strict=True):
@@ -194,7 +194,7 @@ def test_leftover_of_a_larger_cluster_stops_no_node() -> None:
 
 
 @fails_with(
-    precedence._are_configured_as_one, "ours.lists_peer and theirs", "ours.lists_peer or theirs"
+    yield_rule._are_configured_as_one, "ours.lists_peer and theirs", "ours.lists_peer or theirs"
 )
 def test_wrong_address_on_one_side_is_only_reported() -> None:
     cluster = established(2)
@@ -204,7 +204,7 @@ def test_wrong_address_on_one_side_is_only_reported() -> None:
     assert "other0" in cluster.machines[0].replica.status().reason
 
 
-@fails_with(RivalSearch._on_pod, " and not _is_misdirected(address, hello.address)", "")
+@fails_with(SecondClusterSearch._on_pod, " and not _is_misdirected(address, hello.address)", "")
 def test_outdated_dns_record_stops_no_node() -> None:
     cluster = Cluster(1).found()
     n0, (other,) = cluster.machines[0], second_cluster(cluster, 1, writes=9)

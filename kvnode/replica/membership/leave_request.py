@@ -12,14 +12,14 @@ from kvnode.errors import KvnodeError, MembershipRefused, NotNow, Timeout
 from kvnode.ports import Done
 from kvnode.raft.quorum import has_majority
 from kvnode.replica.membership.manager import MembershipManager
+from kvnode.replica.membership.own_removal import OwnRemoval
 from kvnode.replica.membership.quorum_check import QuorumCheck
-from kvnode.replica.membership.removal import Removal
 from kvnode.replica.node import NodeContext
 
 RETRY_S: Final = 0.25
 
 
-class Leave:
+class LeaveRequest:
     """One request to leave. It is retried for a while, to outlast an election or another node's leave."""
 
     def __init__(
@@ -27,7 +27,7 @@ class Leave:
         node: NodeContext,
         manager: MembershipManager,
         quorum: QuorumCheck,
-        removal: Removal,
+        removal: OwnRemoval,
         done: Done[bool],
     ) -> None:
         """``done`` receives whether the node was removed, and the caller must then shut it down.

@@ -9,16 +9,20 @@ from kvnode.net.cluster_ids import is_successor
 from kvnode.replica.lifecycle import Event
 from kvnode.replica.membership.formation import Formation
 from kvnode.replica.membership.lag import LagMonitor
-from kvnode.replica.membership.supersession import Supersession
+from kvnode.replica.membership.yield_decision import YieldDecision
 from kvnode.replica.node import NodeContext
 from kvnode.space.quarantine_cleanup import Position, write_receipt
 
 
-class Removal:
+class OwnRemoval:
     """Records that this node id is retired, so that the next start joins with a new one."""
 
     def __init__(
-        self, node: NodeContext, formation: Formation, lag: LagMonitor, supersession: Supersession
+        self,
+        node: NodeContext,
+        formation: Formation,
+        lag: LagMonitor,
+        yield_decision: YieldDecision,
     ) -> None:
         """Store the dependencies.
 
@@ -28,11 +32,11 @@ class Removal:
         self._node = node
         self._formation = formation
         self._lag = lag
-        self._supersession = supersession
+        self._yield_decision = yield_decision
         self._leaves = 0
 
     def count_leave(self, change: int) -> None:
-        """Add to the number of ``Leave`` requests that wait for the removal."""
+        """Add to the number of requests to leave that wait for the removal."""
         self._leaves += change
 
     def removed(self, cluster_id: str) -> None:
@@ -41,7 +45,7 @@ class Removal:
         if node.stopped or node.life.is_removed:
             return
         if is_successor(cluster_id, node.cluster_id):
-            self._supersession.yield_to(cluster_id)
+            self._yield_decision.yield_to(cluster_id)
             return
         if not node.cluster_id and not self._formation.may_start_over(cluster_id):
             return
@@ -62,7 +66,7 @@ class Removal:
         node.identity.set_aside(node.if_durable(lambda: self._end(served)))
 
     def _leave(self) -> None:
-        """Record a removal that this node has requested. ``leave`` or ``departure`` then continues."""
+        """Record a removal that this node has requested. The requester then continues."""
         node = self._node
         node.life.handle(Event.END_LEAVE, "this node left the cluster")
         node.trace("left_cluster", {"term": node.raft.term})

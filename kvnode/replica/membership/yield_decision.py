@@ -25,7 +25,7 @@ SUPERSEDED: Final = PeerMethod(
 )
 
 
-class Supersession:
+class YieldDecision:
     """Records and enforces that this node's cluster has yielded to another one."""
 
     def __init__(self, node: NodeContext, book: AddressBook) -> None:
