@@ -39,7 +39,7 @@ from kvnode.ports import Hello
 from kvnode.raft import RaftConfig, RawNode
 from kvnode.raft.messages import InstallSnapshot, Message
 from kvnode.raft.types import ZERO, HardState, Index, Membership, NodeId, Term
-from kvnode.replica.membership.lag import CHECK_INTERVAL_S
+from kvnode.replica.membership.operation.lag import CHECK_INTERVAL_S
 from kvnode.transport import TcpTransport
 from kvnode.transport.handshake import PROTOCOL
 

@@ -3,8 +3,8 @@
 During a rolling update a cluster runs two versions, and the older one stops at any entry that it cannot
 decode. Everything new in the log, the store or the peer protocol therefore has a *level*. Each node
 announces the highest level that it supports (``LEVEL``). Once all members have supported a higher level
-for some time, the leader writes that level to the log (``kvnode.replica.membership.upgrade``), and it
-is in effect from that entry on. Level 0 is version 0.1.0, which predates feature levels.
+for some time, the leader writes that level to the log (``kvnode.replica.membership.operation.upgrade``), and
+it is in effect from that entry on. Level 0 is version 0.1.0, which predates feature levels.
 
 To add a feature:
 

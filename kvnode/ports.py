@@ -321,7 +321,9 @@ class Hello(NamedTuple):
     stopping: bool = False
     """Whether the node is shutting down. Always False from versions without this field."""
     acl_mode: str = ""
-    """The node's ACL settings (``kvnode.agent.acl_gaps``). Empty before 0.3.0; older nodes skip the field."""
+    """The node's ACL settings (``kvnode.agent.tasks.acl_gaps``). Empty before 0.3.0; older nodes skip the
+    field.
+    """
 
 
 class TransportHandler(Protocol):
@@ -363,7 +365,7 @@ class TransportHandler(Protocol):
 
         The cluster is this node's own, or any cluster if the node has none. Called for every connection
         that is rejected for this reason, and also when a cluster that was recovered from this node's
-        cluster is too old to compare standings with it (``kvnode.replica.membership.yield_rule``).
+        cluster is too old to compare standings with it (``kvnode.replica.membership.joining.yield_rule``).
         """
         ...
 

@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
-from kvnode.agent.replica_log import ERRORS, WARNINGS
+from kvnode.agent.tasks.replica_log import ERRORS, WARNINGS
 
 ROOT = Path(__file__).resolve().parent.parent
 PAGE = ROOT / "docs/reference/log-events.md"
@@ -21,7 +21,7 @@ _COMPUTED = {
     "service_not_registered": (
         "warning",
         ["name", "file", "reason"],
-        "agent/configured_services.py",
+        "agent/tasks/configured_services.py",
     ),
 }
 """The events whose names are not literal arguments of their calls."""
@@ -78,7 +78,7 @@ def page() -> str:
     for level in ("error", "warning"):
         lines += [f"## {level.capitalize()}s\n", "| Event | Meaning | Fields |", "|---|---|---|"]
         for event in sorted(event for event in levels if levels[event] == level):
-            file = files.get(event, Path("kvnode/agent/replica_log.py"))
+            file = files.get(event, Path("kvnode/agent/tasks/replica_log.py"))
             names = ", ".join(f"`{name}`" for name in fields[event])
             lines.append(f"| [`{event}`](../../{file}) | {meanings[event]} | {names} |")
         lines.append("")

@@ -19,26 +19,8 @@ from typing import Any, NamedTuple
 import structlog
 
 from kvnode import __version__
-from kvnode.agent.acl_gaps import AclGaps, acl_mode
-from kvnode.agent.background import background
-from kvnode.agent.bootstrap import decide_bootstrap
-from kvnode.agent.catalog_counts import CatalogCounter
-from kvnode.agent.catalog_entry import CatalogEntry
-from kvnode.agent.change_times import ChangeTimes
 from kvnode.agent.checks.runner import CheckRunner
-from kvnode.agent.configured_services import ConfiguredServices
-from kvnode.agent.file_limit import FileBounds, file_bounds, raise_file_limit
-from kvnode.agent.heal_corruption import heal
-from kvnode.agent.kubernetes_services import KubernetesServices
-from kvnode.agent.leader_label import LeaderLabel
-from kvnode.agent.loop_monitor import LoopMonitor
-from kvnode.agent.metrics import DiskCollector, MemoryCollector, RaftCollector, TransportCollector
-from kvnode.agent.outage import OutageMonitor
 from kvnode.agent.process import Process
-from kvnode.agent.recent_activity import RecentActivity
-from kvnode.agent.replica_log import ReplicaLog
-from kvnode.agent.report import report
-from kvnode.agent.security import Security
 from kvnode.agent.settings import (
     discovery,
     fit_to_volume,
@@ -49,9 +31,32 @@ from kvnode.agent.settings import (
     resolver,
     volume_bytes,
 )
-from kvnode.agent.startup_probe import ReportingSnapshotStore, StartupProbeServer
-from kvnode.agent.takeover import watch_epoch
-from kvnode.agent.wait_for_space import wait_for_free_space
+from kvnode.agent.startup.bootstrap import decide_bootstrap
+from kvnode.agent.startup.file_limit import FileBounds, file_bounds, raise_file_limit
+from kvnode.agent.startup.heal_corruption import heal
+from kvnode.agent.startup.startup_probe import ReportingSnapshotStore, StartupProbeServer
+from kvnode.agent.startup.wait_for_space import wait_for_free_space
+from kvnode.agent.tasks.acl_gaps import AclGaps, acl_mode
+from kvnode.agent.tasks.background import background
+from kvnode.agent.tasks.catalog_counts import CatalogCounter
+from kvnode.agent.tasks.catalog_entry import CatalogEntry
+from kvnode.agent.tasks.change_times import ChangeTimes
+from kvnode.agent.tasks.configured_services import ConfiguredServices
+from kvnode.agent.tasks.kubernetes_services import KubernetesServices
+from kvnode.agent.tasks.leader_label import LeaderLabel
+from kvnode.agent.tasks.loop_monitor import LoopMonitor
+from kvnode.agent.tasks.metrics import (
+    DiskCollector,
+    MemoryCollector,
+    RaftCollector,
+    TransportCollector,
+)
+from kvnode.agent.tasks.outage import OutageMonitor
+from kvnode.agent.tasks.recent_activity import RecentActivity
+from kvnode.agent.tasks.replica_log import ReplicaLog
+from kvnode.agent.tasks.report import report
+from kvnode.agent.tasks.security import Security
+from kvnode.agent.tasks.takeover import watch_epoch
 from kvnode.auth.enforcer import AccessControl
 from kvnode.config import Config, Definition, LoadedConfig, SettingError
 from kvnode.disk.data_dir import DataDir

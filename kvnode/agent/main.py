@@ -19,8 +19,8 @@ from pathlib import Path
 
 import structlog
 
-from kvnode.agent.advice import advice
 from kvnode.agent.agent import Agent, Observer
+from kvnode.agent.failure.advice import advice
 from kvnode.agent.process import Process
 from kvnode.config import Config, LoadedConfig, SettingError
 from kvnode.errors import BadRequest, CorruptLog, MustStop

@@ -11,8 +11,8 @@ from typing import Any, NoReturn
 
 import structlog
 
-from kvnode.agent.advice import advice
-from kvnode.agent.wait_for_space import begin_waiting
+from kvnode.agent.failure.advice import advice
+from kvnode.agent.startup.wait_for_space import begin_waiting
 from kvnode.config import Config
 from kvnode.errors import CorruptLog, MustStop, Removed
 from kvnode.process import signals

@@ -1,6 +1,6 @@
 """Service and check definitions in configuration files, in Consul's format.
 
-They are not settings. This module only collects them, and ``kvnode.agent.configured_services``
+They are not settings. This module only collects them, and ``kvnode.agent.tasks.configured_services``
 registers them.
 """
 

@@ -8,7 +8,7 @@ state/          the state engine's files
 snapshots/      received snapshots
 spool/          large request bodies, in unnamed temporary files
 configured-services.json
-                the registrations that came from configuration files; see ``agent.configured_services``
+                the registrations that came from configuration files; see ``agent.tasks.configured_services``
 DAMAGED         records corruption that was found at run time; see ``quarantine``
 set-aside-…/    quarantined data of a removed or corrupt node; never read again
 """

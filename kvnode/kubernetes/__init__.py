@@ -15,7 +15,7 @@ Invariants:
 - Every request has a timeout and a size limit, follows no redirect, and sends the token only over TLS.
 - Every error tells the operator what to do.
 
-``kvnode.replica.membership.scaling`` acts on the scale. Callers retry failed requests themselves.
+``kvnode.replica.membership.operation.scaling`` acts on the scale. Callers retry failed requests themselves.
 """
 
 from kvnode.kubernetes.api import ApiServer

@@ -40,7 +40,7 @@ Invariants:
   lock-delay may be extended, but is never shortened (RC-62).
 - A scale-down removes a member only after a recent, conclusive response from the Kubernetes API server, if
   the member asks for it or has been unreachable for a grace period, and while a majority of the others
-  responds (``membership.scaling``, ``membership.graceful_shutdown``).
+  responds (``membership.operation.scaling``, ``membership.leaving.graceful_shutdown``).
 
 ``DESIGN.md`` explains the ordering and crash behaviour of the harder parts.
 """

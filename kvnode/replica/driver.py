@@ -28,9 +28,9 @@ from kvnode.raft.types import (
 from kvnode.replica.clocks.leader_clock import LeaderClock
 from kvnode.replica.clocks.renewals import Renewals
 from kvnode.replica.last_contact import LeaderContact
-from kvnode.replica.membership.commits import CommitWaiters
-from kvnode.replica.membership.peers import PeerFinder
-from kvnode.replica.membership.rollback import RollbackDetector
+from kvnode.replica.membership.joining.peers import PeerFinder
+from kvnode.replica.membership.joining.rollback import RollbackDetector
+from kvnode.replica.membership.operation.commits import CommitWaiters
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.dispatcher import Dispatcher
 from kvnode.replica.requests.forwarding import Forwarder

@@ -116,7 +116,7 @@ class Status(NamedTuple):
 
 
 class UpgradeStatus(NamedTuple):
-    """The progress of a rolling upgrade; see ``membership.upgrade``."""
+    """The progress of a rolling upgrade; see ``membership.operation.upgrade``."""
 
     level: int
     """The feature level in effect."""
@@ -129,7 +129,7 @@ class UpgradeStatus(NamedTuple):
 
 
 class ServerHealth(NamedTuple):
-    """The leader's assessment of one member; see ``membership.autopilot``."""
+    """The leader's assessment of one member; see ``membership.operation.autopilot``."""
 
     node_id: NodeId
     name: str

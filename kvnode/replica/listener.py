@@ -10,8 +10,8 @@ from kvnode.ports import Hello
 from kvnode.raft.messages import AppendEntries, InstallSnapshot, Message
 from kvnode.raft.types import NodeId, SnapshotMeta
 from kvnode.replica.last_contact import LeaderContact
-from kvnode.replica.membership.own_removal import OwnRemoval
-from kvnode.replica.membership.rollback import RollbackDetector
+from kvnode.replica.membership.joining.rollback import RollbackDetector
+from kvnode.replica.membership.leaving.own_removal import OwnRemoval
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.service import PeerService
 from kvnode.replica.state.fork_check import ForkCheck

@@ -21,8 +21,8 @@ from kvnode.net.cluster_ids import are_different
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Membership, NodeId
 from kvnode.replica.facade import Consistency, PodStatus, PodValue, ReadView, ServerHealth
-from kvnode.replica.membership.addresses import AddressBook
-from kvnode.replica.membership.autopilot import decode_health
+from kvnode.replica.membership.operation.addresses import AddressBook
+from kvnode.replica.membership.operation.autopilot import decode_health
 from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 from kvnode.wire_limits import ADDRESSES_MAX

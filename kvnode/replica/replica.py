@@ -28,8 +28,8 @@ from kvnode.replica import pods
 from kvnode.replica.clocks.wall_clock import WallClock
 from kvnode.replica.facade import Status
 from kvnode.replica.lifecycle import Lifecycle
-from kvnode.replica.membership.addresses import current_address
-from kvnode.replica.membership.parameters import autopilot_configuration
+from kvnode.replica.membership.operation.addresses import current_address
+from kvnode.replica.membership.operation.parameters import autopilot_configuration
 from kvnode.replica.node import NodeContext
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.replica.state.recovery import recover

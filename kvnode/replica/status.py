@@ -8,8 +8,8 @@ from kvnode.feature_levels import version_of
 from kvnode.raft.types import Index, Member
 from kvnode.replica.facade import MemberStatus, Status
 from kvnode.replica.last_contact import LeaderContact
-from kvnode.replica.membership.addresses import AddressBook, current_address
-from kvnode.replica.membership.lag import LagMonitor
+from kvnode.replica.membership.operation.addresses import AddressBook, current_address
+from kvnode.replica.membership.operation.lag import LagMonitor
 from kvnode.replica.node import NodeContext
 
 

@@ -3,11 +3,11 @@
 A full disk stops a node, because the log cannot grow and the engine cannot compact. Writes that add
 data are therefore rejected while a reserve is still free for votes, log maintenance, flushes,
 compactions and deletes. Writes are accepted again once there is space. A leader that rejects writes
-transfers leadership to a voter with free space (``kvnode.replica.membership.unfit_leader``).
+transfers leadership to a voter with free space (``kvnode.replica.membership.operation.unfit_leader``).
 
 Another process may keep filling the volume. Shortly before it is completely full, the node stops
 accepting entries of any kind, because the first failed write would terminate it (RC-8). It continues to
-vote and to serve reads, and catches up once there is space. ``kvnode.agent.wait_for_space`` handles a
+vote and to serve reads, and catches up once there is space. ``kvnode.agent.startup.wait_for_space`` handles a
 write that fails anyway.
 
 While writes are rejected, deletes still work, and ``reclaimer`` frees their space.

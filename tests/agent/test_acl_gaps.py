@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
-from kvnode.agent.acl_gaps import AclGaps, Gaps
+from kvnode.agent.tasks.acl_gaps import AclGaps, Gaps
 from kvnode.config import Config
 from kvnode.raft.types import Index, NodeId
 from kvnode.replica.facade import MemberStatus

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.agent.bootstrap import decide_bootstrap
+from kvnode.agent.startup.bootstrap import decide_bootstrap
 from kvnode.config import Config
 
 POD = {"KUBERNETES_SERVICE_HOST": "10.0.0.1"}

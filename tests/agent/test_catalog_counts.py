@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from kvnode.agent.catalog_counts import CatalogCounter
+from kvnode.agent.tasks.catalog_counts import CatalogCounter
 from tests.http.conftest import Node, node, start  # noqa: F401
 
 

@@ -7,9 +7,9 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from kvnode.agent import catalog_entry
-from kvnode.agent.background import background
-from kvnode.agent.catalog_entry import CatalogEntry
+from kvnode.agent.tasks import catalog_entry
+from kvnode.agent.tasks.background import background
+from kvnode.agent.tasks.catalog_entry import CatalogEntry
 from kvnode.catalog.serializers import node_meta
 from kvnode.errors import NoLeader
 from kvnode.store.commands.catalog import Deregister

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.agent import change_times
-from kvnode.agent.change_times import ChangeTimes
+from kvnode.agent.tasks import change_times
+from kvnode.agent.tasks.change_times import ChangeTimes
 from kvnode.errors import NoLeader
 from kvnode.store.commands.kv import KvSet
 from tests.support.replicas import ObservedReplica

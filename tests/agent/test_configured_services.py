@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from kvnode.agent import configured_services
-from kvnode.agent.background import background
-from kvnode.agent.configured_services import ConfiguredServices
+from kvnode.agent.tasks import configured_services
+from kvnode.agent.tasks.background import background
+from kvnode.agent.tasks.configured_services import ConfiguredServices
 from kvnode.config import Definition, load
 from kvnode.errors import BadRequest, LevelTooLow, NoLeader
 from kvnode.store.commands.catalog import Register, UpdateCheck

@@ -16,7 +16,7 @@ from typing import Any, Final
 import pytest
 from typer.testing import CliRunner, Result
 
-from kvnode.agent.disaster_recovery import open_survivor
+from kvnode.agent.failure.disaster_recovery import open_survivor
 from kvnode.cli.app import app
 from kvnode.disk.data_dir import DataDir
 from kvnode.disk.files import OsFileSystem

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.agent.file_limit import file_bounds
+from kvnode.agent.startup.file_limit import file_bounds
 from kvnode.http.admission import REJECTED_CONNECTIONS_MAX
 from tests.support.ports import free_ports
 from tests.support.processes import LONG_TIMEOUTS, Node, running

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.agent import leader_label
-from kvnode.agent.background import background
-from kvnode.agent.leader_label import LABEL, LeaderLabel
+from kvnode.agent.tasks import leader_label
+from kvnode.agent.tasks.background import background
+from kvnode.agent.tasks.leader_label import LABEL, LeaderLabel
 from kvnode.config import Config
 from kvnode.kubernetes import ApiServer
 from tests.deployment import api_server

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 import pytest
 from structlog.testing import capture_logs
 
-from kvnode.agent.loop_monitor import LoopMonitor
+from kvnode.agent.tasks.loop_monitor import LoopMonitor
 from kvnode.scheduling.steps import Steps, finish
 
 pytestmark = pytest.mark.skipif(

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from multidict import CIMultiDict
 
-from kvnode.agent import outage
-from kvnode.agent.background import background
+from kvnode.agent.tasks import outage
+from kvnode.agent.tasks.background import background
 from kvnode.config import Config
 from kvnode.http.context import HttpContext, HttpSettings
 from kvnode.http.operations import Request

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from structlog.testing import capture_logs
 
-from kvnode.agent.replica_log import ReplicaLog
+from kvnode.agent.tasks.replica_log import ReplicaLog
 from tests.support.cluster import Cluster
 
 

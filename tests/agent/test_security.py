@@ -5,8 +5,8 @@ import time
 import pytest
 from structlog.testing import capture_logs
 
-from kvnode.agent.background import background
-from kvnode.agent.security import Security, read_secrets, tls_files
+from kvnode.agent.tasks.background import background
+from kvnode.agent.tasks.security import Security, read_secrets, tls_files
 from kvnode.config import SettingError, load
 from tests.support.waiting import until
 from tests.tls.conftest import Files
@@ -119,7 +119,7 @@ async def test_changed_files_are_reloaded_and_counted(files, tmp_path):
 
 
 async def test_files_are_polled_without_a_signal(files, monkeypatch):
-    monkeypatch.setattr("kvnode.agent.security.POLL_S", 0.01)
+    monkeypatch.setattr("kvnode.agent.tasks.security.POLL_S", 0.01)
     security = Security(config(files=files))
     before = security.http()
     async with background(security.watch(), "certificates"):

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.agent import startup_probe
-from kvnode.agent.startup_probe import StartupProbeServer
+from kvnode.agent.startup import startup_probe
+from kvnode.agent.startup.startup_probe import StartupProbeServer
 from tests.chaos.machines import lacks_strace, tool
 from tests.deployment.api_server import certificates
 from tests.support.ports import free_ports

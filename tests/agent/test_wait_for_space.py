@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from kvnode.agent import wait_for_space
-from kvnode.agent.wait_for_space import begin_waiting, wait_for_free_space
+from kvnode.agent.startup import wait_for_space
+from kvnode.agent.startup.wait_for_space import begin_waiting, wait_for_free_space
 from kvnode.errors import CorruptLog, DiskFailed, DiskFull, MustStop
 from kvnode.space.thresholds import Thresholds
 

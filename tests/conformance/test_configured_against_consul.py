@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from kvnode.agent.background import background
-from kvnode.agent.configured_services import ConfiguredServices
+from kvnode.agent.tasks.background import background
+from kvnode.agent.tasks.configured_services import ConfiguredServices
 from kvnode.config import load
 from kvnode.config.hcl import parse_hcl
 from tests.conformance.conftest import NODE_NAME

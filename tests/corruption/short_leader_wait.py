@@ -2,7 +2,7 @@
 
 from unittest import mock
 
-from kvnode.agent import heal_corruption
+from kvnode.agent.startup import heal_corruption
 from kvnode.cli.main import main
 
 if __name__ == "__main__":

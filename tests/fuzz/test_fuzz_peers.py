@@ -30,7 +30,7 @@ from kvnode.raft.types import (
     Term,
 )
 from kvnode.replica.codec import decode_foreign, decoding_result, encode
-from kvnode.replica.membership.bootstrap import Pledge
+from kvnode.replica.membership.joining.bootstrap import Pledge
 from kvnode.scheduling.steps import finish
 from kvnode.store.commands.base import check_command
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones

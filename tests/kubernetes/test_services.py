@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from kvnode.agent import kubernetes_services
-from kvnode.agent.background import background
-from kvnode.agent.kubernetes_services import KubernetesServices
+from kvnode.agent.tasks import kubernetes_services
+from kvnode.agent.tasks.background import background
+from kvnode.agent.tasks.kubernetes_services import KubernetesServices
 from kvnode.errors import BadRequest
 from kvnode.kubernetes.services import NODE, instances
 from kvnode.store.commands.catalog import Register

@@ -16,7 +16,7 @@ import aiohttp
 import pytest
 from dnslib import DNSRecord
 
-from kvnode.agent.file_limit import raise_file_limit
+from kvnode.agent.startup.file_limit import raise_file_limit
 from tests.acl.conftest import MANAGEMENT
 from tests.acl.logins import CONFIG, signed
 from tests.support.ports import free_ports

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvnode.replica.facade import Consistency, ReadView
-from kvnode.replica.membership.lag import DISK_HUNG_S
+from kvnode.replica.membership.operation.lag import DISK_HUNG_S
 from kvnode.store.commands.kv import KvSet
 from tests.support.cluster import Cluster, Completion, Machine
 

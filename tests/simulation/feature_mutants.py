@@ -12,8 +12,8 @@ from kvnode.replica.clocks.check_timers import CheckTimers
 from kvnode.replica.clocks.lock_delays import LockDelays
 from kvnode.replica.clocks.renewals import Renewals
 from kvnode.replica.clocks.session_timers import SessionTimers
-from kvnode.replica.membership.rollback import RollbackDetector
-from kvnode.replica.membership.upgrade import Upgrade
+from kvnode.replica.membership.joining.rollback import RollbackDetector
+from kvnode.replica.membership.operation.upgrade import Upgrade
 from kvnode.scheduling.steps import Steps, finish
 from kvnode.store.batch import Batch
 from kvnode.store.cache.watches import RowWatches

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvnode.disk.log_format import verify_frames
 from kvnode.replica.clocks.wall_clock import WallClock
-from kvnode.replica.membership.leave_request import Leave
+from kvnode.replica.membership.leaving.leave_request import Leave
 from kvnode.replica.state.purges import PurgeCleaner
 from tests.simulation.mutant import plant
 from tests.support.planted import rewriting

@@ -22,7 +22,7 @@ from kvnode.raft.messages import Message
 from kvnode.raft.types import Entry, HardState, Member, NodeId, Term
 from kvnode.replica.facade import Consistency
 from kvnode.replica.lifecycle import Event
-from kvnode.replica.membership.bootstrap import first_entries
+from kvnode.replica.membership.joining.bootstrap import first_entries
 from kvnode.replica.replica import Replica
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.space.thresholds import Thresholds

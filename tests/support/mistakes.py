@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 from unittest import mock
 
-from kvnode.agent import disaster_recovery
+from kvnode.agent.failure import disaster_recovery
 from kvnode.disk.journal import open_journal
 from kvnode.replica.state.recovery import recover as recover_from_crash
 from kvnode.store.commands.kv import KvSet

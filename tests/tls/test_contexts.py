@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.agent.security import tls_files
+from kvnode.agent.tasks.security import tls_files
 from kvnode.config import Config
 from kvnode.errors import SettingError
 from kvnode.tls.authority import make_certificate

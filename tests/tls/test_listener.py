@@ -8,7 +8,7 @@ import ssl
 
 import pytest
 
-from kvnode.agent.startup_probe import StartupProbeServer
+from kvnode.agent.startup.startup_probe import StartupProbeServer
 from kvnode.tls.listener import TlsListener
 from kvnode.tls.plain import PlainListener
 from tests.support.ports import free_ports

@@ -7,7 +7,7 @@ from itertools import product
 
 import pytest
 
-from kvnode.agent.security import read_secrets
+from kvnode.agent.tasks.security import read_secrets
 from kvnode.config import load
 from kvnode.errors import SettingError
 from kvnode.transport.secret import spellings

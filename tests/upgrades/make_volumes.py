@@ -33,7 +33,7 @@ AUTHORS = {
 }
 _INTERRUPTED_RECOVERY = """
 import os, sys
-from kvnode.agent import disaster_recovery
+from kvnode.agent.failure import disaster_recovery
 from kvnode.cli.main import main
 disaster_recovery.Reset = lambda _: os._exit(9)  # the store is recovered, and the log is not
 main(["operator", "recover", "--yes", "--data-dir", sys.argv[1]])

@@ -14,7 +14,7 @@ from kvnode.cli.streams import report
 from kvnode.errors import KvnodeError
 
 if TYPE_CHECKING:
-    from kvnode.agent.disaster_recovery import RecoveredCluster, SurvivorReport
+    from kvnode.agent.failure.disaster_recovery import RecoveredCluster, SurvivorReport
     from kvnode.raft.types import Membership
 
 BUMP_INDEX: Final = 10**12
@@ -60,7 +60,7 @@ def recover(
     Examples: kvnode operator recover --data-dir /var/lib/kvnode --dry-run ·
     kvnode operator recover --data-dir /var/lib/kvnode
     """  # noqa: E501
-    from kvnode.agent.disaster_recovery import open_survivor  # loads RocksDB
+    from kvnode.agent.failure.disaster_recovery import open_survivor  # loads RocksDB
 
     is_json = output is Output.json
     try:
@@ -127,7 +127,7 @@ def confirm(name: str, verb: str, noun: str) -> None:
 
 def _check_cluster_is_down(cluster_id: str, membership: Membership) -> None:
     """Exit if the old cluster still has a quorum, and warn if it has been recovered already."""
-    from kvnode.agent.recovery_probe import find_running_servers  # loads the transport
+    from kvnode.agent.failure.recovery_probe import find_running_servers  # loads the transport
 
     running = asyncio.run(find_running_servers(cluster_id, membership))
     if running.quorum:

@@ -14,7 +14,7 @@ from kvnode.cli.streams import report
 from kvnode.errors import KvnodeError
 
 if TYPE_CHECKING:
-    from kvnode.agent.disaster_recovery import Survivor
+    from kvnode.agent.failure.disaster_recovery import Survivor
 
 
 def reinstate(
@@ -35,7 +35,7 @@ def reinstate(
 
     Examples: kvnode operator reinstate --data-dir /var/lib/kvnode
     """  # noqa: E501
-    from kvnode.agent.disaster_recovery import open_survivor  # loads RocksDB
+    from kvnode.agent.failure.disaster_recovery import open_survivor  # loads RocksDB
 
     try:
         with open_survivor(str(path(data_dir))) as server:
@@ -67,7 +67,7 @@ In that case, run kvnode operator recover on one server, with a --bump-index abo
 
 def _check_winner_is_down(server: Survivor) -> None:
     """Exit if a node of the other cluster responds, because both clusters would then serve."""
-    from kvnode.agent.recovery_probe import find_winner  # loads the transport
+    from kvnode.agent.failure.recovery_probe import find_winner  # loads the transport
 
     if addresses := asyncio.run(find_winner(server.record, server.membership)):
         fail(

@@ -31,7 +31,7 @@ def validate(
 
     Examples: kvnode validate /etc/kvnode/kvnode.toml
     """
-    from kvnode.agent.preflight import certificate_warnings, file_problems, value_problems
+    from kvnode.agent.startup.preflight import certificate_warnings, file_problems, value_problems
     from kvnode.config.loading import load_with_errors
 
     problems = [f"{file}: no such file" for file in files if not path(file).exists()]

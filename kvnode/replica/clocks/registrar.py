@@ -29,7 +29,7 @@ from kvnode.features import Feature
 from kvnode.net.addresses import parse_address
 from kvnode.raft.types import Index, Member
 from kvnode.replica.clocks.leader_clock import LeaderClock, Propose
-from kvnode.replica.membership.addresses import AddressBook, current_address
+from kvnode.replica.membership.operation.addresses import AddressBook, current_address
 from kvnode.replica.node import NodeContext
 from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.commands.base import Command

@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable
 from typing import Final
 
-from kvnode.replica.membership.lag import LagMonitor
+from kvnode.replica.membership.operation.lag import LagMonitor
 from kvnode.replica.node import NodeContext
 from kvnode.replica.state.snapshot_sender import SnapshotSender
 from kvnode.replica.state.snapshot_space import SnapshotSpace

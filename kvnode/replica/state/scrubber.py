@@ -1,10 +1,10 @@
 """Verifies this node's files in the background, so that corruption is found while it can be repaired (RC-82).
 
 Corruption in data that nothing reads does not stop the node, which might cost the quorum or the only
-copy. The node reports it and gives up leadership (``membership.unfit_leader``). With ``heal_corruption``
-it stops to be rebuilt, but only once a majority of the voters has confirmed that it is intact, and only
-if the new copy fits alongside the corrupt one. A node stops confirming that it is intact before it queries
-the others, so two corrupt nodes never rely on each other.
+copy. The node reports it and gives up leadership (``membership.operation.unfit_leader``). With
+``heal_corruption`` it stops to be rebuilt, but only once a majority of the voters has confirmed that it is
+intact, and only if the new copy fits alongside the corrupt one. A node stops confirming that it is intact
+before it queries the others, so two corrupt nodes never rely on each other.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from kvnode.ports import Done
 from kvnode.raft.quorum import has_majority
 from kvnode.raft.types import NodeId
 from kvnode.replica.facade import ClusterHealth
-from kvnode.replica.membership.unfit_leader import HAS_SPACE
+from kvnode.replica.membership.operation.unfit_leader import HAS_SPACE
 from kvnode.replica.node import NodeContext
 
 BYTES_PER_S: Final = 4 << 20

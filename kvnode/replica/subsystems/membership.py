@@ -14,28 +14,28 @@ from kvnode.raft.types import (
     HardState,
     NodeId,
 )
-from kvnode.replica.membership.addresses import AddressBook
-from kvnode.replica.membership.admission import Admission
-from kvnode.replica.membership.autopilot import Autopilot
-from kvnode.replica.membership.bootstrap import FIRST_TERM
-from kvnode.replica.membership.commits import CommitWaiters
-from kvnode.replica.membership.formation import Formation
-from kvnode.replica.membership.graceful_shutdown import GracefulShutdown
-from kvnode.replica.membership.lag import LagMonitor
-from kvnode.replica.membership.leadership import Leadership
-from kvnode.replica.membership.leave_request import LeaveRequest
-from kvnode.replica.membership.manager import MembershipManager
-from kvnode.replica.membership.manual_joins import ManualJoins
-from kvnode.replica.membership.outage import OutageReport
-from kvnode.replica.membership.own_removal import OwnRemoval
-from kvnode.replica.membership.peers import PeerFinder
-from kvnode.replica.membership.quorum_check import QuorumCheck
-from kvnode.replica.membership.rollback import RollbackDetector
-from kvnode.replica.membership.scaling import Scaling
-from kvnode.replica.membership.second_cluster_search import SecondClusterSearch
-from kvnode.replica.membership.unfit_leader import UnfitLeaderMonitor
-from kvnode.replica.membership.upgrade import Upgrade
-from kvnode.replica.membership.yield_decision import YieldDecision
+from kvnode.replica.membership.joining.admission import Admission
+from kvnode.replica.membership.joining.bootstrap import FIRST_TERM
+from kvnode.replica.membership.joining.formation import Formation
+from kvnode.replica.membership.joining.manual_joins import ManualJoins
+from kvnode.replica.membership.joining.peers import PeerFinder
+from kvnode.replica.membership.joining.rollback import RollbackDetector
+from kvnode.replica.membership.joining.second_cluster_search import SecondClusterSearch
+from kvnode.replica.membership.joining.yield_decision import YieldDecision
+from kvnode.replica.membership.leaving.graceful_shutdown import GracefulShutdown
+from kvnode.replica.membership.leaving.leave_request import LeaveRequest
+from kvnode.replica.membership.leaving.own_removal import OwnRemoval
+from kvnode.replica.membership.leaving.quorum_check import QuorumCheck
+from kvnode.replica.membership.operation.addresses import AddressBook
+from kvnode.replica.membership.operation.autopilot import Autopilot
+from kvnode.replica.membership.operation.commits import CommitWaiters
+from kvnode.replica.membership.operation.lag import LagMonitor
+from kvnode.replica.membership.operation.leadership import Leadership
+from kvnode.replica.membership.operation.manager import MembershipManager
+from kvnode.replica.membership.operation.outage import OutageReport
+from kvnode.replica.membership.operation.scaling import Scaling
+from kvnode.replica.membership.operation.unfit_leader import UnfitLeaderMonitor
+from kvnode.replica.membership.operation.upgrade import Upgrade
 from kvnode.replica.node import NodeContext
 from kvnode.replica.subsystems.requests import Requests
 

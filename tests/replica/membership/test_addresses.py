@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvnode.ports import Hello
 from kvnode.raft.types import Member, Membership, NodeId
-from kvnode.replica.membership.addresses import (
+from kvnode.replica.membership.operation.addresses import (
     CANDIDATES_MAX,
     KNOWN_MAX,
     RECENTLY_SEEN_MAX,

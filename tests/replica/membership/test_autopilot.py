@@ -11,8 +11,8 @@ from kvnode.errors import (
     Timeout,
 )
 from kvnode.replica.facade import ClusterHealth, ServerHealth
-from kvnode.replica.membership.autopilot import decode_health, encode_health
-from kvnode.replica.membership.manual_joins import MANUAL_JOINS_MAX
+from kvnode.replica.membership.joining.manual_joins import MANUAL_JOINS_MAX
+from kvnode.replica.membership.operation.autopilot import decode_health, encode_health
 from kvnode.store.commands.cluster import AutopilotSet
 from tests.support.cluster import Cluster, Completion, Machine
 

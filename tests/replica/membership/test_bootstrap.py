@@ -6,7 +6,7 @@ import pytest
 
 from kvnode.ports import Hello
 from kvnode.raft.types import Member, NodeId
-from kvnode.replica.membership.bootstrap import Pledge, WhoResponse, initial_members
+from kvnode.replica.membership.joining.bootstrap import Pledge, WhoResponse, initial_members
 
 OWN = Member(NodeId("id-0"), "kv-0", "kv-0:1")
 

@@ -11,8 +11,8 @@ import pytest
 from kvnode.errors import DiskFailed, KvnodeError, Removed
 from kvnode.ports import Hello
 from kvnode.raft.types import Member, NodeId
-from kvnode.replica.membership.bootstrap import Pledge, WhoResponse, by_ordinal
-from kvnode.replica.membership.formation import Formation
+from kvnode.replica.membership.joining.bootstrap import Pledge, WhoResponse, by_ordinal
+from kvnode.replica.membership.joining.formation import Formation
 from kvnode.transport.handshake import PROTOCOL
 from tests.support.cluster import CLUSTER, Cluster, Completion, Machine
 from tests.support.disk import SimCrash

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvnode.raft.types import Index
-from kvnode.replica.membership.lag import CHECK_INTERVAL_S, STUCK_CHECKS, Lag
+from kvnode.replica.membership.operation.lag import CHECK_INTERVAL_S, STUCK_CHECKS, Lag
 from tests.support.cluster import Cluster
 
 pytestmark = pytest.mark.slow

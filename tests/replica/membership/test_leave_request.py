@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from kvnode.errors import MembershipRefused
-from kvnode.replica.membership.leadership import Leadership
-from kvnode.replica.membership.manager import MembershipManager
+from kvnode.replica.membership.operation.leadership import Leadership
+from kvnode.replica.membership.operation.manager import MembershipManager
 from kvnode.store.commands.kv import KvSet
 from tests.replica.membership.pods import stop, voters
 from tests.support.cluster import Cluster, Completion, Machine

@@ -6,7 +6,7 @@ import pytest
 
 from kvnode.errors import MembershipRefused, NoLeader, NotLeader
 from kvnode.raft.types import Member, NodeId
-from kvnode.replica.membership.manager import MembershipManager
+from kvnode.replica.membership.operation.manager import MembershipManager
 from tests.support.cluster import Cluster, Completion, Machine
 
 pytestmark = pytest.mark.slow

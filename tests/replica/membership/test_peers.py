@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.raft.types import NodeId
-from kvnode.replica.membership.peers import PeerFinder, _learn_addresses
+from kvnode.replica.membership.joining.peers import PeerFinder, _learn_addresses
 from kvnode.replica.node import NodeContext
 from tests.support.cluster import CLUSTER, Cluster, Completion, Machine
 from tests.support.planted import fails_with

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.raft.types import NodeId
-from kvnode.replica.membership.quorum_check import missing_voters
+from kvnode.replica.membership.leaving.quorum_check import missing_voters
 from tests.replica.membership.pods import stop
 from tests.support.cluster import Cluster, Machine
 

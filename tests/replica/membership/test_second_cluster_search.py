@@ -9,10 +9,10 @@ import pytest
 
 from kvnode.diagnosis import analyze
 from kvnode.errors import ClusterReplaced, PeerUnreachable
-from kvnode.replica.membership import yield_rule
-from kvnode.replica.membership.second_cluster_search import SecondClusterSearch
-from kvnode.replica.membership.yield_decision import YieldDecision
-from kvnode.replica.membership.yield_rule import Standing, must_yield
+from kvnode.replica.membership.joining import yield_rule
+from kvnode.replica.membership.joining.second_cluster_search import SecondClusterSearch
+from kvnode.replica.membership.joining.yield_decision import YieldDecision
+from kvnode.replica.membership.joining.yield_rule import Standing, must_yield
 from kvnode.replica.requests.service import PeerService
 from kvnode.replica.subsystems.membership import Members
 from tests.support.cluster import Cluster, Completion, Machine

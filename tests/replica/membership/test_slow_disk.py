@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from kvnode.feature_levels import LEVEL
-from kvnode.replica.membership.unfit_leader import COOLDOWN_S
+from kvnode.replica.membership.operation.unfit_leader import COOLDOWN_S
 from kvnode.store.commands.kv import KvSet
 from tests.support.cluster import Cluster, Machine
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.errors import DiskNearlyFull
-from kvnode.replica.membership.unfit_leader import POLL_INTERVAL_S, RECOVERY_S
+from kvnode.replica.membership.operation.unfit_leader import POLL_INTERVAL_S, RECOVERY_S
 from kvnode.store.commands.catalog import Register, UpdateCheck
 from kvnode.store.commands.kv import KvDelete
 from kvnode.store.encoding.catalog import Check, CheckDefinition, Node

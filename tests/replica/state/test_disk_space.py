@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from kvnode.agent import wait_for_space
+from kvnode.agent.startup import wait_for_space
 from kvnode.disk.quarantine import TARGET_NAME
 from kvnode.errors import CorruptLog, DiskFailed, DiskNearlyFull, Removed
 from kvnode.replica.state.scrubber import Scrubber

@@ -9,7 +9,7 @@ import pytest
 
 from kvnode.errors import CorruptLog, StateDiverged
 from kvnode.replica.listener import TransportListener
-from kvnode.replica.membership.rollback import RollbackDetector
+from kvnode.replica.membership.joining.rollback import RollbackDetector
 from kvnode.replica.state.fork_check import ForkCheck, contradicts
 from tests.support.cluster import Cluster, Machine
 from tests.support.mistakes import established, image, kill, restart, restore, serving, write_many

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from kvnode.errors import CorruptLog
-from kvnode.replica.membership.unfit_leader import UnfitLeaderMonitor
+from kvnode.replica.membership.operation.unfit_leader import UnfitLeaderMonitor
 from kvnode.replica.state.scrubber import Scrubber
 from kvnode.store.commands.kv import KvSet
 from tests.support.cluster import Cluster, Machine

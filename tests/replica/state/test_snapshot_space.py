@@ -13,7 +13,7 @@ from kvnode.raft.messages import PreVoteReply, VoteReply
 from kvnode.raft.types import LogId
 from kvnode.replica.facade import Consistency
 from kvnode.replica.listener import TransportListener
-from kvnode.replica.membership.promotion import LearnerProgress
+from kvnode.replica.membership.operation.promotion import LearnerProgress
 from kvnode.replica.requests import intake
 from kvnode.replica.state import incoming_snapshot, recovery
 from kvnode.replica.state.snapshot_space import SnapshotSpace

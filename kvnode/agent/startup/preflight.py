@@ -5,9 +5,9 @@ from __future__ import annotations
 import time
 
 from kvnode.agent.checks.placeholders import placeholders_in
-from kvnode.agent.configured_services import registration_of
-from kvnode.agent.security import read_secrets, tls_files
 from kvnode.agent.settings import peer_address
+from kvnode.agent.tasks.configured_services import registration_of
+from kvnode.agent.tasks.security import read_secrets, tls_files
 from kvnode.config import Config, LoadedConfig
 from kvnode.config.notices import Findings
 from kvnode.discovery.retry_join import parse_retry_join

@@ -8,8 +8,8 @@ from typing import Any, Final
 from kvnode.errors import KvnodeError
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Membership, NodeId
-from kvnode.replica.membership.addresses import AddressBook
-from kvnode.replica.membership.bootstrap import Pledge
+from kvnode.replica.membership.joining.bootstrap import Pledge
+from kvnode.replica.membership.operation.addresses import AddressBook
 from kvnode.replica.methods import Audience, PeerMethod, array_of
 from kvnode.replica.node import NodeContext
 

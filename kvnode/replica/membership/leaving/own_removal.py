@@ -7,9 +7,9 @@ from functools import partial
 from kvnode.errors import Removed
 from kvnode.net.cluster_ids import is_successor
 from kvnode.replica.lifecycle import Event
-from kvnode.replica.membership.formation import Formation
-from kvnode.replica.membership.lag import LagMonitor
-from kvnode.replica.membership.yield_decision import YieldDecision
+from kvnode.replica.membership.joining.formation import Formation
+from kvnode.replica.membership.joining.yield_decision import YieldDecision
+from kvnode.replica.membership.operation.lag import LagMonitor
 from kvnode.replica.node import NodeContext
 from kvnode.space.quarantine_cleanup import Position, write_receipt
 

@@ -21,8 +21,8 @@ from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Member, NodeId, Role
 from kvnode.replica.facade import UpgradeStatus
-from kvnode.replica.membership.addresses import AddressBook
-from kvnode.replica.membership.leadership import Leadership
+from kvnode.replica.membership.operation.addresses import AddressBook
+from kvnode.replica.membership.operation.leadership import Leadership
 from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 from kvnode.store.commands.base import Command

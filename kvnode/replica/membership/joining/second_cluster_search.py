@@ -16,10 +16,10 @@ from kvnode.net.addresses import is_ip
 from kvnode.net.cluster_ids import are_different, is_related, predecessor_of
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index, NodeId
-from kvnode.replica.membership.addresses import AddressBook
-from kvnode.replica.membership.lag import LagMonitor
-from kvnode.replica.membership.yield_decision import YieldDecision
-from kvnode.replica.membership.yield_rule import Standing, must_yield
+from kvnode.replica.membership.joining.yield_decision import YieldDecision
+from kvnode.replica.membership.joining.yield_rule import Standing, must_yield
+from kvnode.replica.membership.operation.addresses import AddressBook
+from kvnode.replica.membership.operation.lag import LagMonitor
 from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.use import is_tentative, is_used

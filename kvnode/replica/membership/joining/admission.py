@@ -9,10 +9,10 @@ from kvnode.feature_levels import version_too_old_message
 from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index, Member, NodeId
-from kvnode.replica.membership.addresses import AddressBook
-from kvnode.replica.membership.leadership import Leadership
-from kvnode.replica.membership.manager import MembershipManager
-from kvnode.replica.membership.upgrade import Upgrade
+from kvnode.replica.membership.operation.addresses import AddressBook
+from kvnode.replica.membership.operation.leadership import Leadership
+from kvnode.replica.membership.operation.manager import MembershipManager
+from kvnode.replica.membership.operation.upgrade import Upgrade
 from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 

@@ -15,7 +15,7 @@ from kvnode.errors import ClusterReplaced
 from kvnode.features import Feature
 from kvnode.net.cluster_ids import are_different, is_successor
 from kvnode.ports import Done, Hello
-from kvnode.replica.membership.addresses import AddressBook
+from kvnode.replica.membership.operation.addresses import AddressBook
 from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 

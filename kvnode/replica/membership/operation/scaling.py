@@ -15,7 +15,7 @@ from typing import Any
 from kvnode.errors import KvnodeError
 from kvnode.ports import Done, Scale, ScaleSource
 from kvnode.raft.types import Member
-from kvnode.replica.membership.manager import MembershipManager
+from kvnode.replica.membership.operation.manager import MembershipManager
 from kvnode.replica.node import NodeContext
 
 

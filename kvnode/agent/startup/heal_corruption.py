@@ -20,8 +20,8 @@ from typing import NamedTuple
 
 import structlog
 
-from kvnode.agent.security import Security
 from kvnode.agent.settings import discovery, peer_address, resolver
+from kvnode.agent.tasks.security import Security
 from kvnode.config import Config
 from kvnode.disk.data_dir import DataDir
 from kvnode.disk.files import OsFileSystem

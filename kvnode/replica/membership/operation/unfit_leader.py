@@ -15,9 +15,9 @@ from kvnode.errors import KvnodeError
 from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import NodeId
-from kvnode.replica.membership.addresses import AddressBook
-from kvnode.replica.membership.leadership import Leadership
-from kvnode.replica.membership.slow_disk import SlowDiskDetector
+from kvnode.replica.membership.operation.addresses import AddressBook
+from kvnode.replica.membership.operation.leadership import Leadership
+from kvnode.replica.membership.operation.slow_disk import SlowDiskDetector
 from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 

@@ -11,9 +11,9 @@ from typing import Any, Final
 from kvnode.errors import KvnodeError, MembershipRefused, NotNow, Timeout
 from kvnode.ports import Done
 from kvnode.raft.quorum import has_majority
-from kvnode.replica.membership.manager import MembershipManager
-from kvnode.replica.membership.own_removal import OwnRemoval
-from kvnode.replica.membership.quorum_check import QuorumCheck
+from kvnode.replica.membership.leaving.own_removal import OwnRemoval
+from kvnode.replica.membership.leaving.quorum_check import QuorumCheck
+from kvnode.replica.membership.operation.manager import MembershipManager
 from kvnode.replica.node import NodeContext
 
 RETRY_S: Final = 0.25

@@ -22,11 +22,11 @@ from kvnode.errors import KvnodeError
 from kvnode.ports import Scale
 from kvnode.raft.types import NodeId
 from kvnode.replica.lifecycle import Event
-from kvnode.replica.membership.leadership import Leadership
-from kvnode.replica.membership.manager import MembershipManager
-from kvnode.replica.membership.own_removal import OwnRemoval
-from kvnode.replica.membership.quorum_check import QuorumCheck
-from kvnode.replica.membership.scaling import Scaling
+from kvnode.replica.membership.leaving.own_removal import OwnRemoval
+from kvnode.replica.membership.leaving.quorum_check import QuorumCheck
+from kvnode.replica.membership.operation.leadership import Leadership
+from kvnode.replica.membership.operation.manager import MembershipManager
+from kvnode.replica.membership.operation.scaling import Scaling
 from kvnode.replica.node import NodeContext
 
 SCALE_WAIT_S = 1.0

@@ -14,10 +14,10 @@ from kvnode.errors import KvnodeError, MembershipRefused, NotLeader
 from kvnode.ports import Done, Hello
 from kvnode.raft.quorum import has_majority
 from kvnode.raft.types import LogId, Member, Membership, NodeId, Role
-from kvnode.replica.membership.commits import CommitWaiters
-from kvnode.replica.membership.leadership import Leadership
-from kvnode.replica.membership.parameters import NS, autopilot_configuration
-from kvnode.replica.membership.promotion import LearnerProgress
+from kvnode.replica.membership.operation.commits import CommitWaiters
+from kvnode.replica.membership.operation.leadership import Leadership
+from kvnode.replica.membership.operation.parameters import NS, autopilot_configuration
+from kvnode.replica.membership.operation.promotion import LearnerProgress
 from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 

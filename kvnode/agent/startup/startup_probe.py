@@ -34,7 +34,7 @@ _CLIENTS_MAX = 64
 """The connection limit. More connections would use file descriptors that opening the data needs."""
 _SHUTDOWN_TIMEOUT_S = 0.5
 """The time that open requests get to finish when the main server takes over."""
-_SILENT = logging.getLogger("kvnode.agent.startup_probe")
+_SILENT = logging.getLogger("kvnode.agent.startup.startup_probe")
 """A disabled logger, because aiohttp would log a traceback for each request that is not HTTP."""
 _SILENT.disabled = True
 

@@ -21,7 +21,7 @@ from kvnode.ports import Done
 from kvnode.raft.quorum import majority
 from kvnode.raft.types import NodeId
 from kvnode.replica.facade import ClusterHealth
-from kvnode.replica.membership.addresses import AddressBook
+from kvnode.replica.membership.operation.addresses import AddressBook
 from kvnode.replica.node import NodeContext
 
 

@@ -23,16 +23,16 @@ from kvnode.errors import KvnodeError, MembershipRefused
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Entry, Member
 from kvnode.replica.lifecycle import Event
-from kvnode.replica.membership.addresses import AddressBook
-from kvnode.replica.membership.bootstrap import (
+from kvnode.replica.membership.joining.bootstrap import (
     Pledge,
     WhoResponse,
     cluster_id_of,
     first_entries,
     initial_members,
 )
-from kvnode.replica.membership.manual_joins import QUERY_TIMEOUT_S, ManualJoins
-from kvnode.replica.membership.peers import PeerFinder, join_request, own_pledge
+from kvnode.replica.membership.joining.manual_joins import QUERY_TIMEOUT_S, ManualJoins
+from kvnode.replica.membership.joining.peers import PeerFinder, join_request, own_pledge
+from kvnode.replica.membership.operation.addresses import AddressBook
 from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 from kvnode.wire_limits import ADDRESSES_MAX

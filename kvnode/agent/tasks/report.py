@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvnode.agent.security import Security
+from kvnode.agent.tasks.security import Security
 from kvnode.http.request_counters import RequestCounters
 from kvnode.process.histogram import Histogram
 from kvnode.replica.facade import ReplicaFacade

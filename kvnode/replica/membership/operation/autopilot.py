@@ -24,11 +24,11 @@ from kvnode.ports import Done, Hello
 from kvnode.raft.quorum import majority
 from kvnode.raft.types import Index, Member, NodeId, Role, Term
 from kvnode.replica.facade import ClusterHealth, ServerHealth
-from kvnode.replica.membership.addresses import AddressBook, current_address
-from kvnode.replica.membership.leadership import Leadership
-from kvnode.replica.membership.manager import MembershipManager
-from kvnode.replica.membership.parameters import NS, autopilot_configuration
-from kvnode.replica.membership.scaling import Scaling
+from kvnode.replica.membership.operation.addresses import AddressBook, current_address
+from kvnode.replica.membership.operation.leadership import Leadership
+from kvnode.replica.membership.operation.manager import MembershipManager
+from kvnode.replica.membership.operation.parameters import NS, autopilot_configuration
+from kvnode.replica.membership.operation.scaling import Scaling
 from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 from kvnode.store.commands.cluster import AutopilotConfiguration

@@ -1,0 +1,9 @@
+"""How a node finds its cluster and becomes a member, and what keeps it out of the wrong one.
+
+- ``formation``: an empty node bootstraps a cluster or joins one. ``bootstrap`` decides which node
+  bootstraps, and ``manual_joins`` holds the addresses passed to ``/agent/join``.
+- ``admission``: handles join requests. ``peers``: which nodes to stay connected to.
+- ``rollback``: detects and rejects nodes that run on an old copy of their volume.
+- ``second_cluster_search``: searches for another cluster. ``yield_rule`` decides which one keeps serving,
+  and ``yield_decision`` takes the other one out of service.
+"""
