@@ -269,8 +269,7 @@ class NodeContext:
 
 def no_leader_message(state: str, reason: str) -> str:
     """Explain why a node knows no leader, from the fields of the same names in its ``Status``."""
-    if state == "joining":
-        return cannot_serve("this node has not joined a cluster yet")
+    # A node that starts or joins cannot know better, and scripts that wait for it compare the whole message.
     if state in ("suspended", "removed", "failed"):
         return cannot_serve(f"this node is out of service ({reason})")
     return NO_LEADER

@@ -44,10 +44,7 @@ def test_probes_are_served_and_the_port_is_released() -> None:
             assert body.startswith(f"not {word}: started\nFAIL started: loading a snapshot, 35 MiB")
         # This response keeps Consul's clients from dropping their locks, and lets kvnode's client
         # retry.
-        status, body = get(f"{url}/v1/kv/a")
-        assert status == 500
-        assert body.startswith("this node is starting (loading a snapshot, 35 MiB")
-        assert "No cluster leader" in body
+        assert get(f"{url}/v1/kv/a") == (500, "No cluster leader")
         status, body = get(f"{url}/kv/a")
         assert status == 503
         assert "nothing was stored" in body
@@ -69,7 +66,7 @@ def test_write_with_a_body_gets_a_complete_response() -> None:
         with pytest.raises(urllib.error.HTTPError) as rejected:
             urllib.request.urlopen(request, timeout=HANG_S)
         with rejected.value as response:
-            assert response.read().endswith(b'as after "No cluster leader"')
+            assert response.read() == b"No cluster leader"
             assert response.headers["Retry-After"] == "1"
             assert response.headers["X-Kvnode-Node"] == "n0"
     finally:

@@ -21,7 +21,7 @@ from typing import Any
 from aiohttp import web
 
 from kvnode.disk.snapshots import FileSnapshotStore
-from kvnode.errors import cannot_serve
+from kvnode.errors import NO_LEADER
 from kvnode.http.server.server import listen
 from kvnode.net.error_codes import ERROR_HEADER, ErrorCode
 from kvnode.process.event_loop import loop_factory
@@ -118,7 +118,7 @@ class StartupProbeServer:
             status, body = 200, "live\nok   process: opening its data\n"
         elif path.startswith("/v1/"):
             # Consul's clients retry after this message, but release their locks after a 503.
-            status, body = 500, cannot_serve(f"this node is starting ({self._doing})")
+            status, body = 500, NO_LEADER
             code = ErrorCode.NO_LEADER
         elif path != "/health" and not path.startswith("/health/"):
             status, body = 503, f"this node is starting ({self._doing}); nothing was stored\n"

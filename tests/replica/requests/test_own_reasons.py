@@ -47,14 +47,13 @@ def test_suspended_node_reports_its_reason() -> None:
     assert message.startswith("this node is out of service (a reason)")
 
 
-def test_node_that_cannot_join_reports_that() -> None:
+def test_node_that_has_not_joined_keeps_the_message_of_consul() -> None:
     cluster = Cluster(3).found()
     cluster.led_by(0)
     new = cluster.add("new")
     new.level = 0
     new.start()
-    (message,) = messages(cluster, new)
-    assert message.startswith("this node has not joined a cluster yet")
+    assert messages(cluster, new) == {"No cluster leader"}
 
 
 def test_real_loss_of_the_leader_has_the_message_of_consul() -> None:
