@@ -291,10 +291,8 @@ class SecondClusterSearch:
         peer_addresses = [at for at, rival in found.items() if rival.hello.node_id == peer.node_id]
         # An agent weighs each node by itself, because ``has_moved`` describes only that node.
         weighed = peer_addresses if node.is_read_replica else list(found)
-        since, election_s = (
-            self._election_from,
-            ELECTION_TIMEOUTS * node.settings.election_timeout_ms / 1000,
-        )
+        since = self._election_from
+        election_s = ELECTION_TIMEOUTS * node.settings.election_timeout_ms / 1000
         is_electing = since is not None and node.scheduler.time() < since + election_s
         return Standing(
             cluster_id=node.cluster_id,
