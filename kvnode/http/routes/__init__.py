@@ -1,7 +1,7 @@
 """The route handlers, one module per part of the API. ``kvnode.http`` explains how to declare a route.
 
 ======================  ====================================================================
-``kv``, ``kv_extra``    Consul's KV API and kvnode's extensions
+``kv``                  Consul's KV API and kvnode's extensions; ``kv_parameters`` parses them
 ``feed``                the change feed, as server-sent events
 ``session``, ``txn``    sessions and transactions
 ``events``              user events, in log order

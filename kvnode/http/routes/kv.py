@@ -1,7 +1,7 @@
 """The KV routes, ``/v1/kv/…`` and ``/kv/…``.
 
 ``/v1/kv`` is Consul's API. ``/kv`` is a simpler one for use with curl: request and response bodies are
-the raw value, and the status reports the outcome. The features that Consul lacks are in ``kv_extra``.
+the raw value, and the status reports the outcome. The features that Consul lacks are in ``kv_parameters``.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ from kvnode.http.query_options import QueryOptions, parse_options, reject_namesp
 from kvnode.http.query_string import encode_query
 from kvnode.http.route_permissions import data_permissions_only
 from kvnode.http.router import Group, Route, declare
-from kvnode.http.routes import kv_conditions, kv_extra, session_ids
+from kvnode.http.routes import kv_conditions, kv_parameters, session_ids
 from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import ReadView
 from kvnode.store.commands.base import Command
@@ -87,8 +87,8 @@ _READS: Final = (
         "separator",
         "With keys: truncate each name after the first separator that follows the prefix.",
     ),
-    *kv_extra.PAST_PARAMETERS,
-    *kv_extra.PAGE_PARAMETERS,
+    *kv_parameters.PAST_PARAMETERS,
+    *kv_parameters.PAGE_PARAMETERS,
     Parameter(
         "ttl",
         "Include the TTL: TTL and TTLIndex in entries, and X-Kvnode-TTL for a single key.",
@@ -104,8 +104,8 @@ _WRITES: Final = (
     ),
     Parameter("acquire", "Acquire the key's lock with this session ID."),
     Parameter("release", "Release the key's lock with this session ID."),
-    *kv_extra.WRITE_PARAMETERS,
-    *kv_extra.COPY_PARAMETERS,
+    *kv_parameters.WRITE_PARAMETERS,
+    *kv_parameters.COPY_PARAMETERS,
     IDEMPOTENCY_KEY,
     *CONDITIONAL_HEADERS,
     DC,
@@ -214,11 +214,13 @@ def _parse_get(v1: bool, key: bytes, options: QueryOptions) -> Read:
         hint = "" if v1 or past else "; add ?keys to list all keys"
         raise ApiError(400, _MISSING_KEY + hint)
     if "history" in values:
-        return Read(options, partial(_read_history, key, v1, kv_extra.parse_limit(options)), v1=v1)
+        return Read(
+            options, partial(_read_history, key, v1, kv_parameters.parse_limit(options)), v1=v1
+        )
     raw = not v1 or "raw" in values
     return Read(
         options,
-        _reader(key, v1, raw, kv_extra.parse_as_of(options)),
+        _reader(key, v1, raw, kv_parameters.parse_as_of(options)),
         _watch(key, options, is_list=False) if v1 and options.index else None,
         v1,
     )
@@ -231,7 +233,7 @@ def _parse_list(v1: bool, key: bytes, options: QueryOptions) -> Read:
     if separator is None:
         separator = options.first("seperator") or ""
     cut = separator.encode("utf-8", "surrogateescape") if names else b""
-    page = kv_extra.parse_page(options)
+    page = kv_parameters.parse_page(options)
     return Read(
         options,
         partial(_list, key, v1, cut if names else None, page),
@@ -247,8 +249,8 @@ def _parse_put(
     is_copy = "copy" in values or "move" in values
     if "overwrite" in values and not options.is_on("overwrite") and not is_copy:
         raise ApiError(400, "?overwrite requires ?copy or ?move; to only create a key, use ?cas=0")
-    if not kv_extra.WRITES.isdisjoint(values):
-        return _write(kv_extra.parse_put(key, options, body, settings), v1)
+    if not kv_parameters.WRITES.isdisjoint(values):
+        return _write(kv_parameters.parse_put(key, options, body, settings), v1)
     if not key:
         raise ApiError(400, _MISSING_KEY)
     if not values:
@@ -348,7 +350,7 @@ def _read_history(
     key: bytes, v1: bool, limit: int, store: ReadableStore, _: ReadView, _options: QueryOptions
 ) -> ReadResult:
     """Return a key's newest revisions, or 404 if the history has none."""
-    revisions = store.history(key, limit=limit, bytes_max=kv_extra.HISTORY_BYTES_MAX)
+    revisions = store.history(key, limit=limit, bytes_max=kv_parameters.HISTORY_BYTES_MAX)
     head = b"X-Kvnode-Oldest-Index: %d\r\n" % store.history_floor()
     if not revisions.complete:
         head += b"X-Kvnode-More: true\r\n"
@@ -382,7 +384,7 @@ def _listed(v1: bool, wanted: KeyListQuery, listed: ListResult) -> ReadResult:
         raise unreadable_prefix(wanted.prefix)
     index, body, head = listed.index, listed.body, denied + JSON_TYPE
     if wanted.page is not None:
-        head = kv_extra.next_after(listed.next_after) + head
+        head = kv_parameters.next_after(listed.next_after) + head
         if not v1:
             head += b"X-Kvnode-Index: %d\r\n" % (index or 1)
     elif v1 and not listed.count and (wanted.entries or wanted.prefix):
