@@ -129,7 +129,7 @@ class Runner:
         """
         _check_namespace(route, request)
         access = self._access
-        if access is not None and not self._is_allowed_now(access, route, request):
+        if access is not None and self._try_authorize(access, route, request) is not None:
             return asyncio.create_task(self.run(route, request))
         operation = self._call_handler(route, request)
         if isinstance(operation, Response):
@@ -150,23 +150,6 @@ class Runner:
                 self._read(operation, respond, caller, view, None)
                 return None
         return self.start(operation, respond, stamp, caller)
-
-    def _is_allowed_now(self, access: AccessControl, route: Route, request: Request) -> bool:
-        """Authorize a request if that needs no contact with the leader. Otherwise ``authorize`` decides."""
-        needs = route.needs
-        if needs is no_permission:
-            return True
-        if needs is None or needs is OPERATOR_WRITE:
-            return False
-        is_stale = parse_options(request.query).consistency is _STALE
-        if is_stale and not access.is_current(request.secret):
-            return False
-        if needs is not data_permissions_only:
-            try:
-                access.check(caller_of(request), needs(request, self._replica.store))
-            except PermissionDenied:
-                return False
-        return True
 
     async def run(self, route: Route, request: Request) -> Response | Stream:
         """Authorize a request, call its route's handler, and wait for the response.
@@ -285,32 +268,44 @@ class Runner:
         access = self._access
         if access is None:
             return
-        if route.needs is None:
+        catch_up = self._try_authorize(access, route, request, is_audited=is_audited)
+        if catch_up is not None:
+            await wait_for(catch_up)
+            self._try_authorize(access, route, request, is_audited=is_audited, is_caught_up=True)
+
+    def _try_authorize(
+        self, access: AccessControl, route: Route, request: Request,
+        *, is_audited: bool = True, is_caught_up: bool = False,
+    ) -> Callable[[Done[ReadView]], None] | None:  # fmt: skip
+        """Authorize a request with this node's ACLs, or return the read that must first update them.
+
+        ``is_caught_up`` means that this read has completed, so that a denial is final and is raised.
+        """
+        needs = route.needs
+        if needs is no_permission:
+            return None
+        if needs is None:
             raise PermissionDenied
-        is_stale = request.options.consistency is _STALE and route.needs is not no_permission
-        is_old = is_stale and not access.is_current(request.secret)
-        if is_old and route.is_recovery:
+        if not is_caught_up:
+            is_stale = parse_options(request.query).consistency is _STALE
+            is_old = is_stale and not access.is_current(request.secret)
             # The data of a cluster without a quorum must remain recoverable. The snapshot holds nothing
             # that was written after the token's deletion, because both are in the same log.
-            is_old = not access.is_management(request.secret)
-        if is_old:
-            await wait_for(access.freshness.confirm)
-        elif route.needs is OPERATOR_WRITE:
-            # The leader performs the operation without checking the token again.
-            await wait_for(partial(self._replica.read, Consistency.CONSISTENT))
+            if is_old and not (route.is_recovery and access.is_management(request.secret)):
+                return access.freshness.confirm
+            if needs is OPERATOR_WRITE:  # the leader does not check the token again
+                return partial(self._replica.read, Consistency.CONSISTENT)
+        if needs is data_permissions_only:
+            return None
+        caller = caller_of(request)
         try:
-            access.check(
-                request.caller, route.needs(request, self._replica.store), is_audited=is_audited
-            )
-        except PermissionDenied:  # this node's ACLs may be out of date
-            await wait_for(partial(self._replica.read, Consistency.CONSISTENT))
-            try:
-                access.check(
-                    request.caller, route.needs(request, self._replica.store), is_audited=is_audited
-                )
-            except PermissionDenied as denied:
-                access.refused(request.caller, denied)
-                raise
+            access.check(caller, needs(request, self._replica.store), is_audited=is_audited)
+        except PermissionDenied as denied:
+            if not is_caught_up:  # this node's ACLs may be out of date
+                return partial(self._replica.read, Consistency.CONSISTENT)
+            access.refused(caller, denied)
+            raise
+        return None
 
     def _reauthorized(self, route: Route, request: Request, read: Read) -> Read:
         """Wrap a read so that it is authorized again when it runs, because only then are the ACLs up to
