@@ -33,7 +33,8 @@ takes a ``Request`` and returns an operation, which ``runner`` executes::
 
 The declared parameters and the first line of the handler's docstring appear in ``/openapi.json`` and in
 ``docs/reference/routes.md`` (``make docs``). The schemas of the bodies are in the file
-``openapi.json``. To add a parameter, declare a ``Parameter`` next to the code that reads it.
+``openapi.json``. To add a parameter, declare a ``Parameter`` next to the code that reads it. A ``Number``
+also parses its value, and declares its limits and its error.
 
 Modules
 -------

@@ -1,12 +1,18 @@
-"""Parameter declarations, from which ``/openapi.json`` and the route reference are generated.
+"""Parameter declarations, which parse their values and generate ``/openapi.json`` and the route reference.
 
 This module has the parameters that several routes share. The others are in their route's module.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Final, NamedTuple
+import re
+from collections.abc import Callable, Mapping
+from typing import Any, Final, final
+
+from kvnode.gocompat.go_text import INT64_MAX, parse_uint, quote
+from kvnode.http.query_options import QueryOptions
+from kvnode.http.query_string import encode_query
+from kvnode.net.api_error import ApiError
 
 TEXT: Final = {"type": "string"}
 FLAG: Final = {"type": "boolean"}
@@ -15,13 +21,19 @@ INTEGER: Final = {"type": "integer"}
 NUMBER: Final = {"type": "integer", "minimum": 0}
 
 
-class Parameter(NamedTuple):
+class Parameter:
     """A query parameter or request header that a route accepts."""
 
-    name: str
-    description: str
-    schema: Mapping[str, Any] = TEXT
-    where: str = "query"
+    def __init__(
+        self, name: str, description: str, schema: Mapping[str, Any] = TEXT, where: str = "query",
+        *, excludes: str = "",
+    ) -> None:  # fmt: skip
+        """``excludes`` names the parameters that conflict with this one, separated by spaces."""
+        self.name: Final = name
+        self.description: Final = description
+        self.schema: Final = schema
+        self.where: Final = where
+        self.excludes: Final = excludes.split()
 
     def describe(self) -> dict[str, Any]:
         """Return the OpenAPI parameter object."""
@@ -33,6 +45,92 @@ class Parameter(NamedTuple):
             "schema": self.schema,
         }
         return described | ({"allowEmptyValue": True} if self.schema is FLAG else {})
+
+
+@final
+class Number(Parameter):
+    """A query parameter whose value is an integer, or a duration in nanoseconds."""
+
+    def __init__(
+        self, name: str, description: str, schema: Mapping[str, Any] = NUMBER,
+        *, convert: Callable[[str], int] = parse_uint, limits: tuple[int, int] | None = None,
+        if_empty: int | None = None, status: int = 400, error: str = "Invalid {name}: {reason}",
+        excludes: str = "",
+    ) -> None:  # fmt: skip
+        """Declare a number.
+
+        Args:
+            name: The name in the query string.
+            description: The text for the route reference.
+            schema: The OpenAPI schema.
+            convert: Converts the value, or raises ``ValueError`` with the reason.
+            limits: The minimum and the maximum.
+            if_empty: The number that an empty value stands for. By default an empty value is invalid.
+            status: The status for an invalid value.
+            error: The message for an invalid value. It may use ``{name}``, ``{value}`` and ``{reason}``.
+            excludes: See ``Parameter``.
+        """
+        super().__init__(name, description, schema, excludes=excludes)
+        self._convert: Final = convert
+        self._limits: Final = limits
+        self._if_empty: Final = if_empty
+        self._status: Final = status
+        self._error: Final = error
+
+    def parse(self, options: QueryOptions) -> int | None:
+        """Return the number, or None if the parameter is absent. Raises ``ApiError`` if it is invalid."""
+        values = options.values.get(self.name)
+        if values is None:
+            return None
+        value, limits = values[0], self._limits
+        if not value and self._if_empty is not None:
+            return self._if_empty
+        try:
+            number = self._convert(value)
+        except ValueError as error:
+            raise self._invalid(value, str(error)) from error
+        if limits is not None and not limits[0] <= number <= limits[1]:
+            raise self._invalid(value, "value out of range")
+        return number
+
+    def _invalid(self, value: str, reason: str) -> ApiError:
+        message = self._error.format(name=self.name, value=quote(value), reason=reason)
+        return ApiError(self._status, message)
+
+
+def decimal(pattern: str) -> Callable[[str], int]:
+    """Return a ``convert`` function for the decimal integers that match a regular expression."""
+
+    def convert(value: str) -> int:
+        if not re.fullmatch(pattern, value):
+            raise ValueError("invalid syntax")
+        return int(value)
+
+    return convert
+
+
+def consul_number(name: str, description: str, *, excludes: str = "") -> Number:
+    """Declare an unsigned 64-bit integer. An invalid value gets 500 and Go's message, as in Consul."""
+    return Number(name, description, status=500, error="{reason}", excludes=excludes)
+
+
+def own_number(name: str, description: str) -> Number:
+    """Declare an integer from 0 to 2^63-1 for one of kvnode's own routes."""
+    digits, error = decimal("[0-9]{1,19}"), f"{name} must be an integer from 0 to {INT64_MAX}"
+    return Number(name, description, convert=digits, limits=(0, INT64_MAX), error=error)
+
+
+def reject_conflicts(options: QueryOptions, parameters: tuple[Parameter, ...]) -> None:
+    """Raise an ``ApiError`` if a request has one of the parameters and another that it excludes."""
+    values = options.values
+    for parameter in parameters:
+        if parameter.name in values and any(name in values for name in parameter.excludes):
+            raise conflicting_flags(options)
+
+
+def conflicting_flags(options: QueryOptions) -> ApiError:
+    """Return the error for parameters that cannot be combined. Consul ends it with a newline."""
+    return ApiError(400, f"Conflicting flags: {encode_query(options.values)}\n")
 
 
 PRETTY: Final = Parameter("pretty", "Indent the JSON response.", FLAG)

@@ -44,24 +44,15 @@ class QueryOptions(NamedTuple):
         found = self.values.get(name)
         return found[0] if found else None
 
+    def first_bytes(self, name: str) -> bytes | None:
+        """Return the first value of a parameter as the client's bytes, or None when it is absent."""
+        found = self.values.get(name)
+        return found[0].encode("utf-8", "surrogateescape") if found else None
+
     def is_on(self, name: str) -> bool:
         """Whether a flag is present, with a value other than false."""
         found = self.values.get(name)
         return found is not None and found[0] not in FALSE
-
-    def number(self, name: str) -> int | None:
-        """Return a numeric parameter, or None if it is absent.
-
-        Raises:
-            ApiError: The value is not an integer from 0 to 2^64-1. The status is 500, as in Consul.
-        """
-        found = self.values.get(name)
-        if found is None:
-            return None
-        try:
-            return parse_uint(found[0])
-        except ValueError as error:
-            raise ApiError(500, str(error)) from error
 
     def fresh(self) -> QueryOptions:
         """Return these options with default consistency, to repeat a stale read with up-to-date data."""

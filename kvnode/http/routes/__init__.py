@@ -1,7 +1,8 @@
 """The route handlers, one module per part of the API. ``kvnode.http`` explains how to declare a route.
 
 ======================  ====================================================================
-``kv``                  Consul's KV API and kvnode's extensions; ``kv_parameters`` parses them
+``kv``                  Consul's KV API and kvnode's extensions
+``kv_parameters``       the query parameters of the KV routes
 ``feed``                the change feed, as server-sent events
 ``session``, ``txn``    sessions and transactions
 ``events``              user events, in log order

@@ -1,7 +1,7 @@
 """The KV routes, ``/v1/kv/…`` and ``/kv/…``.
 
 ``/v1/kv`` is Consul's API. ``/kv`` is a simpler one for use with curl: request and response bodies are
-the raw value, and the status reports the outcome. The features that Consul lacks are in ``kv_parameters``.
+the raw value, and the status reports the outcome. Their parameters are declared in ``kv_parameters``.
 """
 
 from __future__ import annotations
@@ -32,22 +32,28 @@ from kvnode.http.operations import (
 )
 from kvnode.http.parameters import (
     BLOCKING,
-    CONDITIONAL_HEADERS,
     CONSISTENT,
-    DC,
-    FLAG,
-    IDEMPOTENCY_KEY,
     MAX_STALE,
-    NUMBER,
     PRETTY,
     STALE,
-    Parameter,
+    conflicting_flags,
+    reject_conflicts,
 )
 from kvnode.http.query_options import QueryOptions, parse_options, reject_namespace
-from kvnode.http.query_string import encode_query
 from kvnode.http.route_permissions import data_permissions_only
 from kvnode.http.router import Group, Route, declare
 from kvnode.http.routes import kv_conditions, kv_parameters, session_ids
+from kvnode.http.routes.kv_parameters import (
+    AS_OF,
+    CAS,
+    DELETES,
+    FLAGS,
+    LOCKS,
+    RAW,
+    READS,
+    RECURSE,
+    WRITES,
+)
 from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import ReadView
 from kvnode.store.commands.base import Command
@@ -77,51 +83,6 @@ _MISSING_KEY: Final = "Missing key name"
 _NOT_HELD: Final = "not released: this session does not hold the key"
 _NOT_LOCKED: Final = "not locked: another session holds the key, or its lock-delay has not passed"
 
-# -- parameters -----------------------------------------------------------------------------------
-
-_RAW: Final = Parameter("raw", "Return only the raw value.", FLAG)
-_RECURSE: Final = Parameter("recurse", "Apply to all keys under the prefix.", FLAG)
-_READS: Final = (
-    Parameter("keys", "List only the key names under the prefix. Overrides recurse and raw.", FLAG),
-    Parameter(
-        "separator",
-        "With keys: truncate each name after the first separator that follows the prefix.",
-    ),
-    *kv_parameters.PAST_PARAMETERS,
-    *kv_parameters.PAGE_PARAMETERS,
-    Parameter(
-        "ttl",
-        "Include the TTL: TTL and TTLIndex in entries, and X-Kvnode-TTL for a single key.",
-        FLAG,
-    ),
-)
-_WRITES: Final = (
-    Parameter("flags", "An opaque number stored with the value. The default is 0.", NUMBER),
-    Parameter(
-        "cas",
-        "Compare-and-set: write only if the ModifyIndex equals this. 0: only if the key is missing.",
-        NUMBER,
-    ),
-    Parameter("acquire", "Acquire the key's lock with this session ID."),
-    Parameter("release", "Release the key's lock with this session ID."),
-    *kv_parameters.WRITE_PARAMETERS,
-    *kv_parameters.COPY_PARAMETERS,
-    IDEMPOTENCY_KEY,
-    *CONDITIONAL_HEADERS,
-    DC,
-)
-_DELETES: Final = (
-    _RECURSE,
-    Parameter(
-        "cas",
-        "Delete only if the ModifyIndex equals this. Deleting a missing key succeeds.",
-        NUMBER,
-    ),
-    IDEMPOTENCY_KEY,
-    *CONDITIONAL_HEADERS,
-    DC,
-)
-
 
 class KeyRoutes:
     """The handlers for keys."""
@@ -132,8 +93,8 @@ class KeyRoutes:
     def routes(self) -> tuple[Route, ...]:
         """Return the routes under ``/v1/kv/`` and ``/kv/``."""
         v1, own = V1_PREFIX.decode(), OWN_PREFIX.decode()
-        reads = (_RAW, _RECURSE, *_READS, *BLOCKING)
-        writes = (*_WRITES, PRETTY)
+        reads = (RAW, RECURSE, *READS, *BLOCKING)
+        writes = (*WRITES, PRETTY)
         read = "Read a key, or all keys under a prefix"
         write = "Write, lock, unlock, increment, copy or move a key"
         delete = "Delete a key, or all keys under a prefix"
@@ -142,11 +103,11 @@ class KeyRoutes:
             Route("GET", v1, parse, reads, summary=read),
             Route("PUT", v1, parse, writes, large_body=True, summary=write),
             Route("POST", v1, parse, writes, large_body=True, summary=write, listed=False),
-            Route("DELETE", v1, parse, (*_DELETES, PRETTY), summary=delete),
-            Route("GET", own, parse, (*_READS, CONSISTENT, STALE, MAX_STALE), summary=read),
-            Route("PUT", own, parse, _WRITES, large_body=True, summary=write),
-            Route("POST", own, parse, _WRITES, large_body=True, summary=write),
-            Route("DELETE", own, parse, _DELETES, summary=delete),
+            Route("DELETE", v1, parse, (*DELETES, PRETTY), summary=delete),
+            Route("GET", own, parse, (*READS, CONSISTENT, STALE, MAX_STALE), summary=read),
+            Route("PUT", own, parse, WRITES, large_body=True, summary=write),
+            Route("POST", own, parse, WRITES, large_body=True, summary=write),
+            Route("DELETE", own, parse, DELETES, summary=delete),
         )
         return declare(declared, needs=data_permissions_only, group=Group.KEYS, consul_path=v1)
 
@@ -214,29 +175,25 @@ def _parse_get(v1: bool, key: bytes, options: QueryOptions) -> Read:
         hint = "" if v1 or past else "; add ?keys to list all keys"
         raise ApiError(400, _MISSING_KEY + hint)
     if "history" in values:
-        return Read(
-            options, partial(_read_history, key, v1, kv_parameters.parse_limit(options)), v1=v1
-        )
+        limit = kv_parameters.REVISIONS_LIMIT.parse(options) or kv_parameters.REVISIONS_DEFAULT
+        return Read(options, partial(_read_history, key, v1, limit), v1=v1)
     raw = not v1 or "raw" in values
     return Read(
         options,
-        _reader(key, v1, raw, kv_parameters.parse_as_of(options)),
+        _reader(key, v1, raw, AS_OF.parse(options)),
         _watch(key, options, is_list=False) if v1 and options.index else None,
         v1,
     )
 
 
 def _parse_list(v1: bool, key: bytes, options: QueryOptions) -> Read:
-    names = "keys" in options.values
     # Consul also accepts the misspelling, but the correct spelling takes precedence.
-    separator = options.first("separator")
-    if separator is None:
-        separator = options.first("seperator") or ""
-    cut = separator.encode("utf-8", "surrogateescape") if names else b""
+    separator = "separator" if "separator" in options.values else "seperator"
+    cut = (options.first_bytes(separator) or b"") if "keys" in options.values else None
     page = kv_parameters.parse_page(options)
     return Read(
         options,
-        partial(_list, key, v1, cut if names else None, page),
+        partial(_list, key, v1, cut, page),
         _watch(key, options, is_list=True) if v1 and options.index else None,
         v1,
     )
@@ -249,14 +206,14 @@ def _parse_put(
     is_copy = "copy" in values or "move" in values
     if "overwrite" in values and not options.is_on("overwrite") and not is_copy:
         raise ApiError(400, "?overwrite requires ?copy or ?move; to only create a key, use ?cas=0")
-    if not kv_parameters.WRITES.isdisjoint(values):
+    if not kv_parameters.EXTENDED_WRITES.isdisjoint(values):
         return _write(kv_parameters.parse_put(key, options, body, settings), v1)
     if not key:
         raise ApiError(400, _MISSING_KEY)
     if not values:
         return _write(KvSet(key, body), v1)
-    _reject_conflict(options, ("cas", "acquire", "release"))
-    flags, cas = options.number("flags") or 0, options.number("cas")
+    reject_conflicts(options, LOCKS)
+    flags, cas = FLAGS.parse(options) or 0, CAS.parse(options)
     if "acquire" in values:
         session = session_ids.session_in_query(options, "acquire")
         return _write(KvLock(key, body, session, flags), v1)
@@ -277,18 +234,13 @@ def _parse_put(
 def _parse_delete(key: bytes, options: QueryOptions) -> Command:
     reject(options, REVISIONS)
     if options.is_on("recurse"):
-        _reject_conflict(options, ("recurse", "cas"))
+        if "cas" in options.values:
+            raise conflicting_flags(options)
         reject(options, SELECTORS)
         return KvDeleteTree(key)
     if not key:
         raise ApiError(400, _MISSING_KEY)
-    return KvDelete(key, options.number("cas"))
-
-
-def _reject_conflict(options: QueryOptions, names: tuple[str, ...]) -> None:
-    """Reject a request that has more than one of ``names``. Consul ends this message with a newline."""
-    if sum(name in options.values for name in names) > 1:
-        raise ApiError(400, f"Conflicting flags: {encode_query(options.values)}\n")
+    return KvDelete(key, CAS.parse(options))
 
 
 # -- reads: called inside the replica's read callback ---------------------------------------------

@@ -14,14 +14,14 @@ from kvnode.acl.filtered_store import unfiltered_catalog
 from kvnode.acl.rules import Access
 from kvnode.errors import BadRequest
 from kvnode.gocompat.go_json import JsonFields, load
-from kvnode.gocompat.go_text import INT64_MAX, format_duration, parse_duration_ns, parse_uint, quote
+from kvnode.gocompat.go_text import INT64_MAX, format_duration, parse_duration_ns, quote
 from kvnode.http.conditions import SELECTORS
 from kvnode.http.context import CONSUL_VERSION, HttpSettings
 from kvnode.http.listing.json_stream import Document, Items
 from kvnode.http.listing.list_builder import ListResult
 from kvnode.http.messages import JSON_TYPE, VARY, Response, dump_json, error_head, json_response
 from kvnode.http.operations import Listing, Read, ReplicaCall, Request, Write
-from kvnode.http.parameters import DC, FLAG, INTEGER, Parameter
+from kvnode.http.parameters import DC, FLAG, INTEGER, TEXT, Number, Parameter
 from kvnode.http.query_options import QueryOptions
 from kvnode.http.route_permissions import OPERATOR_READ, OPERATOR_WRITE, whole
 from kvnode.http.router import Group, Priority, Route, declare
@@ -57,22 +57,29 @@ _TYPE: Final = "AutopilotConfiguration"
 _STALE: Final = Parameter(
     "stale", "Read this node's local state without contacting the leader.", FLAG
 )
-_CAS: Final = Parameter(
-    "cas", "Compare-and-set: write only if the ModifyIndex equals this.", INTEGER
+_CAS: Final = Number(
+    "cas",
+    "Compare-and-set: write only if the ModifyIndex equals this.",
+    INTEGER,
+    error="Error parsing cas value: {reason}",
 )
 _TRANSFER: Final = (
     Parameter("id", "The ID of the new leader. The default is the most up-to-date voter."),
     DC,
 )
+_READMIT_AFTER: Final = Number(
+    "readmit-after",
+    "Bar nodes with this name from rejoining for this duration, such as 5m. The default is 0 and the "
+    "maximum is 1h.",
+    TEXT,
+    convert=parse_duration_ns,
+    if_empty=0,
+)
 _PEER: Final = (
     Parameter("id", "The member's ID."),
     Parameter("address", "The member's peer address."),
     Parameter("name", "The member's name (a kvnode extension)."),
-    Parameter(
-        "readmit-after",
-        "Bar nodes with this name from rejoining for this duration, such as 5m. The default is 0 and the "
-        "maximum is 1h.",
-    ),
+    _READMIT_AFTER,
     DC,
 )
 
@@ -172,10 +179,7 @@ class OperatorRoutes:
         if len(given) > 1:
             raise ApiError(400, "Must specify only one of ?id or ?address")
         node_id = self._find(*given[0]).node_id
-        try:
-            readmit_s = parse_duration_ns(options.first("readmit-after") or "0") / 1e9
-        except ValueError as error:
-            raise ApiError(400, f"Invalid readmit-after: {error}") from error
+        readmit_s = (_READMIT_AFTER.parse(options) or 0) / 1e9
         if not 0 <= readmit_s <= READMIT_S_MAX:
             raise ApiError(400, f"readmit-after must be between 0s and {READMIT_S_MAX}s")
         return ReplicaCall(
@@ -221,16 +225,12 @@ class OperatorRoutes:
 
     def set_autopilot(self, request: Request) -> Write:
         """Update the autopilot configuration."""
-        cas = request.options.validated().first("cas")
+        options = request.options.validated()
         try:
             command = _parse_autopilot(request.body)
         except ValueError as error:
             raise ApiError(400, f"Error parsing autopilot config: {error}") from error
-        if cas is not None:
-            try:
-                command = command._replace(cas=parse_uint(cas))
-            except ValueError as error:
-                raise ApiError(400, f"Error parsing cas value: {error}") from error
+        command = command._replace(cas=_CAS.parse(options))
         return Write(command, lambda result: json_response(bool(result.value)))
 
     def health(self, request: Request) -> Read:

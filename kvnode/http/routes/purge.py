@@ -11,9 +11,10 @@ from kvnode.http.conditions import SELECTORS
 from kvnode.http.context import HttpSettings
 from kvnode.http.messages import JSON_TYPE, Response
 from kvnode.http.operations import Request, Write
-from kvnode.http.parameters import DC, FLAG, Parameter
+from kvnode.http.parameters import DC
 from kvnode.http.route_permissions import data_permissions_only
 from kvnode.http.router import Group, Route, declare
+from kvnode.http.routes.kv_parameters import RECURSE
 from kvnode.net.api_error import ApiError
 from kvnode.store.commands.purge import PurgeHistory
 from kvnode.store.results import Result
@@ -27,8 +28,7 @@ class PurgeRoute:
 
     def routes(self) -> tuple[Route, ...]:
         """Return the purge route."""
-        recurse = Parameter("recurse", "Apply to all keys under the prefix.", FLAG)
-        route = Route("DELETE", "/history/", self.purge, (recurse, DC), namespaced=True)
+        route = Route("DELETE", "/history/", self.purge, (RECURSE, DC), namespaced=True)
         return declare(
             [route],
             needs=data_permissions_only,

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import re
 import uuid
 from collections.abc import Iterator
 from functools import partial
@@ -29,14 +28,13 @@ from kvnode.catalog.prepared_queries import (
 from kvnode.catalog.query_definitions import check_query, check_template, read_query
 from kvnode.catalog.serializers import health_json
 from kvnode.errors import BadRequest
-from kvnode.gocompat.go_text import quote
 from kvnode.http.conditions import reject
 from kvnode.http.context import HttpSettings
 from kvnode.http.large_bodies import if_large
 from kvnode.http.listing.json_stream import Document, Items
 from kvnode.http.messages import VARY, Response
 from kvnode.http.operations import Listing, Read, Request
-from kvnode.http.parameters import BLOCKING, DC, INTEGER, PRETTY, Parameter
+from kvnode.http.parameters import BLOCKING, DC, INTEGER, PRETTY, Number, Parameter, decimal
 from kvnode.http.route_permissions import data_permissions_only
 from kvnode.http.router import Route
 from kvnode.http.routes.acl_crud import AclChange, AclRows
@@ -49,7 +47,15 @@ from kvnode.store.readable import ReadableStore
 from kvnode.store.view import View
 
 _WRITE: Final = (PRETTY, DC)
-_LIMIT: Final = Parameter("limit", "With `/execute`: the maximum number of instances.", INTEGER)
+_LIMIT: Final = Number(
+    "limit",
+    "With `/execute`: the maximum number of instances.",
+    INTEGER,
+    convert=decimal("[+-]?[0-9]{1,18}"),
+    if_empty=0,
+    status=500,
+    error="Bad limit: strconv.Atoi: parsing {value}: {reason}",
+)
 _NEAR: Final = Parameter(
     "near",
     "With `/execute`: list this node's instances first; `_agent` is the node that responds.",
@@ -165,7 +171,7 @@ class QueryRoutes:
     def _execute(self, request: Request, text: str) -> Read:
         options = request.options.validated()
         reject(options, frozenset({"connect"}))
-        limit, near = _limit_of(options.first("limit") or ""), options.first("near")
+        limit, near = _LIMIT.parse(options) or 0, options.first("near")
         order = random.randrange(_ORDERS)
 
         def execute(*_: object) -> Listing:
@@ -219,12 +225,6 @@ def _split_path(request: Request) -> tuple[str, str]:
     """Split the path into the ID or name, and the action: ``execute``, ``explain`` or empty."""
     name, slash, verb = request.name.rpartition("/")
     return (name, verb) if slash and verb in ("execute", "explain") else (request.name, "")
-
-
-def _limit_of(text: str) -> int:
-    if not re.fullmatch(r"([+-]?[0-9]{1,18})?", text):
-        raise ApiError(500, f"Bad limit: strconv.Atoi: parsing {quote(text)}: invalid syntax")
-    return int(text or 0)
 
 
 def _find(engine: ReadableEngine, text: str, verb: str) -> PreparedQuery | None:

@@ -15,14 +15,13 @@ from kvnode.http.context import HttpSettings
 from kvnode.http.listing.json_stream import Document, Items
 from kvnode.http.messages import Response, json_response
 from kvnode.http.operations import Listing, Read, Request, Write
-from kvnode.http.parameters import CONSISTENT, DC, NUMBER, STALE, Parameter
+from kvnode.http.parameters import CONSISTENT, DC, STALE, Parameter, own_number
 from kvnode.http.route_permissions import OPERATOR_READ, data_permissions_only
 from kvnode.http.router import Group, Priority, Route
 from kvnode.net.api_error import ApiError
 from kvnode.store.commands.permissions import Access, Permission
 from kvnode.store.commands.quota import SetQuota
 from kvnode.store.encoding.records import KV, QUOTAS, stored_bytes
-from kvnode.store.encoding.validation import INT64_MAX
 from kvnode.store.engine import Row
 from kvnode.store.quotas import QUOTAS_MAX, decode_quota
 from kvnode.store.readable import ReadableStore
@@ -31,17 +30,16 @@ from kvnode.store.view import View
 
 CHILDREN_MAX: Final = 1000
 _READING: Final = (CONSISTENT, STALE, DC)
-_LIMITS: Final = (
-    Parameter("keys", "The maximum number of keys. Default: no limit.", NUMBER),
-    Parameter("bytes", "The maximum total length of keys and values. Default: no limit.", NUMBER),
+_KEYS: Final = own_number("keys", "The maximum number of keys. Default: no limit.")
+_BYTES: Final = own_number(
+    "bytes", "The maximum total length of keys and values. Default: no limit."
+)
+_LIMIT: Final = own_number(
+    "limit", f"Return this many of the largest groups, at most {CHILDREN_MAX}. Default: 100."
 )
 _GROUPING: Final = (
     Parameter("separator", "Group the keys up to this string. Default: a slash."),
-    Parameter(
-        "limit",
-        f"Return this many of the largest groups, at most {CHILDREN_MAX}. Default: 100.",
-        NUMBER,
-    ),
+    _LIMIT,
 )
 
 
@@ -62,7 +60,7 @@ class QuotaRoutes:
         )
         return (
             route("GET", "/quotas", self.read, _READING, needs=OPERATOR_READ),
-            route("PUT", "/quotas/", self.put, (*_LIMITS, DC), rejects=SELECTORS),
+            route("PUT", "/quotas/", self.put, (_KEYS, _BYTES, DC), rejects=SELECTORS),
             route("DELETE", "/quotas/", self.delete, (DC,), rejects=SELECTORS),
             route(
                 "GET", "/usage/keys/", self.usage, (*_GROUPING, *_READING), consul_path="/v1/kv/"
@@ -79,7 +77,7 @@ class QuotaRoutes:
         if len(request.rest) > self._settings.key_bytes_max:
             raise ApiError(400, errors.key_too_long(len(request.rest), self._settings))
         command = SetQuota(
-            request.rest, parse_number(request, "keys"), parse_number(request, "bytes")
+            request.rest, _KEYS.parse(request.options), _BYTES.parse(request.options)
         )
         if command.is_removal:
             raise ApiError(400, "a quota needs a limit: add ?keys=, ?bytes= or both")
@@ -91,8 +89,8 @@ class QuotaRoutes:
 
     def usage(self, request: Request) -> Read:
         """Count the keys and bytes under a prefix, by folder."""
-        options, limit = request.options.validated(), parse_number(request, "limit")
-        separator = (options.first("separator") or "/").encode("utf-8", "surrogateescape")
+        options, limit = request.options.validated(), _LIMIT.parse(request.options)
+        separator = options.first_bytes("separator") or b"/"
         query = _UsageQuery(
             request.rest, separator, 100 if limit is None else min(limit, CHILDREN_MAX)
         )
@@ -106,16 +104,6 @@ class QuotaRoutes:
             return Listing(document)
 
         return Read(options, respond, v1=False)
-
-
-def parse_number(request: Request, name: str) -> int | None:
-    """Return a non-negative integer parameter, or None if it is absent."""
-    text = request.options.first(name)
-    if text is None:
-        return None
-    if not (text.isascii() and text.isdigit() and len(text) < 20 and int(text) <= INT64_MAX):
-        raise ApiError(400, f"{name} must be an integer from 0 to {INT64_MAX}")
-    return int(text)
 
 
 def _stored(result: Result) -> Response:

@@ -56,7 +56,7 @@ from kvnode.http.conditions import SELECTORS
 from kvnode.http.context import HttpContext
 from kvnode.http.messages import VARY, Response, json_response
 from kvnode.http.operations import Request
-from kvnode.http.parameters import CONSISTENT, DC, FLAG, NUMBER, Parameter
+from kvnode.http.parameters import CONSISTENT, DC, FLAG, Parameter, consul_number
 from kvnode.http.query_options import QueryOptions
 from kvnode.http.route_permissions import ACL_WRITE
 from kvnode.http.router import Group, Route, declare
@@ -77,6 +77,10 @@ RETAINED_BYTES_MAX: Final = 16 << 20
 """An archive states its size first. Up to this size, the state is kept in memory instead of encoded twice."""
 UNPACKED_FACTOR: Final = 16
 """An archive may unpack to this multiple of ``upload_bytes_max``. Text compresses to about a tenth."""
+_BUMP_INDEX: Final = consul_number(
+    "bump-index",
+    "Continue this far above the archive's index, to cover indexes issued after it was saved.",
+)
 _RESTORE: Final = (
     Parameter(
         "once",
@@ -87,11 +91,7 @@ _RESTORE: Final = (
         "`replace`: replace the cluster's ACLs with the archive's. By default existing ACLs are kept.",
         {"type": "string", "enum": ["replace"]},
     ),
-    Parameter(
-        "bump-index",
-        "Continue this far above the archive's index, to cover indexes issued after it was saved.",
-        NUMBER,
-    ),
+    _BUMP_INDEX,
     Parameter("report", "Respond with a JSON report that names everything that was skipped.", FLAG),
 )
 _UNCONFIRMED: Final = Parameter(
@@ -325,7 +325,7 @@ def _restore_options(options: QueryOptions) -> RestoreOptions:
     acls = options.first("acls")
     if acls not in (None, "replace"):
         raise ApiError(400, 'Invalid acls: the only value is "replace"')
-    bump = options.number("bump-index") or 0
+    bump = _BUMP_INDEX.parse(options) or 0
     try:
         RESTORE_INDEX_BUMP.check(bump)
     except LimitError as error:

@@ -15,15 +15,14 @@ from kvnode.http.admission import AdmissionControl
 from kvnode.http.context import HttpContext
 from kvnode.http.messages import Response, json_response
 from kvnode.http.operations import Request
-from kvnode.http.parameters import NUMBER, Parameter
+from kvnode.http.parameters import own_number
 from kvnode.http.route_permissions import OPERATOR_READ
 from kvnode.http.router import Group, Priority, Route
-from kvnode.http.routes.quotas import parse_number
 from kvnode.http.usage import Usage, UsageTable
 
 _ROWS_MAX: Final = 1000
-_LIMIT: Final = Parameter(
-    "limit", f"Return this many of the largest users, at most {_ROWS_MAX}. Default: 100.", NUMBER
+_LIMIT: Final = own_number(
+    "limit", f"Return this many of the largest users, at most {_ROWS_MAX}. Default: 100."
 )
 _RATES: Final = ("ReadsPerSecond", "WritesPerSecond", "RejectedPerSecond")
 
@@ -47,7 +46,7 @@ class UsageRoute:
     def clients(self, request: Request) -> Response:
         """List this node's connections, watchers and request rates by token and address."""
         admission, now = self._admission, asyncio.get_running_loop().time()
-        limit = parse_number(request, "limit")
+        limit = _LIMIT.parse(request.options)
         limit = 100 if limit is None else min(limit, _ROWS_MAX)
         tokens = _largest(admission.tokens, limit + 1, now)
         addresses = _largest(admission.addresses, limit + 1, now)
