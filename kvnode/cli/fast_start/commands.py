@@ -253,7 +253,8 @@ def _sorted(
             options[word] = "on"
         else:
             raise _Unsupported
-    if not all(options.values()):
+    formats = [options[name] for name in _OUTPUT_OPTIONS if name in options]
+    if not all(options.values()) or formats not in ([], ["json"], ["text"]):
         raise _Unsupported
     return arguments, options
 
@@ -314,10 +315,7 @@ def _seconds(text: str) -> int:
 
 
 def _in_json(options: Mapping[str, str]) -> bool:
-    given = [options[name] for name in _OUTPUT_OPTIONS if name in options]
-    if not set(given) <= {"json", "text"} or len(given) > 1:
-        raise _Unsupported
-    return given == ["json"]
+    return any(options.get(name) == "json" for name in _OUTPUT_OPTIONS)
 
 
 def _stale(options: Mapping[str, str]) -> Query:

@@ -82,6 +82,7 @@ def test_fast_start_and_typer_give_the_same_results(
     "words",
     ["", "get", "get --help", "get a b", "get /a", "get a//b", "get a/../b", "get ä", "get -o yaml a",
      "put a", "put a --cas=0", "put a b --add 1", "put a b --ttl", "put a b --ttl 0.5", "put a @none",
+     "put a b -o yaml", "put a b -o JSON", "delete a -o JSON", "get -stale a", "get -ojson a",
      "put a -x", "delete --recurse --cas 1 a", "cp a b", "list a --limit 3", "get a --http-addr https://h:1,http://h:1"],
 )  # fmt: skip
 def test_everything_else_is_left_to_typer(
