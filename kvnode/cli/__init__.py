@@ -10,8 +10,9 @@ one JSON document per command. The exit code is 0 for success, 1 for not found, 
 - ``fast_start/`` runs the most common commands without importing typer.
 - ``consul/`` gives commands the flags, output and exit codes of Consul's when kvnode is invoked by that name.
 - ``children/`` starts and supervises child processes, for ``dev``, ``lock``, ``exec`` and others.
-- ``arguments.py`` separates options from arguments, in typer's style and in Consul's. ``durations.py``
-  and ``inputs.py`` parse input; ``formatting.py``, ``output.py`` and ``streams.py`` write output.
+- ``splitter.py`` separates options from arguments, and ``arguments.py`` passes them to typer.
+  ``durations.py`` and ``inputs.py`` parse input; ``formatting.py``, ``output.py`` and ``streams.py`` write
+  output.
 - ``bulk.py`` and ``deletion.py`` write and delete many keys, ``prefixes.py`` selects the keys of a prefix,
   ``key_watcher.py`` waits for changes, ``templates.py`` renders, and ``object_store.py`` talks to S3.
 - ``acl_*.py`` support the ACL commands, ``diagnosis.py`` explains a cluster's problems for ``status``, and

@@ -6,7 +6,7 @@ import pytest
 from typer.testing import CliRunner
 
 from kvnode.cli.app import app
-from kvnode.cli.arguments import InvalidArguments, Option, sort
+from kvnode.cli.splitter import InvalidArguments, Option, sort
 from tests.cli.conftest import Run
 
 VALUE, SWITCH = Option(True, ""), Option(False, "")
