@@ -13,10 +13,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from difflib import get_close_matches
 from typing import Final, NamedTuple
-
-from kvnode.cli.suggestions import suggest_option
 
 _NAME = re.compile(r"--?[A-Za-z][A-Za-z0-9_-]{0,40}")
 _HINT: Final = "put -- before an argument that begins with a dash"
@@ -48,7 +45,12 @@ class SortedWords(NamedTuple):
 
 
 def sort(
-    words: Sequence[str], options: Mapping[str, Option], *, mixed: bool, any_text: bool = False
+    words: Sequence[str],
+    options: Mapping[str, Option],
+    *,
+    mixed: bool,
+    any_text: bool = False,
+    exact: bool = False,
 ) -> SortedWords:
     """Separate the words of one command into options and arguments.
 
@@ -57,6 +59,7 @@ def sort(
         options: The command's options, under each of their names.
         mixed: Whether options may follow the first argument.
         any_text: Whether an unknown option after the first argument counts as an argument.
+        exact: Whether only an option's own name selects it, because ``options`` lacks some of the command's.
 
     Raises:
         InvalidArguments: An option is unknown or lacks its value.
@@ -75,7 +78,7 @@ def sort(
                 return SortedWords(found, arguments + rest, "")
             continue
         name, value = _split(word, options)
-        option = options.get(name)
+        option = None if exact and name != word.partition("=")[0] else options.get(name)
         if option is None:
             if any_text and arguments:
                 arguments.append(word)
@@ -116,6 +119,11 @@ def _parse_boolean(name: str, value: str) -> bool:
 
 
 def _unknown(name: str, options: Mapping[str, Option]) -> str:
+    # Imported here to keep the fast start fast.
+    from difflib import get_close_matches
+
+    from kvnode.cli.suggestions import suggest_option
+
     if not _NAME.fullmatch(name):
         return f"no such option; {_HINT}"
     full = "--" + name.lstrip("-")

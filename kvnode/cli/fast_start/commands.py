@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from kvnode.cli.fast_start.request import Failure, FastRequest, FastResponse, Target
 from kvnode.cli.formatting import as_json, as_lines, deleted, deleted_prefix, document, no_such_key
+from kvnode.cli.splitter import InvalidArguments, Option, sort
 from kvnode.cli.streams import is_interactive, print_message, report, write
 from kvnode.client.environment import Environment
 from kvnode.errors import KvnodeError, RemoteProtocolError
@@ -54,15 +55,16 @@ def run(words: Sequence[str]) -> int | None:
     if name not in _COMMANDS:
         return None
     function, switches, values = _COMMANDS[name]
+    options: Mapping[str, str] = {}
     try:
         arguments, options = _sorted(
             words[length:], switches, (*values, *_CONNECTION_OPTIONS), mixed=name != "lock"
         )
         return function(_target(options), arguments, options)
-    except _Unsupported:
+    except (_Unsupported, InvalidArguments):
         return None
     except KvnodeError as error:
-        return report(error, offer_stale="--stale" in switches and "--stale" not in words)
+        return report(error, offer_stale="--stale" in switches and "--stale" not in options)
 
 
 # -- the commands -----------------------------------------------------------------------------------
@@ -236,27 +238,15 @@ def _write_json(found: Any) -> int:
 def _sorted(
     words: Sequence[str], switches: Collection[str], values: Collection[str], *, mixed: bool
 ) -> tuple[list[str], dict[str, str]]:
-    arguments: list[str] = []
-    options: dict[str, str] = {}
-    rest = iter(words)
-    for word in rest:
-        name, equals, value = word.partition("=")
-        if word == "--":
-            arguments += rest
-        elif word == "-" or not word.startswith("-"):
-            arguments.append(word)
-            if not mixed:  # the rest is another program's command line
-                arguments += rest
-        elif name in values:
-            options[name] = value if equals else next(rest, "")
-        elif word in switches:
-            options[word] = "on"
-        else:
-            raise _Unsupported
+    """Return the arguments and the options. Typer has the same splitter, so both read a line alike."""
+    known = {name: Option(name in values, "") for name in (*switches, *values)}
+    given = sort(words, known, mixed=mixed, exact=True)
+    rest = iter(given.options)
+    options = {name: next(rest) if name in values else "on" for name in rest}
     formats = [options[name] for name in _OUTPUT_OPTIONS if name in options]
     if not all(options.values()) or formats not in ([], ["json"], ["text"]):
         raise _Unsupported
-    return arguments, options
+    return given.arguments, options
 
 
 def plain_target(environment: Environment, timeout_s: float) -> Target | None:

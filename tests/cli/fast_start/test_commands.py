@@ -24,6 +24,7 @@ COMMANDS = """
 put same/a hello
 get same/a
 get --stale --raw same/a
+get --stale=true --raw=false -o json same/a
 get -o json same/a
 get --output=json same/none
 put same/a --flags 3 again
