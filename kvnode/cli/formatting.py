@@ -63,10 +63,20 @@ def no_such_key(key: str) -> str:
     )
 
 
-def deleted(key: str) -> str:
-    """Return the message for a deletion, with a hint about ``--recurse`` if the key ends in a slash."""
+def index_mismatch(verb: str, key: str) -> str:
+    """Return the message for a failed compare-and-set. ``verb`` is a participle, such as ``stored``."""
+    return f"not {verb}: {key} has a different modify index"
+
+
+def put_outcome(key: str, written: bool) -> tuple[str, str]:
+    """Return the message for a successful put, and the reason if it failed."""
+    return f"stored {key}", "" if written else index_mismatch("stored", key)
+
+
+def delete_outcome(key: str, written: bool) -> tuple[str, str]:
+    """Return the message for a successful deletion, and the reason if it failed."""
     hint = "; keys under it are deleted only with --recurse" if key.endswith("/") else ""
-    return f"deleted {key}{hint}"
+    return f"deleted {key}{hint}", "" if written else index_mismatch("deleted", key)
 
 
 def deleted_prefix(prefix: str, count: int | None) -> str:

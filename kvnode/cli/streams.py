@@ -102,6 +102,12 @@ def print_message(message: str) -> None:
     sys.stderr.flush()
 
 
+def print_failure(message: str) -> int:
+    """Print the reason for a failure on stderr, and return the exit code 1."""
+    print_message(f"kvnode: {message}")
+    return 1
+
+
 def report(error: KvnodeError, *, offer_stale: bool = False) -> int:
     """Print an error with a hint. Return the exit code: 2 for an invalid or denied request, else 1.
 

@@ -11,8 +11,8 @@ from typing import Annotated, Final
 import typer
 
 from kvnode.cli.bulk import ImportPlan, plan, read_all, write_all
-from kvnode.cli.commands.kv import Stale, consistency
-from kvnode.cli.connection import Cluster
+from kvnode.cli.commands.kv import consistency
+from kvnode.cli.connection import Cluster, Stale
 from kvnode.cli.inputs import argument_bytes, file_bytes, path, reason
 from kvnode.cli.output import (
     Output,

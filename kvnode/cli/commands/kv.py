@@ -9,10 +9,18 @@ from typing import Annotated, Any
 import typer
 
 from kvnode.cli.arguments import Command
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import Cluster, Stale
 from kvnode.cli.deletion import confirm_deletion, count_keys, delete_keys, matching_keys
 from kvnode.cli.durations import duration_option
-from kvnode.cli.formatting import counted_keys, deleted, deleted_prefix, document, no_such_key
+from kvnode.cli.formatting import (
+    counted_keys,
+    delete_outcome,
+    deleted_prefix,
+    document,
+    index_mismatch,
+    no_such_key,
+    put_outcome,
+)
 from kvnode.cli.inputs import argument_bytes
 from kvnode.cli.output import (
     Output,
@@ -37,13 +45,6 @@ app = typer.Typer(
 )
 
 Key = Annotated[str, typer.Argument(help="Key, such as app/db/password, without a leading slash.")]
-Stale = Annotated[
-    bool,
-    typer.Option(
-        "--stale",
-        help="Read the node's local state, which works without a leader but may be stale.",
-    ),
-]
 Cas = Annotated[
     int | None,
     typer.Option(
@@ -164,12 +165,11 @@ def put(
         if value or flags:
             fail("--add cannot be combined with a value or --flags", code=2)
         number = cluster.call(lambda kv: kv.add(key, add, cas=cas, ttl_s=ttl))
-        _print_number(number, f"not changed: {key} has a different modify index", output)
+        _print_number(number, index_mismatch("changed", key), output)
         return
     data = argument_bytes(value)
     written = cluster.call(lambda kv: kv.put(key, data, flags=flags, cas=cas, ttl_s=ttl))
-    failure = "" if written else f"not stored: {key} has a different modify index"
-    finish(output, f"stored {key}", failure)
+    finish(output, *put_outcome(key, written))
 
 
 @app.command("delete")
@@ -210,8 +210,7 @@ def delete(
         finish(output, deleted_prefix(key, count), keys=count)
     else:
         written = cluster.call(lambda kv: delete_keys(kv, key, recurse=False, cas=cas))
-        failure = "" if written else f"not deleted: {key} has a different modify index"
-        finish(output, deleted(key), failure)
+        finish(output, *delete_outcome(key, written))
 
 
 @app.command("list")

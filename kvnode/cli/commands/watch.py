@@ -14,8 +14,8 @@ from typing import Annotated
 import typer
 
 from kvnode.cli.children.user_command import command_line, run_handler
-from kvnode.cli.commands.kv import Key, Stale, consistency
-from kvnode.cli.connection import Cluster
+from kvnode.cli.commands.kv import Key, consistency
+from kvnode.cli.connection import Cluster, Stale
 from kvnode.cli.formatting import document
 from kvnode.cli.output import (
     Output,

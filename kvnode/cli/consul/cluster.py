@@ -8,7 +8,8 @@ from typing import Any, Final
 
 from kvnode.cli.consul.api import Api
 from kvnode.cli.consul.flags import Command, Line
-from kvnode.cli.consul.text import go_json, print_failure, print_lines, print_table
+from kvnode.cli.consul.text import go_json, print_lines, print_table
+from kvnode.cli.streams import print_failure
 from kvnode.errors import BadRequest
 
 _STATUSES: Final = ("none", "alive", "leaving", "left", "failed")

@@ -10,9 +10,10 @@ from typing import Any, Final
 
 from kvnode.cli.consul.api import Api
 from kvnode.cli.consul.flags import Command, Line, NotConsulSyntax
-from kvnode.cli.consul.text import go_json, print_failure, print_lines
+from kvnode.cli.consul.text import go_json, print_lines
 from kvnode.cli.fast_start.commands import is_plain_key
-from kvnode.cli.formatting import no_such_key
+from kvnode.cli.formatting import index_mismatch, no_such_key
+from kvnode.cli.streams import print_failure
 from kvnode.errors import BadRequest
 
 _DETAILS: Final = ("CreateIndex", "Flags", "Key", "LockIndex", "ModifyIndex", "Session", "Value")
@@ -56,7 +57,7 @@ def _put(line: Line) -> int:
     action = next((name for name in ("acquire", "release") if line.is_on(name)), "")
     if action and not session:
         raise BadRequest(f"-{action} requires -session")
-    done, failure = f"Data written to: {key}", f"not stored: {key} has a different modify index"
+    done, failure = f"Data written to: {key}", index_mismatch("stored", key)
     if index is not None:
         query["cas"] = str(index)
     elif action:
@@ -111,7 +112,7 @@ def _delete(line: Line) -> int:
 
         is_deleted = api.cluster.call(lambda kv: delete_keys(kv, key, recurse=recurse, cas=index))
     if not is_deleted:
-        return print_failure(f"not deleted: {key} has a different modify index")
+        return print_failure(index_mismatch("deleted", key))
     return print_lines([f"Success! Deleted {'keys with prefix' if recurse else 'key'}: {key}"])
 
 

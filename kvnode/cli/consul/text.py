@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from kvnode.cli.formatting import table
-from kvnode.cli.streams import print_message, write
+from kvnode.cli.streams import write
 from kvnode.gocompat.go_escapes import html_safe
 
 
@@ -20,12 +20,6 @@ def print_lines(lines: Iterable[str]) -> int:
 def print_table(headers: Sequence[str], rows: Iterable[Iterable[object]]) -> int:
     """Write aligned columns, and return the exit code."""
     return write(table(headers, rows)) or 0
-
-
-def print_failure(message: str) -> int:
-    """Write a message to stderr, and return the exit code 1."""
-    print_message(f"kvnode: {message}")
-    return 1
 
 
 def go_json(document: Any, indent: str | None = None) -> str:

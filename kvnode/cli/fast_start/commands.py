@@ -19,9 +19,17 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from kvnode.cli.fast_start.request import Failure, FastRequest, FastResponse, Target
-from kvnode.cli.formatting import as_json, as_lines, deleted, deleted_prefix, document, no_such_key
+from kvnode.cli.formatting import (
+    as_json,
+    as_lines,
+    delete_outcome,
+    deleted_prefix,
+    document,
+    no_such_key,
+    put_outcome,
+)
 from kvnode.cli.splitter import InvalidArguments, Option, sort
-from kvnode.cli.streams import is_interactive, print_message, report, write
+from kvnode.cli.streams import is_interactive, print_failure, print_message, report, write
 from kvnode.client.environment import Environment
 from kvnode.errors import KvnodeError, RemoteProtocolError
 
@@ -74,16 +82,11 @@ def _get(target: Target, arguments: list[str], options: Mapping[str, str]) -> in
     key = _key(arguments)
     if _in_json(options) and "--raw" not in options:
         pairs = _pairs(target, key, [*_stale(options), ("ttl", "")])
-        return _write_json(document(pairs[0])) if pairs else _missing(key)
+        return _write_json(document(pairs[0])) if pairs else print_failure(no_such_key(key))
     value = _read(target, key, _stale(options), lambda pairs: b64decode(pairs[0]["Value"] or ""))
     if value is None:
-        return _missing(key)
+        return print_failure(no_such_key(key))
     return write(value, raw=True) or 0
-
-
-def _missing(key: str) -> int:
-    print_message(f"kvnode: {no_such_key(key)}")
-    return 1
 
 
 def _list(target: Target, arguments: list[str], options: Mapping[str, str]) -> int:
@@ -111,41 +114,32 @@ def _put(target: Target, arguments: list[str], options: Mapping[str, str]) -> in
         if isinstance(response, Failure) or "X-Kvnode-Node" not in response.headers:
             raise _Unsupported
     written = _write(target, "PUT", key, query, _value(arguments[1]))
-    return _finish(
-        options, written, f"stored {key}", f"not stored: {key} has a different modify index"
-    )
+    return _finish(options, *put_outcome(key, written))
 
 
 def _delete(target: Target, arguments: list[str], options: Mapping[str, str]) -> int:
     key, query = _key(arguments), _numbers(options, "--cas")
     if "--recurse" not in options:
-        written = _write(target, "DELETE", key, query)
-        failure = f"not deleted: {key} has a different modify index"
-        return _finish(options, written, deleted(key), failure)
+        return _finish(options, *delete_outcome(key, _write(target, "DELETE", key, query)))
     if query or (is_interactive() and "--yes" not in options):
         raise _Unsupported
-    in_json = _in_json(options)
     counted = FastRequest(target, "GET", "/v1/kv/" + key, [("keys", ""), ("count", "")]).send()
     if isinstance(counted, Failure) or counted.status != 200 or not counted.body.strip().isdigit():
         raise _Unsupported
     count = int(counted.body)
     _write(target, "DELETE", key, [("recurse", "")])
-    if in_json:
-        return _write_json({"success": True, "keys": count})
-    print_message(deleted_prefix(key, count))
-    return 0
+    return _finish(options, deleted_prefix(key, count), keys=count)
 
 
 def _members(target: Target, arguments: list[str], options: Mapping[str, str]) -> int:
     if arguments:
         raise _Unsupported
-    in_json = _in_json(options)
     from kvnode.cli.formatting import format_members
     from kvnode.client.results import parse_members, parse_text
 
     found = parse_members(send(FastRequest(target, "GET", "/v1/agent/members")).body)
     leader = parse_text(send(FastRequest(target, "GET", "/v1/status/leader")).body)
-    return write(format_members(found, leader, in_json=in_json)) or 0
+    return write(format_members(found, leader, in_json=_in_json(options))) or 0
 
 
 def _lock(target: Target, arguments: list[str], options: Mapping[str, str]) -> int:
@@ -221,11 +215,14 @@ def send(request: FastRequest) -> FastResponse:
     return continue_with_client(request, response)
 
 
-def _finish(options: Mapping[str, str], success: bool, done: str, failure: str) -> int:
+def _finish(options: Mapping[str, str], done: str, refused: str = "", **facts: object) -> int:
+    """Report the outcome of a write as ``output.finish`` does, and return the exit code."""
     if _in_json(options):
-        return _write_json({"success": success}) or int(not success)
-    print_message(done if success else f"kvnode: {failure}")
-    return int(not success)
+        return _write_json({"success": not refused, **facts}) or int(bool(refused))
+    if refused:
+        return print_failure(refused)
+    print_message(done)
+    return 0
 
 
 def _write_json(found: Any) -> int:
