@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvnode.disk.log_format import verify_frames
 from kvnode.replica.clocks.wall_clock import WallClock
-from kvnode.replica.membership.leaving.leave_request import Leave
+from kvnode.replica.membership.leaving.leave_request import LeaveRequest
 from kvnode.replica.state.purges import PurgeCleaner
 from tests.simulation.mutant import plant
 from tests.support.planted import rewriting
@@ -12,7 +12,7 @@ from tests.support.planted import rewriting
 plant(
     "a voter stops although its leave was rejected",
     "RC-80",
-    rewriting(Leave._give_up, "MembershipRefused(text)", "None"),
+    rewriting(LeaveRequest._give_up, "MembershipRefused(text)", "None"),
     faults=("operator", "cut_isolate"),
     workloads=("keys",),
 )
