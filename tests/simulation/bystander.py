@@ -75,6 +75,6 @@ class BystanderFault:
         server.seeds = [server.address]
         server.start()
         if original is not None:
-            mistakes.restore(server, mistakes.image(original))
+            mistakes.replace_volume(server, mistakes.image(original))
             mistakes.recover(server, is_forced=True)
         server.write(b"other")

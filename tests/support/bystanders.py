@@ -64,7 +64,7 @@ def staging(
     survivor.seeds = [survivor.address]
     survivor.cut_off()
     survivor.start()
-    mistakes.restore(survivor, mistakes.image(original))
+    mistakes.replace_volume(survivor, mistakes.image(original))
     mistakes.recover(survivor, is_forced=is_forced)
     joining = [Bystander(cluster, f"staging-{name}", name) for name in names]
     for machine in joining:

@@ -32,12 +32,17 @@ def image(machine: Machine) -> tuple[Any, Any]:
     return machine.disk.image(), machine.engines.copy_disk()
 
 
-def restore(machine: Machine, old: tuple[Any, Any]) -> None:
-    """Restart a machine on an earlier copy of its volume."""
+def replace_volume(machine: Machine, old: tuple[Any, Any]) -> None:
+    """Kill a machine, and give it a copy of a volume."""
     machine.kill()
     machine.disk.restore(old[0])
     machine.engines.restore(old[1])
     machine._last_id = None  # the state is that of the restored identity
+
+
+def restore(machine: Machine, old: tuple[Any, Any]) -> None:
+    """Restart a machine on an earlier copy of its volume."""
+    replace_volume(machine, old)
     machine.start()
 
 
