@@ -8,6 +8,7 @@ import pytest
 
 from kvnode.errors import ClusterReplaced
 from kvnode.replica.membership.joining import yield_rule
+from kvnode.replica.membership.joining.formation import Formation
 from kvnode.replica.membership.joining.second_cluster_search import STANDING, SecondClusterSearch
 from kvnode.replica.membership.joining.yield_rule import Standing, must_yield
 from kvnode.replica.methods import MALFORMED
@@ -199,6 +200,21 @@ def test_joining_server_without_data_does_not_yield_to_a_staging_copy() -> None:
     cluster.run(10)
     assert not joining.replica.raft.membership.voters
     assert joining.fatal is None
+
+
+@fails_with(Formation._adopted, "self._book.forget_other_clusters(cluster_id)", "pass")
+def test_empty_node_does_not_take_a_staging_copy_for_the_member() -> None:
+    cluster = established(5)
+    *_, n3, n4 = members = list(cluster.machines)
+    (copy,) = staging(n4, [], writes=1, is_forced=True)
+    cluster.network.heal()
+    kill(n3, n4)
+    n3.wipe()
+    n3.settings, n3.seeds = replace(n3.settings, bootstrap_expect=0), [n3.address]
+    n3.start()
+    cluster.until(lambda: n3.replica.members.book.hello_of(n4.record.node_id))
+    n3.seeds = [members[0].address]
+    assert serving(cluster, 15.0) == [*members[:4], copy]
 
 
 @pytest.mark.parametrize("by_client", [False, True])

@@ -328,6 +328,7 @@ class Formation:
     def _adopted(self, cluster_id: str) -> None:
         node = self._node
         node.transport.hello = node.transport.hello._replace(cluster_id=cluster_id)
+        self._book.forget_other_clusters(cluster_id)
         node.life.handle(Event.BECOME_MEMBER)
         node.trace("cluster_joined", {"cluster": cluster_id, "term": node.raft.term})
         self._peers.refresh()

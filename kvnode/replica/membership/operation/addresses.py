@@ -18,6 +18,7 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import NamedTuple
 
+from kvnode.net.cluster_ids import are_different
 from kvnode.ports import Hello
 from kvnode.raft.types import Member, Membership, NodeId
 from kvnode.replica.node import NodeContext
@@ -56,6 +57,15 @@ class AddressBook:
         if relayed is not None and relayed[0] <= hello.boot:
             del self._relayed[hello.node_id]
         return known is None or known != hello
+
+    def forget_other_clusters(self, cluster_id: str) -> None:
+        """Drop the nodes of other clusters, which an empty node accepts.
+
+        A recovered copy has the ID of a member, so its address would pass for that member's (RC-76).
+        """
+        for node_id, hello in list(self._heard.items()):
+            if are_different(hello.cluster_id, cluster_id):
+                del self._heard[node_id]
 
     def learn_address(self, node_id: NodeId, boot: int, address: str) -> bool:
         """Record an address relayed by another node, and return whether it is newer than the known one."""
