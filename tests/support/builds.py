@@ -147,6 +147,7 @@ def _released_replica(build: Build) -> Callable[..., Replica]:
     for subsystem in ("requests", "members", "storage", "timers", "dispatch"):
         assert not hasattr(old, subsystem)
         setattr(old, subsystem, property(lambda replica: replica))
+    old.shutdown = property(lambda replica: replica.departure)
     if build.level < 2:
         old_store.catalog = old_store.registry
     if build.level < 1:
