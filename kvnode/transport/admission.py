@@ -129,11 +129,12 @@ def obey_rejection(
 
 
 class _LatestBoot:
-    __slots__ = ("address", "boot", "open")
+    __slots__ = ("address", "boot", "cluster_id", "open")
 
-    def __init__(self, boot: int, address: str) -> None:
-        self.boot = boot
-        self.address = address
+    def __init__(self, hello: Hello) -> None:
+        self.boot = hello.boot
+        self.address = hello.address
+        self.cluster_id = hello.cluster_id
         self.open = 0
 
 
@@ -141,6 +142,7 @@ class BootTracker:
     """Tracks the highest boot number seen for each node id (RC-52, RC-54).
 
     This state is in memory only; the driver persists what must survive a restart (``is_rolled_back``).
+    An empty node also accepts a recovered copy of a member, whose boots say nothing about that member.
     At most ``BOOTS_MAX`` ids are tracked, and those without an open connection are evicted first.
     """
 
@@ -152,13 +154,13 @@ class BootTracker:
     def enter(self, hello: Hello) -> tuple[RejectReason, str] | None:
         """Register a connection, or return the reason to reject it. Each success needs one ``leave``."""
         seen = self._seen.get(hello.node_id)
-        if seen is None:
+        if seen is None or are_different(seen.cluster_id, hello.cluster_id):
             self._evict_if_full()
-            seen = self._seen[hello.node_id] = _LatestBoot(hello.boot, hello.address)
+            seen = self._seen[hello.node_id] = _LatestBoot(hello)
         elif hello.boot < seen.boot:
             return RejectReason.OLD_BOOT, f"boot {hello.boot}, seen boot {seen.boot}"
         elif hello.boot > seen.boot:
-            seen = self._seen[hello.node_id] = _LatestBoot(hello.boot, hello.address)
+            seen = self._seen[hello.node_id] = _LatestBoot(hello)
         elif hello.address != seen.address:
             if seen.open:
                 return (
@@ -185,7 +187,9 @@ class BootTracker:
     def is_outdated(self, hello: Hello) -> bool:
         """Whether a newer process with the same node id has been accepted."""
         seen = self._seen.get(hello.node_id)
-        return seen is not None and hello.boot < seen.boot
+        if seen is None or are_different(seen.cluster_id, hello.cluster_id):
+            return False
+        return hello.boot < seen.boot
 
     def _evict_if_full(self) -> None:
         if len(self._seen) < BOOTS_MAX:

@@ -16,7 +16,7 @@ from kvnode.replica.requests.use import UseRecorder
 from kvnode.store.commands.catalog import Register
 from kvnode.store.commands.sessions import KvPut
 from kvnode.store.encoding.catalog import Service
-from kvnode.transport.admission import obey_rejection
+from kvnode.transport.admission import BootTracker, obey_rejection
 from tests.support.bystanders import staging, unrelated
 from tests.support.cluster import Cluster, Completion, Machine
 from tests.support.mistakes import (
@@ -215,6 +215,21 @@ def test_empty_node_does_not_take_a_staging_copy_for_the_member() -> None:
     cluster.until(lambda: n3.replica.members.book.hello_of(n4.record.node_id))
     n3.seeds = [members[0].address]
     assert serving(cluster, 15.0) == [*members[:4], copy]
+
+
+@fails_with(BootTracker.enter, " or are_different(seen.cluster_id, hello.cluster_id)", "")
+def test_boots_of_a_staging_copy_do_not_keep_the_leader_from_a_new_node() -> None:
+    cluster = established()
+    n0, n1, n2 = cluster.machines
+    (copy,) = staging(n0, [], writes=1, is_forced=True)
+    cluster.network.heal()
+    kill(n2)
+    n2.wipe()
+    n2.settings, n2.seeds = replace(n2.settings, bootstrap_expect=0), [n2.address]
+    n2.start()
+    cluster.until(lambda: "+" in getattr(n2.replica.members.book.hello_of("n0"), "cluster_id", ""))
+    n2.seeds = [n1.address]
+    assert serving(cluster, 15.0) == [n0, n1, n2, copy]
 
 
 @pytest.mark.parametrize("by_client", [False, True])
