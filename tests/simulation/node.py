@@ -330,7 +330,8 @@ class SimNode(Machine):
         replica = self.replica
         if replica is None:
             return
-        if self.build.is_current:
+        is_current = isinstance(replica, Replica)  # ``build`` may already be that of the next start
+        if is_current:
             self._life_checker.check(replica)
         invariants = self.invariants
         raft = replica.raft
@@ -358,7 +359,6 @@ class SimNode(Machine):
             self._has_unreported_applies = True
         if self._has_unreported_applies:
             applier = replica.storage.applier
-            is_current = self.build.is_current
             is_restoring = replica.node.life.is_restoring if is_current else applier.rebuilding
             if is_restoring or not getattr(applier, "is_busy", False):
                 # Wait until the applier is idle, because notifying watchers can take several

@@ -255,7 +255,7 @@ class Machine:
 
     def freeze(self) -> None:
         """Guarantee that no more code of the process runs."""
-        if self.build.is_current:
+        if isinstance(self.replica, Replica):
             self.replica.node.life.handle(Event.STOP)
         else:
             self.replica.stopped = True
