@@ -73,6 +73,7 @@ async def test_staging_copy_at_the_address_of_an_agent_stops_no_server(tmp_path:
             await writers.progress(100)
             assert all(node.is_running for node in (*servers, staging))
     async with running(servers) as cluster:
+        await cluster.ready()
         check_no_write_lost(writers, await cluster.dump(servers[0], "w/"))
 
 
