@@ -20,7 +20,7 @@ _VARYING: Final = {
     r'(Hash|digest)": ?"[^"]*"': r'\1": "HASH"',
     r'"(free_bytes|reads|writes|errors|lag)": ?\d+': r'"\1": 1',
     r'(Connections|PerSecond)": ?[\d.]+': r'\1": 1',
-    r'"latency":\[\[.*?\]\]': '"latency":[]',
+    r'"latency": ?\[\s*\[[\s\S]*?\]\s*\]': '"latency":[]',
     r"\b(index|term|ready from) \d+": r"\1 1",
     r"leader +\d+ +\d+( +\d+ +\d+) +\S+": r"leader  TERM  INDEX\1  DIGEST",  # a row of /pods
 }
